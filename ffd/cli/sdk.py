@@ -11,14 +11,14 @@ from pathlib import Path
 
 import click
 
-import ffd
 from ffd import __version__
 from ffd.cli import output
 from ffd.errors import Refusal
+from ffd.sdk_files import LEFT_OUT as LEFT_OUT
+from ffd.sdk_files import PARTS as PARTS
+from ffd.sdk_files import sdk_files
 from ffd.view import terminal
 
-PARTS = ("__init__.py", "aio.py", "contexts.py", "errors.py", "py.typed", "sdk")
-LEFT_OUT = ("__pycache__", "transport.py")  # gRPC needs packages and generated code: a copy speaks JSON
 MARK = "COPY"  # a file that says what the folder is, so that it may be replaced
 
 
@@ -51,11 +51,8 @@ def sdk(directory: str) -> None:
 
 def copy_to(folder: Path) -> None:
     """Make the folder, which is not there yet."""
-    home = Path(ffd.__file__).parent
     folder.mkdir(parents=True)
-    for name in PARTS:
-        if (home / name).is_dir():
-            shutil.copytree(home / name, folder / name, ignore=shutil.ignore_patterns(*LEFT_OUT))
-        else:
-            shutil.copyfile(home / name, folder / name)
+    for name, content in sdk_files().items():
+        (folder / name).parent.mkdir(exist_ok=True)
+        (folder / name).write_bytes(content)
     (folder / MARK).write_text(f"The SDK of ffd {__version__}, made by `ffd sdk --copy`, which replaces it whole.\n")

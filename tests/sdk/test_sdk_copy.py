@@ -17,6 +17,7 @@ INTERPRETERS = [sys.executable, *(f"python3.{minor}" for minor in range(9, 15))]
 TRAIN = """
 import importlib.util, sys, ffd
 assert not any(map(importlib.util.find_spec, ("grpclib", "msgspec", "google")))
+assert all(getattr(ffd, name) for name in ffd.__all__) and ffd.aio.submit  # no module is missing
 rank = ffd.current().rank
 state = ffd.load_checkpoint() or {"step": 0}
 assert ffd.get_input("tokenize.size") == 7 and ffd.params() == {"lr": 0.1}
