@@ -31,6 +31,12 @@ CONTROLLERS = (
     "persistentvolume-binder-controller", "pod-garbage-collector-controller", "resourcequota-controller",
     "serviceaccount-controller", "taint-eviction-controller",
 )  # fmt: skip
+GATE = "--feature-gates=GenericWorkload=true"
+POD_GROUPS = {  # the flags that turn them on
+    "kube-apiserver": (GATE, "--runtime-config=scheduling.k8s.io/v1beta1=true"),
+    "kube-controller-manager": (GATE, "--controllers=podgroup-protection-controller"),
+    "kube-scheduler": (GATE,),
+}
 
 
 class NotInstalled(Exception):
@@ -75,7 +81,9 @@ class ControlPlane:
     """`kubeconfig`: that of the operator. `certificate`: of the API server, with its key beside it."""
 
     def __init__(self, folder: Path) -> None:
-        self._bin = installed()
+        self._bin = Path(os.environ.get("FFD_KUBERNETES_BIN") or installed())
+        version = subprocess.check_output([self._bin / "kube-apiserver", "--version"], text=True)
+        self.has_pod_groups = int(version.split(".")[1]) >= 37
         self.folder = folder
         self._running: list[subprocess.Popen[bytes]] = []
         self.kubeconfig = folder / "kubeconfig"
@@ -171,7 +179,8 @@ class ControlPlane:
         )  # fmt: skip
 
     def _run(self, name: str, *args: str) -> None:
-        self.run(name, [str(self._bin / name), *args], self.folder)
+        more = POD_GROUPS.get(name, ()) if self.has_pod_groups else ()
+        self.run(name, [str(self._bin / name), *args, *more], self.folder)
 
     def run(
         self, name: str, command: list[str], cwd: Path, env: dict[str, str] | None = None

@@ -220,6 +220,19 @@ def test_a_group_without_room_holds_nothing_and_is_given_up(tmp_path: Path) -> N
     run(whole, tmp_path, "podgroup", patience_ms=50)
 
 
+def test_a_waiting_group_is_cancelled(tmp_path: Path) -> None:
+    async def whole(world: KubernetesWorld) -> None:
+        FakePodGroups(world.api).is_full = True
+        async with opened(world) as watched:
+            await watched.launch(world.order(A, Wish(), 2))
+            await watched.runtime.stop(A, 2, 0, "cancelled")
+            assert [one.message for one in await watched.exits(A, 2)] == ["it was stopped before it started"] * 2
+            await watched.runtime.forget([A])
+        assert not world.nodes.started and not [path for path in world.api.objects if "/pod" in path]
+
+    run(whole, tmp_path, "podgroup")
+
+
 def test_a_server_that_drops_the_group_is_refused(tmp_path: Path) -> None:
     """No pod starts on its own."""
 
