@@ -16,6 +16,9 @@ rules:
   - apiGroups: [""]
     resources: [services] # one, which gives the replicas of gangs their names
     verbs: [create]
+  - apiGroups: [""]
+    resources: [configmaps] # the SDK, for images that lack it
+    verbs: [create]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

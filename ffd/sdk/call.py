@@ -116,7 +116,7 @@ def check_arguments(function: Callable[..., Any], target: str, arguments: dict[s
 
 def publish(result: Any, target: str) -> None:
     """Set the outputs, those that can be: the function has done its work. One JSON object when `$FFD_OUTPUT` is
-    untouched, else one by one after what is there. Where torchrun starts several processes per replica, which share the
+    untouched and large enough, else one by one. Where torchrun starts several processes per replica, which share the
     file, the first one speaks."""
     if result is None or os.environ.get("LOCAL_RANK", "0") != "0":
         return
@@ -124,9 +124,10 @@ def publish(result: Any, target: str) -> None:
     texts = _encoded(outputs, target)
     if not texts:
         return
-    file = OutputFile(read_env().output_path)
-    if file.is_given and file.is_empty():
-        whole = "{" + ",".join(f"{json.dumps(name)}:{text}" for name, text in texts.items()) + "}"
+    env = read_env()
+    file = OutputFile(env.output_path, env.output_bytes)
+    whole = "{" + ",".join(f"{json.dumps(name)}:{text}" for name, text in texts.items()) + "}"
+    if file.is_given and file.is_empty() and file.can_hold(len(whole.encode()) + 1):
         if len(whole.encode()) > MAX_OUTPUT_FILE_BYTES:
             notice(f"not kept: {target} returned more than MAX_OUTPUT_FILE_BYTES = {MAX_OUTPUT_FILE_BYTES}")
         else:

@@ -37,6 +37,7 @@ class TaskEnv(NamedTuple):
     stop_path: str
     deadline_s: float  # how long a call waits for a daemon that is away
     token_path: str = ""  # where the token is, if it is one that expires: its file then has the next one
+    output_bytes: int = 0  # how much of $FFD_OUTPUT the runtime keeps, if it has a limit of its own
 
     @property
     def connected(self) -> bool:
@@ -78,6 +79,7 @@ def read_env(environ: Mapping[str, str] | None = None) -> TaskEnv:
         stop_path=env.get("FFD_STOP_FILE", ""),
         deadline_s=_seconds(env, "FFD_SDK_DEADLINE_S", DEFAULT_DEADLINE_S),
         token_path="" if env.get("FFD_TOKEN") else env.get("FFD_TOKEN_FILE", ""),
+        output_bytes=_count(env, "FFD_OUTPUT_BYTES", 0),
     )
 
 

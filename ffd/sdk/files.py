@@ -26,8 +26,13 @@ MAX_OUTPUT_FILE_BYTES = 1 << 20
 class OutputFile:
     """`$FFD_OUTPUT`. Each append is durable when it returns; several processes of the replica may share the file."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, kept_bytes: int = 0) -> None:
         self._path = path
+        self._kept_bytes = kept_bytes
+
+    def can_hold(self, size_bytes: int) -> bool:
+        """False when the runtime would cut a file of this size, as Kubernetes does."""
+        return not self._kept_bytes or size_bytes <= self._kept_bytes
 
     def mentions(self, name: str) -> bool:
         """True when the file (a line of ours or of the user's script) sets this name already. At exit the file wins
@@ -56,6 +61,13 @@ class OutputFile:
             raise Refusal("$FFD_OUTPUT is a JSON object, which no line can follow", field="FFD_OUTPUT")
         gap = "\n" if present and not present.endswith(b"\n") else ""
         data = f"{gap}{name}={line}\n".encode()
+        if not self.can_hold(len(present) + len(data)):
+            raise Refusal(
+                f"output {name} does not fit into $FFD_OUTPUT, which holds {self._kept_bytes} bytes here",
+                code="limit",
+                hint="larger outputs go to the daemon, which tasks reach at daemon.advertise_to_tasks",
+                field="FFD_OUTPUT_BYTES",
+            )
         if len(present) + len(data) > MAX_OUTPUT_FILE_BYTES:
             raise Refusal(
                 f"$FFD_OUTPUT would grow over the limit MAX_OUTPUT_FILE_BYTES = {MAX_OUTPUT_FILE_BYTES}",

@@ -27,7 +27,7 @@ class Outside:
     def __init__(self, env: TaskEnv) -> None:
         self.env = env
         self.stop = StopNotice(env.stop_path)
-        self._outputs = OutputFile(env.output_path)
+        self._outputs = OutputFile(env.output_path, env.output_bytes)
         self._checkpoint: str | None = None
         self._said = False
 

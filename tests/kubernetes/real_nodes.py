@@ -11,25 +11,22 @@ conda-forge's.
 from __future__ import annotations
 
 import fcntl
-import io
 import json
 import os
 import shutil
 import subprocess
-import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
-from hashlib import sha256
 from pathlib import Path
 
 from control_plane import INSTALL_S, ControlPlane, NotInstalled, installed
+from images import BUSYBOX, make_images
 
 PACKAGES = ("busybox-static", "containerd", "containernetworking-plugins", "runc")
 COREDNS = "coredns=1.8.4"
 NAMESPACES = ("--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
-IMAGE = "docker.io/test/busybox:1"
 GATEWAY = "10.99.0.1"  # this machine, as pods see it
-READY_S = 60
+READY_S = 180
 LOG_BYTES = "1Mi"  # of one file: Kubernetes' own default is ten times as much
 NODE = """set -eu
 mount --make-rshared /
@@ -41,7 +38,7 @@ want() { echo "$2" > "${1##*/}"; mount --bind "$PWD/${1##*/}" "/proc/sys/$1"; }
 want vm/overcommit_memory 1; want kernel/panic 10; want kernel/panic_on_oops 1
 containerd --config containerd.toml > containerd.log 2>&1 &
 until ctr version > /dev/null 2>&1; do kill -0 $!; sleep 0.1; done
-ctr --namespace k8s.io images import ../image.tar
+for image in ../*.tar; do ctr --namespace k8s.io images import "$image"; done
 exec kubelet --config kubelet.json --kubeconfig "$KUBECONFIG" --root-dir "$PWD/kubelet" --hostname-override "$NODE"
 """
 
@@ -82,7 +79,8 @@ def _call(folder: Path, *command: str) -> None:
 
 @contextmanager
 def real_cluster(folder: Path, nodes_count: int) -> Iterator[ControlPlane]:
-    """Its nodes are called 127.0.0.1 and so on, which is their address as well. Each has eight GPUs, as it says."""
+    """Its nodes are called 127.0.0.1 and so on, which is their address as well. Each has eight GPUs, as it says, and
+    every image that is a `.tar` in the folder."""
     found = programs()
     os.environ["PATH"] = (
         f"{found}/bin:{found}/usr/bin:{found}/usr/sbin:{found}/dns/bin:{installed()}:{os.environ['PATH']}"
@@ -90,7 +88,7 @@ def real_cluster(folder: Path, nodes_count: int) -> Iterator[ControlPlane]:
     for command in ("ip link set lo up", f"ip address add {GATEWAY}/32 dev lo"):
         subprocess.run(command.split(), check=True)
     Path("/proc/sys/net/ipv4/ip_forward").write_text("1")  # between the nodes' pods
-    _make_image(folder / "image.tar", found / "bin" / "busybox")
+    make_images(folder, found / "bin" / "busybox")
     (folder / "plane").mkdir()
     with ControlPlane(folder / "plane") as plane:
         started = [_start_dns(plane, folder), *[_start_node(plane, folder, k + 1) for k in range(nodes_count)]]
@@ -132,7 +130,7 @@ def _start_node(plane: ControlPlane, folder: Path, number: int) -> subprocess.Po
         f"""version = 2
 root = "{own}/containerd"
 [plugins."io.containerd.grpc.v1.cri"]
-sandbox_image = "{IMAGE}"
+sandbox_image = "{BUSYBOX}"
 restrict_oom_score_adj = true
 disable_apparmor = true
 stream_server_address = "{name}"
@@ -173,30 +171,3 @@ def _run(name: str, command: list[str], folder: Path, env: dict[str, str] | None
     """Its log is `<name>.log`."""
     with open(folder / f"{name}.log", "wb") as log:
         return subprocess.Popen(command, cwd=folder, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-
-
-def _make_image(path: Path, busybox: Path) -> None:
-    """Of nothing but busybox: no image registry is asked."""
-    tools = subprocess.run([busybox, "--list"], capture_output=True, text=True, check=True).stdout.split()
-    content = io.BytesIO()
-    with tarfile.open(fileobj=content, mode="w") as layer:
-        layer.add(busybox, "bin/busybox")
-        for tool in sorted({*tools} - {"busybox"}):
-            link = tarfile.TarInfo(f"bin/{tool}")
-            link.type, link.linkname = tarfile.SYMTYPE, "busybox"
-            layer.addfile(link)
-    digest = sha256(content.getvalue()).hexdigest()
-    about = {
-        "architecture": "amd64", "os": "linux", "rootfs": {"type": "layers", "diff_ids": [f"sha256:{digest}"]},
-        "config": {"Env": ["PATH=/bin"], "Cmd": ["/bin/sleep", "2147483647"]},
-    }  # fmt: skip
-    manifest = [{"Config": "config.json", "RepoTags": [IMAGE], "Layers": ["layer.tar"]}]
-    parts = {
-        "manifest.json": json.dumps(manifest).encode(), "config.json": json.dumps(about).encode(),
-        "layer.tar": content.getvalue(),
-    }  # fmt: skip
-    with tarfile.open(path, "w") as archive:
-        for name, data in parts.items():
-            entry = tarfile.TarInfo(name)
-            entry.size = len(data)
-            archive.addfile(entry, io.BytesIO(data))

@@ -171,6 +171,9 @@ def test_doctor_says_what_is_missing(tmp_path: Path) -> None:
 
             world.api.on_request("POST", "dryRun=All", refuse)
             assert (await doctor(world))["pods"] == ("warn", f"tasks cannot start in ffd: {account}")
+            assert "sdk" not in found
+            world.api.withheld = {"configmaps"}
+            assert (await doctor(world))["sdk"][1].startswith("may not create configmaps in ffd: `call`")
             world.api.withheld = {"services", "nodes"}
             found = await doctor(world)
             assert found["rights"] == ("fail", "may not create services, list nodes, watch nodes")

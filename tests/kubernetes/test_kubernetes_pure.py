@@ -190,7 +190,7 @@ def test_resources_are_those_of_the_order() -> None:
     bound = {"memory": str((1 << 30) + (1 << 20)), "nvidia.com/gpu": "8", "rdma/hca": "1"}
     assert container["resources"] == {"requests": {"cpu": "1500m", **bound}, "limits": bound}
     assert [one["key"] for one in pod["spec"]["tolerations"]] == ["nvidia.com/gpu", "mine"]
-    assert {one["mountPath"] for one in container["volumeMounts"]} == {"/ffd/home", "/dev/shm"}
+    assert {one["mountPath"] for one in container["volumeMounts"]} == {"/ffd/home", "/ffd/sdk", "/dev/shm"}
 
 
 def test_a_token_can_be_where_others_do_not_see_it() -> None:
@@ -208,13 +208,13 @@ def test_volumes_are_claims_that_the_project_may_use() -> None:
     volumes = (Volume("datasets", "/data", "c4", True), Volume("team.x", "/x"), Volume("datasets", "/all"))
     pod = pod_of(settings, order_of(volumes=volumes, keeps_checkpoint=True), 0, {})
     (container,) = pod["spec"]["containers"]
-    assert container["volumeMounts"][2:] == [
+    assert container["volumeMounts"][3:] == [
         {"name": "claim-0", "mountPath": "/data", "readOnly": True, "subPath": "c4"},
         {"name": "claim-1", "mountPath": "/x", "readOnly": False},
         {"name": "claim-0", "mountPath": "/all", "readOnly": False},
     ]
     claims = {one["name"]: one.get("persistentVolumeClaim", {}).get("claimName") for one in pod["spec"]["volumes"]}
-    assert claims == {"home": None, "checkpoints": "saved", "claim-0": "datasets", "claim-1": "team.x"}
+    assert claims == {"home": None, "sdk": None, "checkpoints": "saved", "claim-0": "datasets", "claim-1": "team.x"}
     with pytest.raises(Unstartable, match="the project team may not use the volume claim saved"):
         pod_of(settings, order_of(volumes=(Volume("saved", "/x"),)), 0, {})
 
@@ -318,7 +318,7 @@ def test_a_gang_is_bound_to_its_nodes_and_waits_for_all() -> None:
 @pytest.mark.parametrize(
     ("fields", "message"),
     [
-        ({"function": "mine:f", "argv": ()}, "`call` does not run on Kubernetes"),
+        ({"function": "mine:f", "argv": (), "with_": {"a": "é" * 70_000}}, "`with` is over 128 KiB"),
         ({"launcher": "mpi", "places": (Place("a"), Place("b"))}, "use torchrun for more"),
         ({"resources": Resources(gpu_count=1, gpu_millis=500)}, "a part of a GPU cannot be had"),
         ({"argv": ("a\0b",)}, "the command holds a NUL"),

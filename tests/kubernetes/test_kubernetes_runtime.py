@@ -54,6 +54,47 @@ async def test_a_node_without_room_is_given_up(world: KubernetesWorld) -> None:
 
 
 @in_cluster
+async def test_a_pod_that_stays_pending_without_a_fault_is_given_up(world: KubernetesWorld) -> None:
+    with_settings(world, pending_ms=50)
+    async with opened(world) as watched:
+        told = await end_of(watched, world, Life(fault="ContainerCreating"))
+    assert isinstance(told, LaunchFailed) and told.kind == "launch"
+    assert told.message.startswith("its pod was pending for longer than kubernetes.pending_ms: its node ")
+
+
+@in_cluster
+async def test_the_service_of_gangs_is_created_after_a_failed_try(world: KubernetesWorld) -> None:
+    async def refuse(request: web.Request) -> web.Response:
+        return refusal(503, "ServiceUnavailable", "not now")
+
+    async with opened(world) as watched:
+        world.api.on_request("POST", "/services", refuse)
+        with pytest.raises(Unavailable):
+            await watched.launch(world.order(A, Wish(waits=True), 2))
+        await launched_waiting(watched, world, A, 2)
+    assert "/api/v1/namespaces/ffd/services/ffd" in world.api.objects
+
+
+@in_cluster
+async def test_the_first_inventory_counts_the_peak_of_foreign_pods(world: KubernetesWorld) -> None:
+    async def refuse(request: web.Request) -> web.Response:
+        return refusal(503, "ServiceUnavailable", "not now")
+
+    def asks(cpu: str, gpus: str = "0", **more: str) -> dict[str, object]:
+        return {"name": "c", "image": "any", "resources": {"requests": {"cpu": cpu, "nvidia.com/gpu": gpus}}, **more}
+
+    spec = {
+        "nodeName": "node-0000", "initContainers": [asks("1", restartPolicy="Always"), asks("500m", gpus="4")],
+        "containers": [asks("2", gpus="1")], "overhead": {"cpu": "250m"}, "resources": {"requests": {"memory": "1Gi"}},
+    }  # fmt: skip
+    await world.nodes.call("POST", PODS, {"metadata": {"name": "other"}, "spec": spec})
+    world.api.on_request("GET", "Succeeded", refuse)  # the list of foreign pods comes after that of the nodes
+    async with opened(world) as watched:
+        taken = (await watched.runtime.inventory())[0].others
+    assert (taken.cpu_millis, taken.gpu_count, taken.memory_bytes) == (3_250, 4, 1 << 30)
+
+
+@in_cluster
 async def test_what_a_pod_waits_for_can_be_asked(world: KubernetesWorld) -> None:
     async with opened(world) as watched:
         order = world.order(A, Wish())

@@ -1,6 +1,6 @@
 """What only a node shows that really runs containers: the pods of a gang find each other by name, on two nodes; a
-directory that a task leaves in a volume is registered, and found by the next one; and no line of a log is lost when the
-node rotates it, nor when somebody deletes the pod."""
+directory that a task leaves in a volume is registered, and found by the next one; an image with a bare Python has
+the SDK; and no line of a log is lost when the node rotates it, nor when somebody deletes the pod."""
 
 from __future__ import annotations
 
@@ -19,17 +19,19 @@ import conftest  # noqa: F401  (for `harness`, also in the namespaces)
 import pytest
 from control_plane import ControlPlane, NotInstalled
 from harness import RealDaemon
-from real_nodes import GATEWAY, IMAGE, NAMESPACES, programs, real_cluster
+from images import BUSYBOX, PYTHON
+from real_nodes import GATEWAY, NAMESPACES, programs, real_cluster
 from test_kubernetes_daemon import until_succeeded
 
 from ffd.client.client import Client
 
 CONFIG = Path(__file__).parents[2] / "config" / "kubernetes"
-LIMIT_S = 100
-LINES_COUNT, PARTS_COUNT = 45_000, 3
+LIMIT_S = 400  # it takes about a minute
+LINES_COUNT, PARTS_COUNT = 60_000, 4
 PART_COUNT = LINES_COUNT // PARTS_COUNT  # more than a node keeps in one file
 REST_S = 4  # between two parts: the node looks at its files every 3 s
 PORT = 7000
+DAEMON = f"grpcs://{GATEWAY}:7443"
 MEET = """
 if [ $FFD_RANK = 0 ]; then
   hostname | nc -l -p $MASTER_PORT
@@ -56,6 +58,14 @@ cd "${{ tasks.keep.artifacts.shards.uri }}"
 sum=$(find -L . -type f -exec sha256sum {} + | LC_ALL=C sort | sha256sum)
 test "${sum%% *} $(cat a b)" = "${{ tasks.keep.artifacts.shards.sha256 }} 1"
 """
+WORK = """
+import ffd
+def work(size):
+    ffd.barrier("both")
+    assert ffd.save_checkpoint({"step": 1})
+    return {"text": "x" * size}  # more than $FFD_OUTPUT holds
+"""
+READ = "import ffd; assert ffd.get_input('work.text') == 'x' * 10_000 and 'sdk.zip' in ffd.__file__"
 VOLUMES = [{"claim": "runs", "mount": "/runs"}]
 DOCUMENT = {
     "name": "real",
@@ -67,7 +77,16 @@ DOCUMENT = {
             "artifacts": {"shards": {"path": "/runs/$FFD_RUN/shards"}},
         },
         "check": {"run": CHECK, "volumes": VOLUMES},
-        "count": {"run": COUNT, "needs": ["meet"], "retry": {"max": 2}},
+        "work": {
+            "image": PYTHON,
+            "call": "mine:work",
+            "with": {"size": 10_000},
+            "files": {"mine.py": WORK},
+            "gang": 2,
+            "outputs": {"text": "string"},
+        },
+        "read": {"image": PYTHON, "command": ["python3", "-c", READ], "needs": ["work"]},
+        "count": {"run": COUNT, "needs": ["meet", "read"], "retry": {"max": 2}},
     },
 }
 
@@ -76,12 +95,15 @@ DOCUMENT = {
 def test_gangs_meet_and_logs_are_whole_on_real_nodes(tmp_path: Path) -> None:
     if os.geteuid() or shutil.which("unshare") is None:
         pytest.skip("only root can run nodes, with unshare of util-linux")
+    trial = subprocess.run(["unshare", *NAMESPACES, "ip", "link", "add", "type", "bridge"], capture_output=True)
+    if trial.returncode:
+        pytest.skip(f"nodes need namespaces and a bridge: {trial.stderr.decode().strip()}")
     try:
         programs()
     except NotInstalled as why:
         pytest.skip(str(why))
     command = ["unshare", *NAMESPACES, sys.executable, __file__, str(tmp_path)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S)
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=LIMIT_S)
     _forget_groups(tmp_path)
     assert done.returncode == 0, done.stderr[-5000:]
 
@@ -101,13 +123,20 @@ def main(folder: Path) -> None:
         plane.kubectl("wait", "--for=create", "--timeout=60s", "-n", "ffd", "serviceaccount/default")
         (folder / "volume.json").write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": volume(folder)}))
         plane.kubectl("apply", "-f", str(folder / "volume.json"))
-        config = folder / "ffd.toml"
+        config, kubeconfig = folder / "ffd.toml", plane.access_of_daemon(folder / "kubeconfig")
         config.write_text(
-            f'[daemon]\nruntime = "kubernetes"\n'
-            f'[kubernetes]\nkubeconfig = "{plane.kubeconfig}"\nnamespace = "ffd"\nimage = "{IMAGE}"\n'
-            'claims = ["runs"]\n'
+            f'[daemon]\nruntime = "kubernetes"\nadvertise_to_tasks = "{DAEMON}"\n'
+            'tls_cert = "tls.crt"\ntls_ca = "tls.crt"\ntls_key = "tls.key"\ntokens_file = "tokens.toml"\n'
+            f'[kubernetes]\nkubeconfig = "{kubeconfig}"\nnamespace = "ffd"\nimage = "{BUSYBOX}"\n'
+            'claims = ["runs"]\npod_tokens = true\n'
         )
-        anyio.run(run_document, plane, RealDaemon(folder / "d", "--config", str(config)), folder)
+        certify = (
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=ffd "
+            f"-addext subjectAltName=IP:{GATEWAY} -keyout tls.key -out tls.crt"
+        )
+        subprocess.run(certify.split(), check=True)
+        subprocess.run([sys.executable, "-m", "ffd.cli.main", "daemon", "token", "me", "--config", config], check=True)
+        anyio.run(run_document, plane, RealDaemon(folder / "d", "--config", str(config), "--listen", DAEMON), folder)
 
 
 def volume(folder: Path) -> list[dict[str, Any]]:

@@ -69,6 +69,7 @@ async def check_cluster(settings: KubernetesSettings, projects: tuple[str, ...] 
                 checks = await BACKENDS[settings.gang_backend].check(api, settings, namespace)
                 found += [one for one in checks if pods.namespace or one.verdict != "ok"]
             found += await _refused(api, settings, pods, projects)
+            found += await _sdk(api, spaces)
             found += await _tokens(api) if settings.pod_tokens else []
             found += await _nodes(api, settings)
         return found
@@ -139,6 +140,18 @@ async def _refused(api: Api, settings: KubernetesSettings, pods: Pods, projects:
             if isinstance(meaning_of(error), Refused):  # else it is a quota that is used up, or a right: see `rights`
                 found.append(Finding("pods", "warn", f"tasks cannot start in {namespace}: {error.message}"))
     return found
+
+
+async def _sdk(api: Api, spaces: tuple[str, ...]) -> list[Finding]:
+    """A namespace that takes no pods at all is reported under `rights`."""
+    without = [
+        namespace
+        for namespace in spaces
+        if not await _may(api, "create", "configmaps", namespace) and await _may(api, "create", "pods", namespace)
+    ]
+    detail = f"may not create configmaps in {', '.join(without)}: `call` and `import ffd` need ffd in the image there"
+    hint = "apply config/kubernetes again, and its folder `tenant` for each tenant's namespace"
+    return [Finding("sdk", "warn", detail, hint)] if without else []
 
 
 def _said(rights: list[tuple[str, str]]) -> str:

@@ -202,6 +202,8 @@ def _waiting(pod: Pod, state: ContainerState) -> Fate:
         if condition.type == "PodScheduled" and condition.reason == "Unschedulable":
             kind = "error" if NO_CLAIM.search(condition.message) else "launch"
             return Fate("waiting", kind=kind, message=_joined("its node cannot take it", "", _lacks(condition.message)))
+    if reason == "ContainerCreating":
+        return Fate("waiting", message="its node is pulling its image, or setting up its volumes and network")
     return Fate("waiting")
 
 

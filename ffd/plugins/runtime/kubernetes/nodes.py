@@ -19,7 +19,7 @@ from functools import lru_cache
 from ffd.core.model import Node, Use
 from ffd.errors import PluginError
 from ffd.plugins.runtime.kubernetes.api import Api
-from ffd.plugins.runtime.kubernetes.objects import ForeignPod, KubeNode
+from ffd.plugins.runtime.kubernetes.objects import ForeignPod, ForeignSpec, KubeNode
 from ffd.plugins.runtime.kubernetes.pod import MIG, OWNER
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
@@ -67,12 +67,31 @@ def quantity(text: str) -> Decimal:
     return Decimal(number) * SUFFIXES[text[len(number) :]]
 
 
-def use_of(requests: Iterable[dict[str, str]], gpu_resource: str) -> Use:
-    """What one pod takes of its node."""
+def requests_of(spec: ForeignSpec) -> list[dict[str, str]]:
+    """What the scheduler of Kubernetes adds up for a pod: its peak, and the overhead of its runtime. Init containers
+    run one at a time, beside the sidecars that started before them. A request of the whole pod replaces the peak."""
+    sidecars: list[dict[str, str]] = []
+    stages = []
+    for container in spec.init_containers:
+        stages.append(_total([*sidecars, container.resources.requests]))
+        if container.restart_policy == "Always":
+            sidecars.append(container.resources.requests)
+    stages.append(_total([*sidecars, *(container.resources.requests for container in spec.containers)]))
+    peak = {name: f"{max(stage.get(name, Decimal(0)) for stage in stages):f}" for one in stages for name in one}
+    return [peak | spec.resources.requests, spec.overhead]
+
+
+def _total(requests: Iterable[dict[str, str]]) -> dict[str, Decimal]:
     total: dict[str, Decimal] = {}
     for request in requests:
         for name, text in request.items():
             total[name] = total.get(name, Decimal(0)) + quantity(text)
+    return total
+
+
+def use_of(requests: Iterable[dict[str, str]], gpu_resource: str) -> Use:
+    """What one pod takes of its node."""
+    total = _total(requests)
     return Use(
         cpu_millis=int(total.get("cpu", 0) * 1000), memory_bytes=int(total.get("memory", 0)),
         disk_bytes=int(total.get("ephemeral-storage", 0)), slot_count=1, gpu_count=int(total.get(gpu_resource, 0)),
@@ -146,14 +165,16 @@ class Nodes:
             "labelSelector": f"{OWNER}!={settings.name}",
             "fieldSelector": "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed",
         }
-        self._others = Reflector(api, "/api/v1/pods", ForeignPod, self._see_taker, query)
+        self.others = Reflector(api, "/api/v1/pods", ForeignPod, self._see_taker, query)
 
     async def follow_others(self) -> None:
         """Until cancelled. Without the right to see them, what they take is found out by being refused."""
         try:
-            await self._others.run()
+            await self.others.run()
         except PluginError as error:
             _log.warning("room that pods of others take is not known: %s", error.message)
+        finally:
+            self.others.is_synced.set()
 
     def all(self) -> tuple[Node, ...]:
         """As of now, sorted by name."""
@@ -192,8 +213,7 @@ class Nodes:
         takers = self._takers.setdefault(node, {})
         before = takers.pop(key, None)
         if is_there:
-            requests = [container.resources.requests for container in pod.spec.containers]
-            takers[key] = use_of(requests, self._settings.gpu_resource)
+            takers[key] = use_of(requests_of(pod.spec), self._settings.gpu_resource)
         if takers.get(key) != before:
             self._changes(node)
 

@@ -121,11 +121,15 @@ class Requirements(Read, frozen=True, gc=False):
 
 class Container(Read, frozen=True, gc=False):
     resources: Requirements = Requirements()
+    restart_policy: str = ""  # Always: an init container that keeps running, a sidecar
 
 
 class ForeignSpec(Read, frozen=True, gc=False):
     node_name: str = ""
     containers: tuple[Container, ...] = ()
+    init_containers: tuple[Container, ...] = ()
+    resources: Requirements = Requirements()  # of the whole pod
+    overhead: dict[str, str] = {}
 
 
 class ForeignPod(Read, frozen=True, gc=False):

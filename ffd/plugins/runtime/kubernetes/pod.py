@@ -7,6 +7,7 @@ a `template` adds is the operator's, and of a few kinds (`settings.PodTemplate`)
     $FFD_CHECKPOINT_DIR  /ffd/checkpoint: a folder of the volume claim, else it goes with the pod, too
     $FFD_TOKEN_FILE      /ffd/identity/token, with kubernetes.pod_tokens: who has it may act for the task
     $FFD_RUN_DIR         /ffd/run: a folder of the volume claim for it, if there is one
+    the SDK              /ffd/sdk (`sdk_volume`), added to the PYTHONPATH that the image has
     volumes              claims by name, of those that the project may use: never a path of the node
 
 A pod is named by attempt and rank, so that it can be made only once. Its finalizer keeps it, and how it ended, until
@@ -21,6 +22,8 @@ import re
 import shlex
 from typing import Any
 
+import msgspec
+
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.spec import WHOLE_MILLIS
@@ -29,6 +32,7 @@ from ffd.plugins import rights
 from ffd.plugins.ports import TASK_AUDIENCE
 from ffd.plugins.runtime.artifacts import registering
 from ffd.plugins.runtime.kubernetes.fate import BARRED, CONTAINER
+from ffd.plugins.runtime.kubernetes.sdk_volume import SDK_DIR, sdk_map
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PodTemplate
 from ffd.plugins.runtime.prepare import SHELL_WAITS, Unstartable
 
@@ -46,6 +50,15 @@ ARTIFACT_BYTES = 100  # of it that one takes beside its name and path: size, che
 FILE_BYTES = 128 << 10  # one variable or argument; Linux takes no longer one
 MIG = "nvidia.com/mig-"
 SHELL = 'if command -v bash >/dev/null; then exec bash -euo pipefail -c "$1"; else exec sh -eu -c "$1"; fi'
+# Only a program in the container knows the image's PYTHONPATH: a shell extends it, or Python where there may be none.
+SDK_BY_SHELL = f'export PYTHONPATH="${{PYTHONPATH:+$PYTHONPATH:}}{SDK_DIR}"\n'
+SDK_BY_PYTHON = (
+    "import os, sys; "
+    f"os.environ['PYTHONPATH'] = ':'.join(filter(None, [os.getenv('PYTHONPATH'), '{SDK_DIR}'])); "
+    "os.execvp(sys.argv[1], sys.argv[1:])"
+)
+SHELLS = ("sh", "bash", "/bin/sh", "/bin/bash")
+PYTHON = re.compile(r"(.*/)?python[\d.]*")
 BASE_ENV = {"PYTHONUNBUFFERED": "1", "HOME": HOME, "LOGNAME": "ffd"}
 
 Key = tuple[AttemptId, int]
@@ -182,13 +195,13 @@ def _closed(user_id: int, more: tuple[str, ...] = ()) -> dict[str, Any]:
 
 def _command(settings: KubernetesSettings, order: Launch) -> list[str]:
     torchrun = ("torchrun",) if order.launcher == "torchrun" else ()
-    if order.function:
-        raise Unstartable("`call` does not run on Kubernetes: give the program as `run` or `command`")
     if order.launcher == "mpi" and len(order.places) > 1:
         raise Unstartable("`launcher: mpi` runs on one node of Kubernetes only: use torchrun for more")
     if order.script:
         script = " ".join((*torchrun, order.script.lstrip())) if torchrun else order.script
         words: tuple[str, ...] = ("/bin/sh", "-c", SHELL, "sh", SHELL_WAITS + script)
+    elif order.function:
+        words = (*(torchrun or ("python3",)), "-m", "ffd.sdk.call", order.function)
     else:
         words = (*torchrun, *order.argv)
     if order.launcher == "mpi":
@@ -196,15 +209,24 @@ def _command(settings: KubernetesSettings, order: Launch) -> list[str]:
     if not words or any("\0" in word for word in words):
         raise Unstartable("the command holds a NUL" if words else "there is no command to run")
     artifacts = order.artifacts()
-    if sum(len(name) + len(place) + ARTIFACT_BYTES for name, place in artifacts.items()) > OUTPUT_BYTES:
+    if _output_bytes(order) <= 0:
         raise Unstartable("these are more artifacts than a pod can tell of (4 KiB): put files into one directory")
     words = registering(words, artifacts, order.idle_ms, _kept(settings, order))
     first = _first(order)
-    if first:
-        words = ("/bin/sh", "-euc", f'{first}exec "$@"', "sh", *words)
+    if first or words[0] in SHELLS:
+        words = ("/bin/sh", "-euc", f'{first}{SDK_BY_SHELL}exec "$@"', "sh", *words)
+    elif words[0] == "torchrun":
+        words = ("python3", "-Sc", SDK_BY_PYTHON, *words)
+    elif PYTHON.fullmatch(words[0]):
+        words = (words[0], "-Sc", SDK_BY_PYTHON, *words)
     if max(map(len, words)) > FILE_BYTES:
         raise Unstartable("the script is longer than Linux takes (128 KiB): put it into the image")
     return [_literal(word) for word in words]
+
+
+def _output_bytes(order: Launch) -> int:
+    """What the program may write to $FFD_OUTPUT. Its artifacts are added there, and a full file counts as cut."""
+    return OUTPUT_BYTES - 1 - sum(len(name) + len(place) + ARTIFACT_BYTES for name, place in order.artifacts().items())
 
 
 def _kept(settings: KubernetesSettings, order: Launch) -> list[str]:
@@ -213,8 +235,10 @@ def _kept(settings: KubernetesSettings, order: Launch) -> list[str]:
 
 
 def _first(order: Launch) -> str:
-    """What a shell does before: variables that extend one of the image, and `files`."""
+    """What a shell does before: variables that extend one of the image, the arguments of a `call`, and `files`."""
     lines = [f"export {name}={_extended(name, value)}" for name, value in order.env.items() if _extends(name, value)]
+    if order.function:
+        lines += ['printf %s "$FFD_WITH" > "$FFD_WITH_FILE"', "unset FFD_WITH"]
     if order.files and not order.workdir:
         lines.append('[ -w . ] || cd "$HOME"')  # most images keep their directory from who is not root
     for number, name in enumerate(order.files):
@@ -251,6 +275,13 @@ def _env(settings: KubernetesSettings, order: Launch, rank: int, credentials: di
     if settings.pod_tokens and found.pop("FFD_TOKEN", ""):
         found["FFD_TOKEN_FILE"] = f"{IDENTITY}/{TOKEN}"
     found |= {"FFD_RANK": str(rank), "FFD_OUTPUT": OUTPUT, "FFD_SPOOL_DIR": HOME}
+    found["FFD_OUTPUT_BYTES"] = str(_output_bytes(order))
+    if order.function:
+        arguments = msgspec.json.encode(order.with_)
+        if len(b"FFD_WITH=" + arguments) >= FILE_BYTES:
+            raise Unstartable("`with` is over 128 KiB, the limit in a pod: read large values with ffd.get_input")
+        found |= {"FFD_WITH": arguments.decode(), "FFD_WITH_FILE": f"{HOME}/.with.json"}
+        found["FFD_OUTPUT_NAMES"] = ",".join(order.outputs)
     found["FFD_CHECKPOINT_DIR"] = order.checkpoint_path or CHECKPOINTS
     if settings.run_claim:
         found["FFD_RUN_DIR"] = RUN_DIR
@@ -315,7 +346,7 @@ def _resources(settings: KubernetesSettings, order: Launch) -> dict[str, Any]:
 
 
 def _mounts(settings: KubernetesSettings, order: Launch) -> list[tuple[str, str, dict[str, Any]]]:
-    found: list[tuple[str, str, dict[str, Any]]] = [("home", HOME, {})]
+    found: list[tuple[str, str, dict[str, Any]]] = [("home", HOME, {}), ("sdk", SDK_DIR, {"readOnly": True})]
     if settings.pod_tokens:
         found.append(("identity", IDENTITY, {"readOnly": True}))
     attempt = order.attempt
@@ -342,6 +373,7 @@ def _claims(order: Launch) -> dict[str, str]:
 def _volumes(settings: KubernetesSettings, order: Launch) -> list[dict[str, Any]]:
     sources: dict[str, dict[str, Any]] = {
         "home": {"emptyDir": {}},
+        "sdk": {"configMap": {"name": sdk_map()["metadata"]["name"], "optional": True}},  # most tasks run without it
         "shm": {"emptyDir": {"medium": "Memory", "sizeLimit": str(order.resources.shm_bytes)}},
         "checkpoints": {"emptyDir": {}},
         "identity": {

@@ -6,7 +6,9 @@ Called by `runtime`. Never here: what a pod has in it (`pod`), what becomes of i
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import time
 from typing import Any
 
 from ffd.errors import PluginError, Unavailable
@@ -15,11 +17,13 @@ from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.objects import Pod
 from ffd.plugins.runtime.kubernetes.pod import FINALIZER, Key, key_of, name_of, service_of
 from ffd.plugins.runtime.kubernetes.refusal import meaning_of, no_right
+from ffd.plugins.runtime.kubernetes.sdk_volume import sdk_map
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 
 API = "/api/v1"
 STRATEGIC_PATCH = "application/strategic-merge-patch+json"  # can take one element out of a list
 NO_FINALIZERS = {"metadata": {"$deleteFromPrimitiveList/finalizers": [FINALIZER]}}  # those of others stay
+RECREATE_S = 60.0  # what pods share may have been deleted, or ffd may have been granted the right to create it
 
 _log = logging.getLogger(__name__)
 
@@ -44,7 +48,8 @@ class Pods:
         self._settings = settings
         self._home = home
         self.rule = settings.namespace or home
-        self._with_service: set[str] = set()  # namespaces
+        self._shared: dict[str, tuple[float, str]] = {}  # by collection: when to create it again, the last refusal
+        self._sharing: dict[str, asyncio.Lock] = {}
         self.namespace = "" if TENANT in self.rule else self.rule
         self.path = collection(API, self.namespace, "pods")
 
@@ -106,12 +111,26 @@ class Pods:
         return Unavailable(error.message)
 
     async def name_replicas(self, namespace: str) -> None:
-        """Make the service that gives the replicas of gangs their names, once."""
-        if namespace in self._with_service:
-            return
-        self._with_service.add(namespace)
-        try:
-            await self._api.call("POST", collection(API, namespace, "services"), Pod, service_of(self._settings))
-        except Refused as error:
-            if error.status != 409:
-                _log.warning("replicas of gangs find each other only if there is a service: %s", error.message)
+        """Create the service that gives the replicas of gangs their names."""
+        path = collection(API, namespace, "services")
+        await self._share(path, service_of(self._settings), "replicas of gangs cannot find each other by name")
+
+    async def provide_sdk(self, namespace: str) -> None:
+        """Create the ConfigMap that pods mount."""
+        path = collection(API, namespace, "configmaps")
+        await self._share(path, sdk_map(), "`call` and `import ffd` work only in images that have ffd installed")
+
+    async def _share(self, path: str, body: dict[str, Any], without: str) -> None:
+        """Create what all pods of a namespace share. A refusal stops no task: `without` says what it costs."""
+        async with self._sharing.setdefault(path, asyncio.Lock()):
+            due_s, last_refusal = self._shared.get(path, (0.0, ""))
+            if time.monotonic() < due_s:
+                return
+            refusal = ""
+            try:
+                await self._api.call("POST", path, Pod, body)
+            except Refused as error:
+                refusal = "" if error.status == 409 else error.message
+            if refusal and refusal != last_refusal:
+                _log.warning("%s: %s", without, refusal)
+            self._shared[path] = time.monotonic() + RECREATE_S, refusal

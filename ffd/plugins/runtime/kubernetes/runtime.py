@@ -13,6 +13,7 @@ means (`fate`), what is sent (`pod`), how a gang starts together (`gang`).
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import math
 import time
@@ -47,6 +48,7 @@ from ffd.plugins.runtime.prepare import Unstartable
 from ffd.plugins.runtime.remains import Outputs, parse_outputs, tail_of
 
 ANSWER_S = 20.0
+OTHERS_S = 5.0  # the first inventory waits so long for the pods of others: their GPUs would look free
 RETRY_S = 1.0
 TOO_LARGE = "$FFD_OUTPUT has 4 KiB or more, which Kubernetes does not keep: set large outputs with the SDK"
 
@@ -69,7 +71,13 @@ class Replica(msgspec.Struct, eq=False):
     is_forgotten: bool = False
     verdict: LaunchFailed | None = None
     told: AnyReport | None = None
-    patience: asyncio.TimerHandle | None = None
+    patience: asyncio.TimerHandle | None = None  # since a fault keeps it from starting
+    pending: asyncio.TimerHandle | None = None  # since no gate holds it
+
+    def cancel_timers(self) -> None:
+        for timer in (self.patience, self.pending):
+            if timer is not None:
+                timer.cancel()
 
 
 class KubernetesRuntime:
@@ -105,7 +113,7 @@ class KubernetesRuntime:
         offers = {name: template.offer() for name, template in settings.templates.items()}
         return Capabilities(
             runs_images=True, has_files=False, keeps_logs=True, claims=settings.claims, secrets=settings.secrets,
-            templates=offers, needs_image=not settings.image, runs_functions=False, shares_gpus=False, spans_mpi=False,
+            templates=offers, needs_image=not settings.image, shares_gpus=False, spans_mpi=False,
         )  # fmt: skip
 
     @staticmethod
@@ -156,6 +164,8 @@ class KubernetesRuntime:
         if self._failure is not None:
             raise self._failure
         if self._is_adopting:
+            with contextlib.suppress(TimeoutError):  # in a large cluster they may come later
+                await asyncio.wait_for(self._nodes.others.is_synced.wait(), OTHERS_S)
             self._nodes.all()  # what is known now is no change
             self._is_adopting = False
 
@@ -212,14 +222,17 @@ class KubernetesRuntime:
                 replica.is_start_told = True
                 if not self._is_adopting:
                     self._tell_start(replica)
-        if fate.stage != "waiting" and replica.patience is not None:
-            replica.patience.cancel()
+        if fate.stage != "waiting":
+            replica.cancel_timers()
         if fate.stage == "ended":
             replica.is_over = True
             self._start(self._end(replica))
         elif fate.stage == "waiting":
             if fate.kind:
                 self._lose_patience(replica)
+            if replica.pending is None and not replica.pod.spec.scheduling_gates:
+                wait_s = self._settings.pending_ms / 1000
+                replica.pending = asyncio.get_running_loop().call_later(wait_s, self._expire, replica)
             if replica.node and not replica.is_let_go and self._gangs.release(replica.pod, replica.node):
                 self._start(_until_done(lambda: self._let_go(replica)))
 
@@ -236,6 +249,13 @@ class KubernetesRuntime:
         replica.patience = None
         if fate.stage == "waiting" and fate.kind:
             self._end_waiting(replica, fate.kind, self._lacks(replica))
+
+    def _expire(self, replica: Replica) -> None:
+        """Kubernetes reports no fault for a volume that never mounts, or a scheduler that is down."""
+        if replica.fate.stage == "waiting":
+            silent = "its node did not start it" if replica.pod.spec.node_name else "Kubernetes did not schedule it"
+            why = f"its pod was pending for longer than kubernetes.pending_ms: {self._lacks(replica) or silent}"
+            self._end_waiting(replica, replica.fate.kind or "launch", why)
 
     def _refuse(self, gang: str, why: str) -> None:
         """Who lets gangs start will never let this one."""
@@ -322,7 +342,13 @@ class KubernetesRuntime:
         self._unmade.pop(order.attempt, None)
         if missing:
             given = self._reachable(credentials())
-            await _all([self._launch(order, rank, given) for rank in missing])
+            try:
+                await self._pods.provide_sdk(self._pods.namespace_of(order.project))
+                await _all([self._launch(order, rank, given) for rank in missing])
+            except Unavailable as error:  # no quota, or no answer
+                self._unmade[order.attempt] = error.message
+                _log.warning("a pod waits to be made: %s", error.message)
+                raise
         await self._assemble(order)
 
     async def _launch(self, order: Launch, rank: int, credentials: dict[str, str]) -> None:
@@ -331,10 +357,6 @@ class KubernetesRuntime:
             pod = pod_of(self._settings, order, rank, credentials)
             self._gangs.prepare(pod, order, rank)
             await self._make(key, pod, order.project)
-        except Unavailable as error:  # no quota, or no answer
-            self._unmade[order.attempt] = error.message
-            _log.warning("a pod waits to be made: %s", error.message)
-            raise
         except Unstartable as fault:
             self._tell(LaunchFailed(*key, "error", str(fault), _now_ms()))
         except Refused as error:
@@ -485,8 +507,7 @@ class KubernetesRuntime:
         """Stop watching: pods go on."""
         for ranks in self._attempts.values():
             for replica in ranks.values():
-                if replica.patience is not None:
-                    replica.patience.cancel()
+                replica.cancel_timers()
         for task in tuple(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -71,6 +71,7 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True):
     rdma_resource: str = "rdma/hca"  # what it calls an RDMA device
     tolerate: tuple[str, ...] = ("nvidia.com/gpu",)  # taints that keep no pod away
     patience_ms: int = 120_000  # how long a pod may lack its image or its room before that counts as a failure
+    pending_ms: int = 3_600_000  # how long a pod may take to start when Kubernetes reports no fault, pull included
     lost_ms: int = 20_000  # how long a node may be unreachable before what runs there counts as lost
     log_streams_count: int = 500  # logs that are followed at once; others are read when their replica has ended
 
