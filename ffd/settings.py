@@ -112,7 +112,7 @@ class LocalSettings(Group, frozen=True, kw_only=True):
     """The runtime `local`: processes of this machine."""
 
     slot_count: int = 0  # replicas at once on this machine; 0 = from its processors
-    allow_shared_store: bool = False  # lead on a store that others share; only where all daemons are on this machine
+    allow_shared_store: bool = False  # lead on a store that others share; all daemons need one machine and state_dir
     secrets_dir: str = ""  # holds a file NAME/KEY for each secret; "" = `secrets` beside the user's configuration
 
 

@@ -65,6 +65,7 @@ def doctor(session: Session, config: str | None, form: str) -> int:
     findings = [check(there) for check in CHECKS]
     if settings:
         findings += [_addresses(settings), *_named(settings), *_plugins(settings, _projects(session, there))]
+        findings += _store(settings)
     findings.append(_daemon(session, there))
     columns = [
         Column("CHECK", lambda finding: finding.check),
@@ -118,6 +119,26 @@ def _named(settings: Settings) -> list[Finding]:
         if name in SECRET and found.st_mode & closed_to(found.st_uid):
             findings.append(Finding(check, SECRET[name], f"{path} can be read by others", f"chmod 600 {path}"))
     return findings
+
+
+def _store(settings: Settings) -> list[Finding]:
+    """Does the chosen store fit the other settings?"""
+    from ffd.daemon.wire import refuse_shared
+    from ffd.plugins import optional, registry
+
+    daemon, database = settings.daemon, settings.of_plugin("postgres")
+    if daemon.store == "sqlite" and (database.dsn or database.dsn_file):
+        detail = "[postgres] names a database, but the daemon uses SQLite"
+        return [Finding("store", WARN, detail, 'set daemon.store = "postgres", after `ffd store copy` if it has state')]
+    try:
+        store, runtime = registry.find("store", daemon.store), registry.find("runtime", daemon.runtime)
+    except FfdError:  # `_plugins` reports it
+        return []
+    try:
+        refuse_shared(settings, store, optional.capabilities_of(runtime, settings.of_plugin(daemon.runtime)))
+    except FfdError as error:
+        return [Finding("store", FAIL, error.message, error.hint)]
+    return []
 
 
 def _plugins(settings: Settings, projects: tuple[str, ...]) -> list[Finding]:

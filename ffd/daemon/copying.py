@@ -45,8 +45,8 @@ async def copy(source: CopiedStore, held: Alone, target: CopiedStore, held_targe
         raise Refusal("there is nothing to copy", code="not_found", hint="name the state with --state or --config")
     if there.number and not replace and not await source.has(there):  # else it is an earlier copy
         raise Refusal(
-            f"the target has state of its own: {there.number} commits", code="conflict",
-            hint="copy to an empty one, or give up what it has with --replace",
+            f"the target has state of its own: {there.number} commits; the source has {head.number}", code="conflict",
+            hint="check the direction; then copy to an empty one, or give up what it has with --replace",
         )  # fmt: skip
     given, found = Sums(), Sums()
     async with aclosing(_read(source, given, held)) as pages:

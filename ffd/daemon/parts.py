@@ -5,6 +5,7 @@ and the simulation make others. Never here: choosing or opening any of it.
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -33,3 +34,4 @@ class Parts(msgspec.Struct, frozen=True):
     owner: str
     log: Any
     authority: Authority | None = None  # vouches for the daemon's certificate in tasks
+    accepted_loss: Path | None = None  # exists from --accept-loss until a leader has skipped the lost workflows' ids

@@ -112,7 +112,9 @@ class Reign:
         self._started_number = head.number
         self._runtime = runtime = parts.make_runtime()
         has_forgotten = not head.number and not optional.is_durable(parts.store)
-        self._first = await recovery.look(runtime, parts.settings.daemon.accept_loss or has_forgotten)
+        self._loss = parts.accepted_loss if parts.accepted_loss and parts.accepted_loss.exists() else None
+        is_after_loss = parts.settings.daemon.accept_loss or self._loss is not None or has_forgotten
+        self._first = await recovery.look(runtime, is_after_loss)
         self.open_books(state, head.number)
         self.timers = Timers(parts.clock, self.inbox, self._last_sign)
         self.launcher = Launcher(parts, runtime, self._tenure, self._metrics, self._address)
@@ -156,6 +158,8 @@ class Reign:
     async def _control(self) -> None:
         """The stepping half of the controller: first what was found, then what may be poisoned, one by one."""
         await self._offer(self._first)
+        if self._loss is not None and await self.commits.settled():
+            self._loss.unlink(missing_ok=True)
         suspects = self._poison.suspects
         while suspects:
             await self._offer([suspects.pop(0)])

@@ -215,7 +215,7 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Parts, Token
     runtime_name = settings.daemon.runtime
     store = await _store(settings, stack, clock, log)
     capabilities = _capabilities(settings)  # a wrong name is refused now, not when it first leads
-    _refuse_shared(settings, store, capabilities)
+    refuse_shared(settings, store, capabilities)
     for_logs = {
         **_offered_to(settings, capabilities.logs),
         "is_apart": _keeps_logs_apart(settings, store, capabilities),
@@ -232,6 +232,7 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Parts, Token
         settings=settings, store=store, logs=logs, clock=clock, entropy=entropy, failpoints=Failpoints(), mint=mint,
         make_runtime=lambda: registry.make("runtime", runtime_name, for_runtime), owner=_owner(entropy), log=log,
         authority=Authority(settings.daemon.tls_ca, log) if settings.daemon.tls_ca else None,
+        accepted_loss=_accepted_loss(offered["state_dir"], settings.daemon.accept_loss),
     )  # fmt: skip
     return parts, tokens
 
@@ -289,14 +290,15 @@ def _capabilities(settings: Settings) -> Capabilities:
     return optional.capabilities_of(registry.find("runtime", name), settings.of_plugin(name))
 
 
-def _refuse_shared(settings: Settings, store: Store, capabilities: Capabilities) -> None:
+def refuse_shared(settings: Settings, store: Store, capabilities: Capabilities) -> None:
     """What runs on one machine cannot be taken over by a daemon on another."""
     if optional.is_shared(store) and capabilities.is_of_one_machine and not settings.local.allow_shared_store:
         daemon = settings.daemon
         raise WrongSettings(
             f"the runtime {daemon.runtime} runs tasks on this machine only, and the store {daemon.store} is shared with"
             " daemons on others: they could not take over what runs here", field="daemon.runtime",
-            hint="choose another runtime or store; where all daemons are on this machine set local.allow_shared_store",
+            hint="choose another runtime or store; if all daemons share this machine and one state directory, set"
+            " local.allow_shared_store",
         )  # fmt: skip
 
 
@@ -326,6 +328,19 @@ def _make_state_dir(path: Path) -> None:
         raise PluginError(
             f"cannot make the state directory {path}: {error.strerror}", hint="choose another with --state"
         ) from None
+
+
+def _accepted_loss(state_dir: Path, is_accepted_now: bool) -> Path:
+    """The daemon that accepts a loss may stop before it leads. The next one must still skip the ids of lost workflows,
+    or a new workflow would be given the results that the runtime has kept for a lost one."""
+    path = state_dir / "accepted-loss"
+    if is_accepted_now:
+        try:
+            with path.open("w") as file:
+                os.fsync(file)
+        except OSError as error:
+            raise PluginError(f"cannot write {path}: {error.strerror}", hint="make it writable") from None
+    return path
 
 
 def _owner(entropy: Entropy) -> str:

@@ -25,6 +25,9 @@ def names(kind: str) -> list[str]:
 def find(kind: str, name: str) -> Any:
     """The plugin's class. PluginError: unknown (with near names), or it cannot be imported."""
     found = extensions.places(f"ffd.{kind}")
+    if "://" in name or "=" in name:  # not repeated: it may hold a password
+        hint = f"known: {', '.join(sorted(found))}; the address of a database goes into postgres.dsn"
+        raise WrongSettings(f"expected the name of a {kind}, got an address", hint=hint, field=f"daemon.{kind}")
     if name not in found:
         near = difflib.get_close_matches(name, found, n=1)
         hint = f"did you mean {near[0]}?" if near else f"known: {', '.join(sorted(found))}"

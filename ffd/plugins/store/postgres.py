@@ -91,7 +91,8 @@ class PostgresStore:
     def __init__(self, settings: PostgresSettings, state_dir: Path | str, *, accept_loss: bool = False) -> None:
         self._server = server = Server(settings)
         self._writer, self._leaser, self._readers = Link(server), Link(server), Links(server, READERS_COUNT)
-        self._seen = Seen(HighWater(Path(state_dir).absolute() / "high-water-postgres"))
+        self._mark = HighWater(Path(state_dir).absolute() / "high-water-postgres")
+        self._seen = Seen(self._mark)
         self._accept_loss = accept_loss
         self._candidate = Candidate(NoLock())
         self._format = 0  # of the database, as far as we know
@@ -326,6 +327,7 @@ class PostgresStore:
                 if epoch != lease.epoch:
                     raise story.fenced(lease.epoch, epoch)
                 await self._settle_loss(db)
+                self._mark.refuse_switch(head_of(await last_commit(db)))
             rows = Rows(
                 workflows=_mapping(await db.fetch(schema.LIVE_WORKFLOWS)),
                 tasks={(workflow, task): row for workflow, task, row in await db.fetch(schema.LIVE_TASKS)},

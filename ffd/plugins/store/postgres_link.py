@@ -69,10 +69,15 @@ class Server:
             how = "both postgres.dsn and postgres.dsn_file say" if given.dsn else "nothing says"
             raise WrongSettings(
                 f"{how} where the database is", field="postgres.dsn",
-                hint="set one of them to postgres://USER:PASSWORD@HOST:PORT/DATABASE",
+                hint="put postgres://USER:PASSWORD@HOST:PORT/DATABASE into postgres.dsn, or into a postgres.dsn_file",
             )  # fmt: skip
         if given.dsn:
             return given.dsn
+        if "://" in given.dsn_file or "password=" in given.dsn_file:
+            raise WrongSettings(
+                "postgres.dsn_file is a connection string, not a path", field="postgres.dsn_file",
+                hint="write it into a file and name that, or use postgres.dsn",
+            )  # fmt: skip
         try:
             return Path(given.dsn_file).read_text(encoding="utf-8").strip()
         except (OSError, UnicodeDecodeError) as error:
@@ -112,7 +117,7 @@ class Server:
         except ssl.SSLCertVerificationError as error:  # a ValueError, too
             raise Unavailable(
                 f"{self.name} has a certificate that is not trusted: {error.verify_message}",
-                hint="sslrootcert=FILE in the dsn names that of its authority",
+                hint="the dsn must use a host name of that certificate, and name its authority with sslrootcert=FILE",
             ) from None
         except (ValueError, asyncpg.ClientConfigurationError) as error:
             raise _not_a_dsn(str(error)) from None

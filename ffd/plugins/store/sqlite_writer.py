@@ -225,6 +225,7 @@ class Writer:
             raise WrongSettings(
                 loss, code="lost_commits", hint="restore the newest backup, or continue without them: --accept-loss"
             )
+        self.mark.refuse_switch(head)
 
     # ----------------------------------------------------------------------------------------------------- commit
 

@@ -16,6 +16,7 @@ from ffd.plugins.ports import Head
 DIRECTORY_MODE = 0o700
 FILE_MODE = 0o600
 ZEROS_BYTES = 1 << 20  # written at once
+MARKS = {"high-water": "sqlite", "high-water-postgres": "postgres"}  # which store writes which file
 NETWORK_FILESYSTEMS = frozenset(
     {
         "9p", "afs", "beegfs", "ceph", "cifs", "fuse.beegfs", "fuse.ceph", "fuse.gcsfuse", "fuse.glusterfs",
@@ -139,6 +140,22 @@ class HighWater:
             raise WrongSettings(
                 f"{self._path} is not a high-water mark", code="lost_commits", hint="start without it: --accept-loss"
             ) from None
+
+    def refuse_switch(self, head: Head) -> None:
+        """WrongSettings when this directory was last used with the other store, and that got further than `head`. A
+        leader would kill the tasks that it does not know, and run finished ones again."""
+        own = MARKS[self._path.name]
+        used_ns = self._path.stat().st_mtime_ns if self._path.exists() else 0
+        for name, other in MARKS.items():
+            path = self._path.with_name(name)
+            mark = HighWater(path).read() if other != own else None
+            if mark is not None and mark.number > head.number and path.stat().st_mtime_ns > used_ns:
+                raise WrongSettings(
+                    f"{path.parent} was last used with the store {other}, up to commit {mark.number}, but {own} ends at"
+                    f" commit {head.number}", code="lost_commits", field="daemon.store",
+                    hint=f'run `ffd store copy {other} {own}` first, or set daemon.store = "{other}";'
+                    " to give up that state and its running tasks: --accept-loss",
+                )  # fmt: skip
 
     def raise_to(self, head: Head) -> None:
         """Never lowers it: a leader that was paused may come late. OSError when it cannot be written."""
