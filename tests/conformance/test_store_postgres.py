@@ -88,9 +88,6 @@ def test_a_commit_whose_answer_is_lost_is_made_once(tmp_path: Path, fault: Fault
 
 def test_silence_ends_in_an_error_and_another_may_lead(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The network between the leader and the database is gone: nobody waits for ever, and nothing is made twice."""
-    monkeypatch.setattr(postgres, "WRITE_S", 0.2)
-    monkeypatch.setattr(postgres, "RENEWAL_S", 0.2)
-    monkeypatch.setattr(postgres_link, "CONNECT_S", 0.2)
 
     async def job(dsn: str) -> None:
         async with (
@@ -102,8 +99,12 @@ def test_silence_ends_in_an_error_and_another_may_lead(tmp_path: Path, monkeypat
             await commit(store, lease, added("a"), accepted(1))
             proxy.fault = "silence"
             late = batch(lease.epoch, 2, accepted(2))
-            await raises(Unavailable, store.commit(late))
-            await raises(Unavailable, store.hold(lease.owner, "", TTL_MS, 0, lease.epoch))
+            with monkeypatch.context() as hurried:  # only where no answer can come: a busy machine needs longer
+                hurried.setattr(postgres, "WRITE_S", 0.2)
+                hurried.setattr(postgres, "RENEWAL_S", 0.2)
+                hurried.setattr(postgres_link, "CONNECT_S", 0.2)
+                await raises(Unavailable, store.commit(late))
+                await raises(Unavailable, store.hold(lease.owner, "", TTL_MS, 0, lease.epoch))
             assert isinstance(await other.hold("other", "", TTL_MS, 0), LeaseInfo)
             taken = await other.hold("other", "", TTL_MS, TTL_MS)
             assert isinstance(taken, Lease)

@@ -29,7 +29,7 @@ from control_plane import CACHE, ControlPlane, NotInstalled, free_ports
 MODULE = "sigs.k8s.io/kueue"
 VERSION = "v0.17.8"
 FOLDER = CACHE / f"kueue-{VERSION}"
-BUILD_S, START_S = 1_800.0, 60.0
+BUILD_S, START_S = 1_440.0, 60.0  # a build that takes longer leaves CI too little of its 40 minutes
 CONVERTED = ("localqueues", "clusterqueues", "cohorts", "workloads", "multikueueclusters")  # between their versions
 CONCURRENCY = {"Pod": 5, "Workload.kueue.x-k8s.io": 5}  # as it is installed
 NO_CONVERSION = {"strategy": "None"}
@@ -148,3 +148,5 @@ if __name__ == "__main__":
         build()
     except NotInstalled as why:
         sys.exit(str(why))
+    except subprocess.TimeoutExpired:
+        sys.exit(f"Kueue was not built within {BUILD_S:.0f} s: run this again, it continues where it stopped")
