@@ -52,6 +52,7 @@ class Launch(Effect, frozen=True, gc=False):
     volumes: tuple[Volume, ...] = ()
     template: str = ""
     secrets: dict[str, str] = {}  # variable -> NAME/KEY
+    grace_ms: int = 0  # how long it may take to stop, also when somebody else stops it
 
     def identity(self) -> dict[str, str]:
         """Variables that tell a task which attempt of what it is."""

@@ -111,7 +111,7 @@ class Reign:
         state, head = await recovery.load(parts, self._tenure.lease)
         self._started_number = head.number
         self._runtime = runtime = parts.make_runtime()
-        has_forgotten = not head.number and not optional.is_durable(parts.store)
+        has_forgotten = not head.number and (not optional.is_durable(parts.store) or optional.outlives_store(runtime))
         self._loss = parts.accepted_loss if parts.accepted_loss and parts.accepted_loss.exists() else None
         is_after_loss = parts.settings.daemon.accept_loss or self._loss is not None or has_forgotten
         self._first = await recovery.look(runtime, is_after_loss)

@@ -70,6 +70,11 @@ async def identify(runtime: Runtime | None, token: str) -> AttemptId:
     return found
 
 
+def outlives_store(runtime: Runtime) -> bool:
+    """Does it keep files by workflow id where a daemon with a new store would find them? Then ids must not repeat."""
+    return bool(getattr(runtime, "outlives_store", False))
+
+
 def is_durable(store: Store) -> bool:
     """Does what it holds outlive this process?"""
     return bool(getattr(store, "is_durable", True))

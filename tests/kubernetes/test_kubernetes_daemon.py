@@ -93,6 +93,30 @@ def test_a_document_runs_on_the_cluster(namespace: str, tmp_path: Path) -> None:
     anyio.run(whole)
 
 
+def test_a_new_store_gets_no_checkpoints_of_an_earlier_one_and_pods_have_their_grace(tmp_path: Path) -> None:
+    document = json.dumps({"tasks": {"train": {"command": ["train"], "checkpoint": {"grace": "90s"}}}}).encode()
+    specs = []
+
+    async def whole() -> None:
+        async with fake_world(tmp_path) as world:
+            world.nodes.behave = lambda pod: specs.append(pod["spec"]) or Life()
+            config = Path(config_of(world))
+            config.write_text(config.read_text() + 'checkpoint_claim = "saved"\n')
+            for store in ("old", "new"):
+                daemon = RealDaemon(tmp_path / store, "--config", str(config))
+                await daemon.start()
+                async with daemon.client() as client:
+                    await until_succeeded(client, str((await client.submit(document)).workflow))
+                    await until_empty(world)
+                await asyncio.to_thread(daemon.stop)
+
+    anyio.run(whole)
+    old, new = (spec["containers"][0] for spec in specs)
+    assert old["volumeMounts"][-1]["subPath"] != new["volumeMounts"][-1]["subPath"]
+    assert specs[0]["terminationGracePeriodSeconds"] == 90
+    assert {"name": "TORCH_ELASTIC_SHUTDOWN_TIMEOUT", "value": "90"} in old["env"]
+
+
 async def run_kills(world: KubernetesWorld, on_first_pod: Callable[[Callable[[], None]], None]) -> None:
     """Gangs start; the daemon is killed when the first pod of one is made. No pod runs twice, none is forgotten. The
     submit may not have been answered."""

@@ -6,6 +6,7 @@ import asyncio
 from pathlib import Path
 
 import anyio.lowlevel
+import msgspec
 import pytest
 from aiohttp import web
 from fake_api import merged, refusal
@@ -15,6 +16,8 @@ from kubernetes_world import A, KubernetesWorld, end_of, fake_world, in_cluster,
 from ffd.core.reports import InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.errors import PluginError, Unavailable, WrongSettings
 from ffd.plugins.runtime.kubernetes import reflector
+from ffd.plugins.runtime.kubernetes.fate import fate_of
+from ffd.plugins.runtime.kubernetes.objects import Pod
 from ffd.testing.conformance.runtime import Wish, attempt_of, exits_of, launched_waiting, opened
 
 PODS = "/api/v1/namespaces/ffd/pods"
@@ -40,6 +43,27 @@ def test_each_cause_is_told_in_words(life: Life, kind: str, message: str, tmp_pa
             assert isinstance(told, LaunchFailed) == (kind != "oom")
 
     asyncio.run(whole())
+
+
+PREEMPTED = {"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler"}]}
+
+
+@pytest.mark.parametrize(
+    ("deleted_at", "grace_s", "status", "kind"),
+    [
+        ("12:05:00", 600, {}, "evicted"),
+        ("12:05:00", 600, PREEMPTED, "preempted"),
+        ("12:00:02", 0, {}, "evicted"),  # as the kubelet leaves it
+        ("12:05:00", 0, {}, ""),  # cleaned up after it had finished
+        ("", -1, {"phase": "Failed", "reason": "Evicted"}, "evicted"),
+        ("", -1, PREEMPTED, ""),  # announced, and never done
+    ],
+)
+def test_exit_code_0_is_no_success_after_an_eviction(deleted_at: str, grace_s: int, status: dict, kind: str) -> None:
+    container = {"name": "task", "state": {"terminated": {"exitCode": 0, "finishedAt": "2026-01-01T12:00:00Z"}}}
+    about = {"deletionTimestamp": deleted_at and f"2026-01-01T{deleted_at}Z", "deletionGracePeriodSeconds": grace_s}
+    pod = {"metadata": about, "status": {"phase": "Succeeded", "containerStatuses": [container], **status}}
+    assert fate_of(msgspec.convert(pod, Pod), is_asked=False).kind == kind
 
 
 @in_cluster

@@ -43,7 +43,7 @@ fi
 COUNT = f"""
 exec 2> /dev/null  # the shell says that it was terminated
 k=0
-trap 'echo "$k in all"; exit 5' TERM
+trap 'echo "$k in all"; exit 0' TERM  # as a program that saves and leaves: it must be retried all the same
 while [ $k -lt {LINES_COUNT} ]; do
   k=$((k + 1)); echo "$k lines were written by this program, whose node keeps a small part of them"
   [ $FFD_ATTEMPT != 1 ] || sleep 0.01

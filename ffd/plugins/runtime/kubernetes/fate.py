@@ -17,6 +17,7 @@ CONTAINER = "task"
 BARRED = "ffd/barred"  # annotation of a pod that stands for a replica which must never start; its value is in BARS
 KILLED = 128  # exit codes above it say by which signal
 SIGNALS_COUNT = 64
+CLEANUP_MS = 30_000  # from the end of a deleted pod's program to the kubelet's own delete, on a slow node
 
 Stage = Literal["waiting", "running", "ended"]
 Reading = tuple[str, str]  # kind of cause, and what to say
@@ -157,11 +158,24 @@ def _ended(pod: Pod, ended: Terminated, is_asked: bool) -> Fate:
     code, signal = ended.exit_code, ended.signal
     if KILLED < code <= KILLED + SIGNALS_COUNT:
         code, signal = -1, code - KILLED
-    kind, message = ("", "") if code == 0 else _cause(pod, ended, is_asked)
+    has_succeeded = code == 0 and (is_asked or not _was_interrupted(pod, at_ms))
+    kind, message = ("", "") if has_succeeded else _cause(pod, ended, is_asked)
     return Fate(
         "ended", has_run=True, exit_code=-1 if signal else code, signal=signal, kind=kind, message=message,
         output=ended.message, started_at_ms=instant_ms(ended.started_at), ended_at_ms=at_ms,
     )  # fmt: skip
+
+
+def _was_interrupted(pod: Pod, ended_at_ms: int) -> bool:
+    """A program that saves and exits with 0 on SIGTERM has not done its work. One whose pod was deleted later has.
+
+    Only a pod that still runs is given a grace period. But just after its end the kubelet deletes it again, without
+    one, and that may be all that a daemon which was down gets to see. In doubt the task is retried."""
+    about = pod.metadata
+    if pod.status.phase == "Failed" and (_disruption(pod) or pod.status.reason in POD_REASONS):
+        return True
+    deleted_at_ms = instant_ms(about.deletion_timestamp)
+    return about.deletion_grace_period_seconds > 0 or 0 < deleted_at_ms <= ended_at_ms + CLEANUP_MS
 
 
 def _unseen(pod: Pod, ended: Terminated, is_asked: bool) -> Fate:
@@ -203,7 +217,8 @@ def _waiting(pod: Pod, state: ContainerState) -> Fate:
             kind = "error" if NO_CLAIM.search(condition.message) else "launch"
             return Fate("waiting", kind=kind, message=_joined("its node cannot take it", "", _lacks(condition.message)))
     if reason == "ContainerCreating":
-        return Fate("waiting", message="its node is pulling its image, or setting up its volumes and network")
+        command = f"kubectl -n {pod.metadata.namespace} describe pod {pod.metadata.name}"
+        return Fate("waiting", message=f"its node is preparing its image, volumes or network (see `{command}`)")
     return Fate("waiting")
 
 

@@ -18,6 +18,7 @@ Called by `runtime`. Raises Unstartable when the document must change. Never her
 from __future__ import annotations
 
 import hashlib
+import math
 import re
 import shlex
 from typing import Any
@@ -41,6 +42,7 @@ GATE, FINALIZER = "ffd/gang", "ffd/exit"
 NAME_CHARS = 63  # of a host name
 PORT = 29_500  # each pod has an address of its own
 NODE_PORTS = range(15_000, 29_000)  # on the network of a node: one for each attempt, as good as never the same
+GRACE_S = 30  # Kubernetes' default
 NO_TEMPLATE = PodTemplate()
 HOME, OUTPUT, CHECKPOINTS = "/ffd/home", "/ffd/output", "/ffd/checkpoint"
 RUN_DIR, IDENTITY = "/ffd/run", "/ffd/identity"
@@ -120,6 +122,7 @@ def pod_of(settings: KubernetesSettings, order: Launch, rank: int, credentials: 
         container["lifecycle"] = {"preStop": {"exec": {"command": ["/bin/sh", "-c", "kill -TERM -1"]}}}
     pod["spec"] = {
         "restartPolicy": "Never", "enableServiceLinks": False, "automountServiceAccountToken": False,
+        "terminationGracePeriodSeconds": max(GRACE_S, math.ceil(order.grace_ms / 1000)),  # when others end it
         "shareProcessNamespace": True,  # else it is process 1, which signals do not end
         "containers": [container], "volumes": _volumes(settings, order), "securityContext": _user(user_id),
         "tolerations": [{"key": key, "operator": "Exists"} for key in (*settings.tolerate, *order.resources.tolerate)],

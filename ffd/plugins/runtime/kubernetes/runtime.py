@@ -90,6 +90,7 @@ class KubernetesRuntime:
         log_bytes: int = 64 << 20, logs_dir: Path | None = None,
     ) -> None:  # fmt: skip
         self._settings = settings or KubernetesSettings()
+        self.outlives_store = bool(self._settings.checkpoint_claim or self._settings.run_claim)
         self._root = str(logs_dir or f"{state_dir}/runs")
         self._is_shared = logs_dir is not None
         self._store = logs
