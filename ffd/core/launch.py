@@ -18,7 +18,6 @@ from ffd.core.spec import Retry, Task
 from ffd.core.waiting import judge_all, judge_workflow, watch_all
 from ffd.core.work import Work
 
-TORCHRUN_GRACE_MS = 30_000  # by default torchrun kills its workers so long after SIGTERM
 LOST_COUNT = 1_000_000_000  # more workflows than lost commits can have held
 LOST_HANDLES_COUNT = 1_000  # the same of one name, as far as people are concerned
 
@@ -109,9 +108,6 @@ def make_order(work: Work, attempt: AttemptId) -> effects.Launch:
     task, has_expressions = live_task.vertex.spec, live_task.vertex.has_expressions
     shared = work.contents.setdefault((attempt.workflow, attempt.task), {}) if has_expressions else {}
     argv, with_, env, files, workdir, checkpoint_path = texts_of(live, live_task, attempt.item, shared)
-    grace_ms = work.stop_grace_ms(task)
-    if grace_ms > TORCHRUN_GRACE_MS:
-        env = {"TORCH_ELASTIC_SHUTDOWN_TIMEOUT": str(-(-grace_ms // 1000)), **env}
     return effects.Launch(
         attempt,
         live.handle,
@@ -137,7 +133,7 @@ def make_order(work: Work, attempt: AttemptId) -> effects.Launch:
         volumes=task.volumes,
         template=task.template,
         secrets=task.secrets,
-        grace_ms=grace_ms,
+        grace_ms=work.stop_grace_ms(task),
     )
 
 

@@ -17,6 +17,7 @@ machine is at fault; both leave nothing that has to be cleaned up.
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import shutil
@@ -44,6 +45,7 @@ SHELL_COMMAND = (BASH, "-euo", "pipefail") if BASH else ("/bin/sh", "-eu")
 # A shell dies of TERM at once, and what it runs would be killed with it. With a trap it first lets the command end that
 # it waits for, which got the signal as well and has its grace. On the script's first line: the numbers of lines stay.
 SHELL_WAITS = "trap 'trap - TERM; kill -TERM $$' TERM; "
+TORCHRUN_GRACE_MS = 30_000  # by default torchrun kills its workers so long after SIGTERM
 RUN = "run"  # no task's file is called so: those have dots
 STOP = ".stop"  # file where the notice to stop will stand; its path is the replica's mark (processes.MARK)
 PACKAGE = str(Path(__file__).parents[2])  # `ffd` itself
@@ -92,13 +94,20 @@ def inherited() -> dict[str, str]:
     }
 
 
+def grace_env(order: Launch) -> dict[str, str]:
+    """Lets the workers of torchrun have the whole grace, also where a script starts it by itself."""
+    if order.grace_ms <= TORCHRUN_GRACE_MS:
+        return {}
+    return {"TORCH_ELASTIC_SHUTDOWN_TIMEOUT": str(math.ceil(order.grace_ms / 1000))}
+
+
 def prepare(here: Here, order: Launch, rank: int, env: dict[str, str], leader_record: str) -> Prepared:
     """Make the directories and files of one replica. Idempotent. `leader_record`: the record of rank 0."""
     folders = here.folders
     own = replica_path(folders.root, order.attempt, rank)
     _check_volumes(order)
     folders.make(os.path.dirname(own))
-    variables = {**here.inherited, **_extended(order.env, here.inherited), **order.identity(), **env}
+    variables = here.inherited | grace_env(order) | _extended(order.env, here.inherited) | order.identity() | env
     for name, secret in order.secrets.items():
         variables[name] = _secret(here.secrets_dir, secret)
     _add_own(variables, here, order, rank, own)

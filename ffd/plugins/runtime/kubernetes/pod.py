@@ -35,7 +35,7 @@ from ffd.plugins.runtime.artifacts import registering
 from ffd.plugins.runtime.kubernetes.fate import BARRED, CONTAINER
 from ffd.plugins.runtime.kubernetes.sdk_volume import SDK_DIR, sdk_map
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PodTemplate
-from ffd.plugins.runtime.prepare import SHELL_WAITS, Unstartable
+from ffd.plugins.runtime.prepare import SHELL_WAITS, Unstartable, grace_env
 
 OWNER, WORKFLOW, REPLICA, RUN = "ffd/owner", "ffd/workflow", "ffd/replica", "ffd/run"
 GATE, FINALIZER = "ffd/gang", "ffd/exit"
@@ -272,7 +272,8 @@ def _literal(text: str) -> str:
 
 def _env(settings: KubernetesSettings, order: Launch, rank: int, credentials: dict[str, str]) -> list[dict[str, Any]]:
     """Those of the order, then our own, which win."""
-    found = {**BASE_ENV, **{name: value for name, value in order.env.items() if not _extends(name, value)}}
+    found = BASE_ENV | grace_env(order)
+    found |= {name: value for name, value in order.env.items() if not _extends(name, value)}
     found |= {f"FFD_FILE_{number}": content for number, content in enumerate(order.files.values())}
     found |= {**order.identity(), **credentials}
     if settings.pod_tokens and found.pop("FFD_TOKEN", ""):
