@@ -81,6 +81,14 @@ def test_the_last_store_can_be_given_up(tmp_path: Path) -> None:
     assert echo(daemon, "next") == "next"
 
 
+def test_a_damaged_mark_of_the_other_store_can_be_given_up(tmp_path: Path) -> None:
+    daemon = configure(tmp_path, "sqlite", "")
+    daemon.state.mkdir()
+    (daemon.state / "high-water-postgres").write_text("damaged")
+    assert echo(RealDaemon(daemon.state, *daemon.args, "--accept-loss"), "new") == "new"
+    assert echo(daemon, "next") == "next"
+
+
 @pytest.mark.parametrize("words", [("doctor",), ("daemon", "run")])
 @pytest.mark.parametrize("text", ['daemon.store = "{}"', 'daemon.store = "postgres"\npostgres.dsn_file = "{}"'])
 def test_a_dsn_in_the_wrong_place_is_not_printed(tmp_path: Path, words: tuple[str, ...], text: str) -> None:

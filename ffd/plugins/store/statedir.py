@@ -148,8 +148,9 @@ class HighWater:
         used_ns = self._path.stat().st_mtime_ns if self._path.exists() else 0
         for name, other in MARKS.items():
             path = self._path.with_name(name)
-            mark = HighWater(path).read() if other != own else None
-            if mark is not None and mark.number > head.number and path.stat().st_mtime_ns > used_ns:
+            is_newer = other != own and path.exists() and path.stat().st_mtime_ns > used_ns
+            mark = HighWater(path).read() if is_newer else None
+            if mark is not None and mark.number > head.number:
                 raise WrongSettings(
                     f"{path.parent} was last used with the store {other}, up to commit {mark.number}, but {own} ends at"
                     f" commit {head.number}", code="lost_commits", field="daemon.store",
