@@ -15,7 +15,7 @@ import anyio
 from bench.daemon import scratch
 from bench.table import show, verdict
 from bench.tui import in_terminal
-from ffd.daemon import wire
+from ffd.daemon import bootstrap
 from ffd.demo.serve import Asked, cluster
 
 BEFORE_S, SECONDS = 10, 60
@@ -25,7 +25,7 @@ DAY_S = 86_400
 
 async def cost(asked: Asked) -> tuple[float, float]:
     """(percent of one core, tasks that are started in a day of the cluster's time)."""
-    wire.tune()
+    bootstrap.tune()
     with scratch() as folder:
         async with cluster(Path(folder), asked) as running:
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import asyncpg
 
-from ffd.plugins.store import postgres_schema as schema
+from ffd.plugins.store.postgres import schema
 
 WEEKS_COUNT = 4
 TURN_COUNT = 20  # copies of one statement

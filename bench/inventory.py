@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from bench.scheduling.rows import Row, at_most, show, told
 from ffd.core.model import Node, Use
 from ffd.core.reports import InventoryReported
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.plugins.pretend import parse_pretend
 

@@ -30,7 +30,7 @@ from ffd.client.client import Client
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Place
 from ffd.core.spec import Resources
-from ffd.plugins.runtime.kubernetes.pod import pod_of
+from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 
 sys.path.append(str(Path(__file__).parents[1] / "tests" / "kubernetes"))

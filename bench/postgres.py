@@ -21,11 +21,11 @@ from bench.daemon import Daemon, document, scratch
 from bench.table import show, verdict
 from ffd import settings
 from ffd.client.client import Client
-from ffd.daemon import wire
-from ffd.daemon.parts import Parts
+from ffd.daemon import bootstrap
+from ffd.daemon.dependencies import Parts
 from ffd.errors import FfdError
 from ffd.plugins.ports import Batch, Head
-from ffd.plugins.store.postgres import PostgresStore
+from ffd.plugins.store.postgres.store import PostgresStore
 from ffd.testing.postgres import PostgresServer
 
 NOOP = {"command": ["true"]}
@@ -114,7 +114,7 @@ class Bench:
         async def record(parts: Parts) -> Parts:
             return msgspec.structs.replace(parts, store=Recorder(parts.store, batches, durable_at_s))
 
-        async with wire.running(msgspec.structs.replace(given, daemon=daemon), record) as found:
+        async with bootstrap.running(msgspec.structs.replace(given, daemon=daemon), record) as found:
             await found.daemon.entered.wait()
             async with await Client.connect(found.address) as client:
                 before = len(batches)
@@ -182,7 +182,7 @@ def main(ended_count: str = "") -> None:
     """`ended_count`: tasks that have ended before."""
     server = PostgresServer()
     server.start()
-    wire.tune()
+    bootstrap.tune()
     try:
         with scratch() as folder:
             if ended_count:

@@ -21,8 +21,8 @@ from bench.table import show, verdict
 from ffd.core import events as ev
 from ffd.core.model import AttemptId, Listing, Place, Rows
 from ffd.plugins.ports import Batch, Lease, ListQuery
-from ffd.plugins.store.sqlite import SqliteStore
-from ffd.plugins.store.sqlite_writer import PRAGMAS
+from ffd.plugins.store.sqlite.store import SqliteStore
+from ffd.plugins.store.sqlite.writer import PRAGMAS
 
 ROW = b"\x84\xa5state\xa7running\xa6number\x01\xacsince_at_ms\xcf\x00\x00\x01\x8b\xcf\xe5h\x00" * 2  # an item's size
 PLACES = (Place("node-17", (0, 1, 2, 3)),)

@@ -67,8 +67,8 @@ def command_line() -> str:
 
 
 def routes() -> str:
-    from ffd.api.http_server import IDLE_S
-    from ffd.api.routes import ROUTES
+    from ffd.api.http.routes import ROUTES
+    from ffd.api.http.server import IDLE_S
 
     lines = [
         "# HTTP",
@@ -100,7 +100,7 @@ def routes() -> str:
 
 def events() -> str:
     """The form of public events by hand, then their types and fields from the tables that make them."""
-    from ffd.core.public_events import FIELDS, FORMS
+    from ffd.core.views.public_events import FIELDS, FORMS
 
     lines = [(PARTS / "events.md").read_text(), "## Types", "", "| type | | `data` |", "|---|---|---|"]
     forms = [form for form in FORMS.values() if form is not None]

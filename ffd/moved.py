@@ -1,64 +1,223 @@
-"""Modules that have moved, by the names that earlier releases had for them. Programs that import the old name get the
-very same module.
+"""The compatibility table: names from earlier releases, and where they are now.
 
-Installed by the packages that the modules have left. Never here: names inside a module (it keeps them itself).
+When you move a module or rename something that a release contained, add a line here; the import hook in
+`ffd.compat` keeps the old name working. Never reuse an old name for something else.
 """
 
-from __future__ import annotations
-
-import importlib
-import sys
-from collections.abc import Sequence
-from importlib.machinery import ModuleSpec
-from types import ModuleType
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from importlib.abc import Loader
-else:
-    Loader = object  # the real one would cost the command line some milliseconds at its start
-
-MOVED: Final = {
+# Old module path -> current path. Both import the same module object.
+MOVED = {
+    "ffd.api.abilities": "ffd.api.capability_warnings",
     "ffd.api.address": "ffd.protocol.address",
     "ffd.api.client": "ffd.client.client",
     "ffd.api.cluster_client": "ffd.client.cluster_client",
+    "ffd.api.cluster_routes": "ffd.api.http.cluster_routes",
     "ffd.api.codec": "ffd.protocol.codec",
-    "ffd.api.gather": "ffd.protocol.gather",
-    "ffd.api.link": "ffd.client.link",
+    "ffd.api.cursor": "ffd.api.log_cursor",
+    "ffd.api.gather": "ffd.protocol.write_coalescing",
+    "ffd.api.grpc_cluster": "ffd.api.grpc.cluster",
+    "ffd.api.grpc_live": "ffd.api.grpc.live",
+    "ffd.api.grpc_server": "ffd.api.grpc.server",
+    "ffd.api.grpc_tasks": "ffd.api.grpc.tasks",
+    "ffd.api.grpc_workflows": "ffd.api.grpc.workflows",
+    "ffd.api.http_server": "ffd.api.http.server",
+    "ffd.api.http_shapes": "ffd.api.http.schemas",
+    "ffd.api.link": "ffd.client.connection",
+    "ffd.api.misfit": "ffd.api.http.validation",
+    "ffd.api.openapi": "ffd.api.http.openapi",
+    "ffd.api.preface": "ffd.api.protocol_sniffer",
     "ffd.api.problem": "ffd.protocol.problem",
+    "ffd.api.route": "ffd.api.http.route",
+    "ffd.api.routes": "ffd.api.http.routes",
+    "ffd.api.serving": "ffd.api.server_context",
     "ffd.api.shapes": "ffd.protocol.shapes",
     "ffd.api.snapshot": "ffd.protocol.snapshot",
     "ffd.api.source": "ffd.source",
+    "ffd.api.task_routes": "ffd.api.http.task_routes",
     "ffd.api.tenant_client": "ffd.client.tenant_client",
+    "ffd.api.tenant_routes": "ffd.api.http.tenant_routes",
+    "ffd.api.traffic": "ffd.api.inflight",
     "ffd.cli.address": "ffd.contexts",
-    "ffd.cli.board": "ffd.view.board",
+    "ffd.cli.board": "ffd.view.workflow_tracker",
+    "ffd.cli.ending": "ffd.cli.run_summary",
+    "ffd.cli.exits": "ffd.cli.exit_codes",
+    "ffd.cli.fits": "ffd.cli.fit_check",
     "ffd.cli.terminal": "ffd.view.terminal",
-    "ffd.cli.words": "ffd.view.words",
+    "ffd.cli.words": "ffd.view.formatting",
+    "ffd.client.link": "ffd.client.connection",
+    "ffd.core.admit": "ffd.core.quota",
+    "ffd.core.admit.order": "ffd.core.scheduler.queue_order",
+    "ffd.core.admit.quota": "ffd.core.quota.admission",
+    "ffd.core.admit.share": "ffd.core.quota.fair_share",
+    "ffd.core.again": "ffd.core.workflow.retry_plan",
+    "ffd.core.amounts": "ffd.core.resources",
+    "ffd.core.approval": "ffd.core.handlers.approval",
+    "ffd.core.attempts": "ffd.core.views.attempts",
+    "ffd.core.cluster_views": "ffd.core.views.cluster",
+    "ffd.core.control": "ffd.core.handlers.control",
+    "ffd.core.dag": "ffd.core.workflow.dag",
+    "ffd.core.deed": "ffd.core.cache.cache_key",
+    "ffd.core.demand": "ffd.core.scheduler.demand",
+    "ffd.core.document.faults": "ffd.core.document.diagnostics",
+    "ffd.core.document.inline": "ffd.core.document.subworkflow_inlining",
+    "ffd.core.document.lanes": "ffd.core.document.graph_layout",
+    "ffd.core.document.merge": "ffd.core.document.defaults",
+    "ffd.core.document.needs": "ffd.core.document.cycles",
+    "ffd.core.document.settle": "ffd.core.document.submit_time_fields",
+    "ffd.core.document.shape": "ffd.core.document.decoding",
+    "ffd.core.document.texts": "ffd.core.document.interpolation",
+    "ffd.core.document.use": "ffd.core.document.subworkflow",
+    "ffd.core.draft": "ffd.core.workflow.prebuilt",
+    "ffd.core.entry": "ffd.core.handlers.preconditions",
+    "ffd.core.failure": "ffd.core.workflow.outcomes",
+    "ffd.core.fanout": "ffd.core.workflow.fanout",
+    "ffd.core.finish": "ffd.core.handlers.completion",
+    "ffd.core.forecast": "ffd.core.workflow.duration_estimates",
+    "ffd.core.format": "ffd.core.storage_format",
+    "ffd.core.gpus": "ffd.core.cluster.gpu_assignment",
+    "ffd.core.health": "ffd.core.cluster.node_health",
+    "ffd.core.holders": "ffd.core.state.allocations",
+    "ffd.core.kinds": "ffd.core.queue.groups",
+    "ffd.core.lanes": "ffd.core.queue.ready_queue",
+    "ffd.core.launch": "ffd.core.handlers.launch",
+    "ffd.core.live": "ffd.core.workflow.live",
+    "ffd.core.memory": "ffd.core.state.indexes",
+    "ffd.core.mended": "ffd.core.workflow.spec_diff",
+    "ffd.core.mix": "ffd.core.cluster.request_mix",
+    "ffd.core.nodes": "ffd.core.handlers.nodes",
+    "ffd.core.nodespace": "ffd.core.cluster.node_capacity",
+    "ffd.core.observe": "ffd.core.handlers.report_handlers",
+    "ffd.core.outputs": "ffd.core.workflow.outputs",
+    "ffd.core.past": "ffd.core.quota.usage_decay",
+    "ffd.core.public_events": "ffd.core.views.public_events",
+    "ffd.core.quotas": "ffd.core.quota.parsing",
+    "ffd.core.recorded": "ffd.core.state.persistence",
+    "ffd.core.rehearsal": "ffd.core.state.dry_run",
+    "ffd.core.results": "ffd.core.cache.result_cache",
+    "ffd.core.returning": "ffd.core.state.reload",
+    "ffd.core.reuse": "ffd.core.handlers.cache_lookup",
+    "ffd.core.schedule": "ffd.core.scheduler",
+    "ffd.core.schedule.admissible": "ffd.core.explain.admission_checks",
+    "ffd.core.schedule.cycle": "ffd.core.scheduler.cycle",
+    "ffd.core.schedule.ends": "ffd.core.scheduler.end_times",
+    "ffd.core.schedule.explain": "ffd.core.explain.checks",
+    "ffd.core.schedule.fragment": "ffd.core.scheduler.fragmentation",
+    "ffd.core.schedule.lasting": "ffd.core.scheduler.node_expiry",
+    "ffd.core.schedule.looks": "ffd.core.scheduler.preemption_budget",
+    "ffd.core.schedule.nearest": "ffd.core.explain.shortfall",
+    "ffd.core.schedule.place": "ffd.core.scheduler.placement",
+    "ffd.core.schedule.possible": "ffd.core.scheduler.feasibility",
+    "ffd.core.schedule.postpone": "ffd.core.scheduler.late_reservations",
+    "ffd.core.schedule.preempt": "ffd.core.scheduler.preemption",
+    "ffd.core.schedule.proposal": "ffd.core.scheduler.proposal",
+    "ffd.core.schedule.queue": "ffd.core.scheduler.queue_position",
+    "ffd.core.schedule.relief": "ffd.core.scheduler.release_search",
+    "ffd.core.schedule.reserve": "ffd.core.scheduler.backfill",
+    "ffd.core.schedule.rooms": "ffd.core.scheduler.fit_index",
+    "ffd.core.schedule.score": "ffd.core.scheduler.scoring",
+    "ffd.core.schedule.subject": "ffd.core.scheduler.pending_item",
+    "ffd.core.schedule.whatif": "ffd.core.explain.what_if",
+    "ffd.core.space": "ffd.core.cluster.capacity",
+    "ffd.core.story": "ffd.core.event_text",
+    "ffd.core.submit": "ffd.core.handlers.submit",
+    "ffd.core.tenancy": "ffd.core.quota.tenant_tree",
+    "ffd.core.tenant_views": "ffd.core.views.tenants",
+    "ffd.core.tenants": "ffd.core.handlers.tenants",
+    "ffd.core.topology": "ffd.core.cluster.topology",
+    "ffd.core.unfinished": "ffd.core.queue.deferred_work",
+    "ffd.core.values": "ffd.core.workflow.expr_context",
+    "ffd.core.waiting": "ffd.core.handlers.queue_timeouts",
+    "ffd.core.why": "ffd.core.views.why",
+    "ffd.core.work": "ffd.core.handlers.step_context",
+    "ffd.daemon.alone": "ffd.daemon.offline_lease",
+    "ffd.daemon.authority": "ffd.daemon.tls_ca",
+    "ffd.daemon.copying": "ffd.daemon.store_copy",
+    "ffd.daemon.digests": "ffd.daemon.file_digests",
+    "ffd.daemon.leader": "ffd.daemon.leader_election",
+    "ffd.daemon.lost": "ffd.daemon.stale_artifacts",
+    "ffd.daemon.names": "ffd.daemon.ref_resolver",
+    "ffd.daemon.parts": "ffd.daemon.dependencies",
+    "ffd.daemon.reign": "ffd.daemon.leader_term",
+    "ffd.daemon.roots": "ffd.daemon.error_boundary",
+    "ffd.daemon.saved": "ffd.daemon.offline_reader",
+    "ffd.daemon.tenure": "ffd.daemon.lease_guard",
+    "ffd.daemon.tree": "ffd.daemon.app",
+    "ffd.daemon.wire": "ffd.daemon.bootstrap",
+    "ffd.demo.past": "ffd.demo.history",
+    "ffd.plugins.behaviour": "ffd.plugins.simulated_task",
+    "ffd.plugins.disk": "ffd.plugins.file_io",
+    "ffd.plugins.rights": "ffd.plugins.tenant_policy",
+    "ffd.plugins.runtime.cgroup": "ffd.plugins.runtime.local.cgroup",
+    "ffd.plugins.runtime.folders": "ffd.plugins.runtime.local.directory_pool",
+    "ffd.plugins.runtime.gangs": "ffd.plugins.runtime.local.gang_env",
+    "ffd.plugins.runtime.hold": "ffd.plugins.runtime.local.wait_for_rank0",
+    "ffd.plugins.runtime.hunter": "ffd.plugins.runtime.local.orphan_killer",
+    "ffd.plugins.runtime.keeper": "ffd.plugins.runtime.log_truncation",
+    "ffd.plugins.runtime.kubernetes.access": "ffd.plugins.runtime.kubernetes.kubeconfig",
+    "ffd.plugins.runtime.kubernetes.checkup": "ffd.plugins.runtime.kubernetes.doctor",
+    "ffd.plugins.runtime.kubernetes.earlier": "ffd.plugins.runtime.kubernetes.previous_namespaces",
+    "ffd.plugins.runtime.kubernetes.fate": "ffd.plugins.runtime.kubernetes.pod_status",
+    "ffd.plugins.runtime.kubernetes.groups": "ffd.plugins.runtime.kubernetes.api_discovery",
+    "ffd.plugins.runtime.kubernetes.identity": "ffd.plugins.runtime.kubernetes.pod_tokens",
+    "ffd.plugins.runtime.kubernetes.lines": "ffd.plugins.runtime.kubernetes.log_resume",
+    "ffd.plugins.runtime.kubernetes.pod": "ffd.plugins.runtime.kubernetes.pod_spec",
+    "ffd.plugins.runtime.kubernetes.pods": "ffd.plugins.runtime.kubernetes.pod_client",
+    "ffd.plugins.runtime.kubernetes.refusal": "ffd.plugins.runtime.kubernetes.api_errors",
+    "ffd.plugins.runtime.machine": "ffd.plugins.runtime.local.machine",
+    "ffd.plugins.runtime.prepare": "ffd.plugins.runtime.local.prepare",
+    "ffd.plugins.runtime.processes": "ffd.plugins.runtime.local.processes",
+    "ffd.plugins.runtime.records": "ffd.plugins.runtime.local.records",
+    "ffd.plugins.runtime.remains": "ffd.plugins.runtime.exit_report",
+    "ffd.plugins.runtime.replica": "ffd.plugins.runtime.local.replica",
+    "ffd.plugins.runtime.virtual_settings": "ffd.plugins.runtime.virtual.settings",
+    "ffd.plugins.runtime.virtual_spare": "ffd.plugins.runtime.virtual.autoscaler",
+    "ffd.plugins.runtime.warden": "ffd.plugins.runtime.local.supervisor",
+    "ffd.plugins.runtime.warden_link": "ffd.plugins.runtime.local.supervisor_client",
+    "ffd.plugins.store.postgres_checkup": "ffd.plugins.store.postgres.doctor",
+    "ffd.plugins.store.postgres_copy": "ffd.plugins.store.postgres.copy",
+    "ffd.plugins.store.postgres_faults": "ffd.plugins.store.postgres.errors",
+    "ffd.plugins.store.postgres_link": "ffd.plugins.store.postgres.connections",
+    "ffd.plugins.store.postgres_retention": "ffd.plugins.store.postgres.retention",
+    "ffd.plugins.store.postgres_schema": "ffd.plugins.store.postgres.schema",
+    "ffd.plugins.store.postgres_settings": "ffd.plugins.store.postgres.settings",
+    "ffd.plugins.store.schema": "ffd.plugins.store.sqlite.schema",
+    "ffd.plugins.store.seen": "ffd.plugins.store.postgres.high_water",
+    "ffd.plugins.store.sqlite_copy": "ffd.plugins.store.sqlite.copy",
+    "ffd.plugins.store.sqlite_faults": "ffd.plugins.store.sqlite.errors",
+    "ffd.plugins.store.sqlite_retention": "ffd.plugins.store.sqlite.retention",
+    "ffd.plugins.store.sqlite_writer": "ffd.plugins.store.sqlite.writer",
+    "ffd.plugins.store.story": "ffd.plugins.store.event_log",
+    "ffd.protocol.gather": "ffd.protocol.write_coalescing",
+    "ffd.simulate.faults": "ffd.simulate.diagnostics",
+    "ffd.simulate.page": "ffd.simulate.html_report",
+    "ffd.simulate.trace.form": "ffd.simulate.trace.trace_format",
+    "ffd.simulate.trace.forms": "ffd.simulate.trace.formats",
+    "ffd.simulate.trace.ours": "ffd.simulate.trace.native",
+    "ffd.source.apart": "ffd.source.compile_worker",
+    "ffd.tui.marks": "ffd.tui.state_styles",
+    "ffd.tui.screens.pulse": "ffd.tui.screens.overview",
+    "ffd.tui.screens.reading": "ffd.tui.screens.pager",
+    "ffd.view.board": "ffd.view.workflow_tracker",
+    "ffd.view.facts": "ffd.view.details",
+    "ffd.view.words": "ffd.view.formatting",
 }
 
+# Modules that became packages -> the submodule that now holds their contents.
+NOW_PACKAGES = {
+    "ffd.core.state": "ffd.core.state.apply",
+    "ffd.core.views": "ffd.core.views.workflows",
+    "ffd.plugins.runtime.local": "ffd.plugins.runtime.local.runtime",
+    "ffd.plugins.runtime.virtual": "ffd.plugins.runtime.virtual.runtime",
+    "ffd.plugins.store.postgres": "ffd.plugins.store.postgres.store",
+    "ffd.plugins.store.sqlite": "ffd.plugins.store.sqlite.store",
+}
 
-class _Finder(Loader):
-    """Finds the old names; loading one gives the module of the new name."""
-
-    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        return ModuleSpec(name, self) if _name_now(name) else None
-
-    def create_module(self, spec: ModuleSpec) -> ModuleType | None:
-        return None  # an empty one, which `exec_module` replaces
-
-    def exec_module(self, module: ModuleType) -> None:
-        sys.modules[module.__name__] = importlib.import_module(_name_now(module.__name__))
-
-
-def _name_now(name: str) -> str:
-    """Also for a module inside a package that moved; "" for what did not move."""
-    if name in MOVED:
-        return MOVED[name]
-    package, _, inner = name.rpartition(".")
-    return f"{MOVED[package]}.{inner}" if package in MOVED else ""
+# Current module path -> {old name: current name}. "module:name" is a name that is now in another module.
+# "Class.member" is an old method or attribute; the class has its current name.
+RENAMED: dict[str, dict[str, str]] = {}
 
 
 def install() -> None:
-    """Let the old names be imported; once is enough."""
-    if not any(isinstance(finder, _Finder) for finder in sys.meta_path):
-        sys.meta_path.insert(0, _Finder())
+    """Make the old names importable. Every package that has entries above calls this when it is imported."""
+    from ffd.compat.importer import install_finder
+
+    install_finder(MOVED, NOW_PACKAGES, RENAMED)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-PARTS = ("__init__.py", "aio.py", "contexts.py", "errors.py", "py.typed", "sdk", "used.py")
+PARTS = ("__init__.py", "aio.py", "contexts.py", "errors.py", "py.typed", "sdk", "subworkflow_files.py", "used.py")
 LEFT_OUT = ("__pycache__", "transport.py")  # gRPC needs packages and generated code: a copy speaks JSON
 
 

@@ -21,8 +21,8 @@ from typing import Annotated, Any, get_args, get_origin, get_type_hints
 import msgspec
 
 from ffd import extensions
+from ffd.core.cluster.node_health import FAILURES_COUNT
 from ffd.core.document.scalars import Wrong, duration_ms, size_bytes
-from ffd.core.health import FAILURES_COUNT
 from ffd.core.limits import Limits as CoreLimits
 from ffd.core.policy import Policy
 from ffd.errors import Refusal, WrongSettings

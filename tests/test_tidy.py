@@ -14,11 +14,11 @@ from typing import get_args
 import pytest
 
 from ffd.core import commands, effects, events, model, reports
+from ffd.core.event_text import WORDS
 from ffd.core.lifecycle import ITEM, TASK, WORKFLOW
-from ffd.core.live import LiveTask
-from ffd.core.state import _APPLY
+from ffd.core.state.apply import _APPLY
 from ffd.core.step import EFFECT, HANDLE, REACT
-from ffd.core.story import WORDS
+from ffd.core.workflow.live import LiveTask
 from ffd.testing import cluster
 
 ROOT = Path(__file__).parents[1]
@@ -27,20 +27,20 @@ FILE_LINES, FUNCTION_LINES = 600, 70
 FORBIDDEN_NAMES = {"util", "utils", "common", "helper", "helpers", "base", "manager", "service", "services", "misc"}
 # the one door and what it keeps
 WRITERS = {
-    "state.py",
-    "memory.py",
-    "recorded.py",
-    "live.py",
-    "lanes.py",
-    "kinds.py",
-    "rehearsal.py",
-    "holders.py",
-    "forecast.py",
-    "space.py",
-    "tenancy.py",
-    "health.py",
+    "core/state/apply.py",
+    "core/state/indexes.py",
+    "core/state/persistence.py",
+    "core/workflow/live.py",
+    "core/queue/ready_queue.py",
+    "core/queue/groups.py",
+    "core/state/dry_run.py",
+    "core/state/allocations.py",
+    "core/workflow/duration_estimates.py",
+    "core/cluster/capacity.py",
+    "core/quota/tenant_tree.py",
+    "core/cluster/node_health.py",
 }
-CATCH_ALL = {"daemon/roots.py"}  # what the roots of the daemon's tasks share
+CATCH_ALL = {"daemon/error_boundary.py"}  # what the roots of the daemon's tasks share
 VIRTUAL_TIME = {"daemon", "sim"}  # tests here run on a loop whose clock is theirs: to sleep is to move it
 
 
@@ -282,7 +282,7 @@ def test_rows_are_written_through_the_one_door() -> None:
     wrong = [
         f"{where(path, target)} writes {ast.unparse(target)}"
         for path in (*CORE, *sources(FFD / "daemon"))
-        if path.name not in WRITERS and path.parent.name not in ("document", "expr")
+        if str(path.relative_to(FFD)) not in WRITERS and path.parent.name not in ("document", "expr")
         for target in written(parsed(path))
         if target.attr in fields
     ]
@@ -296,7 +296,7 @@ def test_events_are_applied_by_the_step_and_by_replays_only() -> None:
         for node in ast.walk(parsed(path))
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "apply"
     }
-    assert applying == {"core/work.py", "core/rehearsal.py", "daemon/fsck.py", "testing/ledger.py"}
+    assert applying == {"core/handlers/step_context.py", "core/state/dry_run.py", "daemon/fsck.py", "testing/ledger.py"}
 
 
 # ------------------------------------------------------------------------------------------------------------- tables

@@ -18,8 +18,8 @@ from ffd.core.model import Node
 from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Need, Spec, Task, Timeouts
-from ffd.core.state import State
-from ffd.plugins.behaviour import Behaviour
+from ffd.core.state.apply import State
+from ffd.plugins.simulated_task import Behaviour
 from ffd.simulate.engine import UNBOUNDED, World
 
 REFERENCE = DATA / "dag" / "wfinstances_reference.json"

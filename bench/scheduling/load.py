@@ -18,7 +18,7 @@ from ffd.core.model import AttemptId, Node
 from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported, Poke, ReplicaExited, ReplicaStarted
 from ffd.core.spec import Gang, Resources, Spec, Task, Timeouts
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.simulate.engine import UNBOUNDED
 

@@ -21,13 +21,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.table import show
-from ffd.core.mix import Shape
+from ffd.core.cluster.capacity import Space
+from ffd.core.cluster.request_mix import Shape
 from ffd.core.model import Node
 from ffd.core.policy import Policy
-from ffd.core.schedule.place import find_places
-from ffd.core.schedule.rooms import finder_of
-from ffd.core.schedule.score import Gradient
-from ffd.core.space import Space
+from ffd.core.scheduler.fit_index import finder_of
+from ffd.core.scheduler.placement import find_places
+from ffd.core.scheduler.scoring import Gradient
 from ffd.core.spec import Gang, Resources
 
 DATA = Path(os.environ.get("FFD_BENCH_DATA", Path(__file__).resolve().parents[3] / "shared" / "data")) / "gpu"

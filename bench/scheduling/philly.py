@@ -25,8 +25,8 @@ from ffd.core.model import AttemptId, Node
 from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Checkpoint, Gang, Resources, Spec, Task, Timeouts
-from ffd.core.state import State
-from ffd.plugins.behaviour import Behaviour
+from ffd.core.state.apply import State
+from ffd.plugins.simulated_task import Behaviour
 from ffd.simulate.engine import UNBOUNDED, World
 
 FILE = DATA / "gang" / "philly_2017_10.csv.gz"

@@ -16,7 +16,6 @@ from ffd.api.authz import permitted
 from ffd.api.engine import Engine
 from ffd.api.limits import ApiLimits, check_name, natural, over, page_size
 from ffd.api.logs import LogQuery
-from ffd.core import public_events, views
 from ffd.core.commands import (
     Approve,
     Cancel,
@@ -31,6 +30,7 @@ from ffd.core.commands import (
     Uncordon,
 )
 from ffd.core.document.scalars import LONGEST_MS
+from ffd.core.handlers.tenants import refuse_path
 from ffd.core.model import AttemptId, WorkflowState
 from ffd.core.pages import (
     DrainPage,
@@ -45,7 +45,7 @@ from ffd.core.pages import (
     WorkflowPage,
 )
 from ffd.core.spec import Spec
-from ffd.core.tenants import refuse_path
+from ffd.core.views import public_events, workflows
 from ffd.errors import Refusal
 from ffd.plugins.ports import ListQuery, Principal, is_within
 from ffd.protocol.shapes import Caller, EventBatch, WatchPage
@@ -153,10 +153,10 @@ class Access(msgspec.Struct, frozen=True):
         return sorted(found, key=lambda page: -page.id)[: query.limit]
 
     async def live_workflows(self, query: ListQuery, order: str, skip: int) -> list[WorkflowPage]:
-        """Those that have not ended, in an order of `core.views`."""
+        """Those that have not ended, in an order of `core.views.workflows`."""
         query = self._checked(query)
-        if order not in views.ORDERS:
-            hint = f"one of {', '.join(views.ORDERS)}"
+        if order not in workflows.ORDERS:
+            hint = f"one of {', '.join(workflows.ORDERS)}"
             raise Refusal(f"there is no order {order[:80]!r}", field="order", hint=hint)
         return await self.engine.live_workflows(query, self._scopes_of(query.project), order, natural(skip, "skip"))
 

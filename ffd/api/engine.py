@@ -68,7 +68,8 @@ class Engine(Protocol):
         ...
 
     async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
-        """Artifacts of known results of these tasks that are gone or were changed, as `daemon/lost.py` has them."""
+        """Artifacts of known results of these tasks that are gone or were changed, as `daemon/stale_artifacts.py` has
+        them."""
         ...
 
     async def resolve(self, text: str, *projects: str, to_change: bool = False) -> int:
@@ -95,7 +96,8 @@ class Engine(Protocol):
     async def live_workflows(
         self, query: ListQuery, projects: tuple[str, ...], order: str, skip: int
     ) -> list[WorkflowPage]:
-        """Those that have not ended, in one of the orders of `core.views`, behind the first `skip`. `projects` as in
+        """Those that have not ended, in one of the orders of `core.views.workflows`, behind the first `skip`.
+        `projects` as in
         `watch`; the query's `before` does not count."""
         ...
 
@@ -173,7 +175,7 @@ class Engine(Protocol):
     def events(
         self, workflow: int = 0, token: str = "", *, projects: tuple[str, ...] = (), follow: bool = True
     ) -> AsyncIterator[EventBatch]:
-        """As `watch`, public events (`core.public_events`)."""
+        """As `watch`, public events (`core.views.public_events`)."""
         ...
 
     async def story(self, workflow: int, token: str = "", limit: int = 1000) -> WatchPage:

@@ -12,7 +12,7 @@ So a slow reader costs no memory, and what all this costs the daemon is bounded:
 second at most, and all pages together take no more than SHARE of a core. When that is not enough they are made less
 often.
 
-Never here: what a row says (`core.views`), what a caller may see (`access`).
+Never here: what a row says (`core.views.workflows`), what a caller may see (`access`).
 """
 
 from __future__ import annotations

@@ -17,13 +17,13 @@ import msgspec
 from anyio.abc import TaskGroup
 from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStream
 
-from ffd.api.cursor import Cursor
 from ffd.api.engine import Engine
+from ffd.api.inflight import closing
 from ffd.api.limits import ApiLimits, over, too_much
-from ffd.api.traffic import closing
+from ffd.api.log_cursor import Cursor
 from ffd.core.model import TERMINAL, AttemptId
 from ffd.core.pages import EventPage, TaskPage
-from ffd.core.views import no_task
+from ffd.core.views.workflows import no_task
 from ffd.errors import FfdError, Refusal, only_error
 from ffd.plugins.optional import is_apart
 from ffd.plugins.ports import Chunk

@@ -12,19 +12,19 @@ import anyio
 
 from ffd.api.authz import Gate, TokenMinter
 from ffd.api.engine import Engine
-from ffd.api.grpc_cluster import Cluster, Health, Logs
-from ffd.api.grpc_live import Live
-from ffd.api.grpc_server import GrpcServer
-from ffd.api.grpc_tasks import Tasks
-from ffd.api.grpc_workflows import Workflows
+from ffd.api.grpc.cluster import Cluster, Health, Logs
+from ffd.api.grpc.live import Live
+from ffd.api.grpc.server import GrpcServer
+from ffd.api.grpc.tasks import Tasks
+from ffd.api.grpc.workflows import Workflows
 from ffd.api.limits import ApiLimits
 from ffd.api.listen import GRPC_SCHEMES, HTTP_SCHEMES, Bound, Tls, bind
 from ffd.api.live_pages import LivePages
-from ffd.api.serving import Serving
+from ffd.api.server_context import Serving
 from ffd.plugins.ports import Auth, Capabilities
 
 if TYPE_CHECKING:
-    from ffd.api.http_server import HttpServer
+    from ffd.api.http.server import HttpServer
 
 EVERYTHING = Capabilities(runs_images=True)  # no document asks for more than that
 SERVICES = ("ffd.v1.Workflows", "ffd.v1.Tasks", "ffd.v1.Logs", "ffd.v1.Cluster", "ffd.v1.Live")
@@ -86,7 +86,7 @@ class ApiServer:
         return GrpcServer(services, bound, serving.limits, lambda: self._rest(bound))
 
     def _rest(self, bound: Bound) -> HttpServer:
-        from ffd.api.http_server import HttpServer  # a third of the daemon's imports: only for who serves HTTP
+        from ffd.api.http.server import HttpServer  # a third of the daemon's imports: only for who serves HTTP
 
         return HttpServer(self._serving, bound, self._allowed_hosts)
 

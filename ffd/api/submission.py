@@ -20,19 +20,19 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from ffd.api.abilities import lacking
 from ffd.api.access import Access, Change
+from ffd.api.capability_warnings import lacking
 from ffd.api.limits import ApiLimits, check_name, over
 from ffd.core.commands import Accepted, Submit
 from ffd.core.document import Fault, Given, files_named, render, resolve_params, tasks_with_files
-from ffd.core.draft import Draft
 from ffd.core.spec import Spec
+from ffd.core.workflow.prebuilt import Draft
 from ffd.errors import FfdError, Refusal, Unavailable
-from ffd.plugins import rights
+from ffd.plugins import tenant_policy
 from ffd.plugins.ports import Capabilities
 from ffd.protocol.problem import DocumentRefusal
 from ffd.protocol.shapes import Submission, SubmitResult
-from ffd.source import apart, compile_source
+from ffd.source import compile_source, compile_worker
 
 _USES = re.compile(rb"""\buse["']?\s*:""")
 DEFAULT_PROJECT = "default"
@@ -48,7 +48,7 @@ class _Compiled(msgspec.Struct, frozen=True):
     warnings: tuple[Fault, ...]
     lacking: tuple[str, ...]  # warnings: what the runtime cannot do for it
     by_params: bool
-    asked: rights.Asked  # what the operator decides about, by project
+    asked: tenant_policy.Asked  # what the operator decides about, by project
     cache_files: tuple[str, ...]
     with_files: tuple[str, ...]  # tasks
     row: bytes = b""  # the encoded spec, of a document that is not small
@@ -78,7 +78,7 @@ class Submitter:
         params = resolve_params(compiled.spec, _given(compiled.spec, submission))
         chosen = submission.project or compiled.spec.project or submission.default_project or DEFAULT_PROJECT
         project = access.check_project(chosen)
-        rights.check(compiled.asked, project, self._capabilities)
+        tenant_policy.check(compiled.asked, project, self._capabilities)
         warnings = tuple(render(fault, None, submission.filename) for fault in compiled.warnings) + compiled.lacking
         has_files = self._capabilities.has_files
         digests = {}
@@ -116,7 +116,7 @@ class Submitter:
         had = {name: value for name, value in had.items() if name not in submission.params_text}
         seen = msgspec.structs.replace(submission, params={**had, **submission.params})
         compiled = await self._compile(seen, access.principal.projects)
-        rights.check(compiled.asked, await access.project_of(ref, project), self._capabilities)
+        tenant_policy.check(compiled.asked, await access.project_of(ref, project), self._capabilities)
         return Change(compiled.spec, _given(compiled.spec, submission))
 
     async def ask(self, access: Access, command: Submit, prepared: SubmitResult) -> SubmitResult:
@@ -258,10 +258,10 @@ def _seen(submission: Submission) -> Given:
 
 async def _ask_apart(submission: Submission) -> bytes:
     """Have a process of its own compile the document."""
-    question = apart.question(
+    question = compile_worker.question(
         submission.source, submission.filename, submission.format, _seen(submission), submission.documents
     )
-    done = await anyio.run_process(apart.COMMAND, input=question, check=False, stderr=None)
+    done = await anyio.run_process(compile_worker.COMMAND, input=question, check=False, stderr=None)
     if done.returncode:
         raise Unavailable(
             f"the process that read the document ended with {done.returncode}",
@@ -283,17 +283,17 @@ def _compile(
         spec, faults, warnings, by_params = compiled.spec, compiled.faults, compiled.warnings, compiled.by_params
         row = msgspec.msgpack.encode(spec)
     else:
-        told = msgspec.msgpack.decode(answer, type=apart.Answer)
+        told = msgspec.msgpack.decode(answer, type=compile_worker.Answer)
         spec, faults, warnings, by_params, row = told.spec(), told.faults, told.warnings, told.by_params, told.row
     if spec is None:
         raise DocumentRefusal(faults, submission.filename)
-    placed = rights.with_templates(spec, capabilities)
+    placed = tenant_policy.with_templates(spec, capabilities)
     if placed is not spec:
         spec, row = placed, msgspec.msgpack.encode(placed)
     kept_bytes = max(_size(submission), len(row))  # a short document may use a workflow a thousand times
     return _Compiled(
         spec, sha256(row).hexdigest(), source_digest, kept_bytes, warnings, lacking(spec, capabilities), by_params,
-        rights.asked(spec), files_named(spec), tasks_with_files(spec), row if keeps_row else b"",
+        tenant_policy.asked(spec), files_named(spec), tasks_with_files(spec), row if keeps_row else b"",
     )  # fmt: skip
 
 

@@ -2,7 +2,7 @@
 
 A caller sees its projects, what is below them and the levels that they are charged to, and nothing of others (S23):
 neither names nor numbers, but for what a common level holds as a whole. Never here: who may change them (`authz`), what
-one does (`core.tenants`).
+one does (`core.handlers.tenants`).
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ import msgspec
 
 from ffd.api.access import Access
 from ffd.api.limits import check_name
-from ffd.core.amounts import amount_of
 from ffd.core.commands import OfTenants, RemoveTenant, SetQuota, SetTenant, TenantSet
 from ffd.core.pages import QuotaPage, SharePage, TenantPage
+from ffd.core.resources import amount_of
 from ffd.errors import Refusal
 
 ROOTS = ("/", "-")  # how people write the root; `-` where a path cannot hold a `/`

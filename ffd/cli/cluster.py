@@ -13,7 +13,7 @@ import click
 from ffd.cli import output
 from ffd.cli.output import Column
 from ffd.cli.session import KEY, DurationType, Session, Verb, pass_session, read_labels, shared_options
-from ffd.view import terminal, words
+from ffd.view import formatting, terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -30,15 +30,19 @@ def node_columns() -> list[Column]:
     return [
         Column("NODE", lambda page: page.name),
         Column("STATE", lambda page: page.state, state=True),
-        Column("GPUS", words.gpus),
-        Column("CPUS", lambda page: f"{words.cpus(page.cpu_used_millis)}/{words.cpus(page.cpu_millis)}", right=True),
+        Column("GPUS", formatting.gpus),
+        Column(
+            "CPUS",
+            lambda page: f"{formatting.cpus(page.cpu_used_millis)}/{formatting.cpus(page.cpu_millis)}",
+            right=True,
+        ),
         Column(
             "MEMORY",
             lambda page: f"{terminal.size(page.memory_used_bytes)}/{terminal.size(page.memory_bytes)}",
             right=True,
         ),
         Column("SLOTS", lambda page: f"{page.slot_used_count}/{page.slot_count}", right=True),
-        Column("LABELS", lambda page: words.pairs(page.labels), wide=True),
+        Column("LABELS", lambda page: formatting.pairs(page.labels), wide=True),
         Column("TAINTS", lambda page: ",".join(page.taints), wide=True),
         Column("WHY", lambda page: page.why),
     ]
@@ -81,15 +85,18 @@ def show(session: Session, node: str, form: str) -> None:
 def _detail(page: NodeDetail) -> str:
     node = page.node
     facts = [
-        ("GPUs", words.gpus(node) + (f"; free: {words.free_gpus(node.gpu_free_millis)}" if node.gpu_count else "")),
+        (
+            "GPUs",
+            formatting.gpus(node) + (f"; free: {formatting.free_gpus(node.gpu_free_millis)}" if node.gpu_count else ""),
+        ),
         ("MIG", ", ".join(f"{node.mig_free.get(name, 0)}/{count} {name} free" for name, count in node.mig.items())),
-        ("CPUs", f"{words.cpus(node.cpu_used_millis)}/{words.cpus(node.cpu_millis)}"),
+        ("CPUs", f"{formatting.cpus(node.cpu_used_millis)}/{formatting.cpus(node.cpu_millis)}"),
         ("Memory", f"{terminal.size(node.memory_used_bytes)}/{terminal.size(node.memory_bytes)}"),
         ("Slots", f"{node.slot_used_count}/{node.slot_count}"),
-        ("Others", words.used_by_others(node)),
+        ("Others", formatting.used_by_others(node)),
         ("Ends", f"in {terminal.duration(max(node.ends_at_ms - terminal.now_ms(), 0))}" if node.ends_at_ms else ""),
         ("NUMA", ",".join(map(str, node.numa))),
-        ("Labels", words.pairs(node.labels)),
+        ("Labels", formatting.pairs(node.labels)),
         ("Taints", ",".join(node.taints)),
     ]
     how = node.why if node.why.startswith(node.state) else ": ".join(filter(None, (node.state, node.why)))
@@ -105,10 +112,10 @@ def _detail(page: NodeDetail) -> str:
 
 def _hold_columns() -> list[Column]:
     return [
-        Column("ATTEMPT", lambda hold: words.attempt(hold) if hold.workflow else OTHERS),
+        Column("ATTEMPT", lambda hold: formatting.attempt(hold) if hold.workflow else OTHERS),
         Column("STATE", lambda hold: hold.state, state=True),
         Column("REPLICAS", lambda hold: str(hold.replica_count), right=True),
-        Column("GPUS", lambda hold: words.ranges(hold.gpus)),
+        Column("GPUS", lambda hold: formatting.ranges(hold.gpus)),
         Column("SINCE", lambda hold: terminal.since(hold.since_at_ms), right=True),
         Column("PROJECT", lambda hold: hold.project),
     ]
@@ -126,7 +133,7 @@ WHY = click.option("--why", metavar="TEXT", default="", help="The reason, shown 
 
 
 def _say(marked: NodesMarked, word: str) -> None:
-    for line in words.marked(marked, word):
+    for line in formatting.marked(marked, word):
         output.write(terminal.cell(line) + "\n")
     if marked.stopping_count:
         count = marked.stopping_count
@@ -191,19 +198,19 @@ def drain(
 
 def _preview(page: DrainPage) -> str:
     columns = [
-        Column("ATTEMPT", words.attempt),
+        Column("ATTEMPT", formatting.attempt),
         Column("PROJECT", lambda stop: stop.project),
         Column("REPLICAS", lambda stop: str(stop.replica_count), right=True),
-        Column("GPUS", lambda stop: words.cpus(stop.gpu_millis), right=True),
+        Column("GPUS", lambda stop: formatting.cpus(stop.gpu_millis), right=True),
         Column("LOST", lambda stop: terminal.duration(stop.lost_ms), right=True),
         Column("SINCE", lambda stop: "checkpoint" if stop.has_checkpoint else "start"),
         Column("GRACE", lambda stop: terminal.duration(stop.grace_ms), right=True),
-        Column("ELSEWHERE", lambda stop: words.some(stop.elsewhere, 4) if stop.elsewhere else "waits"),
+        Column("ELSEWHERE", lambda stop: formatting.some(stop.elsewhere, 4) if stop.elsewhere else "waits"),
     ]
     count = len(page.stops)
-    head = f"a drain of {words.some(page.nodes, 4)} stops {count} attempt{'' if count == 1 else 's'}"
+    head = f"a drain of {formatting.some(page.nodes, 4)} stops {count} attempt{'' if count == 1 else 's'}"
     if count:
-        head += f" with {page.replica_count} replicas on {words.cpus(page.gpu_millis)} GPUs"
+        head += f" with {page.replica_count} replicas on {formatting.cpus(page.gpu_millis)} GPUs"
         head += f"; {terminal.duration(page.lost_gpu_ms)} of GPU time would be lost, {page.waiting_count} would wait"
     return terminal.cell(head) + "\n" + (output.table(page.stops, columns) if count else "")
 

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from ffd.cli import exits, output, refs
+from ffd.cli import exit_codes, output, refs
 from ffd.cli.session import KEY, DurationType, Session, Verb, pass_session
 from ffd.errors import Refusal
-from ffd.view import terminal, words
+from ffd.view import formatting, terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -45,14 +45,14 @@ def each_of(
     """Act on each REF; say how it went. Refusals of one do not keep the others from it."""
 
     async def work(client: Client) -> int:
-        code = exits.OK
+        code = exit_codes.OK
         for target in targets:
             try:
                 said = await act(client, target)
             except Refusal as refusal:
-                for line in exits.lines_of(refusal, about=target.workflow):
+                for line in exit_codes.lines_of(refusal, about=target.workflow):
                     terminal.say(line)
-                code = code or exits.code_of(refusal)
+                code = code or exit_codes.code_of(refusal)
                 continue
             output.write(terminal.cell(said) + "\n")
         return code
@@ -70,7 +70,7 @@ def cancel(session: Session, targets: tuple[refs.Target, ...], now: bool, key: s
 
     async def act(client: Client, ref: str) -> Done:
         done = await client.cancel(ref, now=now, key=key)
-        return msgspec.structs.replace(done, state=words.state(done.state, "cancelled"))
+        return msgspec.structs.replace(done, state=formatting.state(done.state, "cancelled"))
 
     return each(session, targets, act)
 
@@ -157,7 +157,7 @@ def wait(session: Session, targets: tuple[refs.Target, ...], timeout_ms: int, wa
     import anyio
 
     async def work(client: Client) -> int:
-        code, handle = exits.OK, ""
+        code, handle = exit_codes.OK, ""
         pages = [await client.get(target.workflow) for target in targets]  # a wrong REF is told now, not in hours
         with anyio.move_on_after(timeout_ms / 1000 if timeout_ms else None):
             for page in pages:
@@ -167,20 +167,20 @@ def wait(session: Session, targets: tuple[refs.Target, ...], timeout_ms: int, wa
             return code
         awaited = "has not ended" if wanted == "ended" else f"is not {wanted}"
         terminal.say(f"error: {handle} {awaited} after {terminal.duration(timeout_ms)}")
-        return exits.TIMED_OUT
+        return exit_codes.TIMED_OUT
 
     return session.call(work)
 
 
 def _told(page: WorkflowPage, wanted: str) -> int:
     """Say how a workflow is now that it need not be waited for; the exit code that goes with it."""
-    terminal.say(words.summary(page))
+    terminal.say(formatting.summary(page))
     if wanted == "ended":
-        return exits.BY_STATE[page.state]
+        return exit_codes.BY_STATE[page.state]
     if wanted == page.state:
-        return exits.OK
+        return exit_codes.OK
     terminal.say(f"error: {page.handle} has ended ({page.state}) and can no longer be {wanted}")
-    return exits.BY_STATE[page.state] or exits.FAILED
+    return exit_codes.BY_STATE[page.state] or exit_codes.FAILED
 
 
 async def until(client: Client, page: WorkflowPage, wanted: str) -> WorkflowPage:

@@ -58,9 +58,9 @@ def run(
         "runtime": runtime, "store": store, "pretend": pretend, "accept_loss": accept_loss,
     }  # fmt: skip
     settings = settings_of(session, config, {key: value for key, value in given.items() if value})
-    from ffd.daemon import wire  # heavy: only once the settings are right
+    from ffd.daemon import bootstrap  # heavy: only once the settings are right
 
-    return run_async(lambda: wire.run(settings))
+    return run_async(lambda: bootstrap.run(settings))
 
 
 def settings_of(session: Session, config: str | None, given: dict[str, Any]) -> Settings:

@@ -79,11 +79,11 @@ def demo(ctx: click.Context, speed: float, nodes_count: int, seed: int, is_plain
 
 async def _serve(folder: Path, asked: Asked) -> None:
     """In this process, until a signal or `ffd daemon stop`."""
-    from ffd.daemon import wire
+    from ffd.daemon import bootstrap
     from ffd.demo.serve import cluster
 
-    with wire.ended_by_signals():
-        wire.tune()
+    with bootstrap.ended_by_signals():
+        bootstrap.tune()
         async with cluster(folder, asked) as running:
             terminal.say(WHAT.format(nodes=asked.nodes_count, speed=asked.speed))
             print(f"  export FFD_ADDRESS={running.address}", flush=True)

@@ -14,7 +14,7 @@ from ffd.cli import events as event_verbs
 from ffd.cli import output, refs, show
 from ffd.cli.items import attempt_columns, columns
 from ffd.cli.session import Session, Verb, pass_session
-from ffd.view import document, facts, terminal, words
+from ffd.view import details, document, formatting, terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -78,14 +78,14 @@ def _text(parts: dict[str, Any]) -> str:
     return _item_text(parts["item"])
 
 
-def _head(rows: facts.Facts) -> str:
+def _head(rows: details.Facts) -> str:
     """`Key:  value` lines."""
     size = max(len(key) for key, _ in rows) + 3
     return "".join(f"{key + ':':<{size}}{terminal.cell(text)}\n" for key, text in rows)
 
 
 def _cause(subject: refs.Target, cause: Cause, task: TaskPage | None = None) -> str:
-    return "\n" + "".join(f"{line}\n" for line in words.cause_block(subject, cause, task))
+    return "\n" + "".join(f"{line}\n" for line in formatting.cause_block(subject, cause, task))
 
 
 def _section(title: str, body: str) -> str:
@@ -97,7 +97,7 @@ def _cut(shown: int, total: int, what: str) -> str:
 
 
 def _workflow_text(page: WorkflowPage, tasks: list[TaskPage], events: list[EventPage]) -> str:
-    text = _head(facts.of_workflow(page, terminal.now_ms()))
+    text = _head(details.of_workflow(page, terminal.now_ms()))
     if page.cause is not None:
         failed = next((task for task in tasks if task.name == page.cause.task), None)
         text += _cause(refs.Target(page.handle), page.cause, failed)
@@ -111,7 +111,7 @@ def _workflow_text(page: WorkflowPage, tasks: list[TaskPage], events: list[Event
 
 
 def _task_text(page: TaskPage, items: list[ItemPage]) -> str:
-    text = _head(facts.of_task(page, items, terminal.now_ms()))
+    text = _head(details.of_task(page, items, terminal.now_ms()))
     if page.cause is not None:
         text += _cause(refs.Target(page.workflow, page.name), page.cause, page)
     if not page.fanout:
@@ -123,7 +123,7 @@ def _task_text(page: TaskPage, items: list[ItemPage]) -> str:
 
 
 def _item_text(page: ItemPage) -> str:
-    text = _head(facts.of_item(page, terminal.now_ms()))
+    text = _head(details.of_item(page, terminal.now_ms()))
     if page.cause is not None:
         text += _cause(refs.Target(page.workflow, page.task, page.item), page.cause)
     return text + _section("Attempts", output.table(page.attempts, attempt_columns(), "  ") if page.attempts else "")

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 import click
 
-from ffd.cli import embedded, exits, output
+from ffd.cli import embedded, exit_codes, output
 from ffd.cli.daemon import settings_of
 from ffd.cli.output import Column
 from ffd.cli.session import Session, Verb, pass_session, run_async
@@ -79,7 +79,7 @@ def doctor(session: Session, config: str | None, form: str) -> int:
     for finding in findings:
         if finding.hint:
             terminal.say(f"{finding.verdict}: {finding.check}: {finding.hint}")
-    return exits.FAILED if any(finding.verdict == FAIL for finding in findings) else exits.OK
+    return exit_codes.FAILED if any(finding.verdict == FAIL for finding in findings) else exit_codes.OK
 
 
 def _place(config: Config, settings: Settings) -> Config:
@@ -123,7 +123,7 @@ def _named(settings: Settings) -> list[Finding]:
 
 def _store(settings: Settings) -> list[Finding]:
     """Does the chosen store fit the other settings?"""
-    from ffd.daemon.wire import refuse_shared
+    from ffd.daemon.bootstrap import refuse_shared
     from ffd.plugins import optional, registry
 
     daemon, database = settings.daemon, settings.of_plugin("postgres")
@@ -166,7 +166,7 @@ def _python(config: Config) -> Finding:
 
 def _pidfd(config: Config) -> Finding:
     """Without it a daemon cannot watch processes that are not its children."""
-    from ffd.plugins.runtime.processes import pidfd_open
+    from ffd.plugins.runtime.local.processes import pidfd_open
 
     if sys.platform != "linux":
         return Finding("pidfd", FAIL, f"not on {sys.platform}", "local tasks need Linux 5.3 or newer")

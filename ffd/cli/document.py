@@ -12,7 +12,7 @@ from urllib.parse import quote
 import click
 
 from ffd import __version__
-from ffd.cli import embedded, exits, output
+from ffd.cli import embedded, exit_codes, output
 from ffd.cli.session import Session, Verb, pass_session
 from ffd.cli.source import Source, counted, parse_params, read_source, rendered, say_faults
 from ffd.errors import FfdError
@@ -49,7 +49,7 @@ def lint(files: tuple[str, ...], form: str) -> int:
         output.write(output.encode(data, indent=2) + "\n")
     else:
         output.write(output.encode(sarif(results), indent=2) + "\n")
-    return exits.INVALID if any(compiled.faults for _, compiled in results) else exits.OK
+    return exit_codes.INVALID if any(compiled.faults for _, compiled in results) else exit_codes.OK
 
 
 def _lint_text(source: Source, compiled: Compiled) -> None:
@@ -114,10 +114,10 @@ def graph(file: str) -> int:
 
     spec = _spec(read_source(file))
     if spec is None:
-        return exits.INVALID
+        return exit_codes.INVALID
     ascii_only = (sys.stdout.encoding or "").lower().replace("-", "") != "utf8"
     output.write(terminal.sanitise(render_graph(spec, ascii_only=ascii_only)).rstrip("\n") + "\n")
-    return exits.OK
+    return exit_codes.OK
 
 
 @click.command(cls=Verb)
@@ -132,21 +132,21 @@ def explain(session: Session, file: str, pairs: tuple[str, ...], form: str) -> i
     """
     import msgspec
 
-    from ffd.cli import fits
+    from ffd.cli import fit_check
     from ffd.core.document import summary
 
     spec = _spec(read_source(file), parse_params(pairs))
     if spec is None:
-        return exits.INVALID
-    figures, verdict = summary(spec), fits.verdict(spec, _nodes(session))
+        return exit_codes.INVALID
+    figures, verdict = summary(spec), fit_check.verdict(spec, _nodes(session))
     if form == "text":
         lines = [*_figures(figures), f"fits: {verdict}"]
         output.write(to_yaml(readable(msgspec.to_builtins(spec))))
         output.write("\n" + "".join(f"{terminal.cell(line)}\n" for line in lines))
-        return exits.OK
+        return exit_codes.OK
     parts = {"document": readable(output.plain(spec)), "summary": output.plain(figures), "fits": verdict}
     output.write(output.encode(parts, indent=2) + "\n" if form == "json" else to_yaml(parts))
-    return exits.OK
+    return exit_codes.OK
 
 
 def _figures(figures: Summary) -> list[str]:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ffd.contexts import BUILT_IN, Config, Value
-from ffd.view import terminal, words
+from ffd.view import formatting, terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -61,7 +61,7 @@ def settings_of(config: Config, address: str = "", pretend: str = "") -> Setting
 @asynccontextmanager
 async def daemon(config: Config, pretend: str) -> AsyncIterator[None]:
     """Run one until the end of the block, and say so."""
-    from ffd.daemon.wire import running
+    from ffd.daemon.bootstrap import running
 
     async with running(settings_of(config, pretend=pretend)):
         terminal.say(f"no daemon is running: this command brings its own, with its state in {config.state.text}")
@@ -71,7 +71,7 @@ async def daemon(config: Config, pretend: str) -> AsyncIterator[None]:
 @asynccontextmanager
 async def saved(config: Config) -> AsyncIterator[Config]:
     """Serve the saved state, read-only, on a socket that only this command knows; the Config that leads there."""
-    from ffd.daemon.wire import reading
+    from ffd.daemon.bootstrap import reading
 
     with tempfile.TemporaryDirectory(prefix="ffd-") as folder:
         address = f"unix:{folder}/ffd.sock"
@@ -83,7 +83,7 @@ async def say_unfinished(client: Client, config: Config) -> None:
     """Name the workflows that have not ended, and the command that continues them."""
     left = await client.list(states=LIVE, limit=OTHERS_SHOWN + 1)
     if left:
-        named = words.some([page.handle for page in left], OTHERS_SHOWN)
+        named = formatting.some([page.handle for page in left], OTHERS_SHOWN)
         terminal.say(f"not finished: {named}. To continue: {next_daemon(config)}")
 
 

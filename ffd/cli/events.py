@@ -1,6 +1,6 @@
 """The verbs `events` and `watch`: what happened, and what happens now.
 
-Never here: how events look to other programs (`ffd.core.public_events`).
+Never here: how events look to other programs (`ffd.core.views.public_events`).
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ffd.cli import exits, output
+from ffd.cli import exit_codes, output
 from ffd.cli.daemon import settings_of
 from ffd.cli.session import Session, pass_session, run_async
 from ffd.cli.source import counted
@@ -33,9 +33,9 @@ def fsck(session: Session, config: str | None, state: str | None, store: str | N
     given = {key: value for key, value in (("state_dir", state), ("store", store)) if value}
     settings = settings_of(session, config, given)
     _refuse_nothing(settings.daemon)
-    from ffd.daemon import wire  # heavy: only once the settings are right
+    from ffd.daemon import bootstrap  # heavy: only once the settings are right
 
-    faults = run_async(lambda: wire.check(settings))
+    faults = run_async(lambda: bootstrap.check(settings))
     if form == "json":
         output.write(output.encode({"state": settings.daemon.state_dir, "faults": faults}, indent=2) + "\n")
     else:
@@ -44,7 +44,7 @@ def fsck(session: Session, config: str | None, state: str | None, store: str | N
         daemon = settings.daemon
         place = daemon.state_dir if daemon.store == "sqlite" else f"the store {daemon.store}"
         terminal.say(f"{place}: {verdict}")
-    return exits.FAILED if faults else exits.OK
+    return exit_codes.FAILED if faults else exit_codes.OK
 
 
 def _refuse_nothing(daemon: DaemonSettings) -> None:

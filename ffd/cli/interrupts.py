@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Literal
 
 import anyio
 
-from ffd.cli import exits
+from ffd.cli import exit_codes
 from ffd.errors import Refusal, Unavailable
 from ffd.view import terminal
 
@@ -69,5 +69,5 @@ class Interrupts:
         try:
             await client.cancel(follower.ref)
         except (Refusal, Unavailable) as error:
-            for line in exits.lines_of(error):
+            for line in exit_codes.lines_of(error):
                 terminal.say(line)

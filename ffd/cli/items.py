@@ -14,7 +14,7 @@ from ffd.cli import output, refs, show
 from ffd.cli.output import Column
 from ffd.cli.session import Session, Verb, pass_session
 from ffd.errors import Refusal
-from ffd.view import terminal, words
+from ffd.view import formatting, terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -35,22 +35,22 @@ def found_by(page: ItemPage) -> dict[str, Any]:
 
 def columns(pages: Sequence[ItemPage]) -> list[Column]:
     """Of items of one task: a column for each value and each output that any of them has."""
-    values = list(dict.fromkeys(name for page in pages for name in words.values_of(page)))
-    outputs = list(dict.fromkeys(name for page in pages for name in words.outputs(page)))
-    progress = [Column("PROGRESS", lambda page: words.progress(page.progress))]
+    values = list(dict.fromkeys(name for page in pages for name in formatting.values_of(page)))
+    outputs = list(dict.fromkeys(name for page in pages for name in formatting.outputs(page)))
+    progress = [Column("PROGRESS", lambda page: formatting.progress(page.progress))]
     if not any(page.progress for page in pages):
         progress = []
     return [
         Column("#", lambda page: str(page.item), right=True),
-        *(_named(name, words.values_of) for name in values),
-        Column("STATE", lambda page: words.shown(page.state), state=True),
+        *(_named(name, formatting.values_of) for name in values),
+        Column("STATE", lambda page: formatting.shown(page.state), state=True),
         *(_named(name, lambda page: page.outputs) for name in outputs),
         *(_checksum(name) for name in outputs if any(_sha256(page, name) for page in pages)),
-        Column("TOOK", lambda page: words.ran(page, terminal.now_ms()), right=True),
+        Column("TOOK", lambda page: formatting.ran(page, terminal.now_ms()), right=True),
         Column("TRIES", lambda page: str(page.attempt) if page.attempt else "", right=True),
         *progress,
         Column("NODES", lambda page: ",".join(page.nodes)),
-        Column("CAUSE", lambda page: words.ended_how(page.cause) if page.cause else words.beside(page)),
+        Column("CAUSE", lambda page: formatting.ended_how(page.cause) if page.cause else formatting.beside(page)),
     ]
 
 
@@ -60,9 +60,11 @@ def attempt_columns() -> list[Column]:
         Column("ATTEMPT", lambda page: str(page.attempt), right=True),
         Column("STATE", lambda page: page.state, state=True),
         Column("STARTED", lambda page: terminal.instant(page.started_at_ms)),
-        Column("TOOK", lambda page: words.took(page.started_at_ms, page.ended_at_ms, terminal.now_ms()), right=True),
+        Column(
+            "TOOK", lambda page: formatting.took(page.started_at_ms, page.ended_at_ms, terminal.now_ms()), right=True
+        ),
         Column("NODES", lambda page: ",".join(page.nodes)),
-        Column("CAUSE", lambda page: words.ended_how(page.cause) if page.cause else ""),
+        Column("CAUSE", lambda page: formatting.ended_how(page.cause) if page.cause else ""),
     ]
 
 
@@ -70,7 +72,7 @@ def _named(name: str, find: Callable[[ItemPage], dict[str, Any]]) -> Column:
     def text(page: ItemPage) -> str:
         found = find(page)
         value = found.get(name, "")
-        return value if isinstance(value, str) else words.artifact(value) or output.encode(value)
+        return value if isinstance(value, str) else formatting.artifact(value) or output.encode(value)
 
     return Column(name, text, right=True)
 
@@ -82,17 +84,17 @@ def _checksum(name: str) -> Column:
 
 def _sha256(page: ItemPage, name: str) -> str:
     value: Any = page.outputs.get(name)
-    return str(value.get("sha256", "")) if words.artifact(value) else ""
+    return str(value.get("sha256", "")) if formatting.artifact(value) else ""
 
 
 def in_order(pages: list[ItemPage], by: str, descending: bool) -> list[ItemPage]:
     """Sorted by a value, an output, a metric, or `state`, `took`, `item`. Those that have none come last."""
 
     def key(page: ItemPage) -> Any:
-        named = {**words.values_of(page), **found_by(page)}
+        named = {**formatting.values_of(page), **found_by(page)}
         return named[by] if by in named else SORTED_BY[by](page) if by in SORTED_BY else None
 
-    known = {name for page in pages for name in (*words.values_of(page), *found_by(page))}
+    known = {name for page in pages for name in (*formatting.values_of(page), *found_by(page))}
     if pages and by not in known and by not in SORTED_BY:
         raise Refusal(
             f"no item has {by!r}",
@@ -138,7 +140,7 @@ def items(session: Session, target: refs.Target, by: str, descending: bool, form
         history = task.item_count <= HISTORY_COUNT
         found = [page async for page in client.all_items(asked.workflow, asked.task, history=history)]
         names = [] if found else [page.name async for page in client.all_tasks(asked.workflow)]
-        return found, words.stands_for(asked.task, names) or "no items yet"
+        return found, formatting.stands_for(asked.task, names) or "no items yet"
 
     pages, empty = session.read(work)
     pages = in_order(pages, by, descending) if by else pages

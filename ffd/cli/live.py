@@ -15,8 +15,8 @@ from rich.text import Text
 
 from ffd.cli import progress
 from ffd.core.pages import EventPage, PublicEvent, WorkflowPage
-from ffd.view import terminal, words
-from ffd.view.board import WARNED, Board, Change, Row
+from ffd.view import formatting, terminal
+from ffd.view.workflow_tracker import WARNED, Board, Change, Row
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -93,19 +93,19 @@ class Live:
         """The whole view now."""
         board = self.board
         is_waiting = board.state == "running" and not board.verdict and not board.in_state(*RUNNING)
-        head = f"{board.handle} {'waiting' if is_waiting else words.state(board.state, board.verdict)}"
+        head = f"{board.handle} {'waiting' if is_waiting else formatting.state(board.state, board.verdict)}"
         head += f"  {terminal.duration(now_ms - board.accepted_at_ms)}" if board.accepted_at_ms else ""
         text = Text(no_wrap=True, overflow="ellipsis").append(terminal.cell(head), "bold")
         self._rows(text, board.in_state(*RUNNING), "running", now_ms)
         self._rows(text, board.in_state("failed"), "failed", now_ms)
         self._rows(text, board.in_state("unapproved", "ready", "waiting"), "waiting", now_ms)
-        text.append(f"\n  {words.counts(board.counts)}", "dim")
+        text.append(f"\n  {formatting.counts(board.counts)}", "dim")
         return text
 
     def _rows(self, text: Text, rows: list[Row], group: str, now_ms: int) -> None:
         limit = min(ROWS_SHOWN[group], max(self.console.height // 4, 1))
         for row in rows[:limit]:
-            line = f"\n  {words.shown(row.word):<10} {terminal.fit(row.name, 24):<24} {self._told(row, now_ms)}"
+            line = f"\n  {formatting.shown(row.word):<10} {terminal.fit(row.name, 24):<24} {self._told(row, now_ms)}"
             text.append(terminal.fit(line, self.console.width), STYLES.get(row.word, ""))
             for item in self.sweeps.get(row.name, []) if group == "running" else []:
                 text.append(terminal.fit(f"\n{'':<13}{terminal.cell(item)}", self.console.width))
@@ -124,7 +124,7 @@ class Live:
                 f"next try in {terminal.duration(row.retry_at_ms - now_ms)}, attempt {row.attempt} failed"
             )
         if row.word == "failed" and row.cause is not None:
-            return terminal.cell(words.ended_how(row.cause))
+            return terminal.cell(formatting.ended_how(row.cause))
         if row.word == "ready":
             return terminal.cell(f"{self.reasons.get(row.name, '')}  {since}".strip())
         if row.word == "waiting":
@@ -143,5 +143,7 @@ class Live:
 def bar(row: Row) -> str:
     """`━━━━━━──────────────  40/64  8 running, 1 failed`."""
     filled = row.settled_count * BAR_COLUMNS // max(row.item_count, 1)
-    others = words.counts({word: count for word, count in row.counts.items() if word not in ("succeeded", "ready")})
+    others = formatting.counts(
+        {word: count for word, count in row.counts.items() if word not in ("succeeded", "ready")}
+    )
     return f"{'━' * filled}{'─' * (BAR_COLUMNS - filled)}  {row.settled_count}/{row.item_count}  {others}".rstrip()

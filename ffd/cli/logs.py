@@ -18,7 +18,7 @@ import click
 from ffd.cli import refs, show
 from ffd.cli.session import DurationType, Session, Verb, pass_session
 from ffd.errors import Refusal
-from ffd.view import terminal, words
+from ffd.view import formatting, terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client, LogBatch, LogLines
@@ -117,7 +117,7 @@ def logs(
         printer.end()
         if not printer.seen and grep is None and tail != 0:
             origin = await _origin(client, tasks, target)
-            whole = words.stands_for(target.task, tasks)
+            whole = formatting.stands_for(target.task, tasks)
             if whole:
                 terminal.say(terminal.cell(f"-- no output: {whole} --"))
             elif origin:

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, NoReturn
 import click
 
 from ffd import __version__
-from ffd.cli import exits
+from ffd.cli import exit_codes
 from ffd.cli.session import Session, shared_options
 from ffd.errors import FfdError, only_error
 from ffd.view import terminal
@@ -159,11 +159,11 @@ class Verbs(click.Group):
             result = super().main(*arguments, **more)
         except click.exceptions.NoArgsIsHelpError as error:
             terminal.say(error.format_message())
-            return exits.USAGE
+            return exit_codes.USAGE
         except click.ClickException as error:
             return _usage(error)
         except (click.Abort, KeyboardInterrupt):
-            return exits.INTERRUPTED
+            return exit_codes.INTERRUPTED
         except FfdError as error:
             return _said(error)
         except BaseExceptionGroup as group:
@@ -171,18 +171,18 @@ class Verbs(click.Group):
             if isinstance(cause, FfdError):
                 return _said(cause)
             if isinstance(cause, KeyboardInterrupt):
-                return exits.INTERRUPTED
+                return exit_codes.INTERRUPTED
             raise cause from None
         except BrokenPipeError:
             raise
         except UnicodeEncodeError as error:  # an argument, or the name of a file or directory, with other bytes
             text = error.object[:200].encode(errors="backslashreplace").decode()
             terminal.say(f"error: {text} is not valid UTF-8")
-            return exits.USAGE
+            return exit_codes.USAGE
         except OSError as error:  # a full disk behind stdout, a directory that may not be written
             terminal.say(f"error: {error}")
-            return exits.REFUSED
-        return result if isinstance(result, int) else exits.OK
+            return exit_codes.REFUSED
+        return result if isinstance(result, int) else exit_codes.OK
 
 
 def _usage(error: click.ClickException) -> int:
@@ -193,13 +193,13 @@ def _usage(error: click.ClickException) -> int:
     terminal.say(f"error: {error.format_message()}")
     if context is not None and not context.resilient_parsing:
         terminal.say(f"hint: {context.command_path} --help")
-    return exits.USAGE
+    return exit_codes.USAGE
 
 
 def _said(error: FfdError) -> int:
-    for line in exits.lines_of(error):
+    for line in exit_codes.lines_of(error):
         terminal.say(line)
-    return exits.code_of(error)
+    return exit_codes.code_of(error)
 
 
 def _reader_left() -> int:
@@ -207,7 +207,7 @@ def _reader_left() -> int:
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, sys.stdout.fileno())
     os.close(nowhere)
-    return exits.OK
+    return exit_codes.OK
 
 
 @click.command("ffd", cls=Verbs, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Protocol
 
 import click
 
-from ffd.cli import ending, output
+from ffd.cli import output, run_summary
 from ffd.cli.logs import Printer
 from ffd.core.pages import EventPage, PublicEvent, WorkflowPage
 from ffd.errors import Refusal, Unavailable, only_error
-from ffd.view import terminal, words
-from ffd.view.board import Board, Change
+from ffd.view import formatting, terminal
+from ffd.view.workflow_tracker import Board, Change
 
 if TYPE_CHECKING:
     from ffd.cli.interrupts import Interrupts
@@ -148,7 +148,7 @@ async def steps(client: Client, board: Board) -> dict[str, str]:
             pages = await client.items(board.handle, row.name, limit=1)
         except (Refusal, Unavailable):
             continue
-        found[row.name] = words.progress(pages[0].progress) if pages else ""
+        found[row.name] = formatting.progress(pages[0].progress) if pages else ""
     return found
 
 
@@ -164,7 +164,7 @@ async def sweeps(client: Client, board: Board) -> dict[str, list[str]]:
             continue
         telling = [page for page in pages if page.state == "running" or page.outputs]
         telling.sort(key=lambda page: page.state != "running")
-        found[row.name] = [words.item(page) for page in telling[:ITEMS_SHOWN]]
+        found[row.name] = [formatting.item(page) for page in telling[:ITEMS_SHOWN]]
     return found
 
 
@@ -172,7 +172,7 @@ def sentence(change: Change, at_ms: int) -> str:
     """One change as text: `train running on n1 (attempt 2)`."""
     if change.row is None:
         said = f"workflow {change.word}"
-        return f"{said}: {words.cause_line(change.cause)}" if change.cause else said
+        return f"{said}: {formatting.cause_line(change.cause)}" if change.cause else said
     row = change.row
     name = f"{row.name}[{change.item}]" if change.item >= 0 else row.name
     said = f"{name} {change.detail} done" if change.word == "step" else f"{name} {change.word}"
@@ -182,7 +182,7 @@ def sentence(change: Change, at_ms: int) -> str:
         said += f" (attempt {change.attempt})"
     if change.word == "backoff" and row.retry_at_ms:
         said += f", next try in {terminal.duration(row.retry_at_ms - at_ms)}"
-    return terminal.cell(f"{said}: {words.ended_how(change.cause)}" if change.cause else said)
+    return terminal.cell(f"{said}: {formatting.ended_how(change.cause)}" if change.cause else said)
 
 
 def make_view(mode: str) -> View:
@@ -251,7 +251,7 @@ class Follower:
         page = await client.get(self.ref)
         is_printed = self._printer is not None and bool(self._printer.seen)
         again = {"--with": self.document, "--pretend": self.pretend}
-        self.view.ended(page, await ending.lines(client, self.board, page, again, is_printed, self.state))
+        self.view.ended(page, await run_summary.lines(client, self.board, page, again, is_printed, self.state))
         return page
 
     async def _begin(self, client: Client) -> None:

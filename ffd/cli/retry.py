@@ -1,6 +1,6 @@
 """The verb `retry`: says first what will run again, then does it; perhaps with a mended document.
 
-Never here: what runs again (`ffd.core.again`).
+Never here: what runs again (`ffd.core.workflow.retry_plan`).
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ffd.cli import embedded, exits, output, refs
+from ffd.cli import embedded, exit_codes, output, refs
 from ffd.cli.control import REFS
 from ffd.cli.progress import Follower, make_view
 from ffd.cli.run import PRETEND, Run, no_pretending
 from ffd.cli.session import KEY, Session, Verb, pass_session, run_async
 from ffd.cli.source import STDIN, Source, parse_params, read_source, say_refusal
 from ffd.errors import Refusal
-from ffd.view import terminal, words
+from ffd.view import formatting, terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client, Submission
@@ -55,17 +55,17 @@ def retry(
     async def one(client: Client, ref: str) -> tuple[Done | None, int]:
         """What was done, None = nothing; and the exit code."""
         try:
-            return await _retry(client, session, ref, document, dry_run, yes, key), exits.OK
+            return await _retry(client, session, ref, document, dry_run, yes, key), exit_codes.OK
         except Refusal as refusal:
             if document is not None:
                 return None, say_refusal(refusal, source)
-            for line in exits.lines_of(refusal, about=ref):
+            for line in exit_codes.lines_of(refusal, about=ref):
                 terminal.say(line)
-            return None, exits.code_of(refusal)
+            return None, exit_codes.code_of(refusal)
 
     async def work(client: Client) -> int:
         codes = [(await one(client, target.workflow))[1] for target in targets]
-        return next(filter(None, codes), exits.OK)
+        return next(filter(None, codes), exit_codes.OK)
 
     if dry_run:
         return session.read(work)
@@ -92,7 +92,7 @@ def retry(
         return run_async(Run(session, begin, pretend).to_the_end)
 
     codes = [follow(target.workflow) for target in targets]
-    return next(filter(None, codes), exits.OK)
+    return next(filter(None, codes), exit_codes.OK)
 
 
 def _document(source: Source, pairs: tuple[str, ...]) -> Submission:
@@ -112,7 +112,7 @@ async def _retry(
         if dry_run or not key or refusal.code != "conflict":
             raise
     else:
-        text = words.retry(page)
+        text = formatting.retry(page)
         if dry_run:
             output.write(terminal.cell(text) + "\n")
             return None

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ffd.cli import embedded, exits, output
+from ffd.cli import embedded, exit_codes, output
 from ffd.cli.interrupts import Interrupts
 from ffd.cli.progress import START, Follower, make_view, progress_option
 from ffd.cli.session import Session, Verb, pass_session, run_async, say_wait
@@ -75,7 +75,7 @@ def run(
             return say_refusal(refusal, order.source)
         if detach:
             output.write(terminal.cell(result.handle) + "\n")
-            return exits.OK
+            return exit_codes.OK
         for warning in result.warnings:
             terminal.say(f"warning: {warning}")
         if progress != "quiet":
@@ -163,11 +163,11 @@ class Run:
 
     def _code(self, page: WorkflowPage | None, is_embedded: bool) -> int:
         if page is not None:
-            return exits.BY_STATE[page.state]
+            return exit_codes.BY_STATE[page.state]
         handle = self.follower.handle if self.follower else ""
         if is_embedded:
             terminal.say(f"tasks of {handle} that are running continue; the others wait for a daemon")
             terminal.say(f"continue it:  {embedded.next_daemon(self.session.config)}")
         else:
             terminal.say(f"{handle} continues; wait for it with: ffd wait {handle}")
-        return exits.INTERRUPTED
+        return exit_codes.INTERRUPTED

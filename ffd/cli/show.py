@@ -15,7 +15,7 @@ from ffd.cli import output, refs
 from ffd.cli.output import Column
 from ffd.cli.session import Session, Verb, pass_session, read_labels
 from ffd.errors import Refusal
-from ffd.view import terminal, words
+from ffd.view import formatting, terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -30,20 +30,22 @@ def workflow_columns(reasons: Mapping[int, str] | None = None) -> list[Column]:
     """Columns of WorkflowPage. `reasons`: why some of them wait, by id."""
 
     def why(page: WorkflowPage) -> str:
-        return words.cause_line(page.cause) if page.cause else (reasons or {}).get(page.id, "")
+        return formatting.cause_line(page.cause) if page.cause else (reasons or {}).get(page.id, "")
 
     return [
         Column("WORKFLOW", lambda page: page.handle),
-        Column("STATE", words.workflow, state=True),
-        Column("SUCCEEDED", lambda page: words.succeeded(page.counts), right=True),
-        Column("TOOK", lambda page: words.took(page.started_at_ms, page.ended_at_ms, terminal.now_ms()), right=True),
+        Column("STATE", formatting.workflow, state=True),
+        Column("SUCCEEDED", lambda page: formatting.succeeded(page.counts), right=True),
+        Column(
+            "TOOK", lambda page: formatting.took(page.started_at_ms, page.ended_at_ms, terminal.now_ms()), right=True
+        ),
         Column("AGE", lambda page: terminal.since(page.accepted_at_ms), right=True),
         Column("PROJECT", lambda page: page.project),
         Column("WHY", why),
         Column("ID", lambda page: str(page.id), wide=True, right=True),
         Column("PRIORITY", lambda page: str(page.priority), wide=True, right=True),
         Column("BY", lambda page: page.by, wide=True),
-        Column("ITEMS", lambda page: words.counts(page.counts), wide=True),
+        Column("ITEMS", lambda page: formatting.counts(page.counts), wide=True),
     ]
 
 
@@ -51,14 +53,16 @@ def task_columns() -> list[Column]:
     """Columns of TaskPage."""
     return [
         Column("TASK", lambda page: page.name + (" (finally)" if page.finally_ else "")),
-        Column("STATE", lambda page: words.shown(page.state), state=True),
-        Column("SUCCEEDED", lambda page: words.succeeded(page.counts), right=True),
+        Column("STATE", lambda page: formatting.shown(page.state), state=True),
+        Column("SUCCEEDED", lambda page: formatting.succeeded(page.counts), right=True),
         Column("ATTEMPT", lambda page: str(page.attempt) if page.attempt else "", right=True),
-        Column("TOOK", lambda page: words.took(page.started_at_ms, page.ended_at_ms, terminal.now_ms()), right=True),
+        Column(
+            "TOOK", lambda page: formatting.took(page.started_at_ms, page.ended_at_ms, terminal.now_ms()), right=True
+        ),
         Column("REPLICAS", lambda page: str(page.replicas), wide=True, right=True),
         Column("NODES", lambda page: ",".join(page.nodes), wide=True),
         Column("NEEDS", lambda page: ",".join(page.needs), wide=True),
-        Column("WHY", words.why_task),
+        Column("WHY", formatting.why_task),
     ]
 
 
@@ -84,9 +88,9 @@ async def find_item(client: Client, target: refs.Target) -> ItemPage:
 async def waits(client: Client, pages: Iterable[WorkflowPage]) -> dict[int, str]:
     """Why the first few of these wait, in short, by id."""
     found = {}
-    for page in list(filter(words.may_wait, pages))[:REASONS_COUNT]:
+    for page in list(filter(formatting.may_wait, pages))[:REASONS_COUNT]:
         with suppress(Refusal):  # it has ended meanwhile
-            found[page.id] = words.short_reason(page, (await client.why(str(page.id))).headline)
+            found[page.id] = formatting.short_reason(page, (await client.why(str(page.id))).headline)
     return found
 
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
 
-from ffd.cli import exits
+from ffd.cli import exit_codes
 from ffd.cli.daemon import read_settings
 from ffd.cli.session import DurationType, Session, Verb, pass_session
 from ffd.cli.source import parse_params, read_source, rendered
@@ -125,7 +125,7 @@ def simulate(session: Session, /, html: str | None, form: str, **options: Any) -
     now; with changes it is simulated with and without them. The daemon itself is left alone. ctrl+c ends early and
     shows what was simulated so far.
     """
-    from ffd.simulate.faults import InputFaults
+    from ffd.simulate.diagnostics import InputFaults
 
     asked = Asked(**{**options, "kind": options["kind"] or ""})
     if not asked.live and asked.nodes is None:
@@ -207,7 +207,7 @@ def _submit(path: str, pairs: tuple[str, ...], session: Session) -> Submit:
 
     from ffd.core.commands import Submit
     from ffd.core.document import Given, resolve_params
-    from ffd.simulate.faults import InputFaults
+    from ffd.simulate.diagnostics import InputFaults
     from ffd.source import compile_source
 
     source = read_source(path)
@@ -247,7 +247,7 @@ def finish(scenarios: Labelled, form: str, html: str | None, *, with_starts: boo
     show(results, form, with_starts=with_starts)
     if html is not None:
         _write_page(html, results)
-    return exits.INTERRUPTED if is_interrupted() else exits.OK
+    return exit_codes.INTERRUPTED if is_interrupted() else exit_codes.OK
 
 
 def _run(run: Run, label: str, is_interrupted: Callable[[], bool], heap: Heap) -> None:
@@ -285,7 +285,7 @@ def _interruptible() -> Iterator[Callable[[], bool]]:
 
 
 def _write_page(path: str, results: list[Result]) -> None:
-    from ffd.simulate.page import page
+    from ffd.simulate.html_report import page
 
     try:
         Path(path).write_text(page(results), encoding="utf-8")

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from ffd.cli import exits
+from ffd.cli import exit_codes
 from ffd.errors import Refusal
-from ffd.used import used_files
+from ffd.subworkflow_files import used_files
 from ffd.view import terminal
 
 if TYPE_CHECKING:
@@ -89,12 +89,12 @@ def say_refusal(refusal: Refusal, source: Source, about: str = "") -> int:
     the one that it is of."""
     faults = getattr(refusal, "faults", ())
     if not faults:
-        for line in exits.lines_of(refusal, about):
+        for line in exit_codes.lines_of(refusal, about):
             terminal.say(line)
-        return exits.code_of(refusal)
+        return exit_codes.code_of(refusal)
     say_faults(source, faults)
     terminal.say(f"error: {source.filename}: {counted(len(faults), 'fault')}; nothing was submitted")
-    return exits.INVALID
+    return exit_codes.INVALID
 
 
 def say_faults(source: Source, faults: Iterable[Fault]) -> None:

@@ -37,8 +37,8 @@ def copy(session: Session, source: str, target: str, config: str | None, state: 
     settings = settings_of(session, config, {"state_dir": state} if state else {})
     if not os.path.isdir(settings.daemon.state_dir):
         raise Refusal(f"no state at {settings.daemon.state_dir}", code="not_found", hint="name it with --state")
-    from ffd.daemon import wire  # heavy: only once the settings are right
+    from ffd.daemon import bootstrap  # heavy: only once the settings are right
 
-    head = run_async(lambda: wire.copy(settings, source, target, replace))
+    head = run_async(lambda: bootstrap.copy(settings, source, target, replace))
     output.write(f"{source} and {target} both end at commit {head.number}, {head.digest.hex()[:16]}\n")
     terminal.say(f'the daemon uses the copy with daemon.store = "{target}"')

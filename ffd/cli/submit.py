@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from ffd.cli import exits, output
+from ffd.cli import exit_codes, output
 from ffd.cli.progress import progress_option
 from ffd.cli.session import Session, Verb, pass_session
 from ffd.cli.source import Source, given_params, read_source, say_refusal
@@ -93,7 +93,7 @@ def submit(
 
     async def work(client: Client) -> int:
         results, code = await _send_all(client, session, orders, form)
-        followed = await _follow_all(client, session, results, progress) if wait and not dry_run else exits.OK
+        followed = await _follow_all(client, session, results, progress) if wait and not dry_run else exit_codes.OK
         return code or followed
 
     return session.call(work)
@@ -101,7 +101,7 @@ def submit(
 
 async def _send_all(client: Client, session: Session, orders: list[Order], form: str) -> tuple[list[SubmitResult], int]:
     """Submit each; a refused one does not keep the others back. The first refusal's exit code."""
-    results, code = [], exits.OK
+    results, code = [], exit_codes.OK
     for order in orders:
         try:
             result = await order.send(client, session)
@@ -129,13 +129,13 @@ async def _follow_all(client: Client, session: Session, results: list[SubmitResu
     from ffd.cli import progress
     from ffd.cli.interrupts import Interrupts
 
-    code = exits.OK
+    code = exit_codes.OK
     for result in results:
         follower = progress.Follower(result.workflow, result.handle, progress.make_view(mode))
         interrupts = Interrupts(session.may_ask())
         page = await follower.follow(client, interrupts)
         if page is None:
             terminal.say(f"{result.handle} continues; ffd wait {result.handle} waits for it")
-            return exits.INTERRUPTED
-        code = code or exits.BY_STATE[page.state]
+            return exit_codes.INTERRUPTED
+        code = code or exit_codes.BY_STATE[page.state]
     return code

@@ -14,7 +14,7 @@ import click
 from ffd.cli import output
 from ffd.cli.output import Column
 from ffd.cli.session import KEY, Session, Verb, pass_session
-from ffd.core.quotas import UNBOUNDED, quota_changes
+from ffd.core.quota.parsing import UNBOUNDED, quota_changes
 from ffd.errors import Refusal
 from ffd.view import terminal
 

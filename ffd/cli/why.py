@@ -2,7 +2,7 @@
 
     big.1/train is queued: needs 8 GPUs, and no node has room; closest: n1 has 0 GPUs free, 8 needed. ...
 
-Never here: the checks themselves (`ffd.core.schedule.explain`).
+Never here: the checks themselves (`ffd.core.explain.checks`).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from ffd.cli import output, refs
 from ffd.cli.output import Column
 from ffd.cli.session import Session, Verb, pass_session
 from ffd.core.model import TERMINAL
-from ffd.view import terminal, words
+from ffd.view import formatting, terminal
 
 if TYPE_CHECKING:
     from ffd.core.pages import Explain
@@ -62,9 +62,9 @@ def text(page: Explain, is_whole: bool = True) -> str:
         ]
         lines += ["", output.table(page.groups, columns, indent="  ").rstrip("\n")]
     is_over = page.state in (*TERMINAL, "stopping")
-    if page.cause is not None and (words.has_log(page.cause) or not is_over):  # else the headline has said it all
+    if page.cause is not None and (formatting.has_log(page.cause) or not is_over):  # else the headline has said it all
         title = "cause" if is_over else "previous attempt"
-        lines += ["", *words.cause_block(refs.parse(page.subject), page.cause, title=title)]
+        lines += ["", *formatting.cause_block(refs.parse(page.subject), page.cause, title=title)]
     if page.hints:
         lines += ["", *(terminal.cell(f"- {hint}") for hint in page.hints)]
     passed = sum(check.verdict == "pass" for check in page.checks)
@@ -75,5 +75,5 @@ def text(page: Explain, is_whole: bool = True) -> str:
 
 def _headline(page: Explain) -> str:
     """`llm.42/train is ready: no room`, with the state in its colour."""
-    before, state, after = map(terminal.cell, words.headline(page))
+    before, state, after = map(terminal.cell, formatting.headline(page))
     return f"{before}{terminal.paint(state, page.state, terminal.colours(sys.stdout))}{after}"

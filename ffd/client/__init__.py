@@ -5,3 +5,7 @@ core; for scripts and notebooks there is `ffd.submit` (`ffd.sdk.runs`).
 `live_client` are the calls.
 Never here: how anything is drawn, or what the server does with a call.
 """
+
+from ffd import moved
+
+moved.install()

@@ -21,7 +21,7 @@ from typing import Any, Self, TypeVar
 import msgspec
 
 from ffd.client.cluster_client import ClusterCalls, new_key
-from ffd.client.link import Link
+from ffd.client.connection import Link
 from ffd.client.live_client import LiveCalls, LivePage
 from ffd.client.tenant_client import TenantCalls
 from ffd.core.commands import Done

@@ -6,7 +6,7 @@ import builtins
 import secrets
 from collections.abc import Mapping, Sequence
 
-from ffd.client.link import Link
+from ffd.client.connection import Link
 from ffd.core.commands import NodesMarked
 from ffd.core.model import Rows
 from ffd.core.pages import DaemonPage, DrainPage, GpuPage, NodeDetail, NodePage, QueuePage

@@ -11,7 +11,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from ffd.client.link import Link
+from ffd.client.connection import Link
 from ffd.core import pages
 from ffd.errors import Unavailable
 from ffd.proto.ffd.v1.live_grpc import LiveStub

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ffd.client.cluster_client import new_key
-from ffd.client.link import Link
+from ffd.client.connection import Link
 from ffd.core.commands import TenantSet
 from ffd.core.pages import QuotaPage, SharePage, TenantPage
 from ffd.proto.ffd.v1 import cluster_pb2 as pb

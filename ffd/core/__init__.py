@@ -11,3 +11,7 @@ Laws of this package:
 Read: model -> commands, reports, events, effects -> lifecycle -> state -> step -> submit -> control -> schedule
 -> launch -> observe -> finish -> views.
 """
+
+from ffd import moved
+
+moved.install()

@@ -1,6 +1,7 @@
 """Commands: what users ask. May be refused. Each carries who asks (`by`), and a client-made idempotency `key`.
 
-Frozen values; made by `api.codec` and tests; handled by `core.submit` and `core.control` through `core.step`.
+Frozen values; made by `api.codec` and tests; handled by `core.handlers.submit` and `core.handlers.control` through
+`core.step`.
 The same (project, verb, key) with the same payload digest gets the same answer again; with another payload, a conflict.
 """
 

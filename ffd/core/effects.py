@@ -113,7 +113,8 @@ class Again(Effect, frozen=True, gc=False):
 
 class Waiting(msgspec.Struct, frozen=True, gc=False):
     """Gangs that wait for nothing but room, all alike: no effect of a step, but what runtimes are told that can get
-    more nodes (`core.demand`). `duration_ms`: how long each will take, as far as is known; 0 = nobody knows."""
+    more nodes (`core.scheduler.demand`). `duration_ms`: how long each will take, as far as is known; 0 = nobody
+    knows."""
 
     resources: Resources
     gang: Gang

@@ -9,17 +9,17 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from ffd.core.amounts import amounts_on
-from ffd.core.dag import is_met
-from ffd.core.health import closed_text
-from ffd.core.live import LiveTask, LiveWorkflow
+from ffd.core.cluster.capacity import Space
+from ffd.core.cluster.node_health import closed_text
 from ffd.core.model import HOLDS_RESERVATION, TERMINAL, Attempt, AttemptId, Item
-from ffd.core.schedule.cycle import plan
-from ffd.core.space import Space
+from ffd.core.queue.deferred_work import Unfinished
+from ffd.core.quota.tenant_tree import ONE_WORKFLOW, Tenancy, Tenant
+from ffd.core.resources import amounts_on
+from ffd.core.scheduler.cycle import plan
 from ffd.core.spec import WHOLE_MILLIS, Task
-from ffd.core.state import State
-from ffd.core.tenancy import ONE_WORKFLOW, Tenancy, Tenant
-from ffd.core.unfinished import Unfinished
+from ffd.core.state.apply import State
+from ffd.core.workflow.dag import is_met
+from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
 
 class Broken(AssertionError):

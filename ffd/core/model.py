@@ -145,7 +145,7 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Quota(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """What one tenant may hold of one resource, in the resource's unit (see `core.amounts`).
+    """What one tenant may hold of one resource, in the resource's unit (see `core.resources`).
 
     `nominal` is its own; what is above it is borrowed from the level above, at most `borrow_max` (None = as much as the
     levels above have). What of it lies idle may be lent to siblings, at most `lend_max` (None = all of it)."""
@@ -262,7 +262,7 @@ class Task(msgspec.Struct, omit_defaults=True, gc=False):
     ended_at_ms: int = 0
     cause: Cause | None = None  # of the item that failed first, also while others go on
     attempts_before: int = 0  # the highest attempt number used before it started over: numbers go on from there
-    blocked: bool = False  # skipped, and a failure or a cancel was behind it (`core/failure.py`)
+    blocked: bool = False  # skipped, and a failure or a cancel was behind it (`core/workflow/outcomes.py`)
     forgotten_count: int = 0  # attempts whose checkpoints count no more, because what they needed ran again
     since_round: int = 0  # in which it started over: rows that its items left before are void
     again_round: int = 0  # in which a retry has all its items run again that had not succeeded, in portions
@@ -344,7 +344,7 @@ REMOVED = b""  # in place of a meta row: there is none any more
 
 class Rows(msgspec.Struct):
     """Rows as the store keeps them. Keys are (workflow,), (workflow, task), (workflow, task, item); values encoded by
-    `core.state`. A store never looks inside a value. `live` workflows are those recovery must load."""
+    `core.state.apply`. A store never looks inside a value. `live` workflows are those recovery must load."""
 
     workflows: dict[int, bytes] = {}
     tasks: dict[tuple[int, str], bytes] = {}

@@ -1,4 +1,5 @@
-"""Pages: the frozen shapes in which state is shown. `core.views` makes them; API, CLI and TUI only render them.
+"""Pages: the frozen shapes in which state is shown. `core.views.workflows` makes them; API, CLI and TUI only render
+them.
 
 One structured answer, rendered everywhere. Never here: how a page is computed, or how it is drawn.
 """
@@ -387,7 +388,7 @@ class EventPage(Page, frozen=True, kw_only=True):
 
 
 class PublicEvent(Page, frozen=True, kw_only=True):
-    """One event for other programs; its names stay (`core.public_events`). `id` is its position in the event log:
+    """One event for other programs; its names stay (`core.views.public_events`). `id` is its position in the event log:
     unique, ascending, and a token to go on from. What does not apply is left out."""
 
     version: int

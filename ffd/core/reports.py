@@ -1,5 +1,6 @@
 """Reports: facts observed by runtimes, watchers, timers and the task SDK. Never refused with an error that kills the
-sender; may be stale, late, duplicated or reordered: `core.observe` is the only place that sorts that out.
+sender; may be stale, late, duplicated or reordered: `core.handlers.report_handlers` is the only place that sorts that
+out.
 
 Frozen values; made by plugins, `daemon.timers`, `api`; handled through `core.step`. `at_ms`: when the reporter saw it.
 """

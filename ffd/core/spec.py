@@ -157,7 +157,8 @@ class Volume(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Cache(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """An earlier result of the task counts, if it did the same (`core/deed.py`). `key`: what is compared instead of all
+    """An earlier result of the task counts, if it did the same (`core/cache/cache_key.py`). `key`: what is compared
+    instead of all
     that the document says it does. `files`: paths beside the document whose content counts, too."""
 
     key: tuple[Text, ...] = ()
@@ -249,7 +250,7 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     timeout_ms: int = 0
     ttl_success_ms: int = 0  # 0 = the store's retention policy
     ttl_failure_ms: int = 0
-    rules: int = 1  # which rules say what a failure means (`core/failure.py`); documents read now have RULES
+    rules: int = 1  # which rules say what a failure means (`core/workflow/outcomes.py`); documents read now have RULES
 
 
 RULES: Final = 2

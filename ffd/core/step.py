@@ -14,18 +14,19 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ffd.core import commands, control, effects, finish, launch, nodes, observe, reports, waiting
+from ffd.core import commands, effects, reports
 from ffd.core import events as ev
 from ffd.core.decision import Decision
 from ffd.core.expr import Meter
+from ffd.core.handlers import completion, control, launch, nodes, queue_timeouts, report_handlers
+from ffd.core.handlers.step_context import Work
+from ffd.core.handlers.submit import submit
+from ffd.core.handlers.tenants import note_usage, remove_tenant, set_quota, set_tenant
 from ffd.core.model import Cause
-from ffd.core.schedule.cycle import Cycle
-from ffd.core.schedule.proposal import Proposal, verify
-from ffd.core.schedule.reserve import fulfil, promise
-from ffd.core.state import State
-from ffd.core.submit import submit
-from ffd.core.tenants import note_usage, remove_tenant, set_quota, set_tenant
-from ffd.core.work import Work
+from ffd.core.scheduler.backfill import fulfil, promise
+from ffd.core.scheduler.cycle import Cycle
+from ffd.core.scheduler.proposal import Proposal, verify
+from ffd.core.state.apply import State
 
 Stage = Callable[[Work, Any], None]
 
@@ -43,51 +44,51 @@ HANDLE: dict[type, Stage] = {
     commands.SetTenant: set_tenant,
     commands.SetQuota: set_quota,
     commands.RemoveTenant: remove_tenant,
-    reports.ReplicaStarted: observe.replica_started,
-    reports.ReplicaExited: observe.replica_exited,
-    reports.LaunchFailed: observe.launch_failed,
-    reports.InventoryReported: observe.inventory_reported,
-    reports.TimerFired: observe.timer_fired,
-    reports.OutputsReported: observe.outputs_reported,
-    reports.CheckpointReported: observe.checkpoint_reported,
-    reports.InputsRead: observe.inputs_read,
+    reports.ReplicaStarted: report_handlers.replica_started,
+    reports.ReplicaExited: report_handlers.replica_exited,
+    reports.LaunchFailed: report_handlers.launch_failed,
+    reports.InventoryReported: report_handlers.inventory_reported,
+    reports.TimerFired: report_handlers.timer_fired,
+    reports.OutputsReported: report_handlers.outputs_reported,
+    reports.CheckpointReported: report_handlers.checkpoint_reported,
+    reports.InputsRead: report_handlers.inputs_read,
     reports.Recovered: launch.recovered,
-    reports.Poke: observe.poked,
+    reports.Poke: report_handlers.poked,
 }
 
 REACT: dict[type, Stage] = {
-    ev.WorkflowStarted: finish.start_workflow,
-    ev.WorkflowReopened: finish.reopen_workflow,
-    ev.WorkflowDoomed: finish.doom,
-    ev.WorkflowFinalizing: finish.finalize,
-    ev.WorkflowEnded: finish.forget,
-    ev.TaskApproved: finish.task_approved,
-    ev.TaskOpened: waiting.judge_opened,
-    ev.TaskEnded: finish.task_ended,
+    ev.WorkflowStarted: completion.start_workflow,
+    ev.WorkflowReopened: completion.reopen_workflow,
+    ev.WorkflowDoomed: completion.doom,
+    ev.WorkflowFinalizing: completion.finalize,
+    ev.WorkflowEnded: completion.forget,
+    ev.TaskApproved: completion.task_approved,
+    ev.TaskOpened: queue_timeouts.judge_opened,
+    ev.TaskEnded: completion.task_ended,
     ev.ItemAdmitted: launch.begin,
-    ev.AttemptEnded: finish.attempt_ended,
-    ev.ItemEnded: finish.item_ended,
+    ev.AttemptEnded: completion.attempt_ended,
+    ev.ItemEnded: completion.item_ended,
     ev.NodeFailed: nodes.node_failed,
-    ev.NodesChanged: waiting.judge_all,
-    ev.TenantMoved: waiting.judge_all,
-    ev.TenantRemoved: waiting.judge_all,
-    ev.QuotaChanged: waiting.judge_all,
+    ev.NodesChanged: queue_timeouts.judge_all,
+    ev.TenantMoved: queue_timeouts.judge_all,
+    ev.TenantRemoved: queue_timeouts.judge_all,
+    ev.QuotaChanged: queue_timeouts.judge_all,
 }
 
 EFFECT: dict[type, Stage] = {
     ev.WorkflowStarted: launch.watch_workflow,
-    ev.WorkflowResumed: waiting.watch_again,
-    ev.WorkflowDoomed: waiting.watch_again,
+    ev.WorkflowResumed: queue_timeouts.watch_again,
+    ev.WorkflowDoomed: queue_timeouts.watch_again,
     ev.WorkflowReopened: launch.watch_reopened,
     ev.WorkflowForgotten: launch.forget,
-    ev.TaskOpened: waiting.watch_opened,
+    ev.TaskOpened: queue_timeouts.watch_opened,
     ev.AttemptLaunching: launch.start,
     ev.AttemptRunning: launch.watch_run,
     ev.AttemptStopping: launch.stop,
     ev.AttemptEnded: launch.settle,
     ev.ItemBackedOff: launch.wait_backoff,
-    ev.ItemReady: waiting.watch_ready,
-    ev.ItemQueued: waiting.watch_ready,
+    ev.ItemReady: queue_timeouts.watch_ready,
+    ev.ItemQueued: queue_timeouts.watch_ready,
     ev.NodeQuarantined: nodes.watch_quarantine,
     ev.NodeUncordoned: nodes.forget_quarantine,
 }
@@ -110,13 +111,13 @@ def step(
         _run_until_quiet(work)
     work.input_index = -1
     while state.unfinished or state.leaving:
-        finish.go_on(work)
+        completion.go_on(work)
         _run_until_quiet(work)
         if work.room <= 0 or not any(left.recall for left in state.unfinished.values()):
             break  # else known results of some led to others
     is_done = _schedule(work)
     if state.turns:
-        waiting.begin_turns(work)
+        queue_timeouts.begin_turns(work)
         _run_until_quiet(work)
     if not is_done or state.unfinished or state.leaving:
         work.effect(effects.Again())

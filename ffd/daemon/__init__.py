@@ -9,3 +9,7 @@ parts, clock and failpoints from above.
 Laws of this room: persist, then act; nothing is shown before it is durable; time and chance come from `clock` only;
 `except Exception` stands in `roots` only; whatever grows has a limit with a name.
 """
+
+from ffd import moved
+
+moved.install()

@@ -21,12 +21,12 @@ import msgspec
 
 from ffd.core.commands import Retry
 from ffd.core.decision import Decision
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.daemon.clock import Backoff
 from ffd.daemon.commits import Commits
+from ffd.daemon.dependencies import Parts
 from ffd.daemon.inbox import Entry, Inbox, settle
-from ffd.daemon.parts import Parts
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins.ports import Batch

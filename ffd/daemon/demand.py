@@ -1,16 +1,16 @@
 """Tells a runtime that wants to know what waits for room, whenever that changed; at most once a second.
 
-One task of a reign, there only for such runtimes. Never here: what counts as waiting (`core.demand`).
+One task of a reign, there only for such runtimes. Never here: what counts as waiting (`core.scheduler.demand`).
 """
 
 from __future__ import annotations
 
 import asyncio
 
-from ffd.core.demand import demand
 from ffd.core.effects import Waiting
-from ffd.core.state import State
-from ffd.daemon.parts import Parts
+from ffd.core.scheduler.demand import demand
+from ffd.core.state.apply import State
+from ffd.daemon.dependencies import Parts
 from ffd.errors import Unavailable
 from ffd.plugins.ports import TellDemand
 

@@ -16,14 +16,12 @@ import anyio.to_thread
 import msgspec
 
 import ffd
-from ffd.core import cluster_views, tenant_views, views, why
-from ffd.core.approval import too_late
-from ffd.core.attempts import Histories
+from ffd.core.cluster.node_capacity import NodeSpace
 from ffd.core.commands import Accepted, Answer, AnyCommand, Approve, Done, Retry
 from ffd.core.document import files_named, tasks_with_files
+from ffd.core.handlers.approval import too_late
 from ffd.core.limits import Limits as CoreLimits
 from ffd.core.model import AttemptId, Rows, Workflow
-from ffd.core.nodespace import NodeSpace
 from ffd.core.pages import (
     Check,
     DaemonPage,
@@ -42,14 +40,16 @@ from ffd.core.pages import (
     WorkflowPage,
 )
 from ffd.core.reports import CheckpointReported, InputsRead, OutputsReported
-from ffd.core.returning import load_ended
 from ffd.core.spec import ARTIFACT, Spec
-from ffd.core.state import State
-from ffd.daemon.digests import digests_of
-from ffd.daemon.lost import lost_artifacts
-from ffd.daemon.parts import Parts
+from ffd.core.state.apply import State
+from ffd.core.state.reload import load_ended
+from ffd.core.views import cluster, tenants, why, workflows
+from ffd.core.views.attempts import Histories
+from ffd.daemon.dependencies import Parts
+from ffd.daemon.file_digests import digests_of
+from ffd.daemon.leader_term import Reign
 from ffd.daemon.publisher import Changes, P, Position, Scope, position_of
-from ffd.daemon.reign import Reign
+from ffd.daemon.stale_artifacts import lost_artifacts
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import LeaseInfo, ListQuery, LogStore
@@ -222,12 +222,12 @@ class DaemonEngine:
             )  # fmt: skip
 
         return await self.lead().reads.cluster(
-            lambda state: views.live_workflow_pages(state, is_asked, order, skip, query.limit)
+            lambda state: workflows.live_workflow_pages(state, is_asked, order, skip, query.limit)
         )
 
     async def tasks(self, workflow: int, after: str = "", limit: int = 1000) -> list[TaskPage]:
         pages = await self._read_task(
-            workflow, after, lambda state: views.task_pages(state, workflow, after, limit), may_be_none=True
+            workflow, after, lambda state: workflows.task_pages(state, workflow, after, limit), may_be_none=True
         )
         if not any(page.state == "launching" for page in pages):
             return pages
@@ -244,7 +244,7 @@ class DaemonEngine:
     ) -> list[ItemPage]:
         progress = self.lead().ephemeral.progress(workflow)
         pages = await self._read_task(
-            workflow, task, lambda state: views.item_pages(state, workflow, task, after, limit, progress=progress)
+            workflow, task, lambda state: workflows.item_pages(state, workflow, task, after, limit, progress=progress)
         )
         return await self._with_history(workflow, task, pages) if history and pages else pages
 
@@ -259,7 +259,7 @@ class DaemonEngine:
         return [found.added_to(page) for page in pages]
 
     async def attempts(self, workflow: int, task: str, item: int) -> list[AttemptId]:
-        return await self._read_task(workflow, task, lambda state: views.attempt_ids(state, workflow, task, item))
+        return await self._read_task(workflow, task, lambda state: workflows.attempt_ids(state, workflow, task, item))
 
     async def spec(self, workflow: int) -> dict[str, Any]:
         spec = await self.lead().reads.read(workflow, lambda state: state.workflows[workflow].dag.spec)
@@ -268,7 +268,7 @@ class DaemonEngine:
 
     async def preview_retry(self, workflow: int, mended: Spec | None, given: Mapping[str, Any]) -> RetryPage:
         return await self.lead().reads.read(
-            workflow, lambda state: views.retry_page(state.workflows[workflow], mended, given)
+            workflow, lambda state: workflows.retry_page(state.workflows[workflow], mended, given)
         )
 
     async def why(
@@ -310,37 +310,35 @@ class DaemonEngine:
         def checked(state: State) -> T:
             live = state.workflows[workflow]
             if task not in live.tasks and (task or not may_be_none):
-                raise views.no_task(live.row.handle, task, live.dag.names)
+                raise workflows.no_task(live.row.handle, task, live.dag.names)
             return view(state)
 
         return await self.lead().reads.read(workflow, checked)
 
     async def nodes(self, after: str = "", limit: int = 1000) -> list[NodePage]:
-        return await self.lead().reads.cluster(lambda state: cluster_views.node_pages(state, after, limit))
+        return await self.lead().reads.cluster(lambda state: cluster.node_pages(state, after, limit))
 
     async def node(self, name: str) -> NodeDetail:
-        return await self.lead().reads.cluster(lambda state: cluster_views.node_detail(state, name))
+        return await self.lead().reads.cluster(lambda state: cluster.node_detail(state, name))
 
     async def gpus(self) -> list[GpuPage]:
-        return await self.lead().reads.cluster(cluster_views.gpu_pages)
+        return await self.lead().reads.cluster(cluster.gpu_pages)
 
     async def preview_drain(self, nodes: Sequence[str], labels: Mapping[str, str], grace_ms: int | None) -> DrainPage:
         now_ms = self._parts.clock.wall_ms()
-        return await self.lead().reads.cluster(
-            lambda state: cluster_views.drain_page(state, nodes, labels, grace_ms, now_ms)
-        )
+        return await self.lead().reads.cluster(lambda state: cluster.drain_page(state, nodes, labels, grace_ms, now_ms))
 
     async def queue(self, project: str = "") -> list[QueuePage]:
-        return await self.lead().reads.cluster(lambda state: cluster_views.queue_pages(state, project))
+        return await self.lead().reads.cluster(lambda state: cluster.queue_pages(state, project))
 
     async def tenants(self) -> list[TenantPage]:
-        return await self.lead().reads.cluster(tenant_views.tenant_pages)
+        return await self.lead().reads.cluster(tenants.tenant_pages)
 
     async def quotas(self) -> list[QuotaPage]:
-        return await self.lead().reads.cluster(tenant_views.quota_pages)
+        return await self.lead().reads.cluster(tenants.quota_pages)
 
     async def shares(self) -> list[SharePage]:
-        return await self.lead().reads.cluster(tenant_views.share_pages)
+        return await self.lead().reads.cluster(tenants.share_pages)
 
     async def snapshot(self) -> tuple[SnapshotHead, Rows]:
         await self.lead().commits.settled()
@@ -416,9 +414,9 @@ class DaemonEngine:
     async def inputs(self, attempt: AttemptId) -> TaskInputs:
         await self.check(attempt)
         reign = self.lead()
-        if views.has_cache(reign.state, attempt):
+        if workflows.has_cache(reign.state, attempt):
             await reign.inbox.tell(InputsRead(attempt))  # first: what it knows counts, whatever happens
-        found = TaskInputs(**views.task_inputs(reign.state, attempt))
+        found = TaskInputs(**workflows.task_inputs(reign.state, attempt))
         await reign.commits.settled()
         return found
 

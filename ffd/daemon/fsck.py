@@ -14,7 +14,7 @@ from ffd.core import events as ev
 from ffd.core.lifecycle import IllegalTransition
 from ffd.core.limits import Limits
 from ffd.core.model import Item, Rows, Task, Workflow
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.plugins.ports import Store, StoryEntry
 
 ENTRIES_COUNT = 500  # read at once

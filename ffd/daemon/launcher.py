@@ -16,10 +16,10 @@ import anyio.lowlevel
 from ffd.core.effects import Launch, Settled, Stop
 from ffd.core.model import AttemptId
 from ffd.daemon.clock import Alarm, Backoff
-from ffd.daemon.parts import Parts
-from ffd.daemon.roots import outcome_of
+from ffd.daemon.dependencies import Parts
+from ffd.daemon.error_boundary import outcome_of
+from ffd.daemon.lease_guard import Tenure
 from ffd.daemon.telemetry import Metrics
-from ffd.daemon.tenure import Tenure
 from ffd.errors import Fenced, PluginError, Unavailable
 from ffd.plugins import optional
 from ffd.plugins.ports import Runtime

@@ -17,10 +17,10 @@ from typing import Any, NamedTuple, TypeVar
 import anyio.lowlevel
 
 from ffd.core import events as ev
-from ffd.core.public_events import public_event
-from ffd.core.views import event_page
+from ffd.core.views.public_events import public_event
+from ffd.core.views.workflows import event_page
 from ffd.daemon.clock import Alarm, Clock
-from ffd.daemon.names import NOBODY, Names, Owner
+from ffd.daemon.ref_resolver import NOBODY, Names, Owner
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import FfdError, Refusal, copy_of
 from ffd.plugins.ports import Batch, Store, StoryEntry, is_within

@@ -2,7 +2,7 @@
 
 A page of a live workflow is made at once and given when what it reflects is durable. While the storage is full memory
 is ahead of the store, and everything is read from stored rows. Called by the engine. Never here: the shape of a page
-(`core.views`), names (`names`).
+(`core.views.workflows`), names (`names`).
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ import msgspec
 from ffd.core.limits import Limits
 from ffd.core.model import TERMINAL, Listing, Rows, Workflow
 from ffd.core.pages import WorkflowPage
-from ffd.core.returning import load_ended, look_once
-from ffd.core.state import State
-from ffd.core.views import page_of, workflow_page
+from ffd.core.state.apply import State
+from ffd.core.state.reload import load_ended, look_once
+from ffd.core.views.workflows import page_of, workflow_page
 from ffd.daemon.commits import Commits
 from ffd.errors import Refusal
 from ffd.plugins.ports import Store

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from ffd.core.reports import InventoryReported, Recovered
-from ffd.core.state import State
+from ffd.core.state.apply import State
+from ffd.daemon.dependencies import Parts
 from ffd.daemon.inbox import Entry
-from ffd.daemon.parts import Parts
 from ffd.plugins.ports import Head, Lease, Runtime
 
 

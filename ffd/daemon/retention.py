@@ -6,8 +6,8 @@ One task of the daemon; sweeps only while it leads. Never here: which workflows 
 
 from __future__ import annotations
 
+from ffd.daemon.dependencies import Parts
 from ffd.daemon.engine import DaemonEngine
-from ffd.daemon.parts import Parts
 from ffd.errors import Refusal, Unavailable
 
 FIRST_MS = 10_000  # a daemon that never lives for an hour (`ffd run` without one) sweeps too

@@ -1,6 +1,6 @@
 """The watcher: runtime -> inbox. Level-triggered and at-least-once; a full inbox makes it and the runtime wait.
 
-Never here: what is stale or duplicated (`core.observe`).
+Never here: what is stale or duplicated (`core.handlers.report_handlers`).
 """
 
 from __future__ import annotations
@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from ffd.core.reports import AnyReport, ReplicaExited
 from ffd.daemon.clock import Backoff
+from ffd.daemon.dependencies import Parts
 from ffd.daemon.ephemeral import Ephemeral
 from ffd.daemon.inbox import Inbox
-from ffd.daemon.parts import Parts
 from ffd.daemon.poison import Poison
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Runtime

@@ -7,3 +7,7 @@ the workload. Everything is the daemon's own but for what runs on the nodes: any
 Time is real: at 60 times speed a task that takes an hour takes a minute, and is said to. Never here: decisions of the
 scheduler, a second API, the dashboard.
 """
+
+from ffd import moved
+
+moved.install()

@@ -14,14 +14,14 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from ffd.daemon import wire
+from ffd.daemon import bootstrap
 from ffd.demo.serve import Asked, cluster
 
 
 async def main(folder: Path, asked: Asked) -> None:
     try:
-        with wire.ended_by_signals():
-            wire.tune()
+        with bootstrap.ended_by_signals():
+            bootstrap.tune()
             async with cluster(folder, asked) as running:
                 print(running.address, flush=True)
                 await anyio.to_thread.run_sync(sys.stdin.read, abandon_on_cancel=True)

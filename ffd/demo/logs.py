@@ -16,8 +16,8 @@ import msgspec
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
-from ffd.plugins.behaviour import Behaviour
 from ffd.plugins.ports import Chunk
+from ffd.plugins.simulated_task import Behaviour
 
 LINE_MS = 500
 WIDTH, RATE_WIDTH = 72, 18  # of a line, with its end; of its last column

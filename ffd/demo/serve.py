@@ -21,17 +21,17 @@ from ffd.core.commands import Accepted
 from ffd.core.effects import Launch
 from ffd.core.policy import Policy
 from ffd.core.reports import AnyReport, ReplicaExited
+from ffd.daemon.bootstrap import Running, running
 from ffd.daemon.clock import Clock, SystemClock
-from ffd.daemon.parts import Parts
-from ffd.daemon.wire import Running, running
+from ffd.daemon.dependencies import Parts
 from ffd.demo.cluster import Runtime, Ticks
+from ffd.demo.history import Past
 from ffd.demo.logs import Logs
-from ffd.demo.past import Past
 from ffd.demo.work import Work
 from ffd.errors import FfdError
-from ffd.plugins.behaviour import Behaviour
 from ffd.plugins.pretend import parse_pretend
-from ffd.plugins.runtime.virtual import VirtualCluster
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster
+from ffd.plugins.simulated_task import Behaviour
 from ffd.protocol.address import state_address
 from ffd.settings import DaemonSettings, Retention, Scheduling, Settings, Telemetry
 

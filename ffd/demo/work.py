@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from ffd.core.commands import AnyCommand, SetQuota, Submit
 from ffd.core.effects import Launch
-from ffd.plugins.behaviour import NOOP, Behaviour
+from ffd.plugins.simulated_task import NOOP, Behaviour
 from ffd.simulate.synthetic import RawSynthetic, read_synthetic
 from ffd.simulate.workload import Lengths, Workload
 

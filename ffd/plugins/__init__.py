@@ -2,3 +2,7 @@
 
 A plugin knows core, the ports and errors, never another plugin, the daemon or the API.
 """
+
+from ffd import moved
+
+moved.install()

@@ -20,9 +20,9 @@ import msgspec
 
 from ffd.core.effects import Launch, Waiting
 from ffd.core.events import AnyEvent
-from ffd.core.format import FORMAT
 from ffd.core.model import AttemptId, Listing, Node, Rows
 from ffd.core.reports import AnyReport
+from ffd.core.storage_format import FORMAT
 
 # ---------------------------------------------------------------------------------------------------------- store
 
@@ -66,7 +66,7 @@ class Batch(msgspec.Struct, frozen=True):
     """One commit: all of it or nothing. `number` is the previous head's plus one; `at_ms` is the instant of all its
     events. `rows` are upserts of encoded rows; `listings` go with each workflow row that changed. `events` go to the
     story in order, consecutive ones of one workflow as one entry. A meta row that is REMOVED (empty) is taken out.
-    `format`: of the rows and events (`core.format`); the store keeps the highest with them."""
+    `format`: of the rows and events (`core.storage_format`); the store keeps the highest with them."""
 
     epoch: int
     number: int
@@ -232,7 +232,7 @@ class Offer(msgspec.Struct, frozen=True):
 
 
 class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
-    """What a runtime can do. Who submits a document that asks for more is warned (`api.abilities`)."""
+    """What a runtime can do. Who submits a document that asks for more is warned (`api.capability_warnings`)."""
 
     runs_images: bool = False  # False: `image` is ignored
     has_files: bool = True  # replicas see the files of the daemon's machine: what lies beside a document, `base_dir`

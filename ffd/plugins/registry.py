@@ -1,7 +1,7 @@
 """The registry: names of plugins -> plugins, through entry points (`ffd.store`, `ffd.runtime`, `ffd.logs`, `ffd.auth`).
 
 A plugin is a class; its constructor says by parameter name what it wants of what the daemon offers (`make`). Called by
-`daemon.wire`. Never here: what a plugin does, or where entry points are found (`ffd.extensions`).
+`daemon.bootstrap`. Never here: what a plugin does, or where entry points are found (`ffd.extensions`).
 """
 
 from __future__ import annotations

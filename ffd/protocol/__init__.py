@@ -2,3 +2,7 @@
 
 Never here: a connection, a server, or a decision.
 """
+
+from ffd import moved
+
+moved.install()

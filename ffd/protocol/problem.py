@@ -18,7 +18,7 @@ from ffd.errors import FfdError, PluginError, Refusal, Unanswered, Unavailable
 from ffd.proto.ffd.v1 import errors_pb2
 
 if TYPE_CHECKING:
-    from ffd.core.document.faults import Fault
+    from ffd.core.document.diagnostics import Fault
 
 CODES: dict[str, tuple[Status, int]] = {
     "invalid": (Status.INVALID_ARGUMENT, 400),
@@ -135,7 +135,7 @@ def to_detail(error: FfdError) -> errors_pb2.ErrorDetail:
 
 def from_detail(detail: errors_pb2.ErrorDetail) -> FfdError:
     if detail.faults:
-        from ffd.core.document.faults import Fault
+        from ffd.core.document.diagnostics import Fault
 
         faults = tuple(Fault(f.message, f.path, f.line, f.column, f.hint, f.code, f.file) for f in detail.faults)
         refusal = DocumentRefusal(faults)

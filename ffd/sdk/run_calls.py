@@ -16,7 +16,7 @@ from ffd.errors import FfdError, Refusal
 from ffd.sdk.calls import Calls
 from ffd.sdk.retry import within
 from ffd.sdk.values import to_json
-from ffd.used import used_files
+from ffd.subworkflow_files import used_files
 
 WORKFLOWS = "/api/v1/workflows"
 ENDED = ("succeeded", "failed", "cancelled")

@@ -8,3 +8,7 @@ Imports core, errors, settings, the reader of documents (`api.source`) and the t
 (`pretend`, `behaviour`). Called by `ffd simulate` and the benches. Never here: event loops, threads, a second
 scheduler. Only `files` reads what a user gives.
 """
+
+from ffd import moved
+
+moved.install()

@@ -36,10 +36,10 @@ from ffd.core.reports import (
     ReplicaStarted,
     TimerFired,
 )
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.errors import FfdError
-from ffd.plugins.behaviour import Behaviour
+from ffd.plugins.simulated_task import Behaviour
 
 AnyInput = AnyCommand | AnyReport
 Fed = tuple[int, AnyInput, Any]  # at_ms, what is sent, tag: handed to `behave` for each launch of that workflow

@@ -11,11 +11,11 @@ from __future__ import annotations
 from collections import Counter
 
 from ffd.core.effects import Launch
-from ffd.core.live import LiveWorkflow
+from ffd.core.event_text import duration_text
 from ffd.core.spec import Task
-from ffd.core.state import State
-from ffd.core.story import duration_text
-from ffd.plugins.behaviour import NOOP, Behaviour, told_by_environment
+from ffd.core.state.apply import State
+from ffd.core.workflow.live import LiveWorkflow
+from ffd.plugins.simulated_task import NOOP, Behaviour, told_by_environment
 
 ASSUMED_MS = 3_600_000
 TOLD = "as their documents tell (VIRTUAL_DURATION)"

@@ -16,11 +16,11 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from ffd.core.document import DocumentLimits, Fault, render
-from ffd.core.document.faults import Faults
+from ffd.core.document.decoding import read_as
+from ffd.core.document.diagnostics import Faults
 from ffd.core.document.raw import Raw
-from ffd.core.document.shape import read_as
 from ffd.errors import Refusal
-from ffd.simulate.faults import FaultList, InputFaults
+from ffd.simulate.diagnostics import FaultList, InputFaults
 from ffd.source import Parsed, parse_source, source_lines
 
 T = TypeVar("T", bound=Raw)

@@ -18,7 +18,7 @@ from typing import Annotated, TypeVar
 from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
-from ffd.core.document.faults import Faults
+from ffd.core.document.diagnostics import Faults
 from ffd.core.document.raw import Count, Positive, Raw, Size
 from ffd.core.document.scalars import Wrong, cpu_millis, gpus, size_bytes
 from ffd.core.model import Node

@@ -23,9 +23,9 @@ import msgspec
 from msgspec.structs import replace
 
 from ffd.core.document import Fault, Locate, Path, compile_document, show_path
-from ffd.core.document.faults import Nowhere
+from ffd.core.document.diagnostics import Nowhere
 from ffd.core.spec import Spec, Task
-from ffd.simulate.faults import FaultList, TooMany, did_you_mean
+from ffd.simulate.diagnostics import FaultList, TooMany, did_you_mean
 from ffd.simulate.trace import DEFAULT_PROJECT
 from ffd.simulate.trace.cells import LATEST_S, LONGEST_S, one_line
 from ffd.simulate.workload import LONGEST_MS, Lengths, Workload, declare

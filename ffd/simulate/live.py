@@ -14,19 +14,19 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from ffd.core.amounts import amount_of
 from ffd.core.commands import AnyCommand, Drain, SetQuota, Submit
+from ffd.core.handlers.tenants import quotas_after
 from ffd.core.limits import Limits
 from ffd.core.model import Node, Rows
 from ffd.core.policy import Policy
-from ffd.core.quotas import FIELDS, quota_changes
+from ffd.core.quota.parsing import FIELDS, quota_changes
 from ffd.core.reports import AnyReport, Recovered
-from ffd.core.state import State
-from ffd.core.tenants import quotas_after
+from ffd.core.resources import amount_of
+from ffd.core.state.apply import State
 from ffd.errors import Refusal
 from ffd.settings import Scheduling
+from ffd.simulate.diagnostics import did_you_mean
 from ffd.simulate.engine import approve
-from ffd.simulate.faults import did_you_mean
 from ffd.simulate.inventory import more_nodes
 
 _QUOTA = re.compile(r"([^:]*):([^=]+)=([+-]?[^+-].*)")

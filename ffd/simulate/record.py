@@ -18,9 +18,9 @@ from heapq import heappush, heapreplace
 import msgspec
 
 from ffd.core import events as ev
-from ffd.core.live import LiveWorkflow
 from ffd.core.model import Attempt, AttemptId, Node, Outcome, Place
 from ffd.core.spec import Task
+from ffd.core.workflow.live import LiveWorkflow
 from ffd.simulate.engine import World
 from ffd.simulate.measure import Distribution, Series
 

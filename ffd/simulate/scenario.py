@@ -19,15 +19,15 @@ import msgspec
 
 from ffd.core.commands import AnyCommand
 from ffd.core.effects import Launch
+from ffd.core.explain.checks import examine
 from ffd.core.limits import Limits
 from ffd.core.model import Node
 from ffd.core.policy import Policy
 from ffd.core.reports import AnyReport, InventoryReported
-from ffd.core.schedule.explain import examine
-from ffd.core.schedule.subject import Sight, label, subject_of
-from ffd.core.state import State
+from ffd.core.scheduler.pending_item import Sight, label, subject_of
+from ffd.core.state.apply import State
 from ffd.errors import Refusal
-from ffd.plugins.behaviour import Behaviour
+from ffd.plugins.simulated_task import Behaviour
 from ffd.settings import Scheduling, build
 from ffd.simulate.engine import UNBOUNDED, World
 from ffd.simulate.estimate import ASSUMED_MS, Estimates

@@ -33,16 +33,16 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from ffd.core.amounts import amount_of
 from ffd.core.commands import SetQuota, SetTenant
 from ffd.core.document import Path, compile_document
-from ffd.core.document.faults import Faults, Locate
+from ffd.core.document.diagnostics import Faults, Locate
 from ffd.core.document.raw import Duration, Raw
 from ffd.core.document.scalars import Wrong, duration_ms
-from ffd.core.fanout import item_count
-from ffd.core.quotas import quota_changes
+from ffd.core.handlers.tenants import quotas_after
+from ffd.core.quota.parsing import quota_changes
+from ffd.core.resources import amount_of
 from ffd.core.spec import Spec
-from ffd.core.tenants import quotas_after
+from ffd.core.workflow.fanout import item_count
 from ffd.errors import Refusal
 from ffd.simulate.files import read_mapping
 from ffd.simulate.trace import DEFAULT_PROJECT, NAME, ROWS_COUNT

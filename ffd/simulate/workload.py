@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from ffd.core.commands import AnyCommand, Submit
 from ffd.core.effects import Launch
 from ffd.core.spec import Spec, Task
-from ffd.plugins.behaviour import Behaviour, told_by_environment
+from ffd.plugins.simulated_task import Behaviour, told_by_environment
 from ffd.simulate.engine import Fed
 
 LONGEST_MS = 10 * 365 * 86_400_000  # of a duration; an instant beyond it is a date, in ms since 1970

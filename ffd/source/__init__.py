@@ -16,6 +16,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from ffd import moved
 from ffd.core.document import (
     Compiled,
     DocumentLimits,
@@ -30,7 +31,7 @@ from ffd.core.document import (
     is_settled,
     refuse_count,
 )
-from ffd.core.document.faults import Enough, Nowhere
+from ffd.core.document.diagnostics import Enough, Nowhere
 from ffd.source.json_text import RootKeys, has_duplicate_keys, read_json, syntax_fault
 from ffd.source.tree import Builder, Positions, TooMuch
 from ffd.source.yaml_text import read_yaml
@@ -213,3 +214,6 @@ def _parse_yaml(text: str, limits: DocumentLimits) -> Parsed:
 
 def _unreadable(*faults: Fault) -> Parsed:
     return Parsed(None, Positions(""), faults, False)
+
+
+moved.install()

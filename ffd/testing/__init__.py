@@ -4,3 +4,7 @@
 daemons in virtual time, with faults. `ledger` holds both to the invariants of histories. `conformance` has one suite
 per kind of plugin. Never here: product code paths.
 """
+
+from ffd import moved
+
+moved.install()

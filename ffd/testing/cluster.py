@@ -23,14 +23,14 @@ from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core.commands import Answer, AnyCommand, Retry
 from ffd.core.decision import Decision
+from ffd.core.event_text import event_text
 from ffd.core.invariants import check
 from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Node, Timer
 from ffd.core.policy import Policy
 from ffd.core.reports import AnyReport
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.core.step import step
-from ffd.core.story import event_text
 from ffd.errors import FfdError
 from ffd.testing.ledger import Ledger
 

@@ -37,8 +37,8 @@ from ffd.core.model import Node
 from ffd.core.spec import Spec
 from ffd.daemon.engine import DaemonEngine
 from ffd.errors import Refusal
-from ffd.plugins.behaviour import Behaviour
 from ffd.plugins.ports import ListQuery
+from ffd.plugins.simulated_task import Behaviour
 from ffd.testing import builders
 from ffd.testing.simloop import simulate
 from ffd.testing.simulation import Process, World, crash_somewhere, settings, state_faults

@@ -13,13 +13,13 @@ from typing import Any
 import msgspec
 
 from ffd.core import events as ev
-from ffd.core.amounts import amounts_on
 from ffd.core.decision import Decision
 from ffd.core.effects import Launch, Stop
 from ffd.core.limits import Limits
 from ffd.core.model import INFRASTRUCTURE_CAUSES, REQUEUED_CAUSES, AttemptId, Rows
+from ffd.core.resources import amounts_on
 from ffd.core.spec import Need, Spec, Task
-from ffd.core.state import State
+from ffd.core.state.apply import State
 
 Item = tuple[int, str, int]
 

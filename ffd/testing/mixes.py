@@ -21,8 +21,8 @@ from ffd.core.model import AttemptId
 from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Gang, Timeouts
-from ffd.core.state import State
-from ffd.plugins.behaviour import Behaviour
+from ffd.core.state.apply import State
+from ffd.plugins.simulated_task import Behaviour
 from ffd.simulate.engine import UNBOUNDED, Fed, World
 from ffd.testing.builders import gpus, nodes, spec, submit, task
 

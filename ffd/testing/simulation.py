@@ -23,15 +23,15 @@ from ffd.core.effects import Launch
 from ffd.core.invariants import check as check_state
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import AnyReport, InventoryReported, ReplicaExited
+from ffd.daemon.app import Daemon
+from ffd.daemon.dependencies import Parts
 from ffd.daemon.engine import DaemonEngine
 from ffd.daemon.failpoints import NAMES, Crash, Failpoints
 from ffd.daemon.fsck import check as fsck
-from ffd.daemon.parts import Parts
-from ffd.daemon.tree import Daemon
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins.logs.memory import MemoryLogs
 from ffd.plugins.ports import Batch, Credentials, Found, Head, Lease, LeaseInfo, Loaded, Reports
-from ffd.plugins.runtime.virtual import Behave, VirtualCluster, VirtualRuntime
+from ffd.plugins.runtime.virtual.runtime import Behave, VirtualCluster, VirtualRuntime
 from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
 from ffd.settings import DaemonSettings, Scheduling, Settings
 from ffd.testing.ledger import Ledger

@@ -4,3 +4,7 @@
 draw it. Each screen is drawn from pages of the client and an instant, nothing else.
 Never here: decisions about workflows, or words for pages (`ffd.view`).
 """
+
+from ffd import moved
+
+moved.install()

@@ -15,8 +15,8 @@ from rich.text import Text
 from ffd.core.model import TERMINAL
 from ffd.core.pages import DrainPage, Explain, NodePage, TaskPage, WorkflowPage
 from ffd.errors import Refusal
-from ffd.tui import marks
-from ffd.view import terminal, words
+from ffd.tui import state_styles
+from ffd.view import formatting, terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -47,12 +47,12 @@ def _done(done: Done) -> str:
 def _marked(marked: NodesMarked, word: str) -> str:
     count = marked.stopping_count
     stopping = f"; {count} attempt{' is' if count == 1 else 's are'} being stopped there" if count else ""
-    return f"{', '.join(words.marked(marked, word))}{stopping}"
+    return f"{', '.join(formatting.marked(marked, word))}{stopping}"
 
 
 async def _cancel(client: Client, page: WorkflowPage, typed: str) -> str:
     done = await client.cancel(str(page.id))
-    return f"{done.handle} {words.state(done.state, 'cancelled')}"
+    return f"{done.handle} {formatting.state(done.state, 'cancelled')}"
 
 
 async def _suspend(client: Client, page: WorkflowPage, typed: str) -> str:
@@ -68,7 +68,7 @@ async def _retry(client: Client, page: WorkflowPage, typed: str) -> str:
 
 
 async def _preview_retry(client: Client, page: WorkflowPage) -> Sequence[Text]:
-    return [marks.line(words.retry(await client.preview_retry(str(page.id))))]
+    return [state_styles.line(formatting.retry(await client.preview_retry(str(page.id))))]
 
 
 async def _set_priority(client: Client, page: WorkflowPage, typed: str) -> str:
@@ -117,13 +117,13 @@ async def _preview_drain(client: Client, page: NodePage) -> Sequence[Text]:
 
 def _stops(page: DrainPage) -> Iterator[Text]:
     if not page.stops:
-        yield marks.line("nothing runs there")
+        yield state_styles.line("nothing runs there")
     for stop in page.stops[:STOPS_SHOWN]:
         lost = f"loses {terminal.duration(stop.lost_ms)}" + ("" if stop.has_checkpoint else ", no checkpoint")
-        where = f"can go to {words.some(stop.elsewhere, 2)}" if stop.elsewhere else "would wait for room"
-        yield marks.line(f"stops {words.attempt(stop)}: {lost}; {where}")
+        where = f"can go to {formatting.some(stop.elsewhere, 2)}" if stop.elsewhere else "would wait for room"
+        yield state_styles.line(f"stops {formatting.attempt(stop)}: {lost}; {where}")
     if len(page.stops) > STOPS_SHOWN:
-        yield marks.line(f"and {len(page.stops) - STOPS_SHOWN} more")
+        yield state_styles.line(f"and {len(page.stops) - STOPS_SHOWN} more")
 
 
 def _which(page: WorkflowPage) -> str:

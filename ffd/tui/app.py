@@ -19,14 +19,14 @@ from textual.filter import LineFilter
 from textual.widgets import Input
 
 from ffd.errors import FfdError
-from ffd.tui import marks
+from ffd.tui import state_styles
 from ffd.tui.feed import Feed
 from ffd.tui.screens.cluster import Daemon, Gpus, Nodes, Queue, Quotas, Shares
 from ffd.tui.screens.describe import Describe
 from ffd.tui.screens.frame import Frame
 from ffd.tui.screens.help import Help
 from ffd.tui.screens.logs import Logs
-from ffd.tui.screens.pulse import Pulse
+from ffd.tui.screens.overview import Pulse
 from ffd.tui.screens.why import Why
 from ffd.tui.screens.workflows import Workflows
 from ffd.tui.widgets.question import Question
@@ -71,7 +71,7 @@ class Dashboard(App[None], inherit_bindings=False):
         self.is_readonly = is_readonly
         self.is_demo = is_demo
         self._start = start
-        self._filters_of_ours: list[LineFilter] = [marks.AsciiOnly()] if is_ascii else []
+        self._filters_of_ours: list[LineFilter] = [state_styles.AsciiOnly()] if is_ascii else []
 
     def get_line_filters(self) -> Sequence[LineFilter]:
         return [*super().get_line_filters(), *self._filters_of_ours]

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from ffd.core import pages
 from ffd.core.pages import GpuPage, ItemPage, NodePage, QueuePage, SharePage, TaskPage, WorkflowPage
 from ffd.tui.widgets.table import Column
-from ffd.view import terminal, words
+from ffd.view import formatting, terminal
 
 OTHERS = "(others)"  # what the caller may not see
 BAR_COLUMNS = 20
@@ -29,13 +29,13 @@ class Listing(NamedTuple):
 
 
 def _why_task(page: TaskPage, now_ms: int) -> str:
-    return words.why_task(page)
+    return formatting.why_task(page)
 
 
 def _why_item(page: ItemPage, now_ms: int) -> str:
     if page.state == "backoff":
         return f"next try in {terminal.duration(page.retry_at_ms - now_ms)}"
-    return words.ended_how(page.cause) if page.cause else words.beside(page)
+    return formatting.ended_how(page.cause) if page.cause else formatting.beside(page)
 
 
 def _starts(page: QueuePage, now_ms: int) -> str:
@@ -70,16 +70,16 @@ def workflows(reasons: Mapping[int, str], title: str, empty: str) -> Listing:
 
     def why(page: WorkflowPage, now_ms: int) -> str:
         if page.cause:
-            return words.cause_line(page.cause)
-        return (words.may_wait(page) and reasons.get(page.id)) or words.counts(page.counts)
+            return formatting.cause_line(page.cause)
+        return (formatting.may_wait(page) and reasons.get(page.id)) or formatting.counts(page.counts)
 
     return Listing(
         pages.WorkflowPage, "id",
         (
             Column(title, lambda page, now: page.handle, 14, 30),
-            Column("STATE", lambda page, now: words.workflow(page), 12, is_state=True),
-            Column("SUCCEEDED", lambda page, now: words.succeeded(page.counts), 9, worth=6, is_right=True),
-            Column("TOOK", lambda page, now: words.took(page.started_at_ms, page.ended_at_ms, now), 6, worth=4,
+            Column("STATE", lambda page, now: formatting.workflow(page), 12, is_state=True),
+            Column("SUCCEEDED", lambda page, now: formatting.succeeded(page.counts), 9, worth=6, is_right=True),
+            Column("TOOK", lambda page, now: formatting.took(page.started_at_ms, page.ended_at_ms, now), 6, worth=4,
                    is_right=True, by=_took_ms),
             Column("AGE", lambda page, now: terminal.duration(now - page.accepted_at_ms), 6, worth=5, is_right=True,
                    by=lambda page, now: now - page.accepted_at_ms),
@@ -96,20 +96,20 @@ TASKS = Listing(
     pages.TaskPage, "name",
     (
         Column("TASK", lambda page, now: page.name + (" (finally)" if page.finally_ else ""), 14, 30),
-        Column("STATE", lambda page, now: words.shown(page.state), 12, is_state=True),
-        Column("SUCCEEDED", lambda page, now: words.succeeded(page.counts), 9, 11, worth=6, is_right=True),
+        Column("STATE", lambda page, now: formatting.shown(page.state), 12, is_state=True),
+        Column("SUCCEEDED", lambda page, now: formatting.succeeded(page.counts), 9, 11, worth=6, is_right=True),
         Column("ATTEMPT", lambda page, now: str(page.attempt or ""), 7, worth=4, is_right=True),
         Column("REPLICAS", lambda page, now: str(page.replicas), 8, worth=3, is_right=True),
-        Column("TOOK", lambda page, now: words.took(page.started_at_ms, page.ended_at_ms, now), 6, worth=5,
+        Column("TOOK", lambda page, now: formatting.took(page.started_at_ms, page.ended_at_ms, now), 6, worth=5,
                is_right=True, by=_took_ms),
-        Column("NODES", lambda page, now: words.some(page.nodes, 3), 10, 36, worth=2),
+        Column("NODES", lambda page, now: formatting.some(page.nodes, 3), 10, 36, worth=2),
         Column("WHY", _why_task, 24, worth=7),
     ),
 )  # fmt: skip
 GRAPH = TASKS._replace(
     columns=(
         *(column for column in TASKS.columns if column.title not in ("REPLICAS", "NODES", "WHY")),
-        Column("NEEDS", lambda page, now: words.some(page.needs, 3), 10, 36, worth=1),
+        Column("NEEDS", lambda page, now: formatting.some(page.needs, 3), 10, 36, worth=1),
         Column("WHY", _why_task, 20, worth=7),
     )
 )
@@ -120,13 +120,13 @@ ITEMS = Listing(
     pages.ItemPage, "item",
     (
         Column("#", lambda page, now: str(page.item), 6, is_right=True),
-        Column("STATE", lambda page, now: words.shown(page.state), 12, is_state=True),
+        Column("STATE", lambda page, now: formatting.shown(page.state), 12, is_state=True),
         Column("TRIES", lambda page, now: str(page.attempt or ""), 5, worth=4, is_right=True),
-        Column("TOOK", lambda page, now: words.ran(page, now), 6, worth=5, is_right=True, by=_ran_ms),
-        Column("VALUES", lambda page, now: words.assigned(words.values_of(page)), 10, 30, worth=6),
-        Column("PROGRESS", lambda page, now: words.progress(page.progress), 12, 30, worth=7),
-        Column("OUTPUTS", lambda page, now: words.assigned(words.outputs(page)), 12, 72, worth=3),
-        Column("NODES", lambda page, now: words.some(page.nodes, 3), 10, 36, worth=2),
+        Column("TOOK", lambda page, now: formatting.ran(page, now), 6, worth=5, is_right=True, by=_ran_ms),
+        Column("VALUES", lambda page, now: formatting.assigned(formatting.values_of(page)), 10, 30, worth=6),
+        Column("PROGRESS", lambda page, now: formatting.progress(page.progress), 12, 30, worth=7),
+        Column("OUTPUTS", lambda page, now: formatting.assigned(formatting.outputs(page)), 12, 72, worth=3),
+        Column("NODES", lambda page, now: formatting.some(page.nodes, 3), 10, 36, worth=2),
         Column("CAUSE", _why_item, 20, worth=3),
     ),
     "no items yet",
@@ -136,13 +136,13 @@ NODES = Listing(
     (
         Column("NODE", lambda page, now: page.name, 14, 30),
         Column("STATE", lambda page, now: page.state, 13, is_state=True),
-        Column("GPUS", lambda page, now: words.gpus(page), 9, 16, worth=8),
-        Column("CPUS", lambda page, now: f"{words.cpus(page.cpu_used_millis)}/{words.cpus(page.cpu_millis)}", 8, 11,
+        Column("GPUS", lambda page, now: formatting.gpus(page), 9, 16, worth=8),
+        Column("CPUS", lambda page, now: f"{formatting.cpus(page.cpu_used_millis)}/{formatting.cpus(page.cpu_millis)}", 8, 11,
                worth=5, is_right=True),
         Column("MEMORY",
                lambda page, now: f"{terminal.size(page.memory_used_bytes)}/{terminal.size(page.memory_bytes)}", 14, 17,
                worth=4, is_right=True, by=lambda page, now: page.memory_used_bytes),
-        Column("LABELS", lambda page, now: words.pairs(page.labels), 12, 40, worth=2),
+        Column("LABELS", lambda page, now: formatting.pairs(page.labels), 12, 40, worth=2),
         Column("WHY", _until, 16, worth=7),
     ),
     "no nodes", "ffd nodes",

@@ -61,7 +61,7 @@ from ffd.errors import FfdError, Refusal
 from ffd.plugins.auth.local import LocalAuth
 from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.ports import Chunk, ListQuery, Principal, is_within
-from ffd.plugins.runtime.keeper import note
+from ffd.plugins.runtime.log_truncation import note
 from ffd.protocol.address import parse_address
 from ffd.protocol.problem import DetailsCodec
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, TaskInputs, WatchPage

@@ -20,11 +20,11 @@ from scripted import HELLO, ScriptedEngine, served
 from ffd.api import submission
 from ffd.api.limits import ApiLimits
 from ffd.api.listen import Tls
-from ffd.client import link
+from ffd.client import connection
 from ffd.client.client import Client, DocumentRefusal, Submission, SubmitResult
-from ffd.client.link import Link
+from ffd.client.connection import Link
 from ffd.core.pages import DaemonPage
-from ffd.daemon.authority import Authority
+from ffd.daemon.tls_ca import Authority
 from ffd.errors import Refusal, Unanswered, Unavailable
 from ffd.plugins.auth.tokens import TokenAuth, new_token
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
@@ -313,8 +313,8 @@ async def test_a_standby_sends_each_client_the_way_it_came(
 async def test_a_leader_that_hangs_is_left_for_the_one_that_took_over(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(link, "ASK_S", 0.01)
-    monkeypatch.setattr(link, "SIGN_S", 0.01)
+    monkeypatch.setattr(connection, "ASK_S", 0.01)
+    monkeypatch.setattr(connection, "SIGN_S", 0.01)
     frozen = f"unix:{tmp_path}/frozen.sock"
     standby = ScriptedEngine(tmp_path)
     standby.fail = Unavailable("standing by", hint=frozen)
@@ -346,8 +346,8 @@ async def test_a_submit_that_was_never_answered_may_have_succeeded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also when the last thing that was heard is that a daemon is starting."""
-    monkeypatch.setattr(link, "ASK_S", 0.01)
-    monkeypatch.setattr(link, "SIGN_S", 0.01)
+    monkeypatch.setattr(connection, "ASK_S", 0.01)
+    monkeypatch.setattr(connection, "SIGN_S", 0.01)
     frozen = f"unix:{tmp_path}/frozen.sock"
     standby = ScriptedEngine(tmp_path)
     standby.fail = Unavailable("standing by", hint=frozen)
@@ -463,7 +463,7 @@ async def test_a_daemon_that_went_away_may_be_given_up_soon(tmp_path: Path, monk
 
 async def test_a_long_wait_for_a_leader_is_told_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """In the words of whoever should lead, not of the standby that names it."""
-    monkeypatch.setattr("ffd.client.link.SILENT_S", 0.1)
+    monkeypatch.setattr("ffd.client.connection.SILENT_S", 0.1)
     told: list[tuple[str, float]] = []
     async with served(tmp_path) as found, found.client(timeout_ms=600_000) as client:
         await client.status()
@@ -482,7 +482,7 @@ async def test_a_long_wait_for_a_leader_is_told_once(tmp_path: Path, monkeypatch
 
 async def test_who_follows_something_may_outlast_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Of a daemon that is there and cannot work; calls give up in their time all the same."""
-    monkeypatch.setattr("ffd.client.link.SILENT_S", 0.0)
+    monkeypatch.setattr("ffd.client.connection.SILENT_S", 0.0)
     is_told = anyio.Event()
     async with served(tmp_path) as found, found.client(timeout_ms=400) as client:
         await client.status()

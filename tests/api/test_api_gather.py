@@ -8,7 +8,7 @@ from typing import Any
 import anyio.lowlevel
 import pytest
 
-from ffd.protocol.gather import TURN_BYTES, Gathered
+from ffd.protocol.write_coalescing import TURN_BYTES, Gathered
 
 pytestmark = pytest.mark.anyio
 

@@ -19,9 +19,9 @@ from multidict import CIMultiDict
 from scripted import HELLO, ScriptedEngine
 
 from ffd.api.authz import VERBS
+from ffd.api.http.openapi import describe
+from ffd.api.http.routes import ROUTES
 from ffd.api.limits import ApiLimits
-from ffd.api.openapi import describe
-from ffd.api.routes import ROUTES
 from ffd.core.commands import Cordon, Drain, Uncordon
 from ffd.core.model import AttemptId
 from ffd.core.pages import DaemonPage

@@ -175,7 +175,7 @@ async def _expect_gap(pages: AsyncIterator[LivePage[Any]]) -> None:
 
 
 async def test_a_removed_token_ends_live_pages_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ffd.api.serving.LOOK_AGAIN_S", 0.01)
+    monkeypatch.setattr("ffd.api.server_context.LOOK_AGAIN_S", 0.01)
     auth = Fixed(Principal("u"))
     async with served(tmp_path, auth=auth) as found, found.client() as client:
         pages = client.live(WorkflowPage)

@@ -17,7 +17,7 @@ from ffd.core.document.scalars import PROJECT
 from ffd.core.spec import Resources
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities, Offer
-from ffd.plugins.rights import TENANT_CHARS, check_claims, filled, tenant_name
+from ffd.plugins.tenant_policy import TENANT_CHARS, check_claims, filled, tenant_name
 from ffd.protocol.shapes import Submission
 
 LEVEL = st.text("ab-_.A", min_size=1, max_size=4)

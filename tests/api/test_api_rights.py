@@ -11,9 +11,9 @@ import pytest
 from grpclib.exceptions import GRPCError
 from scripted import HELLO, Fixed, channel, served
 
-from ffd.api import serving
+from ffd.api import server_context
+from ffd.api.inflight import Traffic
 from ffd.api.limits import ApiLimits
-from ffd.api.traffic import Traffic
 from ffd.core.pages import HoldPage
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal
@@ -88,7 +88,7 @@ async def test_a_user_watches_its_own_projects_alone(tmp_path: Path) -> None:
 async def test_an_open_stream_ends_with_the_rights_of_its_caller(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(serving, "LOOK_AGAIN_S", 0.01)
+    monkeypatch.setattr(server_context, "LOOK_AGAIN_S", 0.01)
     auth = Fixed(Principal("u", projects=("mine", "ours")))
     async with served(tmp_path, auth=auth) as found, found.client() as client:
         found.engine.commit({"kind": "X", "workflow": found.engine.add("a", "ours").id})

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ffd.core.document import DocumentLimits, Given, render
-from ffd.source import apart, compile_source, name_of, parse_source, source_lines
+from ffd.source import compile_source, compile_worker, name_of, parse_source, source_lines
 
 
 def mapping(text: str) -> Any:
@@ -328,13 +328,16 @@ def test_json_is_read_with_positions_as_it_is_without(value: dict[str, Any]) -> 
 
 def test_a_document_compiled_apart_is_the_same() -> None:
     """In pieces of many tasks, with what was wrong, and with the params that it depends on."""
-    many = {f"t{number}": {"run": "true"} for number in range(3 * apart.PIECE_COUNT + 1)}
+    many = {f"t{number}": {"run": "true"} for number in range(3 * compile_worker.PIECE_COUNT + 1)}
     good = json.dumps({"name": "many", "tasks": many, "finally": {"last": {"run": "true"}}}).encode()
     for data in (good, b'{"tasks": {"a": {"runn": "true"}}}'):
         found = subprocess.run(
-            apart.COMMAND, input=apart.question(data, "", "auto", Given()), capture_output=True, check=True
+            compile_worker.COMMAND,
+            input=compile_worker.question(data, "", "auto", Given()),
+            capture_output=True,
+            check=True,
         )
-        answer = msgspec.msgpack.decode(found.stdout, type=apart.Answer)
+        answer = msgspec.msgpack.decode(found.stdout, type=compile_worker.Answer)
         compiled = compile_source(data)
         spec = answer.spec()
         assert (spec, answer.faults) == (compiled.spec, compiled.faults)

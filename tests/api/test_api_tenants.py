@@ -9,8 +9,8 @@ import aiohttp
 import pytest
 from scripted import Fixed, served
 
-from ffd.core.amounts import amount_of
 from ffd.core.commands import RemoveTenant, SetQuota, SetTenant, TenantSet
+from ffd.core.resources import amount_of
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal
 

@@ -38,7 +38,7 @@ from ffd.core.pages import (
     TenantPage,
     WorkflowPage,
 )
-from ffd.core.public_events import FORMS
+from ffd.core.views.public_events import FORMS
 from ffd.errors import FfdError, Refusal
 from ffd.protocol.shapes import Caller, EventBatch, LogBatch, LogLines, Submission, SubmitResult, WatchPage
 

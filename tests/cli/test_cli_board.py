@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from ffd.core.lifecycle import ITEM
 from ffd.core.model import Origin, Result
 from ffd.core.pages import TaskPage
-from ffd.view.board import Board, Change
+from ffd.view.workflow_tracker import Board, Change
 
 
 def task(name: str, fanout: bool = False, replicas: int = 1, needs: tuple[str, ...] = ()) -> TaskPage:

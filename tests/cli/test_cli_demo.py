@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from ffd.cli import exits
+from ffd.cli import exit_codes
 
 FFD = (sys.executable, "-m", "ffd.cli.main")
 DEMO = (*FFD, "demo", "--nodes", "32")
@@ -43,7 +43,7 @@ def test_a_script_gets_the_address_and_every_verb_works(tmp_path: Path) -> None:
         assert "needs" in seen(address, "queue").casefold()
         assert "node-0031" in seen(address, "nodes")
         process.send_signal(signal.SIGINT)
-        assert process.wait(60) == exits.OK
+        assert process.wait(60) == exit_codes.OK
         assert process.stdout.read() == ""
     assert list(tmp_path.iterdir()) == []
 
@@ -59,6 +59,6 @@ def test_the_dashboard_opens_on_it_and_takes_it_along(tmp_path: Path) -> None:
         os.write(master, b"\x03")
         while b"has ended" not in text:
             text += os.read(master, 1 << 16)
-        assert process.wait(60) == exits.OK
+        assert process.wait(60) == exit_codes.OK
     os.close(master)
     assert list(tmp_path.iterdir()) == []

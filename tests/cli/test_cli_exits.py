@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from cli_network import Ffd, Network
 
-from ffd.cli import exits
+from ffd.cli import exit_codes
 from ffd.core.pages import WorkflowPage
 from ffd.errors import Fenced, FfdError, PluginError, Refusal, Unavailable
 
@@ -59,7 +59,7 @@ def test_ctrl_c_is_130(ffd: Ffd, network: Network) -> None:
         raise KeyboardInterrupt
 
     network.on["status"] = press
-    assert ffd("daemon", "status").exit_code == exits.INTERRUPTED
+    assert ffd("daemon", "status").exit_code == exit_codes.INTERRUPTED
 
 
 @pytest.mark.parametrize(

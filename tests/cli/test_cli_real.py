@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from ffd.errors import Refusal
-from ffd.used import FILES_BYTES, used_files
+from ffd.subworkflow_files import FILES_BYTES, used_files
 
 ROOT = Path(__file__).parents[2]
 COMMAND = (sys.executable, "-W", "error", "-m", "ffd.cli.main")

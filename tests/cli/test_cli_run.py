@@ -400,7 +400,7 @@ def test_the_live_view_shows_what_matters(story: Story, monkeypatch: pytest.Monk
     from rich.console import Console
 
     from ffd.cli.live import Live
-    from ffd.view.board import Board
+    from ffd.view.workflow_tracker import Board
 
     network = story.network
     network.task_pages["hello.1"] += [
@@ -434,7 +434,7 @@ def test_the_live_view_shows_what_matters(story: Story, monkeypatch: pytest.Monk
 
 def test_running_tasks_are_asked_how_far_they_are(story: Story) -> None:
     from ffd.cli.progress import steps
-    from ffd.view.board import Board
+    from ffd.view.workflow_tracker import Board
 
     network = story.network
     for task in ("hi", "many"):
@@ -450,7 +450,7 @@ def test_running_tasks_are_asked_how_far_they_are(story: Story) -> None:
 
 def test_a_sweep_shows_what_each_item_found(story: Story) -> None:
     from ffd.cli.progress import sweeps
-    from ffd.view.board import Board
+    from ffd.view.workflow_tracker import Board
 
     network = story.network
     story.add("TaskOpened", "many", item_count=3, foreach=None)

@@ -11,7 +11,7 @@ from ffd.cli.main import main
 from ffd.core.commands import NodesMarked
 from ffd.core.model import Cause
 from ffd.core.pages import ItemPage, TaskPage
-from ffd.view import words
+from ffd.view import formatting
 from ffd.view.document import readable
 
 
@@ -34,7 +34,7 @@ from ffd.view.document import readable
     ],
 )
 def test_how_it_ended(cause: Cause, said: str) -> None:
-    assert words.ended_how(cause) == said
+    assert formatting.ended_how(cause) == said
 
 
 @pytest.mark.parametrize(
@@ -47,14 +47,14 @@ def test_how_it_ended(cause: Cause, said: str) -> None:
     ],
 )
 def test_how_far_a_task_is(told: dict[str, float], said: str) -> None:
-    assert words.progress(told) == said
+    assert formatting.progress(told) == said
 
 
 def test_artifacts_stand_behind_what_a_sweep_is_sorted_by() -> None:
     found = {"model": {"uri": "/data/3.bin", "size": 6, "sha256": "00"}, "loss": 0.1, "steps": 9}
     page = ItemPage(workflow="w.1", task="train", item=2, state="succeeded", outputs=found)
-    assert list(words.outputs(page)) == ["loss", "steps", "model"]
-    assert words.item(page) == "[2]  loss 0.1 steps 9 model /data/3.bin (6B)"
+    assert list(formatting.outputs(page)) == ["loss", "steps", "model"]
+    assert formatting.item(page) == "[2]  loss 0.1 steps 9 model /data/3.bin (6B)"
     titles = {column.title: column.text(page) for column in columns([page]) if column.wide}
     assert titles == {"model.sha256": "00"}
 
@@ -62,7 +62,7 @@ def test_artifacts_stand_behind_what_a_sweep_is_sorted_by() -> None:
 def test_a_cause_that_names_its_task_is_not_headed_by_it() -> None:
     cause = Cause("fail-fast", "load failed: exit code 4", task="load")
     other = TaskPage(workflow="w.1", name="train", state="cancelled")
-    assert words.cause_line(cause, other, own=True) == "load failed: exit code 4"
+    assert formatting.cause_line(cause, other, own=True) == "load failed: exit code 4"
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,9 @@ def test_a_cause_that_names_its_task_is_not_headed_by_it() -> None:
 )
 def test_how_to_read_its_log(subject: refs.Target, cause: Cause, command: str | None) -> None:
     logs = [
-        line.removeprefix("full log:  ") for line in words.cause_block(subject, cause) if line.startswith("full log:")
+        line.removeprefix("full log:  ")
+        for line in formatting.cause_block(subject, cause)
+        if line.startswith("full log:")
     ]
     assert logs == ([command] if command else [])
 
@@ -96,7 +98,7 @@ def test_a_document_is_shown_as_one_writes_it() -> None:
 
 def test_a_node_that_others_closed_too_is_not_said_to_be_open() -> None:
     marked = NodesMarked(("n1", "n2"), closed={"n2": "cordoned in Kubernetes"})
-    assert words.marked(marked, "open") == ["n1 open", "n2 still cordoned in Kubernetes"]
+    assert formatting.marked(marked, "open") == ["n1 open", "n2 still cordoned in Kubernetes"]
 
 
 def test_no_line_about_a_command_is_cut_on_a_narrow_terminal() -> None:

@@ -16,9 +16,9 @@ from runtime_worlds import LocalWorld, launch_of
 from ffd.plugins.logs import inotify
 from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.ports import Chunk
-from ffd.plugins.runtime import keeper
-from ffd.plugins.runtime.keeper import BLOCK_BYTES, LEAST_BYTES, TIMES_BYTES, trim
-from ffd.plugins.runtime.processes import punch_hole
+from ffd.plugins.runtime import log_truncation
+from ffd.plugins.runtime.local.processes import punch_hole
+from ffd.plugins.runtime.log_truncation import BLOCK_BYTES, LEAST_BYTES, TIMES_BYTES, trim
 from ffd.testing.conformance.logs import waiting
 from ffd.testing.conformance.runtime import PATIENCE_S, attempt_of, opened
 
@@ -174,7 +174,7 @@ def test_what_is_dropped_while_it_is_read_is_not_given_as_zeros(log: Log, monkey
 def test_a_disk_that_cannot_punch_keeps_everything_and_readers_get_it(
     log: Log, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keeper, "punch_hole", lambda path, start, end: False)
+    monkeypatch.setattr(log_truncation, "punch_hole", lambda path, start, end: False)
     log.write(numbered(0, 4 * LIMIT // 16))
     trim(str(log.path), LIMIT)
     assert log.read(0, 5 * LIMIT).data == numbered(0, 4 * LIMIT // 16)
@@ -193,13 +193,13 @@ def test_a_hole_reads_as_zeros_and_moves_nothing(tmp_path: Path) -> None:
 def test_a_log_that_grows_for_long_tells_when(log: Log) -> None:
     """Each part was written after the one before was noted; more is not known. What grows shortly has no times."""
     times = log.path.with_suffix(".times")
-    young = keeper.Log(str(log.path), noted_at_ms=time.time_ns() // 1_000_000 + 60_000)
+    young = log_truncation.Log(str(log.path), noted_at_ms=time.time_ns() // 1_000_000 + 60_000)
     log.write(b"0\n")
-    assert keeper.look_at_all([young], LIMIT) == 2
+    assert log_truncation.look_at_all([young], LIMIT) == 2
     assert not times.exists()
     instants = []
     for part in range(1, 4):
-        keeper.look_at_all([keeper.Log(str(log.path), noted_at_ms=0)], LIMIT)
+        log_truncation.look_at_all([log_truncation.Log(str(log.path), noted_at_ms=0)], LIMIT)
         instants.append(time.time_ns() // 1_000_000)
         log.write(b"%d\n" % part)
     since = [asyncio.run(log.store.offset_at(A, 0, at_ms)) for at_ms in (instants[0] - 60_000, *instants)]
@@ -213,7 +213,7 @@ def test_times_are_thinned_out_and_stay_true(log: Log) -> None:
     log.write(b"x")
     count = 4 * TIMES_BYTES // 20
     for number in range(count):
-        assert keeper.note(str(log.path), 1_000_000 + number, number)
+        assert log_truncation.note(str(log.path), 1_000_000 + number, number)
     times = log.path.with_suffix(".times")
     assert times.stat().st_size <= TIMES_BYTES
     with times.open("a") as file:

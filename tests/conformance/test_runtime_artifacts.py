@@ -15,7 +15,7 @@ from runtime_worlds import A, LocalWorld, in_loop, launch_of, run
 
 from ffd.core.reports import ReplicaExited
 from ffd.plugins.runtime.artifacts import Registered, registered, registering
-from ffd.plugins.runtime.remains import parse_outputs
+from ffd.plugins.runtime.exit_report import parse_outputs
 from ffd.testing.conformance.runtime import opened
 
 MAKES = 'printf hello > "$FFD_ARTIFACT_m"'

@@ -21,9 +21,9 @@ from runtime_worlds import LocalWorld, in_loop, launch_of, live_entries, warden_
 from ffd.core.model import Place
 from ffd.core.reports import LaunchFailed, ReplicaStarted
 from ffd.errors import Unavailable
-from ffd.plugins.runtime import warden
-from ffd.plugins.runtime.records import Records
-from ffd.plugins.runtime.warden import BLANKS, FEW_COUNT, MOST_COUNT, Blanks, Connection, claim
+from ffd.plugins.runtime.local import supervisor
+from ffd.plugins.runtime.local.records import Records
+from ffd.plugins.runtime.local.supervisor import BLANKS, FEW_COUNT, MOST_COUNT, Blanks, Connection, claim
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 A = attempt_of("a")
@@ -73,7 +73,7 @@ def test_a_full_disk_is_waited_for_and_is_nobodys_fault(tmp_path: Path, monkeypa
         async with opened(world) as watched:
             for name in ("prepare", "tempfile.TemporaryFile"):  # before anything was met, and after
                 with monkeypatch.context() as full, pytest.raises(Unavailable) as error:
-                    full.setattr(f"ffd.plugins.runtime.local.{name}", refuse)
+                    full.setattr(f"ffd.plugins.runtime.local.runtime.{name}", refuse)
                     await watched.launch(launch_of(A, script="exit 0"))
                 assert error.value.code == "storage_full"
             await watched.launch(launch_of(A, script="exit 0"))
@@ -291,7 +291,7 @@ def test_a_full_disk_ends_the_making_until_one_is_asked_for(blanks: Blanks, monk
 def test_as_many_are_made_as_were_asked_for_without_a_rest(blanks: Blanks, monkeypatch: pytest.MonkeyPatch) -> None:
     for count in (FEW_COUNT + 5, FEW_COUNT + 3, MOST_COUNT + 1):
         blanks.demand.asked_s = -math.inf
-        monkeypatch.setattr(warden, "REST_MS", 60_000)
+        monkeypatch.setattr(supervisor, "REST_MS", 60_000)
         for number in range(count):
             blanks.give(f"{count}.{number}")
         blanks.forget_given()

@@ -19,9 +19,9 @@ from ffd.core.effects import Launch
 from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.core.spec import Resources
 from ffd.plugins.ports import Found
-from ffd.plugins.runtime import processes, warden_link
-from ffd.plugins.runtime.warden import RECORD_FD, SOCKET, claim
-from ffd.plugins.runtime.warden_link import start_warden
+from ffd.plugins.runtime.local import processes, supervisor_client
+from ffd.plugins.runtime.local.supervisor import RECORD_FD, SOCKET, claim
+from ffd.plugins.runtime.local.supervisor_client import start_warden
 from ffd.testing.conformance.runtime import NEVER_MS, Watched, Wish, attempt_of, launched_waiting, opened
 
 A = attempt_of("a")
@@ -377,9 +377,9 @@ import os, runpy
 def posix_spawn(*args, **more):
     raise RuntimeError("posix_spawn: setsid unavailable on this platform")
 os.posix_spawn = posix_spawn
-runpy.run_path({warden_link._PROGRAM!r}, run_name="__main__")
+runpy.run_path({supervisor_client._PROGRAM!r}, run_name="__main__")
 """)
-    monkeypatch.setattr(warden_link, "_PROGRAM", str(program))
+    monkeypatch.setattr(supervisor_client, "_PROGRAM", str(program))
     attempt = attempt_of("a")
 
     async def check(world: LocalWorld) -> None:

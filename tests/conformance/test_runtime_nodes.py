@@ -13,12 +13,12 @@ from runtime_worlds import launch_of
 from ffd.core.model import Node, Place
 from ffd.core.reports import InventoryReported, ReplicaExited
 from ffd.errors import Refusal
-from ffd.plugins.behaviour import Behaviour, told_by_environment
 from ffd.plugins.pretend import parse_pretend
-from ffd.plugins.runtime import cgroup
-from ffd.plugins.runtime.local import LocalRuntime
-from ffd.plugins.runtime.machine import short_model, this_machine
-from ffd.plugins.runtime.virtual import VirtualCluster, VirtualRuntime
+from ffd.plugins.runtime.local import cgroup
+from ffd.plugins.runtime.local.machine import short_model, this_machine
+from ffd.plugins.runtime.local.runtime import LocalRuntime
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster, VirtualRuntime
+from ffd.plugins.simulated_task import Behaviour, told_by_environment
 from ffd.testing.conformance.runtime import attempt_of
 
 A = attempt_of("a")
@@ -85,7 +85,7 @@ def test_a_gpu_that_shares_the_memory_of_the_machine_has_all_of_it(
 
 def test_a_driver_that_does_not_answer_is_asked_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     a_driver(tmp_path, monkeypatch, "NVIDIA-SMI has failed", code=9)
-    monkeypatch.setattr("ffd.plugins.runtime.local.LOOK_AGAIN_S", 0.01)
+    monkeypatch.setattr("ffd.plugins.runtime.local.runtime.LOOK_AGAIN_S", 0.01)
 
     async def check() -> None:
         runtime = LocalRuntime(tmp_path / "state")
@@ -145,12 +145,12 @@ fi
         (tmp_path / bus).mkdir()
         (tmp_path / bus / "numa_node").write_text(f"{numa}\n")
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    monkeypatch.setattr("ffd.plugins.runtime.machine.PCI_DEVICES", tmp_path)
+    monkeypatch.setattr("ffd.plugins.runtime.local.machine.PCI_DEVICES", tmp_path)
     node, devices = this_machine(tmp_path)
     assert (node.gpu_count, node.numa, node.mig) == (2, (1, 0), {"3g.20gb": 1, "1g.5gb": 2})
     assert devices.visible(Place("n", (0, 1)), "") == "GPU-b,GPU-c"
     assert devices.visible(Place("n", mig=(1, 0)), "1g.5gb") == "MIG-c,MIG-b"
-    monkeypatch.setattr("ffd.plugins.runtime.machine.PCI_DEVICES", tmp_path / "elsewhere")
+    monkeypatch.setattr("ffd.plugins.runtime.local.machine.PCI_DEVICES", tmp_path / "elsewhere")
     assert this_machine(tmp_path)[0].numa == ()
 
 

@@ -17,10 +17,11 @@ from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Place
 from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.core.spec import Resources, Volume
-from ffd.plugins.runtime import remains, warden
-from ffd.plugins.runtime.folders import LEAST_COUNT, MOST_COUNT, Folders
-from ffd.plugins.runtime.prepare import INHERITED, Here, Unstartable, prepare
-from ffd.plugins.runtime.records import Facts, parse
+from ffd.plugins.runtime import exit_report
+from ffd.plugins.runtime.local import supervisor
+from ffd.plugins.runtime.local.directory_pool import LEAST_COUNT, MOST_COUNT, Folders
+from ffd.plugins.runtime.local.prepare import INHERITED, Here, Unstartable, prepare
+from ffd.plugins.runtime.local.records import Facts, parse
 from ffd.testing.conformance.runtime import CREDENTIALS, attempt_of, exits_of, opened
 
 A = attempt_of("a")
@@ -426,13 +427,13 @@ def test_mpi_runs_in_rank_0_while_the_others_hold_their_places(tmp_path: Path) -
 def test_outputs_are_read(tmp_path: Path, data: bytes, pairs: tuple[tuple[str, object], ...], fault: str) -> None:
     (tmp_path / "output").write_bytes(data)
     are_json = data.removeprefix(b"\xef\xbb\xbf").lstrip().startswith(b"{")
-    assert remains.read_outputs(str(tmp_path / "output"), 100) == remains.Outputs(pairs, fault, are_json)
+    assert exit_report.read_outputs(str(tmp_path / "output"), 100) == exit_report.Outputs(pairs, fault, are_json)
 
 
 @pytest.mark.parametrize("data", [b"{", b"{}x", b'{"a": }', b'{"a":' * 2000])
 def test_what_begins_as_an_object_must_be_one(tmp_path: Path, data: bytes) -> None:
     (tmp_path / "output").write_bytes(data)
-    outputs = remains.read_outputs(str(tmp_path / "output"), 1 << 20)
+    outputs = exit_report.read_outputs(str(tmp_path / "output"), 1 << 20)
     assert outputs.pairs == ()
     assert outputs.fault.startswith("$FFD_OUTPUT begins with { but is no JSON object: ")
 
@@ -440,8 +441,8 @@ def test_what_begins_as_an_object_must_be_one(tmp_path: Path, data: bytes) -> No
 def test_outputs_that_are_no_file_do_not_hold_anybody_up(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     for path in (tmp_path / "pipe", tmp_path):
-        assert remains.read_outputs(str(path), 100).fault == "$FFD_OUTPUT cannot be read: not a regular file"
-    assert remains.read_outputs(str(tmp_path / "missing"), 100) == remains.Outputs()
+        assert exit_report.read_outputs(str(path), 100).fault == "$FFD_OUTPUT cannot be read: not a regular file"
+    assert exit_report.read_outputs(str(tmp_path / "missing"), 100) == exit_report.Outputs()
 
 
 def test_a_good_exit_with_bad_outputs_says_so(tmp_path: Path) -> None:
@@ -463,7 +464,7 @@ def test_a_good_exit_with_bad_outputs_says_so(tmp_path: Path) -> None:
 )
 def test_the_tail_is_the_last_lines(tmp_path: Path, data: bytes, tail: str) -> None:
     (tmp_path / "log").write_bytes(data)
-    assert remains.read_tail(str(tmp_path / "log"), 100) == tail
+    assert exit_report.read_tail(str(tmp_path / "log"), 100) == tail
 
 
 STARTED = Facts("b", has_started=True, pid=5)
@@ -472,20 +473,20 @@ STARTED = Facts("b", has_started=True, pid=5)
 @pytest.mark.parametrize(
     ("facts", "wanted"),
     [
-        (msgspec.structs.replace(STARTED, exit_code=0), remains.Exit(0)),
-        (msgspec.structs.replace(STARTED, exit_code=137), remains.Exit(137)),
-        (msgspec.structs.replace(STARTED, signal=9), remains.Exit(signal=9)),
-        (msgspec.structs.replace(STARTED, boot_id="other", exit_code=0), remains.Exit(0)),
+        (msgspec.structs.replace(STARTED, exit_code=0), exit_report.Exit(0)),
+        (msgspec.structs.replace(STARTED, exit_code=137), exit_report.Exit(137)),
+        (msgspec.structs.replace(STARTED, signal=9), exit_report.Exit(signal=9)),
+        (msgspec.structs.replace(STARTED, boot_id="other", exit_code=0), exit_report.Exit(0)),
         (
             msgspec.structs.replace(STARTED, boot_id="other"),
-            remains.Exit(kind="node-lost", message="the machine restarted while it ran"),
+            exit_report.Exit(kind="node-lost", message="the machine restarted while it ran"),
         ),
-        (Facts(is_barred=True), remains.Exit(message="it was stopped before it started")),
+        (Facts(is_barred=True), exit_report.Exit(message="it was stopped before it started")),
     ],
     ids=str,
 )
-def test_how_it_ended(facts: Facts, wanted: remains.Exit) -> None:
-    assert remains.exit_of(facts, "b") == wanted
+def test_how_it_ended(facts: Facts, wanted: exit_report.Exit) -> None:
+    assert exit_report.exit_of(facts, "b") == wanted
 
 
 @pytest.mark.parametrize(
@@ -513,10 +514,10 @@ def test_as_many_directories_are_made_in_advance_as_were_asked_for(
         folders = Folders(str(tmp_path))
         folders.open()
         for count in (0, LEAST_COUNT + 5, MOST_COUNT + 1):
-            monkeypatch.setattr(warden, "REST_MS", 60_000)
+            monkeypatch.setattr(supervisor, "REST_MS", 60_000)
             for number in range(count):
                 folders.make(str(tmp_path / f"{count}.{number}"))
-            monkeypatch.setattr(warden, "REST_MS", 0)
+            monkeypatch.setattr(supervisor, "REST_MS", 0)
             folders.fill()
             expected = max(LEAST_COUNT, min(count, MOST_COUNT))
             async with asyncio.timeout(60):

@@ -12,9 +12,9 @@ from hypothesis import HealthCheck, given, settings
 
 from ffd.plugins.ports import Store
 from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
-from ffd.plugins.store.postgres import PostgresStore
-from ffd.plugins.store.postgres_settings import PostgresSettings
-from ffd.plugins.store.sqlite import SqliteStore
+from ffd.plugins.store.postgres.settings import PostgresSettings
+from ffd.plugins.store.postgres.store import PostgresStore
+from ffd.plugins.store.sqlite.store import SqliteStore
 from ffd.testing.conformance.store import CHECKS
 from ffd.testing.conformance.store_random import Operation, answers, operations
 from ffd.testing.conformance.store_setup import Check, Opener

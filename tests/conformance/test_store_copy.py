@@ -11,14 +11,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from ffd.daemon import copying
-from ffd.daemon.alone import Alone, alone
+from ffd.daemon import store_copy
 from ffd.daemon.clock import SystemClock
+from ffd.daemon.offline_lease import Alone, alone
 from ffd.errors import PluginError, Refusal, Unavailable
 from ffd.plugins.ports import CopiedStore, Head, ListQuery, Page
-from ffd.plugins.store.postgres import PostgresStore
-from ffd.plugins.store.postgres_settings import PostgresSettings
-from ffd.plugins.store.sqlite import SqliteStore
+from ffd.plugins.store.postgres.settings import PostgresSettings
+from ffd.plugins.store.postgres.store import PostgresStore
+from ffd.plugins.store.sqlite.store import SqliteStore
 from ffd.testing.conformance.store_setup import (
     AT_MS,
     accepted,
@@ -73,7 +73,7 @@ async def fill(store: CopiedStore) -> None:
 
 async def copy(source: CopiedStore, target: CopiedStore, replace: bool = False) -> Head:
     async with alone(source, "a", TTL_MS, SystemClock()) as held, alone(target, "b", TTL_MS, SystemClock()) as other:
-        return await copying.copy(source, held, target, other, replace)
+        return await store_copy.copy(source, held, target, other, replace)
 
 
 async def answers(store: CopiedStore) -> list[Any]:

@@ -12,7 +12,7 @@ import pytest
 
 from ffd.errors import PluginError
 from ffd.plugins.ports import Lease
-from ffd.plugins.store.sqlite import SqliteStore
+from ffd.plugins.store.sqlite.store import SqliteStore
 from ffd.testing.conformance.store_setup import (
     AT_MS,
     accepted,

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from ffd.errors import Fenced, FfdError, PluginError, Refusal, Unavailable
-from ffd.plugins.store.sqlite import SqliteStore
+from ffd.plugins.store.sqlite.store import SqliteStore
 from ffd.testing.conformance.store_setup import (
     TTL_MS,
     accepted,

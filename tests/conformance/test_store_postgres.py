@@ -19,11 +19,11 @@ from ffd.core.events import QuotaChanged
 from ffd.core.model import Quota
 from ffd.errors import Fenced, PluginError, Refusal, Unavailable, WrongSettings
 from ffd.plugins.ports import Lease, LeaseInfo, ListQuery, Store
-from ffd.plugins.store import postgres, postgres_checkup, postgres_faults, postgres_link
-from ffd.plugins.store import postgres_schema as schema
 from ffd.plugins.store.memory import MemoryStore
-from ffd.plugins.store.postgres import PostgresStore
-from ffd.plugins.store.postgres_settings import PostgresSettings
+from ffd.plugins.store.postgres import connections, doctor, errors, schema
+from ffd.plugins.store.postgres import store as postgres
+from ffd.plugins.store.postgres.settings import PostgresSettings
+from ffd.plugins.store.postgres.store import PostgresStore
 from ffd.testing import postgres as installed
 from ffd.testing.conformance.store import CHECKS
 from ffd.testing.conformance.store_setup import (
@@ -102,7 +102,7 @@ def test_silence_ends_in_an_error_and_another_may_lead(tmp_path: Path, monkeypat
             with monkeypatch.context() as hurried:  # only where no answer can come: a busy machine needs longer
                 hurried.setattr(postgres, "WRITE_S", 0.2)
                 hurried.setattr(postgres, "RENEWAL_S", 0.2)
-                hurried.setattr(postgres_link, "CONNECT_S", 0.2)
+                hurried.setattr(connections, "CONNECT_S", 0.2)
                 await raises(Unavailable, store.commit(late))
                 await raises(Unavailable, store.hold(lease.owner, "", TTL_MS, 0, lease.epoch))
             assert isinstance(await other.hold("other", "", TTL_MS, 0), LeaseInfo)
@@ -119,7 +119,7 @@ def test_silence_ends_in_an_error_and_another_may_lead(tmp_path: Path, monkeypat
 
 def test_a_server_that_restarts_is_found_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """All connections break at once, as in a failover."""
-    monkeypatch.setattr(postgres_link, "SURE_S", 0.0)
+    monkeypatch.setattr(connections, "SURE_S", 0.0)
 
     async def job(dsn: str) -> None:
         async with opened(dsn, tmp_path) as store:
@@ -448,7 +448,7 @@ def test_doctor_says_what_a_database_lacks(tmp_path: Path) -> None:
 
 
 def test_doctor_says_that_no_replica_confirms_commits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(postgres_checkup, "COMMIT_S", 0.5)
+    monkeypatch.setattr(doctor, "COMMIT_S", 0.5)
     lonely = PostgresServer(*FAST, "synchronous_standby_names=ANY 1 (db2, db3)")
     try:
         lonely.start()
@@ -460,7 +460,7 @@ def test_doctor_says_that_no_replica_confirms_commits(monkeypatch: pytest.Monkey
 
 
 def test_a_full_disk_of_the_server_is_said_so() -> None:
-    error = postgres_faults.translate(asyncpg.DiskFullError("no space left on device"), "the database x")
+    error = errors.translate(asyncpg.DiskFullError("no space left on device"), "the database x")
     assert isinstance(error, Refusal)
     assert error.code == "storage_full" and error.hint
 

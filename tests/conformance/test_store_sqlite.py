@@ -15,13 +15,15 @@ from typing import Any
 
 import pytest
 
-from ffd.core.format import FORMAT
+from ffd.core.storage_format import FORMAT
 from ffd.errors import PluginError, Unavailable, WrongSettings
-from ffd.plugins import disk
+from ffd.plugins import file_io
 from ffd.plugins.ports import Lease, LeaseInfo
-from ffd.plugins.store import schema, sqlite, sqlite_retention, sqlite_writer
-from ffd.plugins.store.sqlite import JOBS_COUNT, SqliteStore
-from ffd.plugins.store.sqlite_writer import LOG_FIRST_BYTES, Writer
+from ffd.plugins.store.sqlite import retention, schema
+from ffd.plugins.store.sqlite import store as sqlite
+from ffd.plugins.store.sqlite import writer as sqlite_writer
+from ffd.plugins.store.sqlite.store import JOBS_COUNT, SqliteStore
+from ffd.plugins.store.sqlite.writer import LOG_FIRST_BYTES, Writer
 from ffd.plugins.store.statedir import filesystem_of, refuse_network
 from ffd.testing.conformance import store as checks
 from ffd.testing.conformance.store_setup import (
@@ -250,7 +252,7 @@ def test_a_commit_that_waits_is_made_when_its_caller_is_cancelled(tmp_path: Path
 def test_only_small_commits_on_a_quick_disk_are_made_in_the_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quick_s: float
 ) -> None:
-    monkeypatch.setattr(disk, "QUICK_S", quick_s)
+    monkeypatch.setattr(file_io, "QUICK_S", quick_s)
     threads: list[int] = []
 
     async def job() -> None:
@@ -392,7 +394,7 @@ def test_recovery_costs_nothing_for_history(tmp_path: Path) -> None:
 )
 @pytest.mark.parametrize("rows", [1, 3])
 def test_retention_in_small_slices(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, check: Check, rows: int) -> None:
-    monkeypatch.setattr(sqlite_retention, "SLICE_ROW_COUNT", rows)
+    monkeypatch.setattr(retention, "SLICE_ROW_COUNT", rows)
     asyncio.run(check(lambda: SqliteStore.open(tmp_path)))
 
 
@@ -401,8 +403,8 @@ def test_a_removal_that_was_cut_short_is_finished_by_the_next_sweep(tmp_path: Pa
         async with await SqliteStore.open(tmp_path) as store:
             lease = await lead(store)
             await commit(store, lease, added("a"), accepted(1), progress(1, "t", range(9)), ended(1), accepted(2))
-            policy = sqlite_retention.Policy(AT_MS + 1, 1, 1, 10)
-            assert await store._write(sqlite_retention.unlist, store._writer, policy) == [1]
+            policy = retention.Policy(AT_MS + 1, 1, 1, 10)
+            assert await store._write(retention.unlist, store._writer, policy) == [1]
         async with await SqliteStore.open(tmp_path) as store:
             assert (await store.read_workflow(1)).items == {}
             assert await store.sweep(AT_MS + 1, 1, 1, 10) == []

@@ -15,17 +15,17 @@ from pathlib import Path
 import pytest
 
 from ffd.core.events import PriorityChanged
-from ffd.core.format import FORMAT
 from ffd.core.model import Rows
 from ffd.core.reports import InventoryReported, Recovered
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.core.step import step
+from ffd.core.storage_format import FORMAT
 from ffd.daemon.fsck import check
 from ffd.plugins.ports import Batch, Lease, ListQuery, Store
 from ffd.plugins.store.lease import Claim
 from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
-from ffd.plugins.store.sqlite import SqliteStore
-from ffd.plugins.store.sqlite_writer import Writer
+from ffd.plugins.store.sqlite.store import SqliteStore
+from ffd.plugins.store.sqlite.writer import Writer
 
 STORED = Path(__file__).parents[1] / "stored"
 NODES = ["node-0000", "node-0001", "node-0002"]

@@ -10,10 +10,10 @@ from ffd.core import events as ev
 from ffd.core.commands import Approve, Cancel, Done, Retry, SetPriority, Suspend
 from ffd.core.limits import Limits
 from ffd.core.spec import Spec
-from ffd.core.views import task_pages, workflow_page
-from ffd.core.why import explain
+from ffd.core.views.why import explain
+from ffd.core.views.workflows import task_pages, workflow_page
 from ffd.errors import Refusal
-from ffd.plugins import behaviour
+from ffd.plugins import simulated_task
 from ffd.simulate.engine import World
 from ffd.simulate.live import Change, changes_of
 from ffd.source import compile_source
@@ -204,7 +204,7 @@ def test_a_mended_document_says_whether_it_asks(before: str, after: str) -> None
 def test_a_simulation_waits_for_nobody() -> None:
     """Neither for what is submitted, nor for what waited when it began."""
     cluster = waiting()
-    world = World(cluster.state, lambda order, tag: behaviour.Behaviour(10))
+    world = World(cluster.state, lambda order, tag: simulated_task.Behaviour(10))
     ended: list[int] = []
     world.on(ev.WorkflowEnded, lambda at_ms, event: ended.append(event.workflow))
     world.send(*changes_of(cluster.state, cluster.state.nodes, Change())[1], submit(ONE))

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ffd.core.attempts import Histories
 from ffd.core.events import AttemptEnded
 from ffd.core.pages import ItemPage
-from ffd.core.views import item_pages
+from ffd.core.views.attempts import Histories
+from ffd.core.views.workflows import item_pages
 from ffd.testing.builders import nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
 

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from ffd.core import events as ev
+from ffd.core.cache.cache_key import DOES
 from ffd.core.commands import Cancel, Resume, Retry, Suspend
-from ffd.core.deed import DOES
 from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import InputsRead

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from ffd.core.commands import SetQuota, Suspend
-from ffd.core.demand import demand
 from ffd.core.effects import Waiting
+from ffd.core.scheduler.demand import demand
 from ffd.core.spec import Gang, Timeouts
 from ffd.testing.builders import gpus, nodes, spec, submit, task
 from ffd.testing.cluster import Cluster

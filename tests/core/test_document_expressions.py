@@ -17,7 +17,7 @@ from test_document_fields import INSTEAD, LEVELS, PLACES
 
 from ffd.core.document import Given, compile_document, json_schema
 from ffd.core.document.raw import RawDocument, RawTask
-from ffd.core.document.settle import DOCUMENT_FIELDS, TASK_FIELDS
+from ffd.core.document.submit_time_fields import DOCUMENT_FIELDS, TASK_FIELDS
 from ffd.core.spec import Spec
 from ffd.source import compile_source
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ffd.core.forecast import LEARN_FROM_MS, SLOW_COUNT, Forecast
 from ffd.core.spec import Timeouts
+from ffd.core.workflow.duration_estimates import LEARN_FROM_MS, SLOW_COUNT, Forecast
 from ffd.testing.builders import task
 
 HOUR_MS = 3_600_000

@@ -6,14 +6,15 @@ from typing import Any
 
 import pytest
 
-from ffd.core import effects, health
+from ffd.core import effects
 from ffd.core import events as ev
+from ffd.core.cluster import node_health
+from ffd.core.cluster.node_health import UNMARKED, Health, NodeMark
 from ffd.core.commands import Cordon, Drain, NodesMarked, Uncordon
-from ffd.core.health import UNMARKED, Health, NodeMark
+from ffd.core.handlers.nodes import victims
 from ffd.core.model import Attempt, AttemptId, Cause, Place
-from ffd.core.nodes import victims
 from ffd.core.policy import Policy
-from ffd.core.schedule.proposal import Proposal, verify
+from ffd.core.scheduler.proposal import Proposal, verify
 from ffd.errors import Refusal
 from ffd.testing.builders import gpus, nodes, rack, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
@@ -29,7 +30,7 @@ def failed(*at_ms: int, **fields: Any) -> Health:
 
 
 def closed_ms(found: Health, at_ms: int, node: str = "n1") -> int:
-    return health.quarantine_ms(found, node, NODES, POLICY, at_ms)
+    return node_health.quarantine_ms(found, node, NODES, POLICY, at_ms)
 
 
 def test_failures_count_within_the_window() -> None:
@@ -58,7 +59,7 @@ def test_a_cluster_never_closes_itself() -> None:
 
 def test_a_clock_that_was_set_back_does_not_keep_a_node_closed() -> None:
     mark = NodeMark(quarantine="closed", until_at_ms=1_000)
-    ends = [health.end_at_ms(mark, POLICY, now_ms) for now_ms in (1_001, 1_000, 970, 965, 964)]
+    ends = [node_health.end_at_ms(mark, POLICY, now_ms) for now_ms in (1_001, 1_000, 970, 965, 964)]
     assert ends == [1_000, 1_000, 1_000, 1_000, 964], "no quarantine lasts longer than 35 ms"
 
 
@@ -67,35 +68,35 @@ def test_what_speaks_against_a_node() -> None:
     attempt = Attempt((Place("n1"), Place("n2")), admitted_at_ms=5)
     blames = {"gpu-error": "n1", "launch": "n1", "error": "", "preempted": "", "evicted": "", "image-pull": ""}
     for kind, blamed in blames.items():
-        assert health.blamed_node(found, attempt, Cause(kind, node="n1")) == blamed, kind  # type: ignore[arg-type]
-    assert health.blamed_node(found, attempt, Cause("launch")) == "", "nobody knows which node"
+        assert node_health.blamed_node(found, attempt, Cause(kind, node="n1")) == blamed, kind  # type: ignore[arg-type]
+    assert node_health.blamed_node(found, attempt, Cause("launch")) == "", "nobody knows which node"
 
 
 def test_what_dies_with_a_node_is_one_failure() -> None:
     found = Health()
     lost = Cause("node-lost", node="n1")
-    found.set("n1", health.failed(UNMARKED, "node-lost", 10))
-    assert health.blamed_node(found, Attempt((Place("n1"),), admitted_at_ms=5), lost) == ""
-    assert health.blamed_node(found, Attempt((Place("n1"),), admitted_at_ms=11), lost) == "n1"
+    found.set("n1", node_health.failed(UNMARKED, "node-lost", 10))
+    assert node_health.blamed_node(found, Attempt((Place("n1"),), admitted_at_ms=5), lost) == ""
+    assert node_health.blamed_node(found, Attempt((Place("n1"),), admitted_at_ms=11), lost) == "n1"
 
 
 def test_a_success_forgets_failures_not_what_a_person_said() -> None:
-    mark = health.cordoned(UNMARKED, "ann", "disk", False, 1)
+    mark = node_health.cordoned(UNMARKED, "ann", "disk", False, 1)
     for at_ms in (2, 3):
-        mark = health.failed(mark, "gpu-error", at_ms)
-    mark = health.on_probation(health.quarantined(mark, 9))
-    proven = health.proven(mark)
+        mark = node_health.failed(mark, "gpu-error", at_ms)
+    mark = node_health.on_probation(node_health.quarantined(mark, 9))
+    proven = node_health.proven(mark)
     assert (proven.cordoned, proven.why, proven.failures, proven.quarantine) == (True, "disk", (), "")
-    assert health.closed_text(proven) == "cordoned by ann: disk"
+    assert node_health.closed_text(proven) == "cordoned by ann: disk"
 
 
 def test_marks_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(health, "MARKS_COUNT", 3)
+    monkeypatch.setattr(node_health, "MARKS_COUNT", 3)
     found = Health()
-    found.set("cordoned", health.cordoned(UNMARKED, "", "", False, 0))
+    found.set("cordoned", node_health.cordoned(UNMARKED, "", "", False, 0))
     for at_ms, name in enumerate(("a", "b"), start=1):
-        assert found.set(name, health.failed(UNMARKED, "launch", at_ms)) == (name,)
-    assert found.set("c", health.failed(UNMARKED, "launch", 3)) == ("c", "a"), "its failure lies furthest back"
+        assert found.set(name, node_health.failed(UNMARKED, "launch", at_ms)) == (name,)
+    assert found.set("c", node_health.failed(UNMARKED, "launch", 3)) == ("c", "a"), "its failure lies furthest back"
     assert list(found.marks) == ["cordoned", "b", "c"]
 
 

@@ -7,12 +7,12 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from ffd.core import events as ev
+from ffd.core.handlers.report_handlers import FEW_NODES_COUNT
 from ffd.core.invariants import check
 from ffd.core.model import Node, Rows, Use
-from ffd.core.observe import FEW_NODES_COUNT
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Resources
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.testing.builders import gpus, nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster

@@ -48,7 +48,7 @@ from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Timer
 from ffd.core.policy import Policy
 from ffd.core.spec import RULES, Spec
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.errors import FfdError
 from ffd.testing.builders import submit

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from ffd.core.again import what_runs_again
 from ffd.core.commands import Done, Retry
-from ffd.core.mended import mend
 from ffd.core.spec import Spec
+from ffd.core.workflow.retry_plan import what_runs_again
+from ffd.core.workflow.spec_diff import mend
 from ffd.errors import Refusal
 from ffd.testing.builders import from_yaml, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster

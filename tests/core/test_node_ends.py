@@ -9,7 +9,7 @@ from ffd.core.commands import SetQuota
 from ffd.core.model import Use
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Task, Timeouts
-from ffd.core.why import explain
+from ffd.core.views.why import explain
 from ffd.testing.builders import gpus, nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
 

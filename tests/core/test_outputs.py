@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from ffd.core.limits import Limits
-from ffd.core.outputs import OutputFault, never_set, read_outputs
+from ffd.core.workflow.outputs import OutputFault, never_set, read_outputs
 from ffd.testing.builders import task
 
 DECLARED = task("t", outputs={"s": "string", "i": "int", "f": "float", "b": "bool", "j": "json", "u": "uri"})

@@ -12,14 +12,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from place_strategies import MODELS, PHASES, clusters, gangs, requests
 
-from ffd.core.mix import Mix, Shape, shape_of
+from ffd.core.cluster.capacity import Space, could_host
+from ffd.core.cluster.request_mix import Mix, Shape, shape_of
 from ffd.core.model import Node, Place
 from ffd.core.policy import Policy
-from ffd.core.schedule.fragment import Fragments
-from ffd.core.schedule.place import find_places
-from ffd.core.schedule.rooms import Finder, finder_of
-from ffd.core.schedule.score import Gradient
-from ffd.core.space import Space, could_host
+from ffd.core.scheduler.fit_index import Finder, finder_of
+from ffd.core.scheduler.fragmentation import Fragments
+from ffd.core.scheduler.placement import find_places
+from ffd.core.scheduler.scoring import Gradient
 from ffd.core.spec import Gang, Resources
 from ffd.testing.builders import gpus, nodes, rack
 

@@ -13,18 +13,18 @@ from hypothesis import strategies as st
 from scheduler_strategies import NODES, PROJECTS, gang_specs, policies, quotas, tenants
 
 from ffd.core import events as ev
+from ffd.core.handlers.queue_timeouts import judge_all
+from ffd.core.handlers.step_context import Work
 from ffd.core.invariants import check
 from ffd.core.model import Cause, Node
 from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported, ReplicaExited
-from ffd.core.schedule.cycle import Cycle, plan
-from ffd.core.schedule.proposal import verify
-from ffd.core.schedule.reserve import Reservation, promise
+from ffd.core.scheduler.backfill import Reservation, promise
+from ffd.core.scheduler.cycle import Cycle, plan
+from ffd.core.scheduler.proposal import verify
 from ffd.core.spec import Spec
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.core.step import step
-from ffd.core.waiting import judge_all
-from ffd.core.work import Work
 from ffd.testing.builders import gpus, nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
 

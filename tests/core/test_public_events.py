@@ -1,6 +1,6 @@
 """Public events keep their names: what each event of the core looks like outside is written down in a golden file.
 
-A line that changes breaks programs that read events. Add a version instead (`ffd/core/public_events.py`).
+A line that changes breaks programs that read events. Add a version instead (`ffd/core/views/public_events.py`).
 `FFD_GOLDEN=write` writes the file anew, for new types and fields.
 """
 
@@ -13,7 +13,7 @@ from typing import get_args
 import msgspec
 
 from ffd.core.events import AnyEvent, subject_of
-from ffd.core.public_events import FORMS, public_event
+from ffd.core.views.public_events import FORMS, public_event
 from ffd.testing.conformance.store_setup import SAMPLES
 
 GOLDEN = Path(__file__).parents[1] / "golden" / "events.jsonl"

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from ffd.core import events as ev
-from ffd.core.attempts import Histories
 from ffd.core.model import AttemptId, Place
 from ffd.core.pages import ItemPage
 from ffd.core.reports import InventoryReported, ReplicaExited, ReplicaStarted
+from ffd.core.views.attempts import Histories
 from ffd.testing.builders import gpus, nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
 

@@ -10,17 +10,17 @@ import pytest
 from ffd.core import effects as ef
 from ffd.core import reports as rp
 from ffd.core import step as core_step
+from ffd.core.cluster.capacity import Space, misfit
 from ffd.core.commands import Cordon, Suspend, Uncordon
 from ffd.core.events import ItemAdmitted, NodesChanged
 from ffd.core.limits import Limits
 from ffd.core.model import Node, Place
-from ffd.core.schedule import cycle
-from ffd.core.schedule.cycle import ADMISSION_UNITS, Cycle
-from ffd.core.schedule.place import find_places
-from ffd.core.schedule.proposal import Proposal, verify
-from ffd.core.space import Space, misfit
+from ffd.core.scheduler import cycle
+from ffd.core.scheduler.cycle import ADMISSION_UNITS, Cycle
+from ffd.core.scheduler.placement import find_places
+from ffd.core.scheduler.proposal import Proposal, verify
 from ffd.core.spec import Gang, Resources, Task
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.testing.builders import attempt, gpus, nodes, rack, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster

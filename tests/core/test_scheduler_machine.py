@@ -23,8 +23,6 @@ from scheduler_strategies import NODES, PROJECTS, TENANTS, behave, gang_specs, p
 
 from ffd.core import events as ev
 from ffd.core import reports as rp
-from ffd.core.admit.order import head_of, path_of
-from ffd.core.cluster_views import queue_pages
 from ffd.core.commands import (
     Accepted,
     Cancel,
@@ -38,11 +36,13 @@ from ffd.core.commands import (
     Suspend,
     Uncordon,
 )
-from ffd.core.kinds import Lane
 from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Node
 from ffd.core.policy import Policy
+from ffd.core.queue.groups import Lane
+from ffd.core.scheduler.queue_order import head_of, path_of
 from ffd.core.spec import Spec
+from ffd.core.views.cluster import queue_pages
 from ffd.testing.builders import submit
 from ffd.testing.cluster import Cluster
 

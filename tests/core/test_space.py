@@ -9,10 +9,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from place_strategies import PHASES, clusters, gangs, requests
 
+from ffd.core.cluster.capacity import Space
+from ffd.core.cluster.node_capacity import misfit
 from ffd.core.model import Node, Place
-from ffd.core.nodespace import misfit
-from ffd.core.schedule.place import find_places
-from ffd.core.space import Space
+from ffd.core.scheduler.placement import find_places
 from ffd.core.spec import Gang, Resources
 from ffd.testing.builders import gpus, nodes
 

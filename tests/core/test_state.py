@@ -8,15 +8,15 @@ import msgspec
 import pytest
 
 from ffd.core import events as ev
+from ffd.core.cluster.capacity import NodeSpace
 from ffd.core.commands import Cancel, Retry, SetPriority, Submit, Suspend
 from ffd.core.invariants import check
 from ffd.core.lifecycle import ITEM, TASK, WORKFLOW, IllegalTransition
 from ffd.core.limits import Limits
 from ffd.core.model import TERMINAL, Cause, Item, Node, Place, Rows, Task
 from ffd.core.reports import InventoryReported, ReplicaExited
-from ffd.core.space import NodeSpace
 from ffd.core.spec import Resources
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.testing.builders import attempt, nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster

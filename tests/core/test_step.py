@@ -11,12 +11,12 @@ from ffd.core import effects as ef
 from ffd.core import events as ev
 from ffd.core import reports as rp
 from ffd.core.commands import Accepted, Cancel, Done, Resume, Retry, SetPriority, Suspend
-from ffd.core.finish import backoff_ms
+from ffd.core.handlers.completion import backoff_ms
 from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Cause, Timer
 from ffd.core.spec import Checkpoint, Gang, Timeouts
 from ffd.core.spec import Retry as RetryRule
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.errors import Refusal, Unavailable
 from ffd.testing.builders import attempt, nodes, spec, submit, task

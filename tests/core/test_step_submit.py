@@ -6,7 +6,7 @@ from ffd.core.commands import Accepted
 from ffd.core.events import TaskEnded
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Gang, Resources
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.testing.builders import nodes, spec, submit, task
 

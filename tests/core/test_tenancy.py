@@ -8,13 +8,13 @@ import hypothesis.strategies as st
 from hypothesis import given, settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from ffd.core.admit.quota import allowed_models, check_gang, check_quota, hopeless
-from ffd.core.admit.share import dominant_resource, share_billionths
-from ffd.core.amounts import amounts, amounts_on
 from ffd.core.model import Node, Quota, TenantRow
-from ffd.core.past import TICKS
+from ffd.core.quota.admission import allowed_models, check_gang, check_quota, hopeless
+from ffd.core.quota.fair_share import dominant_resource, share_billionths
+from ffd.core.quota.tenant_tree import Tenancy
+from ffd.core.quota.usage_decay import TICKS
+from ffd.core.resources import amounts, amounts_on
 from ffd.core.spec import Resources
-from ffd.core.tenancy import Tenancy
 
 PATHS = ("a", "a/x", "a/x/deep", "a/y", "b", "b/z")
 KINDS = ("gpus", "cpus")

@@ -13,8 +13,8 @@ from ffd.core.invariants import check
 from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Item
 from ffd.core.reports import InventoryReported, Poke, Recovered, ReplicaExited
-from ffd.core.returning import load_ended
-from ffd.core.state import State
+from ffd.core.state.apply import State
+from ffd.core.state.reload import load_ended
 from ffd.core.step import step
 from ffd.testing.builders import nodes, spec, submit, task
 from ffd.testing.ledger import Ledger
@@ -253,7 +253,7 @@ def test_a_large_document_is_read_in_pieces(monkeypatch: pytest.MonkeyPatch) -> 
     world.end_all()
     rows = world.ledger.rows_of(1)
     whole = load_ended(msgspec.structs.replace(rows, items=dict(rows.items)), LIMITS).workflows[1]
-    monkeypatch.setattr("ffd.core.returning.LARGE_BYTES", 0)
+    monkeypatch.setattr("ffd.core.state.reload.LARGE_BYTES", 0)
     pieces = load_ended(rows, LIMITS).workflows[1]
     assert pieces.dag.spec == whole.dag.spec and pieces.dag.names == ("a", "b", "c")
 

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from ffd.core import views
 from ffd.core.document import Compiled, DocumentLimits, Given, resolve_params
 from ffd.core.effects import Launch
 from ffd.core.spec import Spec
+from ffd.core.views import workflows
 from ffd.source import compile_source
 from ffd.testing.builders import attempt, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster
@@ -115,7 +115,7 @@ tasks:
     )
     cluster.send(submit(spec))
     for at_ms, task in ((2_500, "a__fit"), (3_700, "last")):
-        cluster.at(at_ms, lambda task=task: told.update({task: views.task_inputs(cluster.state, attempt(task))}))
+        cluster.at(at_ms, lambda task=task: told.update({task: workflows.task_inputs(cluster.state, attempt(task))}))
     cluster.run()
     assert told["a__fit"]["params"] == {"lr": 0.1, "gpus": 0, "conf": {}}
     assert told["a__fit"]["outputs"]["load"] == {"rows": 5}
@@ -202,6 +202,6 @@ tasks:
         given |= {f"{copy}__load": {"rows": "5"}, f"{copy}__fit": outputs}
     cluster = Cluster(nodes(), {f"{name}#1": Behaviour(outputs=outputs) for name, outputs in given.items()})
     cluster.send(submit(spec))
-    cluster.at(4_700, lambda: told.update(views.task_inputs(cluster.state, attempt("last"))))
+    cluster.at(4_700, lambda: told.update(workflows.task_inputs(cluster.state, attempt("last"))))
     cluster.run()
     assert told["outputs"]["a"] == {"rows": [5, 5], "loss": [2.0, 1.0]}

@@ -8,7 +8,7 @@ from ffd.core import effects as ef
 from ffd.core import events as ev
 from ffd.core import reports as rp
 from ffd.core.expr import LIMITS
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.testing.builders import attempt, from_yaml, nodes, submit
 

@@ -6,16 +6,16 @@ from typing import Any
 
 import pytest
 
-from ffd.core import cluster_views, views
 from ffd.core import events as ev
 from ffd.core.commands import Cancel, Suspend
 from ffd.core.commands import Retry as RetryWorkflow
+from ffd.core.event_text import WORDS, cause_text, duration_text
 from ffd.core.model import AttemptId
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Gang, Retry, Timeouts
-from ffd.core.state import State
-from ffd.core.story import WORDS, cause_text, duration_text
-from ffd.core.why import explain
+from ffd.core.state.apply import State
+from ffd.core.views import cluster, workflows
+from ffd.core.views.why import explain
 from ffd.testing.builders import attempt, gpus, nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
 
@@ -42,7 +42,7 @@ def busy() -> Cluster:
 
 
 def test_a_workflow_in_one_page(busy: Cluster) -> None:
-    page = views.workflow_page(busy.state, 1, number=9)
+    page = workflows.workflow_page(busy.state, 1, number=9)
     assert (page.handle, page.state, page.by, page.number, page.description) == (
         "demo.1",
         "running",
@@ -55,7 +55,7 @@ def test_a_workflow_in_one_page(busy: Cluster) -> None:
 
 
 def test_a_task_in_one_page(busy: Cluster) -> None:
-    pages = {page.name: page for page in views.task_pages(busy.state, 1)}
+    pages = {page.name: page for page in workflows.task_pages(busy.state, 1)}
     assert list(pages) == ["runs", "fails", "ended", "queued", "later", "notify"]
     assert {name: page.state for name, page in pages.items()} == {
         "runs": "running", "fails": "backoff", "ended": "succeeded", "queued": "ready", "later": "waiting",
@@ -76,9 +76,9 @@ def test_how_long_it_took_is_known_after_its_end() -> None:
     for _ in range(2):
         cluster.run()
         ended = State.load(cluster.ledger.rows_of(1))
-        a, b = views.task_pages(ended, 1)
+        a, b = workflows.task_pages(ended, 1)
         assert a.ended_at_ms - a.started_at_ms == 2_000
-        assert [page.ran_ms for page in views.item_pages(ended, 1, "b")] == [1_000, 1_000]
+        assert [page.ran_ms for page in workflows.item_pages(ended, 1, "b")] == [1_000, 1_000]
         assert b.ended_at_ms - b.started_at_ms < 2_000
         cluster.run(3_600_000)
         cluster.send(RetryWorkflow(workflow=1))
@@ -89,12 +89,12 @@ def test_what_ended_at_the_instant_when_it_was_seen_to_run_did_run() -> None:
     cluster.send(submit(spec(task("a"))))
     cluster.run()
     ended = State.load(cluster.ledger.rows_of(1))
-    assert views.task_pages(ended, 1)[0].started_at_ms and views.item_pages(ended, 1, "a")[0].ran_ms == 1
+    assert workflows.task_pages(ended, 1)[0].started_at_ms and workflows.item_pages(ended, 1, "a")[0].ran_ms == 1
 
 
 def test_pages_go_on_after_a_name(busy: Cluster) -> None:
-    assert [page.name for page in views.task_pages(busy.state, 1, after="ended", limit=2)] == ["queued", "later"]
-    assert [page.item for page in views.item_pages(busy.state, 1, "ended", after=0)] == [1]
+    assert [page.name for page in workflows.task_pages(busy.state, 1, after="ended", limit=2)] == ["queued", "later"]
+    assert [page.item for page in workflows.item_pages(busy.state, 1, "ended", after=0)] == [1]
 
 
 @pytest.mark.parametrize(
@@ -102,16 +102,16 @@ def test_pages_go_on_after_a_name(busy: Cluster) -> None:
     [(("train", "eval"), "did you mean train?"), (tuple("abcdefghijkl"), "it has: a, b, c, d, e, f, g, h, i, j, ...")],
 )
 def test_a_task_that_is_not_there_is_refused_with_those_that_are(known: tuple[str, ...], hint: str) -> None:
-    refusal = views.no_task("w.1", "trian", known)
+    refusal = workflows.no_task("w.1", "trian", known)
     assert (refusal.message, refusal.hint) == ("w.1 has no task 'trian'", hint)
 
 
 def test_an_item_in_one_page(busy: Cluster) -> None:
-    (page,) = views.item_pages(busy.state, 1, "fails")
+    (page,) = workflows.item_pages(busy.state, 1, "fails")
     assert (page.state, page.attempt, page.user_failures, page.infra_failures) == ("backoff", 2, 2, 0)
     assert page.cause and page.cause.exit_code == 3 and page.retry_at_ms > busy.now_ms
     progress = {attempt("runs"): {"step": 4}}
-    (page,) = views.item_pages(busy.state, 1, "runs", progress=progress)
+    (page,) = workflows.item_pages(busy.state, 1, "runs", progress=progress)
     assert page.progress == {"step": 4} and page.nodes == ("n1",)
 
 
@@ -119,27 +119,29 @@ def test_outputs_are_shown_as_they_are_set_and_as_lists_when_a_fanout_succeeded(
     cluster = Cluster(nodes(), {"a": Behaviour(run_ms=9_000), "a[1]": Behaviour(outputs={"n": "5"})})
     cluster.send(submit(spec(task("a", foreach=(1, 2), outputs={"n": "int"}), task("b", "a"))))
     cluster.send(OutputsReported(attempt("a"), {"n": 4}))
-    assert [page.outputs for page in views.item_pages(cluster.state, 1, "a")] == [{"n": 4}, {}]
+    assert [page.outputs for page in workflows.item_pages(cluster.state, 1, "a")] == [{"n": 4}, {}]
     cluster.run(9_500)
-    assert views.task_pages(cluster.state, 1)[0].outputs == {"n": [4, 5]}
+    assert workflows.task_pages(cluster.state, 1)[0].outputs == {"n": [4, 5]}
 
 
 def test_nodes_and_what_is_reserved_on_them(busy: Cluster) -> None:
-    (page,) = cluster_views.node_pages(busy.state)
+    (page,) = cluster.node_pages(busy.state)
     assert (page.gpu_used_count, page.cpu_used_millis, page.slot_used_count, page.slot_count) == (1, 1_000, 1, 2)
 
 
 def test_the_queue_by_classes(busy: Cluster) -> None:
     busy.send(submit(spec(task("queued", gang=Gang(replicas=2))), priority=100))
-    (page,) = cluster_views.queue_pages(busy.state)
+    (page,) = cluster.queue_pages(busy.state)
     assert (page.position, page.gang, page.waiting_count, page.head) == (1, "2 x (1 slot)", 2, "demo.1/queued[0]")
     assert page.reason == "not enough free resources"
 
 
 def test_a_suspended_workflow_is_not_in_the_queue(busy: Cluster) -> None:
     busy.send(Suspend(workflow=1))
-    assert cluster_views.queue_pages(busy.state) == []
-    assert {page.name: page.reason for page in views.task_pages(busy.state, 1)}["queued"] == "the workflow is suspended"
+    assert cluster.queue_pages(busy.state) == []
+    assert {page.name: page.reason for page in workflows.task_pages(busy.state, 1)}[
+        "queued"
+    ] == "the workflow is suspended"
     assert "suspended" in explain(busy.state, 1, "queued", -1, busy.now_ms).headline
 
 
@@ -244,8 +246,14 @@ def test_why_it_stops() -> None:
 
 
 def test_attempts_of_an_item(busy: Cluster) -> None:
-    assert views.attempt_ids(busy.state, 1, "fails", 0) == [AttemptId(1, "fails", 0, 1), AttemptId(1, "fails", 0, 2)]
-    assert views.attempt_ids(busy.state, 1, "fails", 7) == [] and views.attempt_ids(busy.state, 1, "later", 0) == []
+    assert workflows.attempt_ids(busy.state, 1, "fails", 0) == [
+        AttemptId(1, "fails", 0, 1),
+        AttemptId(1, "fails", 0, 2),
+    ]
+    assert (
+        workflows.attempt_ids(busy.state, 1, "fails", 7) == []
+        and workflows.attempt_ids(busy.state, 1, "later", 0) == []
+    )
 
 
 def test_a_task_is_told_only_what_it_may_see() -> None:
@@ -256,10 +264,10 @@ def test_a_task_is_told_only_what_it_may_see() -> None:
     document = spec(task("a", **declared), task("b", **declared), task("c", "a", foreach=("x", "y")), fail_fast=False)
     cluster.send(submit(document))
     cluster.run(2_000)
-    told = views.task_inputs(cluster.state, attempt("c", item=1))
+    told = workflows.task_inputs(cluster.state, attempt("c", item=1))
     assert told["outputs"] == {"a": {"n": 1}} and told["binding"] == {"item": "y"} and told["checkpoint"] is None
     with pytest.raises(KeyError):
-        views.task_inputs(cluster.state, attempt("c", 2))
+        workflows.task_inputs(cluster.state, attempt("c", 2))
 
 
 def test_an_attempt_is_told_the_checkpoint_it_began_with() -> None:
@@ -269,7 +277,7 @@ def test_an_attempt_is_told_the_checkpoint_it_began_with() -> None:
     cluster.send(submit(spec(task("a", replicas=2, retries=1))))
     cluster.run(4_000)
     cluster.send(CheckpointReported(attempt("a", 2), {"step": 4}))
-    assert views.task_inputs(cluster.state, attempt("a", 2))["checkpoint"] == {"step": 3}
+    assert workflows.task_inputs(cluster.state, attempt("a", 2))["checkpoint"] == {"step": 3}
 
 
 # --------------------------------------------------------------------------------------------------------------- story
@@ -281,10 +289,10 @@ def test_every_event_has_words() -> None:
 
 def test_an_event_for_programs_and_for_people(busy: Cluster) -> None:
     for at_ms, event in busy.story:
-        page = views.event_page(3, 0, at_ms, event, "demo.1")
+        page = workflows.event_page(3, 0, at_ms, event, "demo.1")
         assert page.text and page.kind == type(event).__name__ and "\n" not in page.text
     admitted = busy.of(ev.ItemAdmitted)[0]
-    page = views.event_page(3, 1, 5, admitted, "demo.1")
+    page = workflows.event_page(3, 1, 5, admitted, "demo.1")
     assert (page.workflow, page.task, page.item, page.attempt) == (1, "fails", 0, 1)
     assert page.data == {"places": (["n1", (), 1000, ()],)} and page.text == "fails[0]#1 admitted to n1"
 

@@ -9,7 +9,7 @@ from ffd.core.commands import Resume, SetQuota
 from ffd.core.model import Node
 from ffd.core.policy import Policy
 from ffd.core.spec import Spec, Timeouts
-from ffd.core.why import explain
+from ffd.core.views.why import explain
 from ffd.testing.builders import gpus, nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
 

@@ -11,13 +11,13 @@ from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 from why_worlds import PROJECTS, Recipe, really, recipes, rest, waiting
 
-from ffd.core.cluster_views import queue_pages
 from ffd.core.commands import Cancel, Resume, SetQuota, SetTenant
+from ffd.core.explain.checks import IN_BRIEF
 from ffd.core.pages import Explain
-from ffd.core.schedule.explain import IN_BRIEF
-from ffd.core.state import State
-from ffd.core.tenant_views import quota_pages
-from ffd.core.why import explain
+from ffd.core.state.apply import State
+from ffd.core.views.cluster import queue_pages
+from ffd.core.views.tenants import quota_pages
+from ffd.core.views.why import explain
 from ffd.errors import Refusal
 from ffd.testing.builders import from_yaml, gpus, nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster

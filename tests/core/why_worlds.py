@@ -11,13 +11,13 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from ffd.core.commands import Cordon, SetPriority, SetQuota, SetTenant, Suspend, Uncordon
-from ffd.core.dag import Dag
-from ffd.core.live import LiveWorkflow
+from ffd.core.explain.what_if import Changes, parse_changes
 from ffd.core.model import Node, Quota
 from ffd.core.reports import InventoryReported, Poke
-from ffd.core.schedule.subject import subject_of
-from ffd.core.schedule.whatif import Changes, parse_changes
+from ffd.core.scheduler.pending_item import subject_of
 from ffd.core.spec import Gang, Resources, Task, Timeouts
+from ffd.core.workflow.dag import Dag
+from ffd.core.workflow.live import LiveWorkflow
 from ffd.testing.builders import spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
 

@@ -15,12 +15,12 @@ from ffd.core import step as core_step
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaStarted
+from ffd.daemon.app import Daemon
 from ffd.daemon.failpoints import NAMES, Crash
 from ffd.daemon.fsck import check
-from ffd.daemon.tree import Daemon
 from ffd.errors import Fenced, PluginError, Refusal, Unavailable
 from ffd.plugins.ports import Batch, Found, Lease
-from ffd.plugins.runtime.virtual import VirtualRuntime
+from ffd.plugins.runtime.virtual.runtime import VirtualRuntime
 from ffd.plugins.store.memory import MemoryStore
 
 

@@ -14,8 +14,8 @@ from ffd.core.commands import Accepted, Cancel, Done, Retry
 from ffd.core.model import AttemptId, Rows
 from ffd.core.spec import Resources
 from ffd.daemon import controller, engine, reads
+from ffd.daemon.app import Daemon
 from ffd.daemon.fsck import check
-from ffd.daemon.tree import Daemon
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import ListQuery
 from ffd.plugins.store.memory import MemoryStore

@@ -12,11 +12,11 @@ from world import World, run
 from ffd.core.effects import Launch, Settled, Stop
 from ffd.core.model import AttemptId, Place
 from ffd.daemon.launcher import Launcher
+from ffd.daemon.lease_guard import Tenure
 from ffd.daemon.telemetry import Metrics
-from ffd.daemon.tenure import Tenure
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Credentials, Lease
-from ffd.plugins.runtime.virtual import VirtualRuntime
+from ffd.plugins.runtime.virtual.runtime import VirtualRuntime
 from ffd.settings import Limits
 
 

@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from ffd.core.model import Origin, Result
-from ffd.daemon import lost
-from ffd.daemon.lost import lost_artifacts
+from ffd.daemon import stale_artifacts
+from ffd.daemon.stale_artifacts import lost_artifacts
 
 
 def row(path: Path, at_ms: int, task: str = "t") -> bytes:
@@ -66,7 +66,7 @@ def test_an_output_may_look_like_an_artifact(uri: object) -> None:
 
 
 def test_of_too_many_only_the_newest_result_is_told(made: tuple[Path, int], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lost, "MOST_COUNT", 3)
+    monkeypatch.setattr(stale_artifacts, "MOST_COUNT", 3)
     rows = [row(made[0] / f"gone-{number}", 1) for number in range(5)]
     assert lost_artifacts(rows[:3], ["t"]) == {str(made[0] / f"gone-{number}"): "" for number in range(3)}
     assert lost_artifacts([*rows, row(made[0] / "gone", 7), row(made[0] / "file", made[1])], ["t"]) == {"/": "8"}

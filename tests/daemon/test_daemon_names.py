@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from world import World, ended, lasting, run, submit
 
-from ffd.daemon.tree import Daemon
+from ffd.daemon.app import Daemon
 from ffd.errors import Refusal
 from ffd.plugins.ports import ListQuery
 from ffd.testing.builders import task

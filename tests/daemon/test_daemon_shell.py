@@ -19,8 +19,8 @@ import structlog
 from world import SimClock, SimEntropy, World, ended, run, submit, task
 
 import ffd.daemon
+from ffd.core.cluster.node_health import UNMARKED
 from ffd.core.commands import Cordon, Retry, SetQuota
-from ffd.core.health import UNMARKED
 from ffd.core.model import AttemptId, Item, Node, Task, TenantRow, Workflow
 from ffd.daemon import telemetry
 from ffd.daemon.clock import Backoff, SystemClock, SystemEntropy

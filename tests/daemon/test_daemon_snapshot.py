@@ -13,7 +13,7 @@ from world import World, ended, failing, lasting, run, submit
 from ffd.core import events as ev
 from ffd.core.model import Node, Rows
 from ffd.core.spec import Gang, Resources, Task, Timeouts
-from ffd.daemon.tree import Daemon
+from ffd.daemon.app import Daemon
 from ffd.errors import Refusal
 from ffd.protocol.snapshot import join, pieces
 from ffd.settings import Scheduling

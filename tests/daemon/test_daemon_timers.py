@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager
 import anyio
 from world import SimClock, World, lasting, pages, run, submit
 
+from ffd.core.cluster.node_health import quarantine_timer
 from ffd.core.effects import ClearTimers, SetTimer
-from ffd.core.health import quarantine_timer
 from ffd.core.model import AttemptId, Timer, TimerKind
 from ffd.core.reports import TimerFired
 from ffd.core.spec import Timeouts

@@ -12,8 +12,8 @@ from world import SimClock, World, ended, failing, lasting, pages, reign_of, run
 from ffd.core import events as ev
 from ffd.core.commands import Cancel, Retry
 from ffd.core.model import AttemptId
+from ffd.daemon.app import Daemon
 from ffd.daemon.publisher import LAST, PAGE_EVENTS_COUNT, Commit, Scope, Subscription, position_of
-from ffd.daemon.tree import Daemon
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import ListQuery
 from ffd.protocol.shapes import WatchPage

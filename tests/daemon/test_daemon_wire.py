@@ -24,13 +24,13 @@ from world import submit_of, task
 from ffd.client.client import Client
 from ffd.core.commands import Accepted
 from ffd.core.model import AttemptId
-from ffd.daemon import wire
+from ffd.daemon import bootstrap
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
 from ffd.plugins import registry
 from ffd.plugins.logs.memory import MemoryLogs
 from ffd.plugins.ports import Batch, Capabilities, Head
-from ffd.plugins.runtime.virtual import VirtualRuntime
-from ffd.plugins.runtime.virtual_settings import VirtualSettings
+from ffd.plugins.runtime.virtual.runtime import VirtualRuntime
+from ffd.plugins.runtime.virtual.settings import VirtualSettings
 from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
 from ffd.settings import DaemonSettings, LocalSettings, Settings, Telemetry
 
@@ -51,7 +51,7 @@ def settings_of(state: Path, **daemon: object) -> Settings:
 def test_where_no_images_run_a_submit_that_names_some_is_warned_once(state: Path, runtime: str, count: int) -> None:
     async def test() -> None:
         settings = settings_of(state, runtime=runtime)
-        async with wire.running(settings) as daemon, await Client.connect(daemon.address) as client:
+        async with bootstrap.running(settings) as daemon, await Client.connect(daemon.address) as client:
             document = b"defaults: {image: torch}\ntasks: {a: {run: 'true'}, b: {run: 'true'}}\n"
             warnings = (await client.submit(document, dry_run=True)).warnings
             assert len(warnings) == count and all("`image` is ignored" in text for text in warnings)
@@ -70,7 +70,7 @@ def run(test) -> None:  # type: ignore[no-untyped-def]
 
 def test_a_daemon_serves_its_state_directory(state: Path) -> None:
     async def test() -> None:
-        async with wire.running(settings_of(state)) as daemon:
+        async with bootstrap.running(settings_of(state)) as daemon:
             assert daemon.address == f"unix:{state}/ffd.sock" and daemon.http_address == ""
             async with await Client.connect(daemon.address) as client:
                 assert (await client.status()).role == "leader"
@@ -78,7 +78,7 @@ def test_a_daemon_serves_its_state_directory(state: Path) -> None:
                 async for _ in client.watch(result.handle, token="0.0"):
                     pass
                 assert (await client.get("hi")).state == "succeeded"
-        assert await wire.check(settings_of(state)) == []
+        assert await bootstrap.check(settings_of(state)) == []
 
     run(test)
     assert not (state / "ffd.sock").exists()
@@ -88,13 +88,13 @@ def test_a_daemon_serves_its_state_directory(state: Path) -> None:
 
 def test_a_check_refuses_while_a_daemon_leads(state: Path) -> None:
     async def test() -> None:
-        async with wire.running(settings_of(state)) as daemon:
+        async with bootstrap.running(settings_of(state)) as daemon:
             await daemon.engine.ask(submit_of(task("a")))
             with pytest.raises(Refusal, match="a daemon runs on this state") as caught:
-                await wire.check(settings_of(state))
+                await bootstrap.check(settings_of(state))
             assert caught.value.code == "conflict"
-        assert await wire.check(settings_of(state)) == []
-        async with wire.running(settings_of(state)) as daemon:  # and the check let go of it
+        assert await bootstrap.check(settings_of(state)) == []
+        async with bootstrap.running(settings_of(state)) as daemon:  # and the check let go of it
             assert (await daemon.engine.status()).role == "leader"
 
     run(test)
@@ -102,7 +102,7 @@ def test_a_check_refuses_while_a_daemon_leads(state: Path) -> None:
 
 def test_tokens_stay_valid_across_restarts(state: Path) -> None:
     async def key() -> bytes:
-        async with wire.running(settings_of(state)):
+        async with bootstrap.running(settings_of(state)):
             return (state / "token.key").read_bytes()
 
     assert asyncio.run(key()) == asyncio.run(key())
@@ -115,12 +115,12 @@ def test_daemons_that_share_keys_take_each_others_tokens(state: Path) -> None:
     async def test() -> None:
         for name in ("one", "two"):
             settings = settings_of(state / name, token_keys_file=str(keys), listen=(_socket(state),))
-            async with wire.running(settings) as daemon:
+            async with bootstrap.running(settings) as daemon:
                 assert daemon.daemon._parts.mint(AttemptId(1, "a", 0, 1)).startswith("eyJraWQiOiJmZmQt")
             assert not (state / name / "token.key").exists()
         keys.write_text("short\n")
         with pytest.raises(PluginError, match="too short") as caught:
-            async with wire.running(settings):
+            async with bootstrap.running(settings):
                 raise AssertionError("it started")
         assert caught.value.field == "daemon.token_keys_file"
 
@@ -130,7 +130,7 @@ def test_daemons_that_share_keys_take_each_others_tokens(state: Path) -> None:
 def test_errors_in_the_block_come_out_as_they_are(state: Path) -> None:
     async def test() -> None:
         with pytest.raises(Refusal, match="mine"):
-            async with wire.running(settings_of(state)):
+            async with bootstrap.running(settings_of(state)):
                 raise Refusal("mine")
 
     run(test)
@@ -138,10 +138,10 @@ def test_errors_in_the_block_come_out_as_they_are(state: Path) -> None:
 
 def test_a_second_daemon_stands_by_and_takes_over(state: Path) -> None:
     async def test() -> None:
-        async with wire.running(settings_of(state, http=("http://127.0.0.1:0",))) as first:
+        async with bootstrap.running(settings_of(state, http=("http://127.0.0.1:0",))) as first:
             answer = await first.engine.ask(submit_of(task("a")))
             assert isinstance(answer, Accepted)
-            async with wire.running(settings_of(state, listen=(f"unix:{state}/two.sock",))) as second:
+            async with bootstrap.running(settings_of(state, listen=(f"unix:{state}/two.sock",))) as second:
                 assert (await second.engine.status()).role == "standby"
                 with pytest.raises(Unavailable) as caught:
                     await second.engine.workflow(1)
@@ -160,14 +160,14 @@ def test_it_refuses_to_start_with_a_reason(state: Path) -> None:
 
     async def refusal(settings: Settings) -> str:
         with pytest.raises(PluginError) as caught:
-            async with wire.running(settings):
+            async with bootstrap.running(settings):
                 raise AssertionError("it started")
         return f"{caught.value.message} {caught.value.hint}"
 
     async def test() -> None:
         assert "state directory" in await refusal(settings_of(state / "file"))
         assert "did you mean virtual?" in await refusal(settings_of(state, runtime="virtul"))
-        async with wire.running(settings_of(state, listen=(busy,))):
+        async with bootstrap.running(settings_of(state, listen=(busy,))):
             assert "another daemon listens" in await refusal(settings_of(state, listen=(busy,)))
         assert "mount or make it" in await refusal(settings_of(state, logs_dir=str(state / "none")))
         own = settings_of(state, runtime="local", logs_dir=str(state))
@@ -190,16 +190,16 @@ def test_a_store_may_refuse_the_password_for_a_while(state: Path, monkeypatch: p
 
         async def __aexit__(self, *error: object) -> None: ...
 
-    monkeypatch.setattr(wire, "PASSWORD_PAUSE_MS", 1.0)
+    monkeypatch.setattr(bootstrap, "PASSWORD_PAUSE_MS", 1.0)
     monkeypatch.setattr(registry, "find", partial(_found, registry.find, Changing))
 
     async def test() -> None:
-        async with wire.running(settings_of(state, store="changing")) as daemon:
+        async with bootstrap.running(settings_of(state, store="changing")) as daemon:
             assert (await daemon.engine.status()).role == "leader"
         answers.extend([WrongSettings("refused", code="wrong_password")] * 2)
-        monkeypatch.setattr(wire, "PASSWORD_MS", 0.0)
+        monkeypatch.setattr(bootstrap, "PASSWORD_MS", 0.0)
         with pytest.raises(WrongSettings, match="refused"):
-            async with wire.running(settings_of(state, store="changing")):
+            async with bootstrap.running(settings_of(state, store="changing")):
                 raise AssertionError("it started")
         assert len(answers) == 1
 
@@ -215,7 +215,7 @@ def test_after_a_loss_no_new_workflow_is_taken_for_a_lost_one(state: Path) -> No
 
     async def run_one(said: str, **more: object) -> str:
         settings = settings_of(state, runtime="local", listen=(_socket(state),), **more)
-        async with wire.running(settings), await Client.connect(_socket(state)) as client:
+        async with bootstrap.running(settings), await Client.connect(_socket(state)) as client:
             handle = (await client.submit(f"name: hi\ntasks: {{a: {{run: echo {said}}}}}\n".encode())).handle
             async for _ in client.watch("hi", token="0.0"):
                 pass
@@ -234,7 +234,7 @@ def test_after_a_loss_no_new_workflow_is_taken_for_a_lost_one(state: Path) -> No
             await run_one("never")
         assert await run_one("new", accept_loss=True) == "hi.1001"
         assert await run_one("newer") == "hi.1002"
-        assert await wire.check(settings_of(state)) == []
+        assert await bootstrap.check(settings_of(state)) == []
         for said in ("one", "two"):
             await run_one(said, store="memory")
 
@@ -244,9 +244,9 @@ def test_after_a_loss_no_new_workflow_is_taken_for_a_lost_one(state: Path) -> No
 def test_refusing_a_wide_address_leaves_nothing_behind(state: Path) -> None:
     async def test() -> None:
         with pytest.raises(PluginError, match="refused to listen"):
-            async with wire.running(settings_of(state, listen=("grpc://0.0.0.0:0",))):
+            async with bootstrap.running(settings_of(state, listen=("grpc://0.0.0.0:0",))):
                 raise AssertionError("it started")
-        async with wire.running(settings_of(state)) as daemon:
+        async with bootstrap.running(settings_of(state)) as daemon:
             assert (await daemon.engine.status()).role == "leader"
 
     run(test)
@@ -256,10 +256,10 @@ def test_tasks_are_told_an_address_that_leads_here(state: Path) -> None:
     socket = f"unix:{state}/s"
 
     async def test() -> None:
-        async with wire.running(settings_of(state, listen=("grpc://127.0.0.1:0", socket))) as daemon:
+        async with bootstrap.running(settings_of(state, listen=("grpc://127.0.0.1:0", socket))) as daemon:
             assert (await daemon.engine.status()).leader_address == socket
         with pytest.raises(PluginError, match="cannot call") as caught:
-            async with wire.running(settings_of(state, advertise="grpcs://0.0.0.0:7443")):
+            async with bootstrap.running(settings_of(state, advertise="grpcs://0.0.0.0:7443")):
                 raise AssertionError("it started")
         assert "unix socket" in caught.value.hint
 
@@ -269,16 +269,16 @@ def test_tasks_are_told_an_address_that_leads_here(state: Path) -> None:
 def test_tasks_and_clients_may_be_told_different_addresses(state: Path) -> None:
     async def test() -> None:
         addresses = {"advertise_to_tasks": "grpc://ffd:7443", "advertise_to_clients": "grpc://head-1:7443"}
-        async with wire.running(settings_of(state, **addresses)) as daemon:
+        async with bootstrap.running(settings_of(state, **addresses)) as daemon:
             assert (await daemon.engine.status()).leader_address == "grpc://head-1:7443"
             reign = daemon.daemon.engine.reign
             assert reign is not None and reign.launcher.address == "grpc://ffd:7443"
         with pytest.raises(PluginError, match="cannot call") as caught:
-            async with wire.running(settings_of(state, advertise_to_tasks="grpc://[::]:1")):
+            async with bootstrap.running(settings_of(state, advertise_to_tasks="grpc://[::]:1")):
                 raise AssertionError("it started")
         assert caught.value.field == "daemon.advertise_to_tasks"
         with pytest.raises(WrongSettings, match="'nonsense'") as caught:
-            async with wire.running(settings_of(state, advertise="nonsense")):
+            async with bootstrap.running(settings_of(state, advertise="nonsense")):
                 raise AssertionError("it started")
         assert caught.value.field == "daemon.advertise"
 
@@ -291,14 +291,14 @@ def test_tasks_of_one_machine_need_a_store_of_that_machine(state: Path, monkeypa
     async def test() -> None:
         settings = settings_of(state, store="memory", runtime="local")
         with pytest.raises(PluginError, match="the store memory is shared") as caught:
-            async with wire.running(settings):
+            async with bootstrap.running(settings):
                 raise AssertionError("it started")
         assert caught.value.field == "daemon.runtime"
         for allowed in (
             settings_of(state, store="memory"),
             msgspec.structs.replace(settings, local=LocalSettings(allow_shared_store=True)),
         ):
-            async with wire.running(allowed) as daemon:
+            async with bootstrap.running(allowed) as daemon:
                 assert (await daemon.engine.status()).role == "leader"
 
     run(test)
@@ -310,7 +310,7 @@ def test_a_cluster_grows_with_what_waits_and_its_nodes_go_again(state: Path) -> 
     async def test() -> None:
         table = VirtualSettings(places_itself=True, spare="2x8:H100", spare_start_ms=1, spare_life_ms=600_000)
         settings = msgspec.structs.replace(settings_of(state, pretend="1x0"), plugins={"virtual": table})
-        async with wire.running(settings) as daemon, await Client.connect(daemon.address) as client:
+        async with bootstrap.running(settings) as daemon, await Client.connect(daemon.address) as client:
             document = b"tasks: {a: {run: 'true', env: {VIRTUAL_LOG: hello}, resources: {gpus: 8}, gang: 2}}\n"
             submitted = await client.submit(document)
             async for _ in client.watch(submitted.handle):
@@ -337,7 +337,7 @@ def test_a_runtime_brings_its_log_store(state: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(registry, "find", lambda kind, name: Collecting if kind == "runtime" else find(kind, name))
 
     async def test() -> None:
-        async with wire.running(settings_of(state)) as daemon, await Client.connect(daemon.address) as client:
+        async with bootstrap.running(settings_of(state)) as daemon, await Client.connect(daemon.address) as client:
             submitted = await client.submit(b"tasks: {a: {run: 'true', env: {VIRTUAL_LOG: hello}}}\n")
             async for _ in client.watch(submitted.handle, token="0.0"):
                 pass
@@ -381,7 +381,7 @@ def test_plugins_written_for_earlier_versions_go_on_working(state: Path, monkeyp
     async def test() -> None:
         for pretend, names in (("20x1:T4", 20), ("18x1:T4", 18)):
             settings = settings_of(state, runtime="old", store="old", pretend=pretend)
-            async with wire.running(settings) as daemon, await Client.connect(daemon.address) as client:
+            async with bootstrap.running(settings) as daemon, await Client.connect(daemon.address) as client:
                 submitted = await client.submit(b"tasks: {a: {run: 'true', image: torch}}\n")
                 assert ["`image` is ignored" in text for text in submitted.warnings] == [True]
                 async for _ in client.watch(submitted.handle, token="0.0"):
@@ -394,7 +394,7 @@ def test_plugins_written_for_earlier_versions_go_on_working(state: Path, monkeyp
 
 def test_a_task_token_names_its_attempt(state: Path) -> None:
     async def test() -> None:
-        async with wire.running(settings_of(state)) as daemon:
+        async with bootstrap.running(settings_of(state)) as daemon:
             await daemon.engine.ask(submit_of(task("a")))
             with pytest.raises(Refusal) as caught:
                 await daemon.engine.check(AttemptId(1, "a", 0, 9))
@@ -428,7 +428,7 @@ def test_term_is_a_clean_stop_and_running_tasks_go_on(state: Path) -> None:
     for work in (begin, finish):
         process = subprocess.Popen(
             [sys.executable, "-m", "ffd.cli.main", "daemon", "run", "--state", str(state), "--listen", _socket(state)],
-            stderr=subprocess.PIPE, cwd=Path(wire.__file__).parents[2], umask=0o002,
+            stderr=subprocess.PIPE, cwd=Path(bootstrap.__file__).parents[2], umask=0o002,
         )  # fmt: skip
         assert process.stderr is not None
         with process.stderr as lines:
@@ -456,7 +456,7 @@ async def _with_client(state: Path, work) -> None:  # type: ignore[no-untyped-de
 def test_term_is_a_clean_stop_also_while_it_starts(state: Path) -> None:
     process = subprocess.Popen(
         [sys.executable, "-m", "ffd.cli.main", "daemon", "run", "--state", str(state), "--listen", _socket(state)],
-        stderr=subprocess.PIPE, cwd=Path(wire.__file__).parents[2],
+        stderr=subprocess.PIPE, cwd=Path(bootstrap.__file__).parents[2],
     )  # fmt: skip
     assert process.stderr is not None
     with process.stderr as lines:
@@ -484,6 +484,6 @@ def test_with_wrong_settings_nobody_need_start_it_again(state: Path, settings: s
     command = [sys.executable, "-m", "ffd.cli.main", "daemon", "run", "--state", str(state)]
     done = subprocess.run(
         [*command, "--config", str(state / "ffd.toml")], capture_output=True, timeout=60, check=False,
-        cwd=Path(wire.__file__).parents[2],
+        cwd=Path(bootstrap.__file__).parents[2],
     )  # fmt: skip
     assert done.returncode == 2, done.stderr

@@ -12,7 +12,7 @@ from world import SimClock, World, reign_of, run
 
 from ffd.core.model import AttemptId
 from ffd.daemon import fsck
-from ffd.daemon.tree import Daemon
+from ffd.daemon.app import Daemon
 from ffd.demo.serve import PATIENT_COUNT, Asked, Demo
 from ffd.plugins.ports import ListQuery, LogStore
 from ffd.settings import Limits

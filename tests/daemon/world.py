@@ -16,14 +16,14 @@ from ffd.core.commands import Accepted, Submit
 from ffd.core.effects import Launch
 from ffd.core.model import Node
 from ffd.core.spec import Need, Spec, Task
+from ffd.daemon.app import Daemon
 from ffd.daemon.clock import Alarm
+from ffd.daemon.dependencies import Parts
 from ffd.daemon.failpoints import Failpoints
-from ffd.daemon.parts import Parts
-from ffd.daemon.reign import Reign
-from ffd.daemon.tree import Daemon
+from ffd.daemon.leader_term import Reign
 from ffd.plugins.logs.memory import MemoryLogs
 from ffd.plugins.ports import Batch, Head, Store
-from ffd.plugins.runtime.virtual import VirtualCluster, VirtualRuntime
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster, VirtualRuntime
 from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
 from ffd.protocol.shapes import WatchPage
 from ffd.settings import DaemonSettings, Limits, Scheduling, Settings

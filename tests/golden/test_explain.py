@@ -29,8 +29,8 @@ from ffd.core.document import compile_document
 from ffd.core.document.scalars import duration_ms
 from ffd.core.model import Node
 from ffd.core.policy import Policy
-from ffd.core.state import State
-from ffd.core.why import explain
+from ffd.core.state.apply import State
+from ffd.core.views.why import explain
 from ffd.errors import Refusal
 from ffd.source import parse_source
 from ffd.testing.builders import submit

@@ -42,11 +42,11 @@ from ffd.core.commands import (
 )
 from ffd.core.document import compile_document
 from ffd.core.document.scalars import duration_ms
+from ffd.core.event_text import cause_text, event_text
 from ffd.core.limits import Limits
 from ffd.core.model import AttemptId
 from ffd.core.policy import Policy
 from ffd.core.spec import Spec
-from ffd.core.story import cause_text, event_text
 from ffd.errors import FfdError
 from ffd.source import parse_source
 from ffd.testing.builders import nodes, submit

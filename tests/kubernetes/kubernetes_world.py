@@ -21,7 +21,7 @@ from ffd.core.model import AttemptId, Place
 from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.ports import Found
-from ffd.plugins.runtime.kubernetes.pod import key_of, name_of
+from ffd.plugins.runtime.kubernetes.pod_spec import key_of, name_of
 from ffd.plugins.runtime.kubernetes.runtime import KubernetesRuntime
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.testing.conformance.runtime import Watched, Wish, attempt_of

@@ -28,7 +28,7 @@ from ffd.core.reports import LaunchFailed
 from ffd.core.spec import Resources, Volume
 from ffd.errors import Refusal
 from ffd.plugins import optional
-from ffd.plugins.runtime.kubernetes.pod import pod_of
+from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PodTemplate
 from ffd.testing.conformance.runtime import CHECKS, Check, Wish, attempt_of, launched_waiting, opened
 from ffd.testing.postgres import NO_POSTGRES, new_database, programs

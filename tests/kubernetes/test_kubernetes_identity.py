@@ -14,9 +14,9 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from jwt.algorithms import RSAAlgorithm
 
 from ffd.errors import PluginError, Refusal
-from ffd.plugins.runtime.kubernetes import identity
+from ffd.plugins.runtime.kubernetes import pod_tokens
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
-from ffd.plugins.runtime.kubernetes.identity import ISSUER, PodTokens
+from ffd.plugins.runtime.kubernetes.pod_tokens import ISSUER, PodTokens
 
 HERE = "https://cluster.example"
 KEYS = {name: rsa.generate_private_key(public_exponent=65537, key_size=2048) for name in ("one", "two")}
@@ -80,7 +80,7 @@ def test_keys_are_asked_for_once_and_when_one_is_new(monkeypatch: pytest.MonkeyP
                 await tokens.pod_uid(token("two"))
         assert cluster.asked_count == 1
         cluster.names = ["two", "one"]
-        monkeypatch.setattr(identity, "REST_S", 0)
+        monkeypatch.setattr(pod_tokens, "REST_S", 0)
         assert await tokens.pod_uid(token("two")) == "u-1"
         assert cluster.asked_count == 2
 

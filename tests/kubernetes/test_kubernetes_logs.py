@@ -11,9 +11,9 @@ from kubernetes_world import A, KubernetesWorld, end_of, in_cluster, with_settin
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
 from ffd.plugins.logs.files import FileLogs
-from ffd.plugins.runtime.kubernetes.access import find_access
 from ffd.plugins.runtime.kubernetes.api import Api
-from ffd.plugins.runtime.kubernetes.lines import FILE_BYTES, GAP, ONE_FILE_BYTES
+from ffd.plugins.runtime.kubernetes.kubeconfig import find_access
+from ffd.plugins.runtime.kubernetes.log_resume import FILE_BYTES, GAP, ONE_FILE_BYTES
 from ffd.plugins.runtime.kubernetes.logs import TAIL_COUNT, LogCollector
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 

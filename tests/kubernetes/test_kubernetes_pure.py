@@ -16,17 +16,17 @@ from ffd.core.model import AttemptId, Place, Use
 from ffd.core.spec import Resources, Volume
 from ffd.errors import Refusal
 from ffd.plugins.ports import Offer
+from ffd.plugins.runtime.exit_report import Outputs, parse_outputs
 from ffd.plugins.runtime.kubernetes.api import Refused
-from ffd.plugins.runtime.kubernetes.fate import Fate, fate_of
+from ffd.plugins.runtime.kubernetes.api_errors import NoQuota, meaning_of
 from ffd.plugins.runtime.kubernetes.gang_ffd import OwnGangs
-from ffd.plugins.runtime.kubernetes.lines import FILE_BYTES, FILE_NS, GAP, PART_BYTES, LineReader, Position, end_of
+from ffd.plugins.runtime.kubernetes.log_resume import FILE_BYTES, FILE_NS, GAP, PART_BYTES, LineReader, Position, end_of
 from ffd.plugins.runtime.kubernetes.nodes import node_of, quantity, use_of
 from ffd.plugins.runtime.kubernetes.objects import KubeNode, Pod
-from ffd.plugins.runtime.kubernetes.pod import barred, key_of, name_of, pod_of
-from ffd.plugins.runtime.kubernetes.refusal import NoQuota, meaning_of
+from ffd.plugins.runtime.kubernetes.pod_spec import barred, key_of, name_of, pod_of
+from ffd.plugins.runtime.kubernetes.pod_status import Fate, fate_of
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins.runtime.prepare import Unstartable
-from ffd.plugins.runtime.remains import Outputs, parse_outputs
+from ffd.plugins.runtime.local.prepare import Unstartable
 from ffd.settings import build, load
 
 A = AttemptId(42, "train_all", 3, 2)

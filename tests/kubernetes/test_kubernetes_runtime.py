@@ -16,8 +16,8 @@ from kubernetes_world import A, KubernetesWorld, end_of, fake_world, in_cluster,
 from ffd.core.reports import InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.errors import PluginError, Unavailable, WrongSettings
 from ffd.plugins.runtime.kubernetes import reflector
-from ffd.plugins.runtime.kubernetes.fate import fate_of
 from ffd.plugins.runtime.kubernetes.objects import Pod
+from ffd.plugins.runtime.kubernetes.pod_status import fate_of
 from ffd.testing.conformance.runtime import Wish, attempt_of, exits_of, launched_waiting, opened
 
 PODS = "/api/v1/namespaces/ffd/pods"

@@ -15,8 +15,8 @@ from fake_api import refusal
 from kubernetes_world import A, KubernetesWorld, in_cluster
 from test_kubernetes_pure import SETTINGS, expanded, order_of
 
-from ffd.plugins.runtime.kubernetes import pods
-from ffd.plugins.runtime.kubernetes.pod import pod_of
+from ffd.plugins.runtime.kubernetes import pod_client
+from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
 from ffd.plugins.runtime.kubernetes.sdk_volume import sdk_map
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
@@ -105,7 +105,7 @@ async def test_tasks_run_without_the_right_to_config_maps_which_may_come_later(w
 
     path = f"{MAPS}/{sdk_map()['metadata']['name']}"
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(pods, "RECREATE_S", 0)
+        patch.setattr(pod_client, "RECREATE_S", 0)
         async with opened(world) as watched:
             world.api.on_request("POST", MAPS, refuse)
             await launched_waiting(watched, world, A)

@@ -29,7 +29,7 @@ BUGS = [
     Bug(
         "idempotency keys are lost at a restart",
         "S2",
-        "core/recorded.py",
+        "core/state/persistence.py",
         'if name.startswith("key/")',
         'if name.startswith("no-such-key/")',
         SIM,
@@ -37,7 +37,7 @@ BUGS = [
     Bug(
         "launches are not said again after a restart",
         "L6",
-        "core/launch.py",
+        "core/handlers/launch.py",
         "        work.effect(make_order(work, attempt))\n",
         "        make_order(work, attempt)\n",
         SIM,
@@ -45,7 +45,7 @@ BUGS = [
     Bug(
         "timers are not set again after a restart",
         "L6",
-        "core/launch.py",
+        "core/handlers/launch.py",
         "        _wait_backoffs(work, live)\n",
         "",
         SIM,
@@ -61,7 +61,7 @@ BUGS = [
     Bug(
         "quarantines are not watched again after a restart",
         "L6",
-        "core/launch.py",
+        "core/handlers/launch.py",
         "        work.effect(effects.SetTimer(quarantine_timer(node), min(until_at_ms, latest_at_ms)))\n",
         "        pass\n",
         SIM,
@@ -69,7 +69,7 @@ BUGS = [
     Bug(
         "the timers of all nodes are one",
         "test_a_node_has_a_timer_of_its_own",
-        "core/health.py",
+        "core/cluster/node_health.py",
         'return Timer("quarantine", AttemptId(0, node, 0, 0))',
         'return Timer("quarantine", AttemptId(0, node, -1, 0))',
         "tests/daemon/test_daemon_timers.py::test_a_node_has_a_timer_of_its_own",

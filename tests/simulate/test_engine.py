@@ -19,8 +19,8 @@ from ffd.core.invariants import Broken
 from ffd.core.limits import Limits
 from ffd.core.reports import InventoryReported, Recovered
 from ffd.core.spec import Checkpoint, Spec, Timeouts
-from ffd.core.state import State
-from ffd.plugins.behaviour import Behaviour
+from ffd.core.state.apply import State
+from ffd.plugins.simulated_task import Behaviour
 from ffd.simulate.engine import UNBOUNDED, World
 from ffd.testing.builders import gpus, nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour as Runs

@@ -15,12 +15,12 @@ from ffd.core.commands import SetQuota
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.spec import Resources, Spec
-from ffd.core.state import State
+from ffd.core.state.apply import State
 from ffd.errors import Refusal
-from ffd.plugins.behaviour import Behaviour
+from ffd.plugins.simulated_task import Behaviour
 from ffd.settings import Scheduling, Settings, load
 from ffd.simulate import files
-from ffd.simulate.faults import COUNTED_COUNT, InputFaults
+from ffd.simulate.diagnostics import COUNTED_COUNT, InputFaults
 from ffd.simulate.inventory import more_nodes, read_nodes
 from ffd.simulate.live import quotas_of
 from ffd.simulate.scenario import Scenario, limits_of, policy_of, read_workload, start

@@ -10,7 +10,7 @@ import msgspec
 from test_engine import S, job, world_of
 
 from ffd.simulate.charts import Scale, scale_of, span_text, used_chart, waiting_chart
-from ffd.simulate.page import page, size_text
+from ffd.simulate.html_report import page, size_text
 from ffd.simulate.record import Recorder
 from ffd.simulate.result import OTHERS, PLOTTED_COUNT, Result, SizeWaits, result_of
 from ffd.testing.builders import spec, submit, task

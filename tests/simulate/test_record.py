@@ -12,8 +12,8 @@ from ffd.core import events as ev
 from ffd.core.commands import Cancel
 from ffd.core.reports import InventoryReported, Recovered
 from ffd.core.spec import Checkpoint, Timeouts
-from ffd.core.state import State
-from ffd.plugins.behaviour import Behaviour
+from ffd.core.state.apply import State
+from ffd.plugins.simulated_task import Behaviour
 from ffd.simulate import measure
 from ffd.simulate.engine import UNBOUNDED, World
 from ffd.simulate.measure import Distribution, Series

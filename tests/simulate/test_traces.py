@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from ffd.cli.simulate import FORMATS as OFFERED
 from ffd.core.spec import Spec
 from ffd.errors import Refusal
-from ffd.plugins.behaviour import Behaviour
-from ffd.simulate.faults import InputFaults
+from ffd.plugins.simulated_task import Behaviour
+from ffd.simulate.diagnostics import InputFaults
 from ffd.simulate.inventory import read_nodes
 from ffd.simulate.result import result_of
 from ffd.simulate.scenario import FORMATS, Scenario, read_workload, start

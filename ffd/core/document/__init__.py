@@ -12,15 +12,15 @@ Reading text (YAML, JSON) is not done here: see `ffd/source`. Nothing here does 
 
 from ffd.core.document.cache import files_named, makes_files, tasks_with_files
 from ffd.core.document.compile import Compiled, compile_document, compile_raw, refuse_count
-from ffd.core.document.faults import Fault, Locate, Nowhere, Path, clean, render, show_path
+from ffd.core.document.diagnostics import Fault, Locate, Nowhere, Path, clean, render, show_path
 from ffd.core.document.graph import render_graph
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.params import Given, resolve_params
 from ffd.core.document.raw import RawDocument
 from ffd.core.document.schema import json_schema
-from ffd.core.document.settle import is_settled
+from ffd.core.document.submit_time_fields import is_settled
+from ffd.core.document.subworkflow import Library, Place
 from ffd.core.document.summary import Summary, summary
-from ffd.core.document.use import Library, Place
 
 __all__ = [
     "Compiled",

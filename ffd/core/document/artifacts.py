@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from msgspec import UNSET
 
-from ffd.core.document.faults import Path, quote
+from ffd.core.document.diagnostics import Path, quote
+from ffd.core.document.interpolation import TextReader
 from ffd.core.document.raw import RawArtifact
-from ffd.core.document.texts import TextReader
 from ffd.core.spec import ARTIFACT, SCHEME, Template, Text
 
 PATH_CHARS = 1_000  # what is registered of all artifacts of a pod has to fit in 4 KiB

@@ -3,7 +3,7 @@
     fetch (no `cache`)  runs each time, so what needs it runs each time, too, unless it only uses values of its outputs
     train: python train.py     what is in train.py counts only if `cache.files` names it: else a warning
 
-Called by `tasks.py` and `compile.py`; `core/deed.py` asks the same questions of a workflow that runs.
+Called by `tasks.py` and `compile.py`; `core/cache/cache_key.py` asks the same questions of a workflow that runs.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from typing import Any
 
 from msgspec import UNSET
 
-from ffd.core.document.faults import Faults, Path, quote
+from ffd.core.document.diagnostics import Faults, Path, quote
+from ffd.core.document.interpolation import TextReader
 from ffd.core.document.raw import RawCache
 from ffd.core.document.scalars import Wrong, duration_ms, is_file_path
-from ffd.core.document.texts import TextReader
 from ffd.core.expr import references
 from ffd.core.spec import Cache, Need, Spec, Task, Template, Text
 

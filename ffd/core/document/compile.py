@@ -12,21 +12,21 @@ import msgspec
 from msgspec import UNSET
 
 from ffd.core.document.cache import check_caches
+from ffd.core.document.cycles import check_cycles
+from ffd.core.document.decoding import read_as, read_document
+from ffd.core.document.defaults import with_defaults
+from ffd.core.document.diagnostics import Enough, Fault, Faults, Locate, Nowhere, Path, quote
 from ffd.core.document.expressions import check_expressions
-from ffd.core.document.faults import Enough, Fault, Faults, Locate, Nowhere, Path, quote
-from ffd.core.document.inline import with_used
+from ffd.core.document.interpolation import TextReader
 from ffd.core.document.joins import check_joins
 from ffd.core.document.limits import DocumentLimits
-from ffd.core.document.merge import with_defaults
-from ffd.core.document.needs import check_cycles
 from ffd.core.document.params import Given, compile_params
 from ffd.core.document.raw import RawDocument, RawTask, RawTtl
 from ffd.core.document.scalars import NAME, PROJECT, PROJECT_CHARS, WORKFLOW_NAME, Wrong, check_name, duration_ms
-from ffd.core.document.settle import Settler
-from ffd.core.document.shape import read_as, read_document
+from ffd.core.document.submit_time_fields import Settler
+from ffd.core.document.subworkflow import Document, Library, Place, Used, UseReader
+from ffd.core.document.subworkflow_inlining import with_used
 from ffd.core.document.tasks import TaskReader
-from ffd.core.document.texts import TextReader
-from ffd.core.document.use import Document, Library, Place, Used, UseReader
 from ffd.core.document.volumes import read_volume
 from ffd.core.spec import RULES, Param, Spec, Task
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from ffd.core.document.faults import Faults
+from ffd.core.document.diagnostics import Faults
+from ffd.core.document.interpolation import Site
 from ffd.core.document.limits import DocumentLimits
-from ffd.core.document.texts import Site
 from ffd.core.expr import ExprError, Program, Scope, compile_expr, element_type, evaluate
 from ffd.core.spec import Spec, Task
 

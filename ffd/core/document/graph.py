@@ -10,8 +10,8 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from ffd.core.document.faults import clean
-from ffd.core.document.lanes import draw, width_count
+from ffd.core.document.diagnostics import clean
+from ffd.core.document.graph_layout import draw, width_count
 from ffd.core.document.summary import items_count, layers, summary
 from ffd.core.spec import Spec, Task
 

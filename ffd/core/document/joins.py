@@ -3,14 +3,14 @@
     repair: {needs: {train: failed}}
     deploy: {needs: [train, repair]}      # always skipped; meant is {train: success, repair: not-failed}
 
-Called by `compile.py` once all tasks are read. Never here: what a need means (`ffd.core.failure`).
+Called by `compile.py` once all tasks are read. Never here: what a need means (`ffd.core.workflow.outcomes`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from ffd.core.document.faults import Faults, Path
+from ffd.core.document.diagnostics import Faults, Path
 from ffd.core.spec import Task
 
 _EDGES_COUNT = 200_000  # looked at in one document: a warning need not be complete

@@ -13,11 +13,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ffd.core.document.faults import Faults, Path, quote
+from ffd.core.document.decoding import NUMBER, read_as
+from ffd.core.document.diagnostics import Faults, Path, quote
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.raw import RawParam
 from ffd.core.document.scalars import Wrong, check_json, check_name
-from ffd.core.document.shape import NUMBER, read_as
 from ffd.core.expr import ExprError, Program, Scope, compile_expr, evaluate, nearest
 from ffd.core.spec import Param, ParamType, Spec
 from ffd.errors import Refusal

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import UNSET
 
-from ffd.core.document.faults import Faults, Path, quote
+from ffd.core.document.diagnostics import Faults, Path, quote
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.raw import RawGang, RawResources, RawRetry, RawTimeout, RawTopology
 from ffd.core.document.scalars import GPU_TYPE, Wrong, cpu_millis, duration_ms, gpu_request, size_bytes

@@ -10,7 +10,7 @@ import math
 import re
 from typing import Any
 
-from ffd.core.document.faults import quote
+from ffd.core.document.diagnostics import quote
 from ffd.core.spec import WHOLE_MILLIS
 
 NAME = re.compile(r"[a-z][a-z0-9_]{0,62}")

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from ffd.core.document import raw
-from ffd.core.document.settle import DOCUMENT_FIELDS, TASK_FIELDS
+from ffd.core.document.submit_time_fields import DOCUMENT_FIELDS, TASK_FIELDS
 
 _DESCRIPTIONS = {
     "RawDocument": {

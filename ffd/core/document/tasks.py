@@ -16,12 +16,12 @@ from msgspec import UNSET, UnsetType
 
 from ffd.core.document.artifacts import read_artifacts, warn_of_one_place
 from ffd.core.document.cache import read_cache
-from ffd.core.document.faults import Faults, Path, quote
+from ffd.core.document.diagnostics import Faults, Path, quote
+from ffd.core.document.interpolation import Site, TextReader
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.raw import RawCache, RawTask, Scalar
 from ffd.core.document.resources import ResourceReader
 from ffd.core.document.scalars import ENV_NAME, Wrong, check_json, check_name, duration_ms, is_file_path
-from ffd.core.document.texts import Site, TextReader
 from ffd.core.document.volumes import read_volumes
 from ffd.core.expr import nearest, references
 from ffd.core.spec import (

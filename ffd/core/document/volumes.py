@@ -10,7 +10,7 @@ import re
 
 from msgspec import UNSET
 
-from ffd.core.document.faults import Faults, Path, quote
+from ffd.core.document.diagnostics import Faults, Path, quote
 from ffd.core.document.raw import RawVolume
 from ffd.core.document.scalars import is_file_path
 from ffd.core.spec import Volume

@@ -23,7 +23,7 @@ from pathlib import Path
 import anyio.to_thread
 
 from ffd.core.model import AttemptId
-from ffd.plugins.disk import Disk
+from ffd.plugins.file_io import Disk
 from ffd.plugins.logs.inotify import Changes
 from ffd.plugins.ports import Chunk
 

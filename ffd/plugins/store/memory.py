@@ -14,13 +14,13 @@ from typing import Self
 
 from msgspec.structs import replace
 
-from ffd.core.format import FORMAT
 from ffd.core.model import REMOVED, Listing, Rows
+from ffd.core.storage_format import FORMAT
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Batch, Head, Lease, LeaseInfo, ListQuery, Loaded, StoryEntry, Verdict, is_within
-from ffd.plugins.store import story
+from ffd.plugins.store import event_log
+from ffd.plugins.store.event_log import Audit, Commit, Entry
 from ffd.plugins.store.lease import Candidate, Claim, LeaseRow
-from ffd.plugins.store.story import Audit, Commit, Entry
 
 _position = attrgetter("number", "index")
 
@@ -64,7 +64,7 @@ class MemoryDatabase:
             self.by_workflow.setdefault(entry.workflow, []).append(entry)
         for digest, row in batch.rows.specs.items():
             self.specs.setdefault(digest, row)  # named by its content: the same digest is the same row
-        specs = story.accepted_specs(batch)
+        specs = event_log.accepted_specs(batch)
         listings = {listing.workflow: listing for listing in batch.listings}
         for workflow, row in batch.rows.workflows.items():
             self.listings[workflow] = listings[workflow]
@@ -99,7 +99,7 @@ class MemoryDatabase:
         floor = next((entry.number for entry in self.entries if entry.workflow), last)
         early = [entry for entry in self.by_workflow.get(0, ()) if entry.number < floor and entry.count == 1]
         drop: set[tuple[int, int]] = set()  # only asked
-        for kind, by in story.OUTDATED:
+        for kind, by in event_log.OUTDATED:
             latest = max([(0, 0), *(_position(entry) for entry in early if entry.events.startswith(by))])
             drop |= {_position(one) for one in early if one.events.startswith(kind) and _position(one) < latest}
         self._keep(lambda entry: _position(entry) not in drop)
@@ -132,7 +132,7 @@ class MemoryStore:
         self.is_durable = database is not None  # one that was given is there after us, too
         self.database = database or MemoryDatabase()
         if self.database.format > FORMAT:
-            raise story.newer_format("the database in memory", self.database.format)
+            raise event_log.newer_format("the database in memory", self.database.format)
         self._probe = probe
         self._candidate = Candidate(_MemoryLock(self.database))
         self._closed = False
@@ -181,7 +181,7 @@ class MemoryStore:
     async def load(self, lease: Lease | None) -> Loaded:
         db = self._open()
         if lease is not None and lease.epoch != db.lease.epoch:
-            raise story.fenced(lease.epoch, db.lease.epoch)
+            raise event_log.fenced(lease.epoch, db.lease.epoch)
         rows = Rows(meta=dict(sorted(db.meta.items())))
         for workflow in sorted(db.listings):
             if db.listings[workflow].live:
@@ -195,18 +195,18 @@ class MemoryStore:
 
     async def commit(self, batch: Batch) -> Head:
         db = self._open()
-        entries = story.entries_of(batch)
+        entries = event_log.entries_of(batch)
         self._reach("commit.before")
         row = db.lease
         if not 0 < batch.epoch == row.epoch:
-            raise story.fenced(batch.epoch, row.epoch)
-        for workflow in story.reopened(batch):
+            raise event_log.fenced(batch.epoch, row.epoch)
+        for workflow in event_log.reopened(batch):
             if workflow not in db.workflows:
-                raise story.vanished(workflow)
+                raise event_log.vanished(workflow)
         last = db.commits[-1] if db.commits else None
-        if last is not None and story.is_same(last, batch, entries):
+        if last is not None and event_log.is_same(last, batch, entries):
             return last.head
-        commit = story.commit_of(batch, entries, story.follow(last, batch))
+        commit = event_log.commit_of(batch, entries, event_log.follow(last, batch))
         self._reach("commit.written")
         db.write(batch, commit, entries)
         self._reach("commit.after")
@@ -233,7 +233,7 @@ class MemoryStore:
 
     async def head(self) -> Head:
         commits = self._open().commits
-        return commits[-1].head if commits else story.GENESIS
+        return commits[-1].head if commits else event_log.GENESIS
 
     async def read_workflow(self, workflow: int) -> Rows:
         return self._open().rows_of(workflow)
@@ -258,7 +258,7 @@ class MemoryStore:
         for entry in entries[start:]:
             if len(found) >= limit:
                 break
-            left = story.story_entry(entry, db.specs.get(entry.spec), after)
+            left = event_log.story_entry(entry, db.specs.get(entry.spec), after)
             if left is not None:
                 found.append(left)
         return found

@@ -8,10 +8,10 @@ Called by `scenario`. Traces as JSON lines are in `ffd.simulate.jsonl`.
 """
 
 from ffd.simulate.trace.cells import LONGEST_S
-from ffd.simulate.trace.form import Cluster
-from ffd.simulate.trace.forms import FORMS, form_of
-from ffd.simulate.trace.ours import NAME
+from ffd.simulate.trace.formats import FORMS, form_of
+from ffd.simulate.trace.native import NAME
 from ffd.simulate.trace.reader import DEFAULT_PROJECT, ROWS_COUNT, read_csv, read_table
+from ffd.simulate.trace.trace_format import Cluster
 
 __all__ = [
     "DEFAULT_PROJECT",

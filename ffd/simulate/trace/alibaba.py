@@ -7,7 +7,7 @@ openb-pod-0022,4000,15258,1,220,,BE,Running,9679175,9973826,9679175
 from __future__ import annotations
 
 from ffd.simulate.trace.cells import instant_ms, whole
-from ffd.simulate.trace.form import Cluster, Form, LeftOut, Row
+from ffd.simulate.trace.trace_format import Cluster, Form, LeftOut, Row
 
 COLUMNS = {
     "name": "name",

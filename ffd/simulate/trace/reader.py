@@ -14,13 +14,13 @@ from msgspec.structs import replace
 
 from ffd.core.document import Fault, compile_document
 from ffd.core.spec import Spec
-from ffd.plugins.behaviour import Behaviour
-from ffd.simulate.faults import FaultList, TooMany, did_you_mean
+from ffd.plugins.simulated_task import Behaviour
+from ffd.simulate.diagnostics import FaultList, TooMany, did_you_mean
 from ffd.simulate.trace.cells import LONGEST_S, Cell, instant_ms, one_line, seconds_ms, whole
-from ffd.simulate.trace.form import Cluster, Form, LeftOut, Row
-from ffd.simulate.trace.forms import FORMS, form_of
-from ffd.simulate.trace.ours import ALIASES, COLUMNS, NAME, NUMBERS, OURS, PER_ROW, PLACES, task_of, value_of
+from ffd.simulate.trace.formats import FORMS, form_of
+from ffd.simulate.trace.native import ALIASES, COLUMNS, NAME, NUMBERS, OURS, PER_ROW, PLACES, task_of, value_of
 from ffd.simulate.trace.table import Table, column_name
+from ffd.simulate.trace.trace_format import Cluster, Form, LeftOut, Row
 from ffd.simulate.workload import Workload, declare
 
 NAMES_COUNT = 10_000  # different names that are kept; jobs with further ones are called by the first

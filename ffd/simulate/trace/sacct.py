@@ -18,7 +18,7 @@
 from __future__ import annotations
 
 from ffd.simulate.trace.cells import Cell, clock_s, date_ms, whole
-from ffd.simulate.trace.form import Cluster, Form, LeftOut, Row, limit_of
+from ffd.simulate.trace.trace_format import Cluster, Form, LeftOut, Row, limit_of
 
 COLUMNS = {
     "jobid": "", "jobidraw": "",

@@ -10,7 +10,7 @@ What it counts is processors. They are taken as what the simulated cluster count
 from __future__ import annotations
 
 from ffd.simulate.trace.cells import seconds_ms, whole
-from ffd.simulate.trace.form import Cluster, Form, LeftOut, Row, limit_of
+from ffd.simulate.trace.trace_format import Cluster, Form, LeftOut, Row, limit_of
 
 COLUMNS = {
     "job": "",

@@ -13,8 +13,8 @@ from typing import get_args
 import msgspec
 
 from ffd.core.events import AnyEvent, NodesChanged, QuotaChanged, SpecAdded
-from ffd.core.format import FORMAT
 from ffd.core.model import REMOVED, Quota, Rows
+from ffd.core.storage_format import FORMAT
 from ffd.errors import Fenced, Unavailable, WrongSettings
 from ffd.plugins.ports import Head, Lease, LeaseInfo, ListQuery, Store, is_within
 from ffd.testing.conformance.store_setup import (

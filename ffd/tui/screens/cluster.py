@@ -14,7 +14,7 @@ from textual.widget import Widget
 
 from ffd.core.pages import DaemonPage, HoldPage, NodeDetail, NodePage, QuotaPage
 from ffd.errors import FfdError
-from ffd.tui import lists, marks
+from ffd.tui import lists, state_styles
 from ffd.tui.actions import OF_NODES
 from ffd.tui.screens.frame import Frame, keys_of
 from ffd.tui.screens.live_list import LiveList
@@ -22,7 +22,7 @@ from ffd.tui.screens.report import Report, facts, table, title
 from ffd.tui.widgets.bars import Bar, Part
 from ffd.tui.widgets.gpu_map import LEGEND, GpuMap
 from ffd.tui.widgets.table import Column
-from ffd.view import refs, terminal, words
+from ffd.view import formatting, refs, terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -31,9 +31,9 @@ NODES_COUNT = 1_000  # on the map
 HOLDS = (
     Column("STATE", lambda hold, now: hold.state, 12, 12, is_state=True),
     Column("SINCE", lambda hold, now: terminal.duration(now - hold.since_at_ms), 7, 7, is_right=True),
-    Column("GPUS", lambda hold, now: words.ranges(hold.gpus), 8, 10),
+    Column("GPUS", lambda hold, now: formatting.ranges(hold.gpus), 8, 10),
     Column("PROJECT", lambda hold, now: hold.project, 16, 16),
-    Column("ATTEMPT", lambda hold, now: words.attempt(hold) if hold.workflow else lists.OTHERS, 24),
+    Column("ATTEMPT", lambda hold, now: formatting.attempt(hold) if hold.workflow else lists.OTHERS, 24),
 )
 
 
@@ -93,10 +93,15 @@ class Node(Report):
         said = [
             ("State", node.state),
             ("Why", node.why),
-            ("GPUs", f"{words.gpus(node)}; free: {words.free_gpus(node.gpu_free_millis)}" if node.gpu_count else ""),
-            ("CPUs", f"{words.cpus(node.cpu_used_millis)}/{words.cpus(node.cpu_millis)}"),
+            (
+                "GPUs",
+                f"{formatting.gpus(node)}; free: {formatting.free_gpus(node.gpu_free_millis)}"
+                if node.gpu_count
+                else "",
+            ),
+            ("CPUs", f"{formatting.cpus(node.cpu_used_millis)}/{formatting.cpus(node.cpu_millis)}"),
             ("Memory", f"{terminal.size(node.memory_used_bytes)}/{terminal.size(node.memory_bytes)}"),
-            ("Labels", words.pairs(node.labels)),
+            ("Labels", formatting.pairs(node.labels)),
             ("Taints", ",".join(node.taints)),
         ]
         return [*facts([fact for fact in said if fact[1]]), *self._holds(found.holds, now_ms)]
@@ -138,8 +143,8 @@ def _states(nodes: Sequence[NodePage]) -> list[Part]:
     """`NODES  96 ready  2 cordoned  █ in use ...`."""
     counts = Counter(node.state for node in nodes)
     first = "FIRST " if len(nodes) == NODES_COUNT else ""
-    said = [Part(f"{count:,} {state}", marks.style(state)) for state, count in counts.most_common()]
-    return [Part(f"{first}NODES", marks.DIM, worth=9), *said, Part(LEGEND, marks.DIM, worth=1)]
+    said = [Part(f"{count:,} {state}", state_styles.style(state)) for state, count in counts.most_common()]
+    return [Part(f"{first}NODES", state_styles.DIM, worth=9), *said, Part(LEGEND, state_styles.DIM, worth=1)]
 
 
 class Gpus(LiveList):
@@ -191,7 +196,7 @@ class Quotas(Report):
         return [page for page in await client.quotas() if page.nominal is not None]
 
     def text(self, found: Any, now_ms: int) -> Sequence[Text]:
-        return list(table(found, QUOTAS, now_ms)) if found else [marks.line(("no quotas", marks.DIM))]
+        return list(table(found, QUOTAS, now_ms)) if found else [state_styles.line(("no quotas", state_styles.DIM))]
 
 
 class Daemon(Report):

@@ -11,8 +11,8 @@ from ffd.core.model import TERMINAL
 from ffd.errors import Refusal
 from ffd.tui.screens.report import Report, facts, table, title
 from ffd.tui.widgets.table import Column
-from ffd.view import facts as said
-from ffd.view import refs, terminal, words
+from ffd.view import details as said
+from ffd.view import formatting, refs, terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -22,13 +22,15 @@ ATTEMPTS = (
     Column("ATTEMPT", lambda page, now: str(page.attempt), 7, 7, is_right=True),
     Column("STATE", lambda page, now: page.state, 12, 12, is_state=True),
     Column("STARTED", lambda page, now: terminal.clock(page.started_at_ms) if page.started_at_ms else "", 8, 8),
-    Column("TOOK", lambda page, now: words.took(page.started_at_ms, page.ended_at_ms, now), 7, 7, is_right=True),
+    Column("TOOK", lambda page, now: formatting.took(page.started_at_ms, page.ended_at_ms, now), 7, 7, is_right=True),
     Column("NODES AND CAUSE", lambda page, now: _where_and_how(page), 20),
 )
 
 
 def _where_and_how(page: Any) -> str:
-    return "; ".join(filter(None, (words.some(page.nodes, 4), words.ended_how(page.cause) if page.cause else "")))
+    return "; ".join(
+        filter(None, (formatting.some(page.nodes, 4), formatting.ended_how(page.cause) if page.cause else ""))
+    )
 
 
 class Describe(Report):
@@ -75,7 +77,8 @@ class Describe(Report):
         if page.cause is not None:
             yield Text("")
             yield from map(
-                Text, words.cause_block(refs.Target(page.handle if not name else page.workflow, name, item), page.cause)
+                Text,
+                formatting.cause_block(refs.Target(page.handle if not name else page.workflow, name, item), page.cause),
             )
         if items and items[0].attempts:
             yield from title("Attempts")

@@ -21,7 +21,7 @@ from textual.widget import Widget
 from textual.widgets import Input
 
 from ffd.errors import FfdError
-from ffd.tui import marks
+from ffd.tui import state_styles
 from ffd.tui.actions import Action
 from ffd.tui.widgets.bars import Bar, Part
 from ffd.tui.widgets.lines import Lines
@@ -138,15 +138,19 @@ class Frame(Screen[None], inherit_bindings=False):
             [
                 *connection(self.feed, "simulated cluster" if is_demo else name, self.dashboard.now_ms()),
                 Part("read-only" if self.dashboard.is_readonly else "", worth=6),
-                Part(name if is_demo else "", marks.DIM, worth=2),  # for the other commands, in another terminal
+                Part(name if is_demo else "", state_styles.DIM, worth=2),  # for the other commands, in another terminal
             ]
         )
         stack = [screen.crumb for screen in self.app.screen_stack if isinstance(screen, Frame)]
         error = self.feed.error
-        lost = [Part(error.message, marks.WARNING, worth=1), Part(error.hint, marks.WARNING, worth=8)] if error else []
-        twin = Part(f"$ {self.twin()}" if self.twin() else "", marks.DIM, worth=0)
-        self._way.show([Part(" › ".join(stack), marks.BOLD, worth=9), *self.facts(), *lost, twin])
-        self._keys.show([Part(self._said, marks.WARNING)] if self._said else self.keys())
+        lost = (
+            [Part(error.message, state_styles.WARNING, worth=1), Part(error.hint, state_styles.WARNING, worth=8)]
+            if error
+            else []
+        )
+        twin = Part(f"$ {self.twin()}" if self.twin() else "", state_styles.DIM, worth=0)
+        self._way.show([Part(" › ".join(stack), state_styles.BOLD, worth=9), *self.facts(), *lost, twin])
+        self._keys.show([Part(self._said, state_styles.WARNING)] if self._said else self.keys())
 
     def keys(self) -> list[Part]:
         """The keys that work here. On a narrow terminal those stay that lead on; `?` lists them all."""
@@ -266,11 +270,11 @@ def keys_of(actions: Sequence[Action]) -> list[BindingType]:
 
 def connection(feed: Feed, name: str, now_ms: int) -> list[Part]:
     """The first line: which daemon, how much it does, and whether what is shown is live."""
-    parts = [Part(f"ffd {name}".rstrip(), marks.BOLD, worth=8)]
+    parts = [Part(f"ffd {name}".rstrip(), state_styles.BOLD, worth=8)]
     if feed.status is not None:
         status = feed.status
         parts += [
-            Part(status.degraded, marks.WARNING, worth=7),
+            Part(status.degraded, state_styles.WARNING, worth=7),
             Part(f"{status.workflow_count:,} workflows", worth=3),
             Part(f"{status.running_count:,} running", worth=5),
             Part(f"{status.ready_count:,} queued", worth=4),
@@ -278,11 +282,13 @@ def connection(feed: Feed, name: str, now_ms: int) -> list[Part]:
         ]
     if feed.lost_at_ms:
         since = terminal.clock(feed.lost_at_ms)
-        lost = Part(f"○ not live since {since} ({terminal.duration(now_ms - feed.lost_at_ms)})", marks.WARNING, worth=9)
+        lost = Part(
+            f"○ not live since {since} ({terminal.duration(now_ms - feed.lost_at_ms)})", state_styles.WARNING, worth=9
+        )
         return [*parts, lost]
     if feed.status is None:
         return [*parts, Part("○ connecting", worth=9)]
     waits_ms = max(feed.answer_ms, now_ms - feed.asked_at_ms if feed.asked_at_ms else 0)
     if waits_ms > SLOW_MS:
-        return [*parts, Part(f"◐ slow: {terminal.duration(waits_ms)}", marks.WARNING, worth=9)]
-    return [*parts, Part("● live", marks.style("succeeded"), worth=9)]
+        return [*parts, Part(f"◐ slow: {terminal.duration(waits_ms)}", state_styles.WARNING, worth=9)]
+    return [*parts, Part("● live", state_styles.style("succeeded"), worth=9)]

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from textual.widget import Widget
 
-from ffd.tui import marks
+from ffd.tui import state_styles
 from ffd.tui.screens.frame import Frame
 from ffd.tui.widgets.prose import Prose
 
@@ -25,7 +25,7 @@ class Help(Frame):
         self._found = {name: ", ".join(dict.fromkeys(keys)) for name, keys in found.items() if name}
 
     def body(self) -> Iterator[Widget]:
-        lines = [marks.line((f"{keys:<20}", marks.KEY), name) for name, keys in self._found.items()]
+        lines = [state_styles.line((f"{keys:<20}", state_styles.KEY), name) for name, keys in self._found.items()]
         if self._twin:
-            lines += [marks.line(""), marks.line("The same as text: ", (self._twin, marks.BOLD))]
+            lines += [state_styles.line(""), state_styles.line("The same as text: ", (self._twin, state_styles.BOLD))]
         yield Prose(lines)

@@ -15,7 +15,7 @@ from textual.containers import Vertical
 from textual.widget import Widget
 
 from ffd.errors import FfdError
-from ffd.tui import marks
+from ffd.tui import state_styles
 from ffd.tui.lists import Listing
 from ffd.tui.screens.frame import Frame
 from ffd.tui.widgets.bars import Bar, Part
@@ -73,7 +73,7 @@ class Rows(Vertical):
 
     def show_titles(self) -> None:
         """They move with the columns."""
-        self.titles.show([Part(self.table.titles().rstrip(), marks.DIM)])
+        self.titles.show([Part(self.table.titles().rstrip(), state_styles.DIM)])
 
     def ask(self, **query: Any) -> None:
         """Other rows: those that the daemon finds with this."""
@@ -169,7 +169,10 @@ class LiveList(Frame):
 
     def facts(self) -> list[Part]:
         words = self.filtered
-        return [Part(f"/{words}" if words else "", marks.KEY, worth=4), Part(self.rows.place(), marks.DIM, worth=3)]
+        return [
+            Part(f"/{words}" if words else "", state_styles.KEY, worth=4),
+            Part(self.rows.place(), state_styles.DIM, worth=3),
+        ]
 
     def on_lines_opened(self) -> None:
         self.action_open()

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from textual.binding import Binding
 
 from ffd.errors import FfdError
-from ffd.tui import marks
-from ffd.tui.screens.reading import Reading
+from ffd.tui import state_styles
+from ffd.tui.screens.pager import Reading
 from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.log import Writers
 from ffd.view import refs
@@ -94,7 +94,7 @@ class Logs(Reading):
 
     def facts(self) -> list[Part]:
         whose = refs.shown("", *self.subject[1:]).removeprefix("/")
-        return [Part(whose, worth=7), Part(self._state, marks.DIM, worth=5), *super().facts()]
+        return [Part(whose, worth=7), Part(self._state, state_styles.DIM, worth=5), *super().facts()]
 
     # --------------------------------------------------------------------------------------------------------- keys
 

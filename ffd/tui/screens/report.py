@@ -10,7 +10,7 @@ from rich.text import Text
 from textual.widget import Widget
 
 from ffd.errors import FfdError
-from ffd.tui import marks
+from ffd.tui import state_styles
 from ffd.tui.screens.frame import Frame
 from ffd.tui.widgets.prose import Hanging, Prose
 from ffd.tui.widgets.table import GAP, Column, placed
@@ -56,7 +56,9 @@ class Report(Frame):
             except FfdError as error:
                 self.complain(error)
                 if self.found is None:
-                    self._prose.show([marks.line((error.message, marks.WARNING)), marks.line(error.hint)])
+                    self._prose.show(
+                        [state_styles.line((error.message, state_styles.WARNING)), state_styles.line(error.hint)]
+                    )
             self.tick()
             await asyncio.sleep(ASK_AGAIN_S)
 
@@ -74,12 +76,12 @@ def table(rows: Sequence[Any], columns: Sequence[Column], now_ms: int) -> Iterat
         max(column.least, min(column.most, max((terminal.width(texts[place]) for texts in cells), default=0)))
         for place, column in enumerate(most)
     ]
-    yield marks.line(("  " + _row([column.title for column in columns], widths, most), marks.DIM))
+    yield state_styles.line(("  " + _row([column.title for column in columns], widths, most), state_styles.DIM))
     for texts in cells:
         line = Hanging("  ")
         for text, size, column in zip(texts, widths, most, strict=False):
-            shown = marks.signed(text) if column.is_state else text
-            look = marks.style(text) if column.is_state else marks.PLAIN
+            shown = state_styles.signed(text) if column.is_state else text
+            look = state_styles.style(text) if column.is_state else state_styles.PLAIN
             line.append(placed(shown, size, column.is_right) + " " * GAP, look)
         line.indent = line.cell_len
         yield line.append(texts[-1])
@@ -94,13 +96,14 @@ def facts(pairs: Sequence[tuple[str, str]]) -> Iterator[Text]:
     """`Title  text` lines."""
     size = max((len(title) for title, _ in pairs), default=0) + GAP
     for title, text in pairs:
-        shown = marks.signed(text) if title == "State" else text
-        yield marks.line(
-            (f"{title:<{size}}", marks.DIM), (shown, marks.style(text) if title == "State" else marks.PLAIN)
+        shown = state_styles.signed(text) if title == "State" else text
+        yield state_styles.line(
+            (f"{title:<{size}}", state_styles.DIM),
+            (shown, state_styles.style(text) if title == "State" else state_styles.PLAIN),
         )
 
 
 def title(text: str) -> Iterator[Text]:
     """Above a part of the text."""
     yield Text("")
-    yield marks.line((text, marks.BOLD))
+    yield state_styles.line((text, state_styles.BOLD))

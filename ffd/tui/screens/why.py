@@ -10,11 +10,11 @@ from textual.binding import Binding
 
 from ffd.core.model import TERMINAL
 from ffd.core.pages import Explain
-from ffd.tui import marks
+from ffd.tui import state_styles
 from ffd.tui.actions import Remedy, remedies
 from ffd.tui.screens.report import Report, table
 from ffd.tui.widgets.table import Column
-from ffd.view import refs, terminal, words
+from ffd.view import formatting, refs, terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -46,7 +46,7 @@ class Why(Report):
         return self.subject
 
     def twin(self) -> str:
-        return f"ffd why {words.quoted(self.found.subject)}" if self.found else ""
+        return f"ffd why {formatting.quoted(self.found.subject)}" if self.found else ""
 
     async def find(self, client: Client) -> Explain:
         return await client.why(self.subject.workflow, self.subject.task, self.subject.item)
@@ -75,12 +75,12 @@ class Why(Report):
 
 def said(page: Explain, now_ms: int, remedies: dict[int, Remedy]) -> Iterator[Text]:
     """The whole answer."""
-    before, state, after = words.headline(page)
-    yield marks.line((before, marks.BOLD), (state, marks.style(state)), after)
+    before, state, after = formatting.headline(page)
+    yield state_styles.line((before, state_styles.BOLD), (state, state_styles.style(state)), after)
     if page.start_at_ms:
         left_ms = page.start_at_ms - now_ms
         expected = f"at {terminal.clock(page.start_at_ms)}, in {terminal.duration(left_ms)}" if left_ms > 0 else "now"
-        yield marks.line("expected to start ", (expected, marks.BOLD))
+        yield state_styles.line("expected to start ", (expected, state_styles.BOLD))
     if page.checks:
         yield Text("")
         yield from table(page.checks, CHECKS, now_ms)
@@ -88,12 +88,12 @@ def said(page: Explain, now_ms: int, remedies: dict[int, Remedy]) -> Iterator[Te
         yield Text("")
         yield from table(page.groups, GROUPS, now_ms)
     is_over = page.state in (*TERMINAL, "stopping")
-    if page.cause is not None and (words.has_log(page.cause) or not is_over):
+    if page.cause is not None and (formatting.has_log(page.cause) or not is_over):
         yield Text("")
         name = "cause" if is_over else "previous attempt"
-        yield from map(Text, words.cause_block(refs.parse(page.subject), page.cause, title=name))
+        yield from map(Text, formatting.cause_block(refs.parse(page.subject), page.cause, title=name))
     if page.hints:
         yield Text("")
     for place, hint in enumerate(page.hints, start=1):
-        key = (f"{place} ", marks.KEY) if place in remedies else "- "
-        yield marks.line(key, hint)
+        key = (f"{place} ", state_styles.KEY) if place in remedies else "- "
+        yield state_styles.line(key, hint)

@@ -12,17 +12,17 @@ from textual.binding import Binding
 from ffd.core.model import TERMINAL
 from ffd.core.pages import TaskPage, WorkflowPage
 from ffd.errors import FfdError
-from ffd.tui import lists, marks
+from ffd.tui import lists, state_styles
 from ffd.tui.actions import OF_TASKS, OF_WORKFLOWS, Action, OfTask
 from ffd.tui.screens.frame import Frame, keys_of
 from ffd.tui.screens.live_list import LiveList, Rows
-from ffd.tui.screens.reading import Reading
+from ffd.tui.screens.pager import Reading
 from ffd.tui.screens.report import Report, facts
 from ffd.tui.widgets import graph, timeline
 from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.log import Entry
-from ffd.view import document, terminal, words
-from ffd.view import facts as said
+from ffd.view import details as said
+from ffd.view import document, formatting, terminal
 from ffd.view.refs import Target
 
 if TYPE_CHECKING:
@@ -68,11 +68,11 @@ class OfWorkflow(Frame):
 
     def facts(self) -> list[Part]:
         page = self.workflow
-        state = words.workflow(page)
+        state = formatting.workflow(page)
         return [
-            Part(marks.signed(state), marks.style(state), worth=8),
-            Part(words.took(page.started_at_ms, page.ended_at_ms, self.dashboard.now_ms()), worth=5),
-            Part(words.counts(page.counts), worth=2),
+            Part(state_styles.signed(state), state_styles.style(state), worth=8),
+            Part(formatting.took(page.started_at_ms, page.ended_at_ms, self.dashboard.now_ms()), worth=5),
+            Part(formatting.counts(page.counts), worth=2),
             *super().facts(),
         ]
 
@@ -144,7 +144,7 @@ class Timeline(Graph):
     listing = lists.TIMELINE
 
     def facts(self) -> list[Part]:
-        return [*super().facts(), Part(timeline.LEGEND, marks.DIM, worth=2)]
+        return [*super().facts(), Part(timeline.LEGEND, state_styles.DIM, worth=2)]
 
 
 class Events(OfWorkflow, Reading):
@@ -168,7 +168,7 @@ class Events(OfWorkflow, Reading):
 
 
 def _entry(event: Any) -> Entry:
-    return Entry(terminal.clock(event.at_ms), marks.DIM, terminal.cell(event.text))
+    return Entry(terminal.clock(event.at_ms), state_styles.DIM, terminal.cell(event.text))
 
 
 class Outputs(OfWorkflow, Report):
@@ -191,7 +191,7 @@ class Outputs(OfWorkflow, Report):
             for page in found
             for name, value in page.outputs.items()
         ]
-        return list(facts(outputs)) or [marks.line(("no outputs yet", marks.DIM))]
+        return list(facts(outputs)) or [state_styles.line(("no outputs yet", state_styles.DIM))]
 
 
 class Document(OfWorkflow, Report):
@@ -209,7 +209,7 @@ class Document(OfWorkflow, Report):
         return True
 
     def text(self, found: str, now_ms: int) -> Sequence[Text]:
-        return [marks.line(line) for line in found.splitlines()]
+        return [state_styles.line(line) for line in found.splitlines()]
 
 
 class Items(LiveList):

@@ -14,7 +14,7 @@ from ffd.tui.actions import OF_WORKFLOWS
 from ffd.tui.screens.frame import keys_of
 from ffd.tui.screens.live_list import LiveList, Rows
 from ffd.tui.screens.workflow import Tasks
-from ffd.view import words
+from ffd.view import formatting
 from ffd.view.refs import Target
 
 if TYPE_CHECKING:
@@ -37,11 +37,11 @@ class WorkflowRows(Rows):
 
     async def _ask_why(self) -> None:
         while True:
-            waiting = list(filter(words.may_wait, self.table.seen()))[:REASONS_COUNT]
+            waiting = list(filter(formatting.may_wait, self.table.seen()))[:REASONS_COUNT]
             for page in waiting:
                 with suppress(FfdError):  # it has ended meanwhile, or the daemon is away: that is said elsewhere
                     answer = await self.feed.ask(_why(str(page.id)))
-                    self._reasons[page.id] = words.short_reason(page, answer.headline)
+                    self._reasons[page.id] = formatting.short_reason(page, answer.headline)
             if waiting:
                 self.table.update_lines(is_later=True)
             await asyncio.sleep(ASK_AGAIN_S if waiting else 1.0)

@@ -11,7 +11,7 @@ from textual.geometry import Size
 from textual.strip import Strip
 from textual.widget import Widget
 
-from ffd.tui import marks
+from ffd.tui import state_styles
 from ffd.view import terminal
 
 LEAST_CUT = 30  # columns that are worth showing of a longer text
@@ -21,7 +21,7 @@ class Part(NamedTuple):
     """A piece of a bar. Those that are worth least are left out first when the terminal is narrow."""
 
     text: str
-    style: Style = marks.PLAIN
+    style: Style = state_styles.PLAIN
     worth: int = 5
     key: str = ""  # that does what the text says
 
@@ -63,7 +63,7 @@ class Bar(Widget):
     def render_line(self, y: int) -> Strip:
         segments: list[Segment] = []
         for part in fitting(self._parts, self.size.width, self._between):
-            segments += [Segment(self._between, marks.DIM)] if segments else []
-            segments += [Segment(part.key, marks.KEY), Segment(" ")] if part.key else []
+            segments += [Segment(self._between, state_styles.DIM)] if segments else []
+            segments += [Segment(part.key, state_styles.KEY), Segment(" ")] if part.key else []
             segments.append(Segment(terminal.cell(part.text), part.style))
-        return Strip(segments).adjust_cell_length(self.size.width, marks.PLAIN)
+        return Strip(segments).adjust_cell_length(self.size.width, state_styles.PLAIN)

@@ -16,15 +16,15 @@ from rich.segment import Segment
 from textual.strip import Strip
 
 from ffd.core.pages import NodePage
-from ffd.tui import marks
+from ffd.tui import state_styles
 from ffd.tui.widgets.lines import Lines
 from ffd.view import terminal
 
 NAME_COLUMNS = 14
 LEGEND = "█ in use ▓ partly · free ▒ closed ✗ broken"
 CLOSED = {"cordoned": "▒", "draining": "▒", "quarantined": "✗", "lost": "✗"}
-STYLES = {"█": marks.style("running"), "▓": marks.style("running"), "·": marks.style("succeeded"),
-          "▒": marks.style("wait"), "✗": marks.style("failed")}  # fmt: skip
+STYLES = {"█": state_styles.style("running"), "▓": state_styles.style("running"), "·": state_styles.style("succeeded"),
+          "▒": state_styles.style("wait"), "✗": state_styles.style("failed")}  # fmt: skip
 
 
 def signs(node: NodePage) -> str:
@@ -88,7 +88,7 @@ class GpuMap(Lines):
     def draw(self, y: int) -> Strip:
         row = self._rows[y]
         name = terminal.fit(terminal.cell(row[0].name), NAME_COLUMNS - 2)
-        segments = [Segment(f"{name:<{NAME_COLUMNS}}", marks.DIM)]
+        segments = [Segment(f"{name:<{NAME_COLUMNS}}", state_styles.DIM)]
         for node in row:
             shown = sign(node) if self._is_short else f"{signs(node)} "
             segments += [Segment(each, STYLES.get(each)) for each in shown]

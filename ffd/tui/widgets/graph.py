@@ -18,7 +18,7 @@ from rich.segment import Segment
 from textual.strip import Strip
 
 from ffd.core.pages import TaskPage
-from ffd.tui import marks
+from ffd.tui import state_styles
 from ffd.tui.widgets.table import GAP, Table
 
 LANES_COUNT = 24  # side by side; tasks of a graph that needs more stand below each other, with what they need
@@ -71,11 +71,15 @@ class Graph(Table):
     def draw(self, y: int) -> Strip:
         line: Branch = self._lines[y]
         if line.page is None:
-            return Strip([Segment(line.edges, marks.DIM)])
+            return Strip([Segment(line.edges, state_styles.DIM)])
         before, node, after = line.edges.partition(NODE)
-        sign = Segment(marks.SIGNS.get(line.page.state, node) if node else "", marks.style(line.page.state))
+        sign = Segment(
+            state_styles.SIGNS.get(line.page.state, node) if node else "", state_styles.style(line.page.state)
+        )
         gap = " " * (self._edges_width - len(line.edges) + GAP)
-        return Strip([Segment(before, marks.DIM), sign, Segment(after + gap, marks.DIM), *self.cells(line.page)])
+        return Strip(
+            [Segment(before, state_styles.DIM), sign, Segment(after + gap, state_styles.DIM), *self.cells(line.page)]
+        )
 
     def go(self, y: int) -> None:
         """On to the next line with a task."""
@@ -91,14 +95,14 @@ NODE = "●"
 
 def edges(pages: Sequence[TaskPage]) -> Iterator[tuple[str, str]]:
     """The lines of the graph: edges, and the name of the task at their end ("" = none)."""
-    from ffd.core.document import lanes  # loads what documents need: only who looks at a graph waits for it
+    from ffd.core.document import graph_layout  # loads what documents need: only who looks at a graph waits for it
 
     order, children = sorted_by_needs(pages)
-    if lanes.width_count(order, children) > LANES_COUNT:
+    if graph_layout.width_count(order, children) > LANES_COUNT:
         yield from (("", name) for name in order)
         return
     names = iter(order)
-    for line in lanes.draw(order, children, dict.fromkeys(order, "")):
+    for line in graph_layout.draw(order, children, dict.fromkeys(order, "")):
         yield line.rstrip(), next(names) if NODE in line else ""
 
 

@@ -20,7 +20,7 @@ from textual.message import Message
 from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
-from ffd.tui import marks
+from ffd.tui import state_styles
 from ffd.view import terminal
 
 KEPT_COUNT = 2_000  # drawn lines; more are forgotten and drawn again when they are seen
@@ -96,11 +96,11 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         width = self.size.width
         if y >= self.count():
             said = "" if y else terminal.fit(self._empty, width)
-            return Strip([Segment(said, marks.DIM)]).adjust_cell_length(width)
+            return Strip([Segment(said, state_styles.DIM)]).adjust_cell_length(width)
         strip = self._line(y).crop_extend(self.scroll_offset.x, self.scroll_offset.x + width, None)
         if self.has_cursor and y == self.cursor and (self.has_focus or not isinstance(self.screen.focused, Lines)):
-            return Strip([Segment(strip.text, marks.SELECTED)], width)
-        return strip.apply_style(marks.DIM) if self.is_dimmed else strip
+            return Strip([Segment(strip.text, state_styles.SELECTED)], width)
+        return strip.apply_style(state_styles.DIM) if self.is_dimmed else strip
 
     def _line(self, y: int) -> Strip:
         source, known = self.source(y), self._drawn.get(y)

@@ -10,7 +10,7 @@ from rich.style import Style
 from textual.strip import Strip
 
 from ffd.protocol.shapes import LogLines
-from ffd.tui import marks
+from ffd.tui import state_styles
 from ffd.tui.widgets.lines import Lines
 from ffd.view import terminal
 
@@ -119,7 +119,7 @@ class Log(Lines):
         place = 0
         for start in self._places(text):
             end = start + len(self.words)
-            segments += [Segment(text[place:start]), Segment(text[start:end], marks.FOUND)]
+            segments += [Segment(text[place:start]), Segment(text[start:end], state_styles.FOUND)]
             place = end
         return Strip([*segments, Segment(text[place:])])
 

@@ -13,7 +13,7 @@ from textual.binding import Binding
 from textual.message import Message
 from textual.strip import Strip
 
-from ffd.tui import marks
+from ffd.tui import state_styles
 from ffd.tui.widgets.lines import Lines
 from ffd.view import terminal
 
@@ -232,8 +232,8 @@ class Table(Lines):
         for column, width in self.arranged():
             text = terminal.cell(column.text(row, now_ms))
             if column.is_state:
-                sign = marks.SIGNS.get(text, " ")
-                segments.append(Segment(f"{sign} {placed(text, width - 2, False)}  ", marks.style(text)))
+                sign = state_styles.SIGNS.get(text, " ")
+                segments.append(Segment(f"{sign} {placed(text, width - 2, False)}  ", state_styles.style(text)))
             else:
                 segments.append(Segment(placed(text, width, column.is_right) + " " * GAP))
         return segments

@@ -14,7 +14,7 @@ from rich.segment import Segment
 from textual.strip import Strip
 
 from ffd.core.pages import TaskPage
-from ffd.tui import marks
+from ffd.tui import state_styles
 from ffd.tui.widgets.table import Table
 from ffd.view import terminal
 
@@ -71,6 +71,6 @@ class Timeline(Table):
         ran = max(end - start, 1) if page.started_at_ms else 0
         waited = TRIED if page.attempt > 1 else WAITS
         return [
-            Segment(" " * begin), Segment(waited * (start - begin), marks.DIM),
-            Segment(RUNS * ran, marks.style(page.state)),
+            Segment(" " * begin), Segment(waited * (start - begin), state_styles.DIM),
+            Segment(RUNS * ran, state_styles.style(page.state)),
         ]  # fmt: skip

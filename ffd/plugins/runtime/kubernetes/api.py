@@ -19,7 +19,7 @@ import aiohttp
 import msgspec
 
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins.runtime.kubernetes.access import Access
+from ffd.plugins.runtime.kubernetes.kubeconfig import Access
 
 T = TypeVar("T")
 

@@ -13,7 +13,7 @@ from ffd.core.model import AttemptId
 from ffd.plugins.ports import Finding
 from ffd.plugins.runtime.kubernetes.api import Api
 from ffd.plugins.runtime.kubernetes.objects import Pod
-from ffd.plugins.runtime.kubernetes.pod import GATE, name_of
+from ffd.plugins.runtime.kubernetes.pod_spec import GATE, name_of
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 

@@ -15,14 +15,14 @@ from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.errors import PluginError
 from ffd.plugins.ports import Finding
-from ffd.plugins.rights import TENANT, filled
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
+from ffd.plugins.runtime.kubernetes.api_discovery import delete_object, served_version
 from ffd.plugins.runtime.kubernetes.gang_ffd import GATES, OPEN, Cluster, Json, OwnGangs, bound, gang_name, is_gated
-from ffd.plugins.runtime.kubernetes.groups import delete_object, served_version
 from ffd.plugins.runtime.kubernetes.objects import Conditioned, Flavor, Pod
-from ffd.plugins.runtime.kubernetes.pods import collection
+from ffd.plugins.runtime.kubernetes.pod_client import collection
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.tenant_policy import TENANT, filled
 
 GROUP, VERSIONS = "kueue.x-k8s.io", ("v1beta2", "v1beta1")
 QUEUE, NAME, COUNT = f"{GROUP}/queue-name", f"{GROUP}/pod-group-name", f"{GROUP}/pod-group-total-count"

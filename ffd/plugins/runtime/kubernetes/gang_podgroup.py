@@ -15,12 +15,12 @@ from ffd.core.model import AttemptId
 from ffd.errors import PluginError
 from ffd.plugins.ports import Finding
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
+from ffd.plugins.runtime.kubernetes.api_discovery import delete_object, served_version
+from ffd.plugins.runtime.kubernetes.api_errors import no_right
 from ffd.plugins.runtime.kubernetes.gang_ffd import Cluster, Json, OwnGangs, gang_name
-from ffd.plugins.runtime.kubernetes.groups import delete_object, served_version
 from ffd.plugins.runtime.kubernetes.objects import Conditioned, Pod
-from ffd.plugins.runtime.kubernetes.pods import collection
+from ffd.plugins.runtime.kubernetes.pod_client import collection
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
-from ffd.plugins.runtime.kubernetes.refusal import no_right
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 
 GROUP = "scheduling.k8s.io"

@@ -26,13 +26,13 @@ import msgspec
 
 from ffd.core.model import AttemptId
 from ffd.errors import Unavailable
-from ffd.plugins.disk import Disk
+from ffd.plugins.file_io import Disk
 from ffd.plugins.ports import LogStore, LogWriter
-from ffd.plugins.runtime.keeper import Keeper
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
-from ffd.plugins.runtime.kubernetes.fate import CONTAINER
-from ffd.plugins.runtime.kubernetes.lines import ONE_FILE_BYTES, SECOND_NS, LineReader, Position, end_of
-from ffd.plugins.runtime.kubernetes.pod import Key
+from ffd.plugins.runtime.kubernetes.log_resume import ONE_FILE_BYTES, SECOND_NS, LineReader, Position, end_of
+from ffd.plugins.runtime.kubernetes.pod_spec import Key
+from ffd.plugins.runtime.kubernetes.pod_status import CONTAINER
+from ffd.plugins.runtime.log_truncation import Keeper
 
 RETRY_S = 1.0
 NOTE_S = 1.0  # between two notes of a position

@@ -28,24 +28,24 @@ from ffd.core.model import AttemptId, Node, Place
 from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins.ports import Capabilities, Credentials, Finding, Found, Reports
-from ffd.plugins.runtime.kubernetes.access import find_access
+from ffd.plugins.runtime.exit_report import Outputs, parse_outputs, tail_of
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
-from ffd.plugins.runtime.kubernetes.checkup import check_cluster
-from ffd.plugins.runtime.kubernetes.earlier import earlier_pods
-from ffd.plugins.runtime.kubernetes.fate import Fate, fate_of, gone
+from ffd.plugins.runtime.kubernetes.api_errors import NoQuota
+from ffd.plugins.runtime.kubernetes.doctor import check_cluster
 from ffd.plugins.runtime.kubernetes.gang import BACKENDS
 from ffd.plugins.runtime.kubernetes.gang_ffd import Cluster, gang_name
-from ffd.plugins.runtime.kubernetes.identity import PodTokens, not_valid
+from ffd.plugins.runtime.kubernetes.kubeconfig import find_access
 from ffd.plugins.runtime.kubernetes.logs import LogCollector, Logs
 from ffd.plugins.runtime.kubernetes.nodes import Nodes
 from ffd.plugins.runtime.kubernetes.objects import Pod
-from ffd.plugins.runtime.kubernetes.pod import FINALIZER, OUTPUT_BYTES, OWNER, Key, barred, key_of, pod_of
-from ffd.plugins.runtime.kubernetes.pods import NO_FINALIZERS, Pods, path_of
+from ffd.plugins.runtime.kubernetes.pod_client import NO_FINALIZERS, Pods, path_of
+from ffd.plugins.runtime.kubernetes.pod_spec import FINALIZER, OUTPUT_BYTES, OWNER, Key, barred, key_of, pod_of
+from ffd.plugins.runtime.kubernetes.pod_status import Fate, fate_of, gone
+from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens, not_valid
+from ffd.plugins.runtime.kubernetes.previous_namespaces import earlier_pods
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
-from ffd.plugins.runtime.kubernetes.refusal import NoQuota
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins.runtime.prepare import Unstartable
-from ffd.plugins.runtime.remains import Outputs, parse_outputs, tail_of
+from ffd.plugins.runtime.local.prepare import Unstartable
 
 ANSWER_S = 20.0
 OTHERS_S = 5.0  # the first inventory waits so long for the pods of others: their GPUs would look free

@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from ffd.plugins.ports import Offer
-from ffd.plugins.rights import TENANT, TENANT_CHARS
+from ffd.plugins.tenant_policy import TENANT, TENANT_CHARS
 
 # `{tenant}` ends the name, or a dot follows: with `{tenant}-*` the project `a` would reach what belongs to `a-b`.
 NAMES = re.compile(r"[a-z0-9.-]*(\{tenant\}(\.[a-z0-9.-]*\*?)?|\*)?")

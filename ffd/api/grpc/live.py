@@ -1,0 +1,32 @@
+"""The gRPC service Live: decode, ask the LivePages, send."""
+
+from __future__ import annotations
+
+from ffd.api.access import Access
+from ffd.api.grpc.server import Send, streaming
+from ffd.api.inflight import closing
+from ffd.api.limits import check_name
+from ffd.api.live_pages import LivePages, LiveQuery
+from ffd.api.server_context import Serving
+from ffd.proto.ffd.v1 import live_grpc, live_pb2
+
+
+class Live(live_grpc.LiveBase):
+    """`pages` are those of the whole server: what is watched on several addresses is made once."""
+
+    def __init__(self, serving: Serving, pages: LivePages) -> None:
+        self.serving = serving
+        self._pages = pages
+
+    @streaming("live")
+    async def Page(self, access: Access, request: live_pb2.LivePageRequest, send: Send) -> None:
+        for name in ("task", "scope", "name", "by", "order", "after"):
+            check_name(getattr(request, name), name, access.limits)
+        query = LiveQuery(
+            list=request.list, workflow=await access.locate(request.ref, request.project) if request.ref else 0,
+            task=request.task, scope=request.scope, name=request.name, states=tuple(request.states), by=request.by,
+            order=request.order, after=request.after, skip=request.skip, limit=request.limit,
+        )  # fmt: skip
+        async with closing(self._pages.watch(access, query)) as updates:
+            async for update in updates:
+                await send(update)

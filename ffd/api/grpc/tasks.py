@@ -1,0 +1,74 @@
+"""The gRPC service Tasks: what the SDK inside a task asks. The task token alone says who calls."""
+
+from __future__ import annotations
+
+import msgspec
+
+from ffd.api.access import Access
+from ffd.api.grpc.server import unary
+from ffd.api.limits import check_metrics, check_name, natural
+from ffd.api.server_context import Serving
+from ffd.core.reports import CheckpointReported, OutputsReported
+from ffd.errors import Refusal
+from ffd.proto.ffd.v1 import tasks_grpc
+from ffd.proto.ffd.v1 import tasks_pb2 as pb
+from ffd.protocol.codec import decode_object
+from ffd.protocol.shapes import BarrierState, TaskInputs
+
+
+class Tasks(tasks_grpc.TasksBase):
+    def __init__(self, serving: Serving) -> None:
+        self.serving = serving
+
+    @unary("inputs")
+    async def GetInputs(self, access: Access, request: pb.GetInputsRequest) -> TaskInputs:
+        return await access.engine.inputs(access.attempt)
+
+    @unary("set_output")
+    async def SetOutput(self, access: Access, request: pb.SetOutputRequest) -> pb.SetOutputReply:
+        outputs = decode_object(request.outputs_json, "outputs")
+        if not outputs:
+            raise Refusal("there is no output to set", field="outputs")
+        await access.engine.tell(OutputsReported(access.attempt, outputs))
+        return pb.SetOutputReply()
+
+    @unary("save_checkpoint")
+    async def SaveCheckpoint(self, access: Access, request: pb.SaveCheckpointRequest) -> pb.SaveCheckpointReply:
+        await access.engine.tell(CheckpointReported(access.attempt, decode_object(request.value_json, "checkpoint")))
+        return pb.SaveCheckpointReply()
+
+    @unary("get_checkpoint")
+    async def GetCheckpoint(self, access: Access, request: pb.GetCheckpointRequest) -> pb.Checkpoint:
+        value = await access.engine.checkpoint(access.attempt, natural(request.restart, "restart"))
+        return pb.Checkpoint(value_json=b"" if value is None else msgspec.json.encode(value))
+
+    @unary("progress")
+    async def ReportProgress(self, access: Access, request: pb.ReportProgressRequest) -> pb.ReportProgressReply:
+        values = check_metrics(decode_object(request.metrics_json, "metrics"), access.limits)
+        values["step"] = request.step
+        if request.HasField("total"):
+            values["total"] = request.total
+        await access.engine.progress(access.attempt, natural(request.rank, "rank"), values)
+        return pb.ReportProgressReply()
+
+    @unary("progress")
+    async def UpdateStatus(self, access: Access, request: pb.UpdateStatusRequest) -> pb.UpdateStatusReply:
+        status = check_name(request.status, "status", access.limits)
+        await access.engine.progress(access.attempt, natural(request.rank, "rank"), {"status": status})
+        return pb.UpdateStatusReply()
+
+    @unary("progress")
+    async def EmitMetrics(self, access: Access, request: pb.EmitMetricsRequest) -> pb.EmitMetricsReply:
+        values = check_metrics(decode_object(request.metrics_json, "metrics"), access.limits)
+        await access.engine.progress(access.attempt, natural(request.rank, "rank"), values)
+        return pb.EmitMetricsReply()
+
+    @unary("heartbeat")
+    async def Heartbeat(self, access: Access, request: pb.HeartbeatRequest) -> pb.HeartbeatReply:
+        reason = await access.engine.heartbeat(access.attempt, natural(request.rank, "rank"))
+        return pb.HeartbeatReply(stop_reason=reason)
+
+    @unary("barrier", waits=True)
+    async def Barrier(self, access: Access, request: pb.BarrierRequest) -> BarrierState:
+        name = check_name(request.name, "name", access.limits)
+        return await access.engine.barrier(access.attempt, natural(request.rank, "rank"), name)

@@ -1,0 +1,84 @@
+"""The part of the HTTP API's table that is for tasks: the service Tasks of gRPC, as JSON. Part of `routes.ROUTES`.
+
+The task token alone says which attempt calls, as in `grpc_tasks`. All calls are safe to repeat.
+"""
+
+from __future__ import annotations
+
+from ffd.api.http import schemas as shapes
+from ffd.api.http.route import PREFIX, Call, Reply, Route
+from ffd.api.limits import check_metrics, check_name, natural
+from ffd.core.reports import CheckpointReported, OutputsReported
+from ffd.errors import Refusal
+from ffd.protocol.shapes import BarrierState, TaskInputs
+
+
+async def inputs(call: Call) -> TaskInputs:
+    return await call.access.engine.inputs(call.access.attempt)
+
+
+async def set_outputs(call: Call) -> Reply:
+    if not call.body.outputs:
+        raise Refusal("there is no output to set", field="outputs")
+    await call.access.engine.tell(OutputsReported(call.access.attempt, call.body.outputs))
+    return Reply(204)
+
+
+async def save_checkpoint(call: Call) -> Reply:
+    await call.access.engine.tell(CheckpointReported(call.access.attempt, call.body.value))
+    return Reply(204)
+
+
+async def get_checkpoint(call: Call) -> shapes.Checkpoint:
+    restart = natural(call.query.restart, "restart")
+    return shapes.Checkpoint(await call.access.engine.checkpoint(call.access.attempt, restart))
+
+
+async def report_metrics(call: Call) -> Reply:
+    body = call.body
+    values = check_metrics(dict(body.metrics), call.access.limits)
+    if body.status:
+        values["status"] = check_name(body.status, "status", call.access.limits)
+    values.update({name: value for name, value in (("step", body.step), ("total", body.total)) if value is not None})
+    await call.access.engine.progress(call.access.attempt, natural(body.rank, "rank"), values)
+    return Reply(204)
+
+
+async def heartbeat(call: Call) -> shapes.StopReason:
+    reason = await call.access.engine.heartbeat(call.access.attempt, natural(call.body.rank, "rank"))
+    return shapes.StopReason(reason)
+
+
+async def barrier(call: Call) -> BarrierState:
+    name = check_name(call.body.name, "name", call.access.limits)
+    return await call.access.engine.barrier(call.access.attempt, natural(call.body.rank, "rank"), name)
+
+
+T = f"{PREFIX}/task"
+TASK_ROUTES: tuple[Route, ...] = (
+    Route("GET", T + "/inputs", "inputs", "What this attempt was given", inputs, TaskInputs),
+    Route(
+        "POST", T + "/outputs", "set_output", "Set outputs of this attempt", set_outputs, None,
+        body=shapes.OutputsBody, status=204,
+    ),
+    Route(
+        "GET", T + "/checkpoint", "get_checkpoint", "The last checkpoint that was saved", get_checkpoint,
+        shapes.Checkpoint, shapes.OfRestart,
+    ),
+    Route(
+        "PUT", T + "/checkpoint", "save_checkpoint", "Save a checkpoint for the next attempt", save_checkpoint, None,
+        body=shapes.CheckpointBody, status=204,
+    ),
+    Route(
+        "POST", T + "/heartbeat", "heartbeat", "Show a sign of life; learn whether to stop", heartbeat,
+        shapes.StopReason, body=shapes.RankBody,
+    ),
+    Route(
+        "POST", T + "/barrier", "barrier", "Arrive at a barrier, and wait for all replicas", barrier, BarrierState,
+        body=shapes.BarrierBody, waits=True,
+    ),
+    Route(
+        "POST", "/v1/metrics", "progress", "Report progress and metrics of a task", report_metrics, None,
+        body=shapes.MetricsBody, status=204,
+    ),
+)  # fmt: skip

@@ -1,0 +1,131 @@
+"""The import hook that serves the old names listed in `ffd.moved`.
+
+Example: `from ffd.core.space import Space`.
+
+1. `ffd.core.space` is in MOVED, so `_AliasLoader` imports `ffd.core.cluster.capacity` and registers the same module
+   object under the old path.
+2. That module is in RENAMED, so it gets a `__getattr__` (PEP 562) that resolves `Space` to `ClusterCapacity`.
+
+A module that kept its path gets its old names from `_PatchingLoader`, right after it is executed. The type checker
+sees none of this, so it rejects old names in ffd's own code.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
+from operator import attrgetter
+from types import CodeType, ModuleType
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from importlib.abc import Loader
+else:
+    Loader = object  # importlib.abc would add several milliseconds to the start of every command
+
+Table = Mapping[str, str]
+
+
+def install_finder(moved: Table, now_packages: Table, renamed: Mapping[str, Table]) -> None:
+    """Install the import hook, unless it is already installed."""
+    if not any(isinstance(finder, _Finder) for finder in sys.meta_path):
+        sys.meta_path.insert(0, _Finder(moved, now_packages, renamed))
+
+
+class _Finder:
+    """A meta path finder for old module paths and for modules that contain renamed symbols."""
+
+    def __init__(self, moved: Table, now_packages: Table, renamed: Mapping[str, Table]) -> None:
+        self._moved, self._now_packages, self._renamed = moved, now_packages, renamed
+        self._patched: set[ModuleType] = set()
+        self._patch_on_import = {*now_packages, *renamed}
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        package, _, submodule = name.rpartition(".")
+        if name in self._moved or package in self._moved:
+            current = self._moved.get(name) or f"{self._moved[package]}.{submodule}"
+            return ModuleSpec(name, _AliasLoader(current, self._patch)) if find_spec(current) else None
+        if name in self._patch_on_import:
+            for finder in sys.meta_path:
+                if finder is not self and (spec := finder.find_spec(name, path, target)):
+                    spec.loader = _PatchingLoader(spec, self._patch)
+                    return spec
+        return None
+
+    def _patch(self, module: ModuleType) -> None:
+        """Add the module's old names to it and to its classes."""
+        if module in self._patched or module.__name__ not in self._patch_on_import:
+            return
+        self._patched.add(module)
+        renamed, main = self._renamed.get(module.__name__, {}), self._now_packages.get(module.__name__)
+
+        def resolve(name: str) -> Any:
+            if name in renamed:
+                home, _, current = renamed[name].rpartition(":")
+                return getattr(self._load(home) if home else module, current)
+            # `from package import submodule` asks here first, and must not load the main module's dependencies.
+            if main and not name.startswith("_") and not find_spec(f"{module.__name__}.{name}"):
+                return getattr(self._load(main), name)
+            if name == "__all__":  # for `from module import *`
+                source = self._load(main) if main else module
+                names = (*vars(source), *self._renamed.get(source.__name__, ()))
+                return [each for each in names if each.isidentifier() and not each.startswith("_")]
+            raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+
+        vars(module)["__getattr__"] = resolve
+        for old, current in renamed.items():
+            class_name, _, member = old.partition(".")
+            if member:
+                _alias_member(getattr(module, class_name), member, current)
+
+    def _load(self, name: str) -> ModuleType:
+        module = import_module(name)
+        self._patch(module)  # compiled modules can import each other without consulting the finder
+        return module
+
+
+def _alias_member(owner: type, old: str, current: str) -> None:
+    """Give a method or an instance attribute a second name."""
+    if callable(getattr(owner, current, None)):
+        setattr(owner, old, next(vars(base)[current] for base in owner.__mro__ if current in vars(base)))
+    else:
+        setattr(owner, old, property(attrgetter(current), lambda self, value: setattr(self, current, value)))
+
+
+class _AliasLoader(Loader):
+    """A loader that registers a module under its old path as well."""
+
+    def __init__(self, current: str, patch: Callable[[ModuleType], None]) -> None:
+        self._current, self._patch = current, patch
+
+    def create_module(self, spec: ModuleSpec) -> ModuleType | None:
+        return None  # Python creates a placeholder, which `exec_module` replaces
+
+    def exec_module(self, module: ModuleType) -> None:
+        current = sys.modules[module.__name__] = import_module(self._current)
+        self._patch(current)
+
+    def get_code(self, name: str) -> CodeType:
+        """Return the current module's code, for `python -m OLD_PATH`."""
+        spec: Any = find_spec(self._current)
+        code: CodeType = spec.loader.get_code(self._current)
+        return code
+
+
+class _PatchingLoader(Loader):
+    """A wrapper around a module's regular loader that adds the old names after the module is executed."""
+
+    def __init__(self, spec: ModuleSpec, patch: Callable[[ModuleType], None]) -> None:
+        assert spec.loader is not None
+        self._spec, self._loader, self._patch = spec, spec.loader, patch
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        module.__loader__ = self._spec.loader = self._loader
+        self._loader.exec_module(module)
+        self._patch(module)

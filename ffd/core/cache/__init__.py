@@ -1,0 +1,1 @@
+"""Task result caching: cache keys and the table of cached results."""

@@ -1,0 +1,1 @@
+"""Cluster inventory: node capacity, topology, GPU assignment and node health."""

@@ -1,0 +1,1 @@
+"""The checks behind `ffd why`, which explain why an item is pending."""

@@ -1,0 +1,1 @@
+"""Tenants and quotas: the tenant tree, quota admission and fair share."""

@@ -1,0 +1,288 @@
+"""Memory as the store knows it: what changed is given out as rows, and rows become memory again.
+
+Rows (model.py) are what the store keeps; everything else is rebuilt from them by `load`. Called at the end of each
+step, at a restart, and for workflows that had left memory. Never here: what an event changes (state).
+"""
+
+from __future__ import annotations
+
+from typing import Self
+
+import msgspec
+
+from ffd.core.cluster.node_health import NodeMark
+from ffd.core.limits import Limits
+from ffd.core.model import TERMINAL, AttemptId, Item, Learnt, Listing, Node, Rows, Task, TenantRow, Workflow
+from ffd.core.policy import Policy
+from ffd.core.resources import amounts_on
+from ffd.core.spec import Spec
+from ffd.core.state.indexes import Memory
+from ffd.core.workflow.dag import Dag
+from ffd.core.workflow.live import LiveTask, LiveWorkflow
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_workflow = msgspec.msgpack.Decoder(Workflow).decode
+_decode_task = msgspec.msgpack.Decoder(Task).decode
+_decode_item = msgspec.msgpack.Decoder(Item).decode
+_decode_spec = msgspec.msgpack.Decoder(Spec).decode
+_decode_nodes = msgspec.msgpack.Decoder(tuple[Node, ...] | int).decode
+_decode_node = msgspec.msgpack.Decoder(Node).decode
+_decode_mark = msgspec.msgpack.Decoder(NodeMark).decode
+_decode_learnt = msgspec.msgpack.Decoder(Learnt).decode
+_decode_tenant = msgspec.msgpack.Decoder(TenantRow | None).decode  # None: it was removed
+_decode_past = msgspec.msgpack.Decoder(tuple[int, dict[str, dict[str, int]]]).decode
+_decode_key = msgspec.msgpack.Decoder(tuple[int, str, str, int]).decode
+
+
+class Recorded(Memory):
+    """Memory that notes which of its rows changed."""
+
+    def __init__(self, limits: Limits | None = None, policy: Policy | None = None) -> None:
+        super().__init__(limits, policy)
+        self._dirty_workflows: dict[int, LiveWorkflow] = {}
+        self._dirty_tasks: dict[tuple[int, str], Task] = {}
+        self._dirty_items: dict[tuple[int, str, int], Item] = {}
+        self._dirty_specs: dict[str, bytes] = {}
+        self._dirty_meta: dict[str, bytes] = {}
+
+    # ------------------------------------------------------------------------------------------------------ giving out
+
+    def take_rows(self) -> tuple[Rows, list[Listing]]:
+        """What changed since the last call, encoded; and the listing of each workflow whose row changed."""
+        rows = Rows(
+            workflows={key: _encode(live.row) for key, live in self._dirty_workflows.items()},
+            tasks={key: _encode(row) for key, row in self._dirty_tasks.items()},
+            items={key: _encode(item) for key, item in self._dirty_items.items()},
+            specs=self._dirty_specs,
+            meta=self._dirty_meta,
+        )
+        listings = [listing(live) for live in self._dirty_workflows.values()]
+        self.drop_rows()
+        return rows, listings
+
+    def drop_rows(self) -> tuple[Rows, list[Listing]]:
+        """As `take_rows`, for who stores nothing: none."""
+        self._dirty_workflows, self._dirty_tasks, self._dirty_items = {}, {}, {}
+        self._dirty_specs, self._dirty_meta = {}, {}
+        self.turns = []
+        self.leaving.free()
+        return Rows(), []
+
+    def rows_of(self, workflow: int) -> Rows:
+        """All rows of one workflow as the store should hold them (untouched tasks and items have none)."""
+        live = self.workflows[workflow]
+        rows = Rows(workflows={workflow: _encode(live.row)})
+        for name, task in live.tasks.items():
+            if task.row != Task():
+                rows.tasks[(workflow, name)] = _encode(task.row)
+            untouched = task.untouched()
+            for number, item in enumerate(task.items):
+                if item != untouched:
+                    rows.items[(workflow, name, number)] = _encode(item)
+        rows.specs[live.row.spec] = _encode(self.dags[live.row.spec].spec)
+        return rows
+
+    # --------------------------------------------------------------------------------------------------------- loading
+
+    @classmethod
+    def load(cls, rows: Rows, limits: Limits | None = None, policy: Policy | None = None) -> Self:
+        """The state that these rows describe. Raises msgspec.DecodeError on a row that is not ours."""
+        state = cls(limits, policy)
+        for name, blob in rows.meta.items():
+            state._load_meta(name, blob)
+        if not state.nodes:
+            inventory = [name for name in sorted(rows.meta) if name.startswith("inventory/") and rows.meta[name]]
+            state.nodes = tuple(_decode_node(rows.meta[name]) for name in inventory)
+        for key in sorted(_decode_key(blob) for name, blob in rows.meta.items() if name.startswith("key/")):
+            state._remember(*key)
+        for learnt in sorted(_decode_learnt(blob) for name, blob in rows.meta.items() if name.startswith("learnt/")):
+            state.forecast.keep(learnt)
+        results = {name: blob for name, blob in rows.meta.items() if blob and name.startswith("result/")}
+        state.results.load({name.removeprefix("result/"): blob for name, blob in results.items()})
+        state.adopt(rows)
+        state._find_reserved()
+        state._set_nodes(state.nodes)
+        for attempt_id, attempt, live in state.reserved():
+            ask = live.dag.tasks[attempt_id.task].resources
+            state.space.mix.observe(ask, len(attempt.places))
+            state.tenancy.charge(live.tenant, amounts_on(ask, len(attempt.places), attempt.models))
+        tenants = [name for name in sorted(rows.meta) if name.startswith("tenant/")]
+        declared = {name.removeprefix("tenant/"): _decode_tenant(rows.meta[name]) for name in tenants}
+        state.tenancy.declare({path: row for path, row in declared.items() if row is not None})
+        if "past" in rows.meta:
+            state.tenancy.set_past(*_decode_past(rows.meta["past"]))
+        state.lanes.rebuild()
+        return state
+
+    def _load_meta(self, name: str, blob: bytes) -> None:
+        kind, _, rest = name.partition("/")
+        if kind == "next_workflow":
+            self.next_workflow = msgspec.msgpack.decode(blob, type=int)
+        elif kind == "first_number":
+            self.first_number = msgspec.msgpack.decode(blob, type=int)
+        elif kind == "number":
+            self.numbers[rest] = msgspec.msgpack.decode(blob, type=int)
+        elif kind == "nodes":
+            found = _decode_nodes(blob)
+            if isinstance(found, int):
+                self.updated_count = found
+            else:
+                self.nodes, self.has_node_rows = found, False
+        elif kind == "node":
+            self.health.set(rest, _decode_mark(blob))
+            self._close_or_open(rest)
+
+    def adopt(self, rows: Rows) -> None:
+        """Bring stored workflows into memory (recovery, and a user's retry of an ended one)."""
+        self.adopt_tasks(rows)
+        self.adopt_items(rows.items)
+        for workflow in sorted(rows.workflows):
+            live = self.workflows[workflow]
+            self._recount(live)
+            if live.row.state not in TERMINAL:
+                self._find_unfinished(live)
+
+    def adopt_tasks(self, rows: Rows) -> None:
+        """All but their items."""
+        for digest, blob in rows.specs.items():
+            if digest not in self.dags:
+                self.dags[digest] = Dag(_decode_spec(blob))
+        for workflow in sorted(rows.workflows):
+            self._enter(_decode_workflow(rows.workflows[workflow]))
+        for (workflow, name), blob in rows.tasks.items():
+            if name not in self.workflows[workflow].tasks:
+                continue  # a mended document has it no more
+            task = self.workflows[workflow].tasks[name]
+            task.row = _decode_task(blob)
+            task.make_items(task.row.item_count)
+            self.item_count += max(1, len(task.items)) - 1
+
+    def adopt_items(self, rows: dict[tuple[int, str, int], bytes]) -> None:
+        for (workflow, name, number), blob in rows.items():
+            if name not in self.workflows[workflow].tasks:
+                continue
+            task, item = self.workflows[workflow].tasks[name], _decode_item(blob)
+            is_void = item.number < task.row.attempts_before or item.round < task.row.since_round
+            if number < len(task.items) and not is_void:
+                task.set_item(number, item)
+
+    def take_over(self, workflow: int, loaded: Recorded) -> LiveWorkflow:
+        """An ended workflow that another memory loaded comes into this one (`core.state.reload`)."""
+        other = loaded.workflows.pop(workflow)
+        row, tasks = other.row, other.tasks
+        dag = self.dags.setdefault(row.spec, loaded.dags[row.spec])
+        if not row.mended and dag is not other.dag:  # others have the same document
+            for name, task in tasks.items():
+                task.vertex = dag.vertices[name]
+        self.item_count += loaded.item_count - len(tasks)
+        live = self._enter(row, tasks)
+        self._count_needs(live)
+        return live
+
+    def let_go(self, workflow: int) -> None:
+        """An ended workflow leaves memory."""
+        self._found_other()
+        live = self.workflows.pop(workflow)
+        alike = self.series[live.series]
+        del alike[workflow]
+        if not alike:
+            del self.series[live.series]
+        self.unfinished.pop(workflow, None)
+        for task in live.tasks.values():
+            self.item_count -= len(task.items) or 1
+            if len(task.items) > 1:
+                self.leaving.add(task.items)
+        self.leaving.add(tuple(live.tasks.values()))
+        digest = live.row.spec
+        self.dag_users[digest] -= 1
+        if not self.dag_users[digest]:
+            dag = self.dags.pop(digest)
+            del self.dag_users[digest]
+            self.leaving.add(tuple(dag.vertices.values()))
+            self.leaving.add(tuple(dag.tasks.values()))
+
+    def _recount(self, live: LiveWorkflow) -> None:
+        """Rebuild every counter and queue entry of one workflow from its rows; it has none in the queue."""
+        self._count_needs(live)
+        for name, task in live.tasks.items():
+            self.count_items(live, name, task)
+        ready = {
+            name: [n for n, item in enumerate(task.items) if item.state == "ready"] for name, task in live.tasks.items()
+        }
+        if live.dag.has_bounds:
+            ready = {name: self._without_turns(live, name, numbers) for name, numbers in ready.items()}
+        for name, numbers in ready.items():
+            if numbers:
+                self._queue(live, name, numbers)
+
+    def _count_needs(self, live: LiveWorkflow) -> None:
+        """What is left to do, and what each task waits for. Nobody holds a place under `max_parallel` yet."""
+        live.main_left, live.finally_left = len(live.dag.main_names), len(live.dag.finally_names)
+        live.forget_places()
+        live.deeds = None
+        for task in live.tasks.values():
+            task.unheard = task.unmet = len(task.vertex.spec.needs)
+        for task in live.tasks.values():
+            if task.row.state in TERMINAL:
+                self._settle(live, task)
+
+    def count_items(self, live: LiveWorkflow, name: str, task: LiveTask) -> None:
+        task.left, task.failed, task.cancelled = len(task.items), 0, 0
+        for number, item in enumerate(task.items):
+            if item.state in TERMINAL:
+                if not task.is_due(item):
+                    self._count_ended(task, item.state)
+            elif item.live is not None:
+                live.take_place(name, number)
+
+    def _without_turns(self, live: LiveWorkflow, name: str, numbers: list[int]) -> list[int]:
+        """Those whose turn under a `max_parallel` had come have it again, before others; returns the rest."""
+        left = []
+        for number in numbers:
+            if live.tasks[name].items[number].queued_at_ms >= 0 and live.has_room_for(name):
+                live.take_place(name, number)
+                self._push(live, [(name, [number])])
+            else:
+                left.append(number)
+        return left
+
+    def _find_unfinished(self, live: LiveWorkflow) -> None:
+        """What the last memory had not come to: tasks that wait although it is decided what becomes of them, and, of a
+        doomed workflow, all that is not settled."""
+        tasks = live.tasks
+        decided: dict[str, None] = {}
+        for name, task in tasks.items():
+            if task.row.state == "open" and task.row.again_round == live.row.round:
+                self.put_off(live).again.append((name, 0))
+            if task.row.state in TERMINAL:
+                decided.update((child, None) for child, ends in task.vertex.children if task.end not in ends)
+            elif not task.unmet:
+                decided[name] = None
+        waiting = [name for name in decided if tasks[name].row.state == "waiting" and not live.is_doomed(name)]
+        judge = [name for name in waiting if live.row.finalizing or not live.is_finally(name)]
+        if judge:
+            self.put_off(live).judge.extend(judge)
+        if any(live.is_doomed(name) and task.row.state not in TERMINAL for name, task in tasks.items()):
+            self.put_off(live).settle = (0, 0)
+
+    def _find_reserved(self) -> None:
+        """After loading: who holds a reservation, from the rows."""
+        for workflow, live in self.workflows.items():
+            for name, task in live.tasks.items():
+                for number, item in enumerate(task.items):
+                    if item.live is not None:
+                        attempt = AttemptId(workflow, name, number, item.number)
+                        self.holders.add(attempt, live)
+                        if item.state == "stopping":
+                            self.holders.stop(attempt)
+
+
+def listing(live: LiveWorkflow) -> Listing:
+    """The searchable columns of a workflow."""
+    row, spec = live.row, live.dag.spec
+    ended = row.state in TERMINAL
+    keep_ms = spec.ttl_success_ms if row.state == "succeeded" else spec.ttl_failure_ms
+    return Listing(
+        row.id, row.project, row.name, row.number, row.state, row.by, not ended, row.accepted_at_ms, row.ended_at_ms,
+        keep_ms if ended else 0,
+    )  # fmt: skip

@@ -1,0 +1,1 @@
+"""Read-only views that turn the state into the pages that the API serves."""

@@ -1,0 +1,1 @@
+"""A workflow in memory: its DAG, fan-outs, outputs and retry plans."""

@@ -1,0 +1,1 @@
+"""The local runtime, which runs replicas as processes on this machine."""

@@ -1,0 +1,1 @@
+"""The virtual runtime, which simulates nodes and tasks."""

@@ -1,0 +1,58 @@
+"""The Postgres database as pages for another store, and filled with those of another (`ffd store copy`).
+
+Each within a transaction of its caller: interrupted, nothing of it is there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+from ffd.plugins.ports import Page
+from ffd.plugins.store.copying import TABLES
+from ffd.plugins.store.postgres import schema
+from ffd.plugins.store.postgres.connections import Connection
+
+PATIENT = "SET LOCAL idle_in_transaction_session_timeout = '10min'"  # for the other store to write or read a page
+AT_MS = {name: TABLES[name].columns.index("at_ms") for name in schema.HISTORY}
+
+
+async def pages(db: Connection) -> AsyncIterator[Page]:
+    """All there is, in one snapshot."""
+    await db.execute(PATIENT)
+    yield Page("format", [(await db.fetchval(schema.FORMAT),)])
+    for table in TABLES.values():
+        cursor = f"all_{table.name}"
+        await db.execute(f"DECLARE {cursor} NO SCROLL CURSOR FOR {table.select('ffd.')}")
+        while rows := [tuple(row) for row in await db.fetch(f"FETCH {table.page_count:d} FROM {cursor}")]:
+            yield Page(table.name, rows)
+        await db.execute(f"CLOSE {cursor}")
+
+
+async def fill(db: Connection, given: AsyncIterator[Page], epoch: int) -> None:
+    """Put the pages in the place of all there is. `epoch`: no lower one leads from now on."""
+    await db.execute(PATIENT)
+    for table in schema.HISTORY:
+        for (week,) in await db.fetch(schema.WEEKS, f"ffd.{table}"):
+            await db.execute(schema.DROP_WEEK.format(table=table, week=week))
+    await db.execute(f"TRUNCATE {', '.join(f'ffd.{name}' for name in TABLES)}")
+    last_week = dict.fromkeys(schema.HISTORY, -1)
+    async for page in given:
+        if page.table == "format":
+            await db.execute(schema.SET_FORMAT, *page.rows[0])
+        elif page.table not in schema.HISTORY:
+            await _put(db, page.table, TABLES[page.table].columns, page.rows)
+        else:
+            rows = []
+            for row in page.rows:
+                week = max(last_week[page.table], row[AT_MS[page.table]] // schema.WEEK_MS)
+                if week != last_week[page.table]:
+                    await db.execute(schema.ADD_WEEK.format(table=page.table, week=week))
+                    last_week[page.table] = week
+                rows.append((week, *row))
+            await _put(db, page.table, ("week", *TABLES[page.table].columns), rows)
+    await db.execute(schema.END_LEASE, epoch)
+    await db.execute(schema.RAISE_FENCE, epoch)
+
+
+async def _put(db: Connection, table: str, columns: tuple[str, ...], rows: list[tuple[object, ...]]) -> None:
+    await db.copy_records_to_table(table, schema_name="ffd", columns=columns, records=rows)

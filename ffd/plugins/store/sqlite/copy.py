@@ -1,0 +1,52 @@
+"""A SQLite database as pages for another store, and filled with those of another (`ffd store copy`).
+
+Over a connection of its own. Filling is one transaction: interrupted, nothing of it is there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import aiosqlite
+
+from ffd.plugins.ports import Lease, Page
+from ffd.plugins.store import event_log
+from ffd.plugins.store.copying import LIVE, TABLES
+from ffd.plugins.store.sqlite import schema
+
+
+async def pages(database: str) -> AsyncIterator[Page]:
+    """All there is, as of one commit; `database` is a URI."""
+    async with aiosqlite.connect(database, uri=True, isolation_level=None) as db:
+        await db.execute("BEGIN")
+        for (number,) in await db.execute_fetchall("PRAGMA user_version"):
+            yield Page("format", [(number,)])
+        for table in TABLES.values():
+            async with db.execute(table.select()) as cursor:
+                while rows := [tuple(row) for row in await cursor.fetchmany(table.page_count)]:
+                    if table.name == "workflows":
+                        rows = [(*row[:LIVE], bool(row[LIVE]), *row[LIVE + 1 :]) for row in rows]
+                    yield Page(table.name, rows)
+
+
+async def fill(database: Path, given: AsyncIterator[Page], lease: Lease, epoch: int) -> None:
+    """Put the pages in the place of all there is. `epoch`: no lower one leads from now on."""
+    async with aiosqlite.connect(database, isolation_level=None) as db:
+        for pragma in ("synchronous = FULL", "fullfsync = ON"):
+            await db.execute(f"PRAGMA {pragma}")
+        await db.execute("BEGIN IMMEDIATE")
+        for current, _ in await db.execute_fetchall(schema.FENCE):
+            if current != lease.epoch:
+                raise event_log.fenced(lease.epoch, current)
+        for name in TABLES:
+            await db.execute(f"DELETE FROM {name}")
+        async for page in given:
+            if page.table == "format":
+                await db.execute(f"PRAGMA user_version = {page.rows[0][0]:d}")
+                continue
+            columns = TABLES[page.table].columns
+            places = ", ".join("?" * len(columns))
+            await db.executemany(f"INSERT INTO {page.table}({', '.join(columns)}) VALUES({places})", page.rows)
+        await db.execute("UPDATE lease SET epoch = max(epoch, ?), held = 0, locked = 0", (epoch,))
+        await db.execute("COMMIT")
