@@ -22,7 +22,7 @@ from bench.table import show, verdict
 from ffd import settings
 from ffd.client.client import Client
 from ffd.daemon import bootstrap
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.errors import FfdError
 from ffd.plugins.ports import Batch, Head
 from ffd.plugins.store.postgres.store import PostgresStore
@@ -111,7 +111,7 @@ class Bench:
         batches: list[Batch] = []
         durable_at_s: list[float] = []
 
-        async def record(parts: Parts) -> Parts:
+        async def record(parts: Dependencies) -> Dependencies:
             return msgspec.structs.replace(parts, store=Recorder(parts.store, batches, durable_at_s))
 
         async with bootstrap.running(msgspec.structs.replace(given, daemon=daemon), record) as found:

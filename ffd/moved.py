@@ -213,7 +213,161 @@ NOW_PACKAGES = {
 
 # Current module path -> {old name: current name}. "module:name" is a name that is now in another module.
 # "Class.member" is an old method or attribute; the class has its current name.
-RENAMED: dict[str, dict[str, str]] = {}
+RENAMED: dict[str, dict[str, str]] = {
+    "ffd.api.capability_warnings": {
+        "lacking": "capability_warnings",
+    },
+    "ffd.api.protocol_sniffer": {
+        "Newcomer": "ProtocolSniffer",
+    },
+    "ffd.client.connection": {
+        "Patience": "RetryBudget",
+    },
+    "ffd.core.cache.cache_key": {
+        "Deed": "TaskFingerprint",
+        "deed_of": "task_fingerprint",
+        "key_of": "item_cache_key",
+    },
+    "ffd.core.cluster.capacity": {
+        "Space": "ClusterCapacity",
+    },
+    "ffd.core.document.cache": {
+        "is_spoilt": "has_uncached_dependency",
+    },
+    "ffd.core.document.diagnostics": {
+        "Enough": "TooManyErrors",
+    },
+    "ffd.core.document.scalars": {
+        "Wrong": "InvalidScalar",
+    },
+    "ffd.core.document.submit_time_fields": {
+        "Settler": "SubmitTimeEvaluator",
+    },
+    "ffd.core.document.subworkflow": {
+        "Used": "Subworkflow",
+    },
+    "ffd.core.handlers.completion": {
+        "doom": "abort_workflow",
+        "go_on": "resume_deferred_work",
+    },
+    "ffd.core.handlers.queue_timeouts": {
+        "judge_all": "recheck_feasibility",
+    },
+    "ffd.core.handlers.step_context": {
+        "Work": "StepContext",
+    },
+    "ffd.core.queue.deferred_work": {
+        "Leaving": "DeferredFrees",
+        "Unfinished": "DeferredWork",
+    },
+    "ffd.core.queue.groups": {
+        "Bonus": "AgingBonus",
+        "Journal": "UndoLog",
+        "Truth": "EligibilitySource",
+    },
+    "ffd.core.queue.ready_queue": {
+        "Lanes": "ReadyQueue",
+    },
+    "ffd.core.quota.admission": {
+        "hopeless": "permanent_quota_block",
+        "is_due": "is_within_nominal_quota",
+    },
+    "ffd.core.scheduler.cycle": {
+        "Beside": "BackfillPlacement",
+    },
+    "ffd.core.scheduler.feasibility": {
+        "never_runs": "unschedulable_reason",
+    },
+    "ffd.core.scheduler.fit_index": {
+        "Mirror": "CapacityArrays",
+        "Rooms": "FitVectors",
+    },
+    "ffd.core.scheduler.pending_item": {
+        "Sight": "Visibility",
+    },
+    "ffd.core.scheduler.preemption": {
+        "Attempted": "SimulatedEviction",
+        "lenders": "borrowing_siblings",
+    },
+    "ffd.core.scheduler.preemption_budget": {
+        "InVain": "FailedVictimSearches",
+        "Looks": "VictimSearchBudget",
+    },
+    "ffd.core.scheduler.release_search": {
+        "Relief": "ReleaseCandidates",
+    },
+    "ffd.core.state.allocations": {
+        "Holders": "Allocations",
+    },
+    "ffd.core.state.dry_run": {
+        "Rehearsal": "DryRun",
+    },
+    "ffd.core.state.indexes": {
+        "Memory": "IndexedState",
+    },
+    "ffd.core.state.persistence": {
+        "Recorded": "PersistentState",
+    },
+    "ffd.core.workflow.retry_plan": {
+        "Again": "RetryPlan",
+        "what_runs_again": "plan_retry",
+        "would_lose": "discarded_results_error",
+    },
+    "ffd.core.workflow.spec_diff": {
+        "Mended": "SpecDiff",
+        "mend": "diff_spec",
+    },
+    "ffd.daemon.dependencies": {
+        "Parts": "Dependencies",
+    },
+    "ffd.daemon.ephemeral": {
+        "Signs": "AttemptLiveness",
+    },
+    "ffd.daemon.leader_term": {
+        "Reign": "LeaderTerm",
+    },
+    "ffd.daemon.lease_guard": {
+        "Tenure": "LeaseGuard",
+    },
+    "ffd.daemon.offline_lease": {
+        "Alone": "OfflineLease",
+    },
+    "ffd.daemon.telemetry": {
+        "Hearsay": "LibraryLogHandler",
+    },
+    "ffd.plugins.runtime.kubernetes.pod_status": {
+        "Fate": "PodOutcome",
+        "fate_of": "classify_pod",
+    },
+    "ffd.plugins.runtime.local.orphan_killer": {
+        "Hunter": "OrphanKiller",
+    },
+    "ffd.plugins.runtime.local.prepare": {
+        "Here": "HostContext",
+    },
+    "ffd.plugins.runtime.local.records": {
+        "Sight": "RecordSnapshot",
+    },
+    "ffd.plugins.runtime.local.supervisor": {
+        "Blanks": "FilePool",
+        "Warden": "Supervisor",
+    },
+    "ffd.plugins.runtime.local.supervisor_client": {
+        "Told": "SupervisorMessage",
+    },
+    "ffd.plugins.runtime.log_truncation": {
+        "Keeper": "LogTruncator",
+    },
+    "ffd.plugins.store.postgres.high_water": {
+        "Seen": "HighWaterTracker",
+    },
+    "ffd.plugins.tenant_policy": {
+        "Asked": "RequestedResources",
+    },
+    "ffd.source": {
+        "Enough": "TooManyErrors",
+    },
+}
 
 
 def install() -> None:

@@ -22,7 +22,7 @@ import msgspec
 
 from ffd import extensions
 from ffd.core.cluster.node_health import FAILURES_COUNT
-from ffd.core.document.scalars import Wrong, duration_ms, size_bytes
+from ffd.core.document.scalars import InvalidScalar, duration_ms, size_bytes
 from ffd.core.limits import Limits as CoreLimits
 from ffd.core.policy import Policy
 from ffd.errors import Refusal, WrongSettings
@@ -247,7 +247,7 @@ def _group(group: str, kind: type[Any], values: dict[str, Any], faults: list[str
         else:
             try:
                 known[key] = _value(name, hints[key], value)
-            except (Wrong, msgspec.ValidationError) as error:
+            except (InvalidScalar, msgspec.ValidationError) as error:
                 faults.append(f"{name}: {error}")
     try:
         return kind(**known)
@@ -274,11 +274,11 @@ def _value(name: str, hint: Any, value: Any) -> Any:
     converted = msgspec.convert(value, hint)
     least = 0 if name in MAY_BE_ZERO or name.partition(".")[0] not in OWN_TABLES else 1
     if kind is int and converted < least:
-        raise Wrong(f"expected {least} or more, got {converted}")
+        raise InvalidScalar(f"expected {least} or more, got {converted}")
     if kind is int and converted > (most := AT_MOST.get(name, LARGEST)):
-        raise Wrong(f"expected {most} or less, got {converted}")
+        raise InvalidScalar(f"expected {most} or less, got {converted}")
     if name in CHOICES and converted not in CHOICES[name]:
-        raise Wrong(f"expected one of {', '.join(CHOICES[name])}, got {_shown(converted)}")
+        raise InvalidScalar(f"expected one of {', '.join(CHOICES[name])}, got {_shown(converted)}")
     return converted
 
 

@@ -1,7 +1,7 @@
 """GPU sharing on the openb traces, by the protocol of "Beware of Fragmentation" (ATC'23); the cost of one placement.
 
 1,213 GPU nodes in a seeded random order, pods that never leave, one that does not fit is dropped; times are ignored.
-Placed by `find_places` on a `Space`, as the daemon does. `run` gives rows of (yardstick, bar, figure, verdict).
+Placed by `find_places` on a `ClusterCapacity`, as the daemon does. `run` gives rows of (yardstick, bar, figure, verdict).
 
 Reads the data from a folder beside the project, and says so when it is absent. The default trace is played with ten
 seeds, the others with three; FFD_BENCH_ALL=1: all with ten.
@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.table import show
-from ffd.core.cluster.capacity import Space
+from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.request_mix import Shape
 from ffd.core.model import Node
 from ffd.core.policy import Policy
@@ -113,7 +113,7 @@ def play(
     before, as the protocol says; else it is learnt as the daemon learns it."""
     order = list(machines)
     random.Random(-seed).shuffle(order)
-    space = Space(Policy(placement=placement))
+    space = ClusterCapacity(Policy(placement=placement))
     space.replace(tuple(order))
     if is_primed:
         space.mix.prime(Counter(one.shape for one in found))
@@ -139,7 +139,7 @@ def play(
     return Played(means, statistics.fmean(fragments) if fragments else 0.0, seconds)
 
 
-def fragment_share(space: Space) -> float:
+def fragment_share(space: ClusterCapacity) -> float:
     """Fragments as a share of what is idle on GPUs, in percent."""
     scorer = finder_of(space).scorer
     judge = scorer if isinstance(scorer, Gradient) else Gradient(space, finder_of(space).mirror)

@@ -87,7 +87,7 @@ ABILITIES = (
 )
 
 
-def lacking(spec: Spec, capabilities: Capabilities) -> tuple[str, ...]:
+def capability_warnings(spec: Spec, capabilities: Capabilities) -> tuple[str, ...]:
     """The warnings for this document."""
     tasks = spec.tasks + spec.finally_tasks
     missing = [ability for ability in ABILITIES if not ability.is_there(capabilities)]

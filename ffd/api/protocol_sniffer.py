@@ -13,14 +13,14 @@ HTTP2_METHOD = b"PRI"
 SILENCE_S = 75.0  # a connection that says nothing for so long is closed
 
 
-class Newcomer(asyncio.Protocol):
+class ProtocolSniffer(asyncio.Protocol):
     """A connection until it has said what it speaks; then another protocol takes its place.
 
     `everyone` holds the newcomers of one listener. `is_full`: there are too many connections, this one included."""
 
     def __init__(
         self,
-        everyone: set[Newcomer],
+        everyone: set[ProtocolSniffer],
         is_full: Callable[[], bool],
         http2: Callable[[], asyncio.Protocol],
         http1: Callable[[], Awaitable[asyncio.Protocol]],

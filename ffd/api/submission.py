@@ -21,7 +21,7 @@ import anyio.to_thread
 import msgspec
 
 from ffd.api.access import Access, Change
-from ffd.api.capability_warnings import lacking
+from ffd.api.capability_warnings import capability_warnings
 from ffd.api.limits import ApiLimits, check_name, over
 from ffd.core.commands import Accepted, Submit
 from ffd.core.document import Fault, Given, files_named, render, resolve_params, tasks_with_files
@@ -48,7 +48,7 @@ class _Compiled(msgspec.Struct, frozen=True):
     warnings: tuple[Fault, ...]
     lacking: tuple[str, ...]  # warnings: what the runtime cannot do for it
     by_params: bool
-    asked: tenant_policy.Asked  # what the operator decides about, by project
+    asked: tenant_policy.RequestedResources  # what the operator decides about, by project
     cache_files: tuple[str, ...]
     with_files: tuple[str, ...]  # tasks
     row: bytes = b""  # the encoded spec, of a document that is not small
@@ -292,7 +292,7 @@ def _compile(
         spec, row = placed, msgspec.msgpack.encode(placed)
     kept_bytes = max(_size(submission), len(row))  # a short document may use a workflow a thousand times
     return _Compiled(
-        spec, sha256(row).hexdigest(), source_digest, kept_bytes, warnings, lacking(spec, capabilities), by_params,
+        spec, sha256(row).hexdigest(), source_digest, kept_bytes, warnings, capability_warnings(spec, capabilities), by_params,
         tenant_policy.asked(spec), files_named(spec), tasks_with_files(spec), row if keeps_row else b"",
     )  # fmt: skip
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from ffd.core.cluster.capacity import Space
+from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.model import Node
 from ffd.core.pages import NodePage
 from ffd.core.scheduler.placement import find_places
@@ -34,16 +34,16 @@ def verdict(spec: Spec, nodes: Sequence[NodePage] | None) -> str:
     return f"yes, but now there is no room for {', '.join(later)}" if later else "yes, now"
 
 
-def _fits(task: Task, space: Space) -> bool:
+def _fits(task: Task, space: ClusterCapacity) -> bool:
     """Whether one item of the task can be placed; an elastic gang at its floor."""
     known = msgspec.structs.replace(task.resources, gpu_memory_bytes=0, disk_bytes=0, rdma=False)
     replicas = task.gang.min_replicas or task.gang.replicas
     return find_places(space, known, task.gang, replicas) is not None
 
 
-def _space(nodes: Sequence[NodePage], is_empty: bool) -> Space:
+def _space(nodes: Sequence[NodePage], is_empty: bool) -> ClusterCapacity:
     """The nodes as they are, or as if nothing ran and none were closed, by us or by others."""
-    space = Space()
+    space = ClusterCapacity()
     space.replace(
         tuple(
             Node(

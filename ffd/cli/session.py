@@ -193,9 +193,9 @@ class DurationType(click.ParamType[int]):
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
         if isinstance(value, int):
             return value
-        from ffd.core.document.scalars import Wrong, duration_ms
+        from ffd.core.document.scalars import InvalidScalar, duration_ms
 
         try:
             return duration_ms(f"{value}s" if value.isdecimal() else value)
-        except Wrong as wrong:
+        except InvalidScalar as wrong:
             raise click.BadParameter(f"{wrong.message}; {wrong.hint}" if wrong.hint else wrong.message) from None

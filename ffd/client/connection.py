@@ -87,7 +87,7 @@ class Link:
 
     @asynccontextmanager
     async def subscribe(
-        self, stub: type[Any], method: str, request: Any, patience: Patience
+        self, stub: type[Any], method: str, request: Any, patience: RetryBudget
     ) -> AsyncIterator[AsyncIterator[Any]]:
         """A call with one request and many replies, for as long as it lasts. Not repeated. Errors as in `call`, also
         those that the iteration meets."""
@@ -100,9 +100,9 @@ class Link:
                 with patience.standing():
                     yield stream
 
-    def patience(self, *, lasts: bool = False) -> Patience:
+    def patience(self, *, lasts: bool = False) -> RetryBudget:
         """For a caller that repeats streams by itself. `lasts`: one that goes on until something has ended."""
-        return Patience(self, math.inf if lasts and self.outlasts else self._timeout_s)
+        return RetryBudget(self, math.inf if lasts and self.outlasts else self._timeout_s)
 
     async def aclose(self) -> None:
         """Close the connection; a later call opens it again."""
@@ -187,7 +187,7 @@ class Link:
         return Unavailable(f"{doing} at {self._address}: {why_unreachable(error)}", hint=hint)
 
 
-class Patience:
+class RetryBudget:
     """How long one call, or one stream that makes no progress, is tried again."""
 
     def __init__(self, link: Link, timeout_s: float) -> None:

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from ffd.core.cluster.capacity import Space
+from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.node_health import closed_text
 from ffd.core.model import HOLDS_RESERVATION, TERMINAL, Attempt, AttemptId, Item
-from ffd.core.queue.deferred_work import Unfinished
+from ffd.core.queue.deferred_work import DeferredWork
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW, Tenancy, Tenant
 from ffd.core.resources import amounts_on
 from ffd.core.scheduler.cycle import plan
@@ -32,7 +32,7 @@ def check(state: State) -> list[str]:
     faults = [*_space(state), *_marks(state), *_counts(state), *_tenants(state), *_queue(state)]
     for live in state.workflows.values():
         faults.extend(_workflow(live))
-        left = state.unfinished.get(live.row.id, Unfinished())
+        left = state.unfinished.get(live.row.id, DeferredWork())
         faults.extend(_tasks(live, left))
         faults.extend(_places(live, left))
     return faults
@@ -43,7 +43,7 @@ def check(state: State) -> list[str]:
 
 def _space(state: State) -> Iterator[str]:
     """S7: what is free is what there is minus what is reserved. S3: no GPU has two owners."""
-    fresh = Space(state.policy)
+    fresh = ClusterCapacity(state.policy)
     fresh.closed = state.space.closed
     fresh.replace(state.nodes)
     owners: Counter[tuple[str, str, int]] = Counter()  # thousandths of GPUs, and slices
@@ -145,7 +145,7 @@ def _workflow(live: LiveWorkflow) -> Iterator[str]:
         yield f"S10 {who} will be {row.verdict} and has no cause"
 
 
-def _tasks(live: LiveWorkflow, left: Unfinished) -> Iterator[str]:
+def _tasks(live: LiveWorkflow, left: DeferredWork) -> Iterator[str]:
     for name, task in live.tasks.items():
         who = f"{live.row.handle}/{name}"
         parents = [(need, live.tasks[need.task]) for need in live.dag.tasks[name].needs]
@@ -165,7 +165,7 @@ def _tasks(live: LiveWorkflow, left: Unfinished) -> Iterator[str]:
             yield from _item(live, name, item, AttemptId(live.row.id, name, number, item.number))
 
 
-def _open_task(live: LiveWorkflow, name: str, task: LiveTask, who: str, left_over: Unfinished) -> Iterator[str]:
+def _open_task(live: LiveWorkflow, name: str, task: LiveTask, who: str, left_over: DeferredWork) -> Iterator[str]:
     states = Counter("due" if task.is_due(item) else item.state for item in task.items)
     left = sum(count for state, count in states.items() if state not in TERMINAL)
     if (task.left, task.failed, task.cancelled) != (left, states["failed"], states["cancelled"]):
@@ -187,7 +187,7 @@ def _open_task(live: LiveWorkflow, name: str, task: LiveTask, who: str, left_ove
             yield f"S16 {live.row.handle} will be {live.row.verdict} and {who} has items {loose}"
 
 
-def _waiting_task(live: LiveWorkflow, name: str, task: LiveTask, who: str, left: Unfinished) -> Iterator[str]:
+def _waiting_task(live: LiveWorkflow, name: str, task: LiveTask, who: str, left: DeferredWork) -> Iterator[str]:
     if task.items:
         yield f"S21 {who} is waiting and has {len(task.items)} items"
     if live.is_doomed(name):
@@ -202,7 +202,7 @@ def _waiting_task(live: LiveWorkflow, name: str, task: LiveTask, who: str, left:
             yield f"L2 {who} is waiting and all it waits for is decided"
 
 
-def _unapproved_task(live: LiveWorkflow, name: str, task: LiveTask, who: str, left: Unfinished) -> Iterator[str]:
+def _unapproved_task(live: LiveWorkflow, name: str, task: LiveTask, who: str, left: DeferredWork) -> Iterator[str]:
     if task.unmet or not task.vertex.spec.approve or not task.lacks_approval:
         yield f"S28 {who} waits for an approval, with {task.unmet} needs not met, of {task.vertex.spec.approve}"
     if live.is_doomed(name) and (left.settle is None or task.vertex.order < left.settle[0]):
@@ -267,7 +267,7 @@ def _attempt(task: Task, item: Item, attempt: Attempt, who: str) -> Iterator[str
 # ---------------------------------------------------------------------------------------- max_parallel and the queue
 
 
-def _places(live: LiveWorkflow, left: Unfinished) -> Iterator[str]:
+def _places(live: LiveWorkflow, left: DeferredWork) -> Iterator[str]:
     """S7: who holds a place under `max_parallel` is who is queued or reserved; nobody waits while there is room."""
     who = live.row.handle
     held = 0

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Final
 
-from ffd.core.document.scalars import Wrong, size_bytes
+from ffd.core.document.scalars import InvalidScalar, size_bytes
 from ffd.core.model import Node
 from ffd.core.spec import Resources
 from ffd.errors import Refusal
@@ -127,7 +127,7 @@ def amount_of(resource: str, value: Any) -> int:
             return round(scaled)
     except (ValueError, OverflowError):
         pass
-    except Wrong as wrong:
+    except InvalidScalar as wrong:
         raise Refusal(f"{resource[:80]}: {wrong.message}", field=field) from None
     what = "a number, to thousandths"
     if resource in COUNTS or resource in BYTES:

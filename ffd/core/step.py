@@ -19,7 +19,7 @@ from ffd.core import events as ev
 from ffd.core.decision import Decision
 from ffd.core.expr import Meter
 from ffd.core.handlers import completion, control, launch, nodes, queue_timeouts, report_handlers
-from ffd.core.handlers.step_context import Work
+from ffd.core.handlers.step_context import StepContext
 from ffd.core.handlers.submit import submit
 from ffd.core.handlers.tenants import note_usage, remove_tenant, set_quota, set_tenant
 from ffd.core.model import Cause
@@ -28,7 +28,7 @@ from ffd.core.scheduler.cycle import Cycle
 from ffd.core.scheduler.proposal import Proposal, verify
 from ffd.core.state.apply import State
 
-Stage = Callable[[Work, Any], None]
+Stage = Callable[[StepContext, Any], None]
 
 HANDLE: dict[type, Stage] = {
     commands.Submit: submit,
@@ -59,7 +59,7 @@ HANDLE: dict[type, Stage] = {
 REACT: dict[type, Stage] = {
     ev.WorkflowStarted: completion.start_workflow,
     ev.WorkflowReopened: completion.reopen_workflow,
-    ev.WorkflowDoomed: completion.doom,
+    ev.WorkflowDoomed: completion.abort_workflow,
     ev.WorkflowFinalizing: completion.finalize,
     ev.WorkflowEnded: completion.forget,
     ev.TaskApproved: completion.task_approved,
@@ -69,10 +69,10 @@ REACT: dict[type, Stage] = {
     ev.AttemptEnded: completion.attempt_ended,
     ev.ItemEnded: completion.item_ended,
     ev.NodeFailed: nodes.node_failed,
-    ev.NodesChanged: queue_timeouts.judge_all,
-    ev.TenantMoved: queue_timeouts.judge_all,
-    ev.TenantRemoved: queue_timeouts.judge_all,
-    ev.QuotaChanged: queue_timeouts.judge_all,
+    ev.NodesChanged: queue_timeouts.recheck_feasibility,
+    ev.TenantMoved: queue_timeouts.recheck_feasibility,
+    ev.TenantRemoved: queue_timeouts.recheck_feasibility,
+    ev.QuotaChanged: queue_timeouts.recheck_feasibility,
 }
 
 EFFECT: dict[type, Stage] = {
@@ -101,7 +101,7 @@ def step(
     nothing (a simulation) need not have the rows noted and encoded.
 
     Raises IllegalTransition or KeyError on a bug of ours; then `state` must be thrown away and loaded again."""
-    work = Work(state, now_ms)
+    work = StepContext(state, now_ms)
     state.keeps_rows = keeps_rows
     state.now_ms = max(state.now_ms, now_ms)
     state.tenancy.advance(state.now_ms)
@@ -111,7 +111,7 @@ def step(
         _run_until_quiet(work)
     work.input_index = -1
     while state.unfinished or state.leaving:
-        completion.go_on(work)
+        completion.resume_deferred_work(work)
         _run_until_quiet(work)
         if work.room <= 0 or not any(left.recall for left in state.unfinished.values()):
             break  # else known results of some led to others
@@ -126,7 +126,7 @@ def step(
     return Decision(work.events, work.effects, work.answers, rows, listings)
 
 
-def _run_until_quiet(work: Work) -> None:
+def _run_until_quiet(work: StepContext) -> None:
     """Effects of an event come before what it leads to: a Launch is said before the Stop that follows from it."""
     events, effect, react = work.events, EFFECT.get, REACT.get
     while work.done_count < len(events):
@@ -141,7 +141,7 @@ def _run_until_quiet(work: Work) -> None:
             stage(work, event)
 
 
-def _schedule(work: Work) -> bool:
+def _schedule(work: StepContext) -> bool:
     """One coalesced cycle a step; what it admits may fail at once and free space again, hence the loop. A proposal that
     does not hold (a bug) is left for a later step, so that planner and applier never chase each other. False: it used
     up its budget before it had looked at all that waits."""
@@ -170,7 +170,7 @@ def _schedule(work: Work) -> bool:
     return True
 
 
-def _carry_out(work: Work, proposal: Proposal) -> None:
+def _carry_out(work: StepContext, proposal: Proposal) -> None:
     state = work.state
     if proposal.promise is not None:
         promise(state, proposal.promise)

@@ -21,12 +21,12 @@ import anyio
 
 import ffd
 from ffd.api.engine import Engine
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.engine import DaemonEngine
 from ffd.daemon.error_boundary import root
 from ffd.daemon.leader_election import Leader
-from ffd.daemon.leader_term import Reign
-from ffd.daemon.lease_guard import Tenure
+from ffd.daemon.leader_term import LeaderTerm
+from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.poison import Poison
 from ffd.daemon.retention import Retention
 from ffd.daemon.telemetry import LagSampler, Metrics
@@ -54,7 +54,7 @@ class Daemon:
     Events: `settled` when it leads or stands by for the first time, or will do neither; `entered` when it leads for
     the first time; `stopping` when it is to end."""
 
-    def __init__(self, parts: Parts, make_api: MakeApi | None = None) -> None:
+    def __init__(self, parts: Dependencies, make_api: MakeApi | None = None) -> None:
         self.metrics = Metrics()
         self.engine = DaemonEngine(parts, self.metrics)
         self.settled = asyncio.Event()
@@ -139,10 +139,10 @@ class Daemon:
         leader = Leader(parts, serves, self._new_reign, self._stands_by)
         return [("leader", leader.run), ("retention", Retention(parts, self.engine).run), ("lag", lag.run)]
 
-    def _new_reign(self, tenure: Tenure, poison: Poison) -> Reign:
-        return Reign(self._parts, tenure, poison, self.metrics, self._task_address, self._enters, self._leaves)
+    def _new_reign(self, tenure: LeaseGuard, poison: Poison) -> LeaderTerm:
+        return LeaderTerm(self._parts, tenure, poison, self.metrics, self._task_address, self._enters, self._leaves)
 
-    def _enters(self, reign: Reign) -> None:
+    def _enters(self, reign: LeaderTerm) -> None:
         self.engine.reign, self.engine.leader, self.engine.obstacle = reign, None, ""
         self.entered.set()
         self.settled.set()

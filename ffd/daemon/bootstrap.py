@@ -33,12 +33,12 @@ from ffd.core.model import AttemptId
 from ffd.daemon import fsck, offline_reader, store_copy
 from ffd.daemon.app import Daemon
 from ffd.daemon.clock import Clock, Entropy, SystemClock, SystemEntropy
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.engine import DaemonEngine
 from ffd.daemon.error_boundary import root
 from ffd.daemon.failpoints import Failpoints
-from ffd.daemon.offline_lease import Alone, alone
-from ffd.daemon.telemetry import Hearsay, make_log, watch_loop
+from ffd.daemon.offline_lease import OfflineLease, alone
+from ffd.daemon.telemetry import LibraryLogHandler, make_log, watch_loop
 from ffd.daemon.tls_ca import Authority
 from ffd.daemon.token_keys import token_keys
 from ffd.errors import PluginError, WrongSettings
@@ -54,7 +54,7 @@ SWITCH_S = 0.0005  # the writer thread gives the interpreter lock up often; 5 ms
 # own policy (700, 10, 10) made 2,400 collections that took 1 s together and up to 96 ms each.
 GC_THRESHOLD = (10_000, 5, 1_000)
 SHUTDOWN = (signal.SIGTERM, signal.SIGINT)
-Change = Callable[[Parts], Awaitable[Parts]]
+Change = Callable[[Dependencies], Awaitable[Dependencies]]
 
 
 class Running(msgspec.Struct, frozen=True):
@@ -77,7 +77,7 @@ async def run(settings: Settings) -> int:
     faulthandler.enable()
     tune()
     clock, log = SystemClock(), make_log(settings.telemetry.log_level)
-    logging.basicConfig(handlers=[Hearsay(log, clock)], force=True)
+    logging.basicConfig(handlers=[LibraryLogHandler(log, clock)], force=True)
     with ended_by_signals():
         async with running(settings) as daemon, anyio.create_task_group() as group:
             group.start_soon(watch_loop, clock, log)
@@ -197,7 +197,7 @@ async def copy(settings: Settings, source: str, target: str, replace: bool) -> H
         )
 
 
-async def _alone(stack: AsyncExitStack, settings: Settings, name: str, purpose: str) -> tuple[Store, Alone]:
+async def _alone(stack: AsyncExitStack, settings: Settings, name: str, purpose: str) -> tuple[Store, OfflineLease]:
     """A store of that name, with its lease."""
     store: Store = await _entered(stack, registry.make("store", name, _offered_to(settings, name)))
     owner, ttl_ms = f"{purpose} {_owner(SystemEntropy())}", settings.daemon.lease_ttl_ms
@@ -207,7 +207,7 @@ async def _alone(stack: AsyncExitStack, settings: Settings, name: str, purpose: 
 # ------------------------------------------------------------------------------------------------------------ parts
 
 
-async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Parts, TokenMinter]:
+async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies, TokenMinter]:
     """Everything that is injected, opened; closed with the stack."""
     clock, entropy, log = SystemClock(), SystemEntropy(), make_log(settings.telemetry.log_level)
     offered = _offered(settings)
@@ -228,7 +228,7 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Parts, Token
     def mint(attempt: AttemptId) -> str:
         return tokens.mint(attempt, clock.wall_ms() / 1000 + TOKEN_LIFE_S)
 
-    parts = Parts(
+    parts = Dependencies(
         settings=settings, store=store, logs=logs, clock=clock, entropy=entropy, failpoints=Failpoints(), mint=mint,
         make_runtime=lambda: registry.make("runtime", runtime_name, for_runtime), owner=_owner(entropy), log=log,
         authority=Authority(settings.daemon.tls_ca, log) if settings.daemon.tls_ca else None,

@@ -25,7 +25,7 @@ from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.daemon.clock import Backoff
 from ffd.daemon.commits import Commits
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.inbox import Entry, Inbox, settle
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import FfdError, Refusal, Unavailable
@@ -80,7 +80,7 @@ class Controller:
     that is being made: if it raises, one of them hit a bug."""
 
     def __init__(
-        self, parts: Parts, epoch: int, state: State, commits: Commits, inbox: Inbox, metrics: Metrics,
+        self, parts: Dependencies, epoch: int, state: State, commits: Commits, inbox: Inbox, metrics: Metrics,
         release: Callable[[Decision, Batch | None], None],
     ) -> None:  # fmt: skip
         self.state = state

@@ -10,7 +10,7 @@ import asyncio
 from ffd.core.effects import Waiting
 from ffd.core.scheduler.demand import demand
 from ffd.core.state.apply import State
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.errors import Unavailable
 from ffd.plugins.ports import TellDemand
 
@@ -18,7 +18,7 @@ INTERVAL_MS = 1_000.0
 
 
 class Demand:
-    def __init__(self, parts: Parts, state: State, tell: TellDemand) -> None:
+    def __init__(self, parts: Dependencies, state: State, tell: TellDemand) -> None:
         self._parts = parts
         self._state = state
         self._tell = tell

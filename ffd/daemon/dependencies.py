@@ -18,7 +18,7 @@ from ffd.plugins.ports import LogStore, Runtime, Store
 from ffd.settings import Settings
 
 
-class Parts(msgspec.Struct, frozen=True):
+class Dependencies(msgspec.Struct, frozen=True):
     """`make_runtime` is called once per reign, because a standby must not touch what the leader runs; the daemon closes
     what it returns. `owner` names this daemon in the lease: unique, also among daemons of one process.
     `mint` makes the token a task presents. `log` is a structlog logger."""

@@ -45,9 +45,9 @@ from ffd.core.state.apply import State
 from ffd.core.state.reload import load_ended
 from ffd.core.views import cluster, tenants, why, workflows
 from ffd.core.views.attempts import Histories
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.file_digests import digests_of
-from ffd.daemon.leader_term import Reign
+from ffd.daemon.leader_term import LeaderTerm
 from ffd.daemon.publisher import Changes, P, Position, Scope, position_of
 from ffd.daemon.stale_artifacts import lost_artifacts
 from ffd.daemon.telemetry import Metrics
@@ -62,10 +62,10 @@ LOOP_ROWS_COUNT = 500  # of an ended workflow that is retried; with more it is l
 class DaemonEngine:
     """Of one daemon, through all its reigns. `sweeping` is held by who removes, or opens again, ended workflows."""
 
-    def __init__(self, parts: Parts, metrics: Metrics) -> None:
+    def __init__(self, parts: Dependencies, metrics: Metrics) -> None:
         self.logs: LogStore = parts.logs
         self.sweeping = asyncio.Lock()
-        self.reign: Reign | None = None
+        self.reign: LeaderTerm | None = None
         self.leader: LeaseInfo | None = None  # somebody else
         self.obstacle = ""  # why nobody can lead, as a full disk
         self.is_stopping = False
@@ -75,7 +75,7 @@ class DaemonEngine:
         self._started_at_ms = parts.clock.wall_ms()
         self._show_gauges()
 
-    def lead(self) -> Reign:
+    def lead(self) -> LeaderTerm:
         """The reign of this daemon. Unavailable, with the leader's addresses, one a line, when it does not lead."""
         if self.reign is not None:
             return self.reign
@@ -176,7 +176,7 @@ class DaemonEngine:
             return rows
         return await anyio.to_thread.run_sync(load_ended, rows, self.lead().state.limits)
 
-    async def _with_handle(self, reign: Reign, answer: Accepted | Done) -> Answer:
+    async def _with_handle(self, reign: LeaderTerm, answer: Accepted | Done) -> Answer:
         if isinstance(answer, Accepted):
             return msgspec.structs.replace(answer, handle=await reign.names.handle(answer.workflow))
         page = await self.workflow(answer.workflow)
@@ -367,7 +367,7 @@ class DaemonEngine:
         return self._watch(EventBatch, self.lead(), Scope(workflow, projects), position_of(token), follow)
 
     async def _watch(
-        self, kind: type[P], reign: Reign, scope: Scope, after: Position | None, follow: bool
+        self, kind: type[P], reign: LeaderTerm, scope: Scope, after: Position | None, follow: bool
     ) -> AsyncGenerator[P, None]:
         """The token was read before: a wrong one is refused before a stream is begun."""
         workflow = scope.workflow
@@ -398,7 +398,7 @@ class DaemonEngine:
         return await reign.publisher.story(kind, Scope(workflow), after, limit)
 
     @staticmethod
-    async def _check_exists(reign: Reign, workflow: int) -> None:
+    async def _check_exists(reign: LeaderTerm, workflow: int) -> None:
         if not await reign.names.handle(workflow):
             raise Refusal(f"there is no workflow {workflow}", code="not_found", field="ref")
 
@@ -487,10 +487,10 @@ class DaemonEngine:
         return self._metrics.text()
 
     def _show_gauges(self) -> None:
-        def spaces(reign: Reign) -> list[NodeSpace]:
+        def spaces(reign: LeaderTerm) -> list[NodeSpace]:
             return reign.state.space.order
 
-        def gauge(name: str, text: str, read: Callable[[Reign], int]) -> None:
+        def gauge(name: str, text: str, read: Callable[[LeaderTerm], int]) -> None:
             self._metrics.gauge(name, text, lambda: read(self.reign) if self.reign else 0)
 
         gauge("ffd_leading", "1 while this daemon leads", lambda reign: 1)

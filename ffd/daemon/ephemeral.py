@@ -61,7 +61,7 @@ class Barrier:
         return BarrierState(len(self.arrived), self.replicas, self.is_passed)
 
 
-class Signs:
+class AttemptLiveness:
     """Of one attempt."""
 
     __slots__ = ("active_at_ms", "barriers", "exit_codes", "progress", "resumed")
@@ -79,16 +79,16 @@ class Ephemeral:
 
     def __init__(self, barriers_count: int) -> None:
         self._barriers_count = barriers_count
-        self._workflows: dict[int, dict[AttemptId, Signs]] = {}
+        self._workflows: dict[int, dict[AttemptId, AttemptLiveness]] = {}
 
     def __len__(self) -> int:
         return sum(len(attempts) for attempts in self._workflows.values())
 
-    def _of(self, attempt: AttemptId) -> Signs:
+    def _of(self, attempt: AttemptId) -> AttemptLiveness:
         attempts = self._workflows.setdefault(attempt.workflow, {})
         found = attempts.get(attempt)
         if found is None:
-            found = attempts[attempt] = Signs()
+            found = attempts[attempt] = AttemptLiveness()
         return found
 
     def alive(self, attempt: AttemptId, at_ms: int) -> None:
@@ -167,7 +167,7 @@ class Ephemeral:
                 _break_up(signs, reason)
 
 
-def _break_up(signs: Signs, reason: FfdError) -> None:
+def _break_up(signs: AttemptLiveness, reason: FfdError) -> None:
     for barrier in signs.barriers.values():
         barrier.break_up(reason)
 

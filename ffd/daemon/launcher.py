@@ -16,9 +16,9 @@ import anyio.lowlevel
 from ffd.core.effects import Launch, Settled, Stop
 from ffd.core.model import AttemptId
 from ffd.daemon.clock import Alarm, Backoff
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.error_boundary import outcome_of
-from ffd.daemon.lease_guard import Tenure
+from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import Fenced, PluginError, Unavailable
 from ffd.plugins import optional
@@ -48,7 +48,9 @@ class Chain:
 class Launcher:
     """Of one reign. `address` is what tasks are told to call."""
 
-    def __init__(self, parts: Parts, runtime: Runtime, tenure: Tenure, metrics: Metrics, address: str) -> None:
+    def __init__(
+        self, parts: Dependencies, runtime: Runtime, tenure: LeaseGuard, metrics: Metrics, address: str
+    ) -> None:
         self._parts = parts
         self._runtime = runtime
         self._tenure = tenure

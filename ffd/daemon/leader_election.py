@@ -13,10 +13,10 @@ from functools import partial
 import anyio
 
 from ffd.daemon.clock import Backoff
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.error_boundary import root
-from ffd.daemon.leader_term import Reign
-from ffd.daemon.lease_guard import Tenure
+from ffd.daemon.leader_term import LeaderTerm
+from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.poison import Poison
 from ffd.errors import Fenced, PluginError, Refusal, Unavailable
 from ffd.plugins.ports import Lease, LeaseInfo
@@ -25,7 +25,7 @@ STANDBY_MS = 500.0  # how often a standby looks, at most; it takes over within t
 FAILURES_COUNT = 3  # reigns in a row that fail before they committed anything: then the daemon gives up
 RELEASE_S = 5.0
 
-NewReign = Callable[[Tenure, Poison], Reign]
+NewReign = Callable[[LeaseGuard, Poison], LeaderTerm]
 
 
 class Leader:
@@ -33,7 +33,7 @@ class Leader:
     instead, or why nobody can."""
 
     def __init__(
-        self, parts: Parts, address: str, new_reign: NewReign, stands_by: Callable[[LeaseInfo | str], None]
+        self, parts: Dependencies, address: str, new_reign: NewReign, stands_by: Callable[[LeaseInfo | str], None]
     ) -> None:
         self._parts = parts
         self._address = address
@@ -52,7 +52,7 @@ class Leader:
         finally:
             self._poison.close(Unavailable("the daemon is stopping", hint="try again when it is back"))
 
-    async def _lead_once(self, tenure: Tenure) -> None:
+    async def _lead_once(self, tenure: LeaseGuard) -> None:
         try:
             failure, has_progressed = await self._reign(tenure)
         except anyio.get_cancelled_exc_class():
@@ -78,7 +78,7 @@ class Leader:
 
     # ------------------------------------------------------------------------------------------------------ the lease
 
-    async def _acquire(self) -> Tenure:
+    async def _acquire(self) -> LeaseGuard:
         told = ""
         while True:
             await self._parts.failpoints.reach("lease.acquire")
@@ -86,7 +86,7 @@ class Leader:
             answer, reason = await self._hold(asked_at_ms, 0)
             if isinstance(answer, Lease):
                 self._parts.log.info("leading", epoch=answer.epoch)
-                return Tenure(answer, asked_at_ms, self._parts.clock)
+                return LeaseGuard(answer, asked_at_ms, self._parts.clock)
             self._stands_by(answer or reason)
             if answer is not None:
                 reason = f"{answer.owner} leads at {answer.told}"
@@ -107,7 +107,7 @@ class Leader:
                 raise
             return None, "storage full"
 
-    async def _renew(self, tenure: Tenure, scope: anyio.CancelScope) -> None:
+    async def _renew(self, tenure: LeaseGuard, scope: anyio.CancelScope) -> None:
         """Every third of the lease; oftener after a failure. Lost, or run out by our clock: the reign ends. A full disk
         alone ends nothing: nobody else can take the lease on it either, and effects wait for a valid one."""
         interval_ms = self._ttl_ms / 3
@@ -126,7 +126,7 @@ class Leader:
                 scope.cancel()
                 return
 
-    async def _release(self, tenure: Tenure) -> None:
+    async def _release(self, tenure: LeaseGuard) -> None:
         """So that the next leader need not wait. Not after a kill: nothing of this runs then."""
         with anyio.move_on_after(RELEASE_S, shield=True):
             await self._parts.failpoints.reach("lease.release")
@@ -137,7 +137,7 @@ class Leader:
 
     # ------------------------------------------------------------------------------------------------------ the reign
 
-    async def _reign(self, tenure: Tenure) -> tuple[Exception | None, bool]:
+    async def _reign(self, tenure: LeaseGuard) -> tuple[Exception | None, bool]:
         """One reign: why it failed (None: the lease was lost), and whether it had worked before."""
         reign = self._new_reign(tenure, self._poison)
         async with anyio.create_task_group() as group:
@@ -150,7 +150,7 @@ class Leader:
         return reign.failure, reign.has_progressed
 
 
-def _end(reign: Reign, scope: anyio.CancelScope, name: str, error: Exception) -> None:
+def _end(reign: LeaderTerm, scope: anyio.CancelScope, name: str, error: Exception) -> None:
     """Renewing failed for good: Fenced, PluginError, or a bug."""
     reign.failure = reign.failure or error
     scope.cancel()

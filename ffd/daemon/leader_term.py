@@ -21,12 +21,12 @@ from ffd.daemon import recovery
 from ffd.daemon.commits import Commits
 from ffd.daemon.controller import Controller
 from ffd.daemon.demand import Demand
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.ephemeral import Ephemeral
 from ffd.daemon.error_boundary import root
 from ffd.daemon.inbox import Entry, Inbox
 from ffd.daemon.launcher import Launcher
-from ffd.daemon.lease_guard import Tenure
+from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.poison import Poison
 from ffd.daemon.publisher import Publisher
 from ffd.daemon.reads import Reads
@@ -42,7 +42,7 @@ CLOSE_S = 10.0
 PROGRESS_COUNT = 2  # commits after which a reign counts as having worked
 
 
-class Reign:
+class LeaderTerm:
     """What is declared here exists once `run` has recovered; `entered` is called then, and `left` when it is over."""
 
     state: State
@@ -57,8 +57,8 @@ class Reign:
     demand: Demand | None  # only for a runtime that wants to know
 
     def __init__(
-        self, parts: Parts, tenure: Tenure, poison: Poison, metrics: Metrics, address: str,
-        entered: Callable[[Reign], None], left: Callable[[], None],
+        self, parts: Dependencies, tenure: LeaseGuard, poison: Poison, metrics: Metrics, address: str,
+        entered: Callable[[LeaderTerm], None], left: Callable[[], None],
     ) -> None:  # fmt: skip
         self.epoch = tenure.epoch
         self.failure: Exception | None = None

@@ -11,7 +11,7 @@ from ffd.daemon.clock import Clock
 from ffd.plugins.ports import Lease
 
 
-class Tenure:
+class LeaseGuard:
     """One lease. It counts from the instant *before* it was asked for, so it ends here before it ends elsewhere."""
 
     def __init__(self, lease: Lease, asked_at_ms: float, clock: Clock) -> None:

@@ -20,7 +20,7 @@ LOOKS_COUNT = 10  # at a lease, within the time it lasts
 PATIENCE = 1.2  # times that: by then a holder that is dead has lost it
 
 
-class Alone:
+class OfflineLease:
     """`keep` is to be called now and then, and at the end; it raises Refusal (conflict) when a daemon leads."""
 
     def __init__(self, store: Store, lease: Lease, clock: Clock, asked_at_ms: float) -> None:
@@ -44,7 +44,7 @@ class Alone:
 
 
 @asynccontextmanager
-async def alone(store: Store, owner: str, ttl_ms: int, clock: Clock) -> AsyncIterator[Alone]:
+async def alone(store: Store, owner: str, ttl_ms: int, clock: Clock) -> AsyncIterator[OfflineLease]:
     """Refusal (conflict) while a daemon leads. Where daemons of other machines may lead, one that was killed counts as
     one that leads for as long as its lease lasts: this waits for its end."""
     began_ms = now_ms = clock.monotonic_ms()
@@ -53,7 +53,7 @@ async def alone(store: Store, owner: str, ttl_ms: int, clock: Clock) -> AsyncIte
             raise _taken(found)
         await clock.sleep_ms(ttl_ms / LOOKS_COUNT)
         now_ms = clock.monotonic_ms()
-    held = Alone(store, found, clock, now_ms)
+    held = OfflineLease(store, found, clock, now_ms)
     try:
         yield held
     finally:

@@ -7,10 +7,10 @@ Any number may read at once, also while a daemon starts. Called by `wire.reading
 from __future__ import annotations
 
 from ffd.daemon import recovery
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.engine import DaemonEngine
-from ffd.daemon.leader_term import Reign
-from ffd.daemon.lease_guard import Tenure
+from ffd.daemon.leader_term import LeaderTerm
+from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.poison import Poison
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import Unavailable
@@ -19,11 +19,11 @@ from ffd.plugins.ports import Lease
 NOBODY_LEADS = Unavailable("no daemon is running: the saved state can only be read", hint="`ffd daemon run` starts one")
 
 
-class Saved(Reign):
+class Saved(LeaderTerm):
     """What readers find in a reign, and nothing that acts. Commands are refused."""
 
-    def __init__(self, parts: Parts, metrics: Metrics) -> None:
-        never_held = Tenure(Lease(epoch=0, owner="", ttl_ms=0), 0, parts.clock)
+    def __init__(self, parts: Dependencies, metrics: Metrics) -> None:
+        never_held = LeaseGuard(Lease(epoch=0, owner="", ttl_ms=0), 0, parts.clock)
         super().__init__(parts, never_held, Poison(), metrics, "", lambda reign: None, lambda: None)
 
     @property
@@ -31,7 +31,7 @@ class Saved(Reign):
         return ""
 
 
-async def engine(parts: Parts) -> DaemonEngine:
+async def engine(parts: Dependencies) -> DaemonEngine:
     """An engine that answers from what is stored now."""
     metrics = Metrics()
     saved = Saved(parts, metrics)

@@ -12,12 +12,12 @@ from contextlib import contextmanager
 
 from ffd.core.reports import InventoryReported, Recovered
 from ffd.core.state.apply import State
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.inbox import Entry
 from ffd.plugins.ports import Head, Lease, Runtime
 
 
-async def load(parts: Parts, lease: Lease | None) -> tuple[State, Head]:
+async def load(parts: Dependencies, lease: Lease | None) -> tuple[State, Head]:
     """State as it is stored, and the commit it reflects; without a lease, only to be read. Raises Fenced, Unavailable,
     PluginError; msgspec's errors when a row is not ours."""
     await parts.failpoints.reach("recovery.load")

@@ -6,7 +6,7 @@ One task of the daemon; sweeps only while it leads. Never here: which workflows 
 
 from __future__ import annotations
 
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.engine import DaemonEngine
 from ffd.errors import Refusal, Unavailable
 
@@ -21,7 +21,7 @@ PAUSE_MS = 100
 class Retention:
     """Of one daemon."""
 
-    def __init__(self, parts: Parts, engine: DaemonEngine) -> None:
+    def __init__(self, parts: Dependencies, engine: DaemonEngine) -> None:
         self._parts = parts
         self._engine = engine
 

@@ -13,7 +13,7 @@ from hashlib import blake2b
 
 import msgspec
 
-from ffd.daemon.offline_lease import Alone
+from ffd.daemon.offline_lease import OfflineLease
 from ffd.errors import PluginError, Refusal
 from ffd.plugins.ports import CopiedStore, Head, Page
 
@@ -38,7 +38,9 @@ class Sums:
         return sorted(name for name in mine | others if mine.get(name) != others.get(name))
 
 
-async def copy(source: CopiedStore, held: Alone, target: CopiedStore, held_target: Alone, replace: bool) -> Head:
+async def copy(
+    source: CopiedStore, held: OfflineLease, target: CopiedStore, held_target: OfflineLease, replace: bool
+) -> Head:
     """The head that both have now. What an interrupted copy has finished is only checked."""
     head, there = await source.head(), await target.head()
     if not head.number:
@@ -68,7 +70,7 @@ async def copy(source: CopiedStore, held: Alone, target: CopiedStore, held_targe
     return head
 
 
-async def _read(store: CopiedStore, sums: Sums, held: Alone) -> AsyncGenerator[Page]:
+async def _read(store: CopiedStore, sums: Sums, held: OfflineLease) -> AsyncGenerator[Page]:
     async with aclosing(store.pages()) as pages:
         async for page in pages:
             sums.add(page)

@@ -127,7 +127,7 @@ def _watch(thread: int, beats: SimpleQueue[bool], log: Any) -> None:
 # ------------------------------------------------------------------------------------------------------------- log
 
 
-class Hearsay(logging.Handler):
+class LibraryLogHandler(logging.Handler):
     """What libraries say (asyncio when it runs out of files, say), as lines of our log. The same message again within
     HEARSAY_MS is only counted: some are said a hundred times a second."""
 

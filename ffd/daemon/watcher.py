@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ffd.core.reports import AnyReport, ReplicaExited
 from ffd.daemon.clock import Backoff
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.ephemeral import Ephemeral
 from ffd.daemon.inbox import Inbox
 from ffd.daemon.poison import Poison
@@ -21,7 +21,9 @@ class Watcher:
     """Of one reign; the one consumer of `runtime.watch`. To an exit it adds what the attempt reported last: it is kept
     with its end."""
 
-    def __init__(self, parts: Parts, runtime: Runtime, inbox: Inbox, poison: Poison, ephemeral: Ephemeral) -> None:
+    def __init__(
+        self, parts: Dependencies, runtime: Runtime, inbox: Inbox, poison: Poison, ephemeral: Ephemeral
+    ) -> None:
         self._parts = parts
         self._runtime = runtime
         self._inbox = inbox

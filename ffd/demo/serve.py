@@ -23,7 +23,7 @@ from ffd.core.policy import Policy
 from ffd.core.reports import AnyReport, ReplicaExited
 from ffd.daemon.bootstrap import Running, running
 from ffd.daemon.clock import Clock, SystemClock
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.demo.cluster import Runtime, Ticks
 from ffd.demo.history import Past
 from ffd.demo.logs import Logs
@@ -79,7 +79,7 @@ class Demo:
             telemetry=Telemetry(log_level="error"),
         )
 
-    async def prepare(self, parts: Parts) -> Parts:
+    async def prepare(self, parts: Dependencies) -> Dependencies:
         """The parts of a daemon that has led for a day."""
         self._begin_ms = self._clock.wall_ms()
         past = Past(self.work, self.nodes, parts.settings, self.logs, self._begin_ms)

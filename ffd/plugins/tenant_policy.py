@@ -64,7 +64,7 @@ def _placed(task: Task, offer: Offer | None) -> Task:
     return replace(task, resources=asked)
 
 
-class Asked(msgspec.Struct, frozen=True):
+class RequestedResources(msgspec.Struct, frozen=True):
     """What a document names that the operator decides about. Found once: documents may be large."""
 
     claims: frozenset[str]
@@ -72,15 +72,15 @@ class Asked(msgspec.Struct, frozen=True):
     templates: frozenset[str]
 
 
-def asked(spec: Spec) -> Asked:
+def asked(spec: Spec) -> RequestedResources:
     tasks = spec.tasks + spec.finally_tasks
     claims = {volume.claim for task in tasks for volume in task.volumes}
     secrets = {secret for task in tasks for secret in task.secrets.values()}
     templates = {task.template for task in tasks if task.template}
-    return Asked(frozenset(claims), frozenset(secrets), frozenset(templates))
+    return RequestedResources(frozenset(claims), frozenset(secrets), frozenset(templates))
 
 
-def check(asked: Asked, project: str, capabilities: Capabilities) -> None:
+def check(asked: RequestedResources, project: str, capabilities: Capabilities) -> None:
     """Refusal (forbidden): it names what the project may not use."""
     if capabilities.claims is not None:
         check_claims(sorted(asked.claims), project, capabilities.claims)

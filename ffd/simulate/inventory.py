@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from ffd.core.document.diagnostics import Faults
 from ffd.core.document.raw import Count, Positive, Raw, Size
-from ffd.core.document.scalars import Wrong, cpu_millis, gpus, size_bytes
+from ffd.core.document.scalars import InvalidScalar, cpu_millis, gpus, size_bytes
 from ffd.core.model import Node
 from ffd.errors import Refusal
 from ffd.plugins.pretend import NODES_MOST, parse_pretend
@@ -136,6 +136,6 @@ class _Fields:
             return missing
         try:
             return parse(value)
-        except Wrong as wrong:
+        except InvalidScalar as wrong:
             self._faults.add(("nodes", self._index, field), wrong.message, hint=wrong.hint)
             return missing

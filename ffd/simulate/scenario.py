@@ -24,7 +24,7 @@ from ffd.core.limits import Limits
 from ffd.core.model import Node
 from ffd.core.policy import Policy
 from ffd.core.reports import AnyReport, InventoryReported
-from ffd.core.scheduler.pending_item import Sight, label, subject_of
+from ffd.core.scheduler.pending_item import Visibility, label, subject_of
 from ffd.core.state.apply import State
 from ffd.errors import Refusal
 from ffd.plugins.simulated_task import Behaviour
@@ -140,7 +140,7 @@ def _why_never(state: State) -> list[str]:
     )
     found = []
     for live, name, number in islice(waiting, STUCK_COUNT):
-        sight = Sight(state, None, live.row.project)
+        sight = Visibility(state, None, live.row.project)
         seen = examine(state, subject_of(state, live, name, number), sight, state.now_ms)
         check = seen.check(seen.reason)
         if check is not None:

@@ -37,7 +37,7 @@ from ffd.core.commands import SetQuota, SetTenant
 from ffd.core.document import Path, compile_document
 from ffd.core.document.diagnostics import Faults, Locate
 from ffd.core.document.raw import Duration, Raw
-from ffd.core.document.scalars import Wrong, duration_ms
+from ffd.core.document.scalars import InvalidScalar, duration_ms
 from ffd.core.handlers.tenants import quotas_after
 from ffd.core.quota.parsing import quota_changes
 from ffd.core.resources import amount_of
@@ -239,7 +239,7 @@ class _Maker:
     def _ms(self, path: Path, text: str) -> int:
         try:
             return duration_ms(text)
-        except Wrong as wrong:
+        except InvalidScalar as wrong:
             self._faults.add(path, wrong.message, hint=wrong.hint)
             return 0
 

@@ -31,7 +31,7 @@ from ffd.core.document import (
     is_settled,
     refuse_count,
 )
-from ffd.core.document.diagnostics import Enough, Nowhere
+from ffd.core.document.diagnostics import Nowhere, TooManyErrors
 from ffd.source.json_text import RootKeys, has_duplicate_keys, read_json, syntax_fault
 from ffd.source.tree import Builder, Positions, TooMuch
 from ffd.source.yaml_text import read_yaml
@@ -179,7 +179,7 @@ class _Decoded(Nowhere):
     @cached_property
     def is_respelt(self) -> bool:
         if _RESPELT.search(self._data):
-            raise Enough
+            raise TooManyErrors
         return False
 
 

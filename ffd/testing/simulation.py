@@ -24,7 +24,7 @@ from ffd.core.invariants import check as check_state
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import AnyReport, InventoryReported, ReplicaExited
 from ffd.daemon.app import Daemon
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.engine import DaemonEngine
 from ffd.daemon.failpoints import NAMES, Crash, Failpoints
 from ffd.daemon.fsck import check as fsck
@@ -175,7 +175,7 @@ class Process:
         self.failpoints = Failpoints()
         self.scope = anyio.CancelScope()
         self._ears: list[Callable[[AnyReport], None]] = []  # what of it the cluster tells
-        parts = Parts(
+        parts = Dependencies(
             settings=settings, store=StoreGate(self, self._store), logs=MemoryLogs(), clock=SimClock(self),
             entropy=SimEntropy(Random(f"{name}")), failpoints=self.failpoints, mint=lambda attempt: attempt.label(),
             make_runtime=self._make_runtime, owner=name, log=self.log,

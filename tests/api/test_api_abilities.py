@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ffd.api.capability_warnings import lacking
+from ffd.api.capability_warnings import capability_warnings
 from ffd.core.document import compile_document
 from ffd.plugins.ports import Capabilities
 
@@ -45,13 +45,13 @@ def test_what_the_runtime_cannot_do_is_told(fields: dict[str, object], capabilit
     document = {"tasks": dict.fromkeys(("a", "b"), task)}
     spec = compile_document(document).spec
     assert spec is not None
-    (warning,) = lacking(spec, capabilities)
+    (warning,) = capability_warnings(spec, capabilities)
     assert warning.startswith(said)
-    assert lacking(spec, EVERYTHING) == ()
+    assert capability_warnings(spec, EVERYTHING) == ()
 
 
 def test_a_plain_document_asks_for_nothing_special() -> None:
     tasks = {"a": {"run": "true", "workdir": "/data"}, "b": {"run": "true", "gang": 2}}
     spec = compile_document({"tasks": tasks}).spec
     assert spec is not None
-    assert lacking(spec, Capabilities(has_files=False, places_itself=True)) == ()
+    assert capability_warnings(spec, Capabilities(has_files=False, places_itself=True)) == ()

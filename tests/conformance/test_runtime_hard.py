@@ -23,7 +23,7 @@ from ffd.core.reports import LaunchFailed, ReplicaStarted
 from ffd.errors import Unavailable
 from ffd.plugins.runtime.local import supervisor
 from ffd.plugins.runtime.local.records import Records
-from ffd.plugins.runtime.local.supervisor import BLANKS, FEW_COUNT, MOST_COUNT, Blanks, Connection, claim
+from ffd.plugins.runtime.local.supervisor import BLANKS, FEW_COUNT, MOST_COUNT, Connection, FilePool, claim
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 A = attempt_of("a")
@@ -230,20 +230,20 @@ def test_a_start_is_told_with_what_follows() -> None:
 
 
 @pytest.fixture
-def blanks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Blanks:
+def blanks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FilePool:
     """As the warden has them when it had rest."""
     monkeypatch.chdir(tmp_path)
     return _filled()
 
 
-def _filled() -> Blanks:
-    made = Blanks()
+def _filled() -> FilePool:
+    made = FilePool()
     while made.are_lacking():
         made.make()
     return made
 
 
-def test_a_file_made_in_advance_is_like_any_other(blanks: Blanks) -> None:
+def test_a_file_made_in_advance_is_like_any_other(blanks: FilePool) -> None:
     blanks.give("second")
     for name in ("first", "second"):
         os.close(claim(name, "boot"))
@@ -253,7 +253,7 @@ def test_a_file_made_in_advance_is_like_any_other(blanks: Blanks) -> None:
     assert (os.stat("second").st_nlink, len(os.listdir(BLANKS))) == (1, FEW_COUNT - 1)
 
 
-def test_a_file_made_in_advance_replaces_none(blanks: Blanks) -> None:
+def test_a_file_made_in_advance_replaces_none(blanks: FilePool) -> None:
     Path("old.log").write_bytes(b"said")
     for name in ("new.log", "old.log", "missing/new.log"):
         blanks.give(name)
@@ -262,7 +262,7 @@ def test_a_file_made_in_advance_replaces_none(blanks: Blanks) -> None:
 
 
 def test_where_files_have_one_name_only_they_are_made_as_needed(
-    blanks: Blanks, monkeypatch: pytest.MonkeyPatch
+    blanks: FilePool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
         raise PermissionError(errno.EPERM, "no links here")
@@ -274,7 +274,7 @@ def test_where_files_have_one_name_only_they_are_made_as_needed(
     assert len(blanks.stock) == FEW_COUNT
 
 
-def test_a_full_disk_ends_the_making_until_one_is_asked_for(blanks: Blanks, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_ends_the_making_until_one_is_asked_for(blanks: FilePool, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> int:
         raise OSError(errno.ENOSPC, "full")
 
@@ -288,7 +288,7 @@ def test_a_full_disk_ends_the_making_until_one_is_asked_for(blanks: Blanks, monk
     assert blanks.are_lacking()
 
 
-def test_as_many_are_made_as_were_asked_for_without_a_rest(blanks: Blanks, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_as_many_are_made_as_were_asked_for_without_a_rest(blanks: FilePool, monkeypatch: pytest.MonkeyPatch) -> None:
     for count in (FEW_COUNT + 5, FEW_COUNT + 3, MOST_COUNT + 1):
         blanks.demand.asked_s = -math.inf
         monkeypatch.setattr(supervisor, "REST_MS", 60_000)
@@ -300,14 +300,14 @@ def test_as_many_are_made_as_were_asked_for_without_a_rest(blanks: Blanks, monke
         assert len(blanks.stock) == min(max(count, FEW_COUNT + 5), MOST_COUNT)
 
 
-def test_what_a_warden_leaves_the_next_one_uses(blanks: Blanks) -> None:
+def test_what_a_warden_leaves_the_next_one_uses(blanks: FilePool) -> None:
     """But nothing that somebody had: it was killed before it took away the first name."""
     for name in ("log", "record", "removed"):
         blanks.give(name)
     os.close(claim("removed", "boot"))
     os.unlink("removed")
     Path(BLANKS, "9.record").touch()  # of another version
-    again = Blanks()
+    again = FilePool()
     assert sorted(again.stock) == sorted(blanks.stock)
     assert len(os.listdir(BLANKS)) == FEW_COUNT - 3
     assert len(_filled().stock) == FEW_COUNT

@@ -20,7 +20,7 @@ from ffd.core.spec import Resources, Volume
 from ffd.plugins.runtime import exit_report
 from ffd.plugins.runtime.local import supervisor
 from ffd.plugins.runtime.local.directory_pool import LEAST_COUNT, MOST_COUNT, Folders
-from ffd.plugins.runtime.local.prepare import INHERITED, Here, Unstartable, prepare
+from ffd.plugins.runtime.local.prepare import INHERITED, HostContext, Unstartable, prepare
 from ffd.plugins.runtime.local.records import Facts, parse
 from ffd.testing.conformance.runtime import CREDENTIALS, attempt_of, exits_of, opened
 
@@ -181,7 +181,7 @@ def test_where_a_replica_is_one_process_it_has_a_rank_in_the_world(tmp_path: Pat
 def test_the_port_of_a_gang_is_the_same_for_a_later_daemon(tmp_path: Path) -> None:
     order = launch_of(A, 3, argv=("true",))
     folders = Folders(str(tmp_path))
-    ports = {prepare(Here(folders), order, rank, {}, "").env["MASTER_PORT"] for rank in (0, 1, 2, 0)}
+    ports = {prepare(HostContext(folders), order, rank, {}, "").env["MASTER_PORT"] for rank in (0, 1, 2, 0)}
     assert len(ports) == 1
 
 
@@ -342,7 +342,7 @@ def test_files_do_not_leave_through_a_link(tmp_path: Path) -> None:
     (tmp_path / "base" / "out").symlink_to(tmp_path)
     order = launch_of(A, argv=("true",), base_dir=str(tmp_path / "base"), files={"out/stolen": "x"})
     with pytest.raises(Unstartable, match="not inside"):
-        prepare(Here(Folders(str(tmp_path / "root"))), order, 0, {}, "")
+        prepare(HostContext(Folders(str(tmp_path / "root"))), order, 0, {}, "")
     assert not (tmp_path / "stolen").exists()
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from ffd.daemon import store_copy
 from ffd.daemon.clock import SystemClock
-from ffd.daemon.offline_lease import Alone, alone
+from ffd.daemon.offline_lease import OfflineLease, alone
 from ffd.errors import PluginError, Refusal, Unavailable
 from ffd.plugins.ports import CopiedStore, Head, ListQuery, Page
 from ffd.plugins.store.postgres.settings import PostgresSettings
@@ -180,7 +180,7 @@ def test_a_copy_that_differs_is_told(tmp_path: Path) -> None:
 def test_a_holder_that_was_killed_is_waited_for(tmp_path: Path) -> None:
     """Nobody can know at once whether a daemon on another machine is dead; one that is alive shows it."""
 
-    async def renew(held: Alone) -> None:
+    async def renew(held: OfflineLease) -> None:
         while True:
             await held.renew()
             await sleep(TTL_MS / 10_000)

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ffd.core.document import Compiled, DocumentLimits, compile_document
-from ffd.core.document.scalars import Wrong, cpu_millis, duration_ms, gpu_request, gpus, size_bytes
+from ffd.core.document.scalars import InvalidScalar, cpu_millis, duration_ms, gpu_request, gpus, size_bytes
 from ffd.core.spec import RULES, Checkpoint, Gang, Need, Resources, Retry, Spec, Task, Template, Timeouts
 
 
@@ -463,7 +463,7 @@ def test_durations_add_up(parts: list[tuple[int, str]]) -> None:
     "text", ["", "1", "1x", "h", "-1s", "1s ", "1 s", "1h30", "20y", "99999999d", 5, None, True, 1.5, [], "١s"]
 )
 def test_wrong_durations(text: object) -> None:
-    with pytest.raises(Wrong, match="expected a duration"):
+    with pytest.raises(InvalidScalar, match="expected a duration"):
         duration_ms(text)
 
 
@@ -476,7 +476,7 @@ def test_sizes(text: str, expected: int) -> None:
 
 @pytest.mark.parametrize("text", ["", "64", 64, "Gi", "1gi", "-1G", "1 G", None, True, "9999999P"])
 def test_wrong_sizes(text: object) -> None:
-    with pytest.raises(Wrong, match="expected a size"):
+    with pytest.raises(InvalidScalar, match="expected a size"):
         size_bytes(text)
 
 
@@ -484,10 +484,10 @@ def test_processors_and_gpus() -> None:
     assert [cpu_millis(value) for value in (4, 0.5, "500m", "2")] == [4000, 500, 500, 2000]
     assert [gpus(value) for value in (8, "H100:8", "MI300X:1")] == [(8, ""), (8, "H100"), (1, "MI300X")]
     for bad in (True, -1, "H100", "H100:x", ":8", "8:H100", "", None):
-        with pytest.raises(Wrong):
+        with pytest.raises(InvalidScalar):
             gpus(bad)
     for bad in (True, -1, "x", "", None):
-        with pytest.raises(Wrong):
+        with pytest.raises(InvalidScalar):
             cpu_millis(bad)
 
 
@@ -496,7 +496,7 @@ def test_a_request_for_gpus_is_whole_or_a_part_of_one() -> None:
         (8, 1_000, ""), (8, 1_000, ""), (8, 1_000, "H100"), (1, 500, ""), (1, 1, ""), (1, 250, "H100"),
     ]  # fmt: skip
     for bad in (1.5, 0.0005, -0.5, 0.0, float("nan"), float("inf"), "H100:1.5", "H100:0.0", "0.5", True):
-        with pytest.raises(Wrong):
+        with pytest.raises(InvalidScalar):
             gpu_request(bad)
 
 

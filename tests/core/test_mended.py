@@ -8,8 +8,8 @@ import pytest
 
 from ffd.core.commands import Done, Retry
 from ffd.core.spec import Spec
-from ffd.core.workflow.retry_plan import what_runs_again
-from ffd.core.workflow.spec_diff import mend
+from ffd.core.workflow.retry_plan import plan_retry
+from ffd.core.workflow.spec_diff import diff_spec
 from ffd.errors import Refusal
 from ffd.testing.builders import from_yaml, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster
@@ -34,8 +34,8 @@ def ended(text: str = BEFORE, **params: Any) -> Cluster:
 def preview(cluster: Cluster, mended: Spec, **given: Any) -> tuple[dict[str, Any], list[str], tuple[str, ...]]:
     """Its params, what runs again, what is lost."""
     state = type(cluster.state).load(cluster.ledger.rows_of(1))
-    change = mend(state.workflows[1], mended, given)
-    again = what_runs_again(state.workflows[1], change)
+    change = diff_spec(state.workflows[1], mended, given)
+    again = plan_retry(state.workflows[1], change)
     return change.params, list(again.names()), again.lost
 
 
@@ -99,5 +99,5 @@ def test_a_task_that_comes_back_never_uses_an_attempt_twice() -> None:
 def test_where_all_succeeded_the_refusal_says_how_to_run_it_again() -> None:
     cluster = ended("{params: {data: {type: string}}, tasks: {a: {run: make}}}")
     with pytest.raises(Refusal, match="nothing to retry") as refused:
-        what_runs_again(type(cluster.state).load(cluster.ledger.rows_of(1)).workflows[1])
+        plan_retry(type(cluster.state).load(cluster.ledger.rows_of(1)).workflows[1])
     assert "submit it again" in refused.value.hint

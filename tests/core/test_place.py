@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from place_strategies import MODELS, PHASES, clusters, gangs, requests
 
-from ffd.core.cluster.capacity import Space, could_host
+from ffd.core.cluster.capacity import ClusterCapacity, could_host
 from ffd.core.cluster.request_mix import Mix, Shape, shape_of
 from ffd.core.model import Node, Place
 from ffd.core.policy import Policy
@@ -32,15 +32,17 @@ MIXES: tuple[dict[Shape, float], ...] = (
 property_test = settings(max_examples=100, deadline=None, derandomize=True, print_blob=True, phases=PHASES)
 
 
-def space_of(there: tuple[Node, ...], placement: str = "default", mix: dict[Shape, float] | None = None) -> Space:
-    space = Space(Policy(placement=placement))
+def space_of(
+    there: tuple[Node, ...], placement: str = "default", mix: dict[Shape, float] | None = None
+) -> ClusterCapacity:
+    space = ClusterCapacity(Policy(placement=placement))
     space.replace(there)
     if mix:
         space.mix.prime(mix)
     return space
 
 
-def occupy(draw: Any, space: Space) -> list[tuple[tuple[Place, ...], Resources]]:
+def occupy(draw: Any, space: ClusterCapacity) -> list[tuple[tuple[Place, ...], Resources]]:
     """Some gangs come, some go, some nodes close."""
     held = []
     for _ in range(draw(st.integers(0, 6))):
@@ -59,7 +61,7 @@ def occupy(draw: Any, space: Space) -> list[tuple[tuple[Place, ...], Resources]]
 # ---------------------------------------------------------------------------------------------------- is there a place
 
 
-def room_by_name(space: Space, ask: Resources, model: str) -> dict[str, int]:
+def room_by_name(space: ClusterCapacity, ask: Resources, model: str) -> dict[str, int]:
     """The plain reading: what each node holds now."""
     return {
         one.node.name: one.room(ask) if could_host(one.node, ask) and (not model or one.node.gpu_type == model) else 0
@@ -67,7 +69,9 @@ def room_by_name(space: Space, ask: Resources, model: str) -> dict[str, int]:
     }
 
 
-def there_is_a_place(space: Space, ask: Resources, gang: Gang, replicas: int, domains: frozenset[str]) -> bool:
+def there_is_a_place(
+    space: ClusterCapacity, ask: Resources, gang: Gang, replicas: int, domains: frozenset[str]
+) -> bool:
     for model in ask.gpu_types or ("",):
         room = room_by_name(space, ask, model)
         if gang.topology_required and fits_as_asked(space, ask, gang, replicas, domains, room):
@@ -78,7 +82,7 @@ def there_is_a_place(space: Space, ask: Resources, gang: Gang, replicas: int, do
 
 
 def fits_as_asked(
-    space: Space, ask: Resources, gang: Gang, replicas: int, domains: frozenset[str], room: dict[str, int]
+    space: ClusterCapacity, ask: Resources, gang: Gang, replicas: int, domains: frozenset[str], room: dict[str, int]
 ) -> bool:
     if gang.topology == "any":
         return sum(room.values()) >= replicas
@@ -91,9 +95,9 @@ def fits_as_asked(
     return any(count >= replicas for domain, count in by_domain.items() if not domains or domain in domains)
 
 
-def fits_compactly(space: Space, ask: Resources, replicas: int, room: dict[str, int]) -> bool:
+def fits_compactly(space: ClusterCapacity, ask: Resources, replicas: int, room: dict[str, int]) -> bool:
     """Every set of nodes that could be filled, and every last node."""
-    empty = Space()
+    empty = ClusterCapacity()
     empty.replace(tuple(one.node for one in space.order))
     wholly = [name for name, count in room.items() if count and count == empty.nodes[name].room(ask)]
     for size in range(len(wholly) + 1):
@@ -175,7 +179,7 @@ def test_vectors_that_follow_equal_vectors_made_anew_and_the_plain_reading(
             assert getattr(mirror, name).tolist() == getattr(copy, name).tolist(), name
 
 
-def room_by_name_of_any(space: Space, ask: Resources) -> dict[str, int]:
+def room_by_name_of_any(space: ClusterCapacity, ask: Resources) -> dict[str, int]:
     return {one.node.name: one.room(ask) if could_host(one.node, ask) else 0 for one in space.order}
 
 
@@ -196,7 +200,7 @@ def test_one_node_is_judged_as_all_nodes_are(
 # ----------------------------------------------------------------------------------------------------- fragmentation
 
 
-def fragment(space: Space, index: int, typical: dict[Shape, float]) -> float:
+def fragment(space: ClusterCapacity, index: int, typical: dict[Shape, float]) -> float:
     """F of one node, word by word as the paper has it."""
     one, total = space.order[index], 0.0
     free = [max(millis, 0) for millis in one.gpu_millis]
@@ -234,7 +238,7 @@ def test_a_gain_is_the_fragmentation_that_goes_away(
     assert idle == sum(max(millis, 0) for one in space.order for millis in one.gpu_millis)
 
 
-def each_way(space: Space, index: int, ask: Resources) -> list[tuple[Place, ...]]:
+def each_way(space: ClusterCapacity, index: int, ask: Resources) -> list[tuple[Place, ...]]:
     one = space.order[index]
     if ask.gpu_count and ask.gpu_millis < 1000:
         fitting = [k for k, free in enumerate(one.gpu_millis) if free >= ask.gpu_millis]

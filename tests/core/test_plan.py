@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from scheduler_strategies import NODES, PROJECTS, gang_specs, policies, quotas, tenants
 
 from ffd.core import events as ev
-from ffd.core.handlers.queue_timeouts import judge_all
-from ffd.core.handlers.step_context import Work
+from ffd.core.handlers.queue_timeouts import recheck_feasibility
+from ffd.core.handlers.step_context import StepContext
 from ffd.core.invariants import check
 from ffd.core.model import Cause, Node
 from ffd.core.policy import Policy
@@ -45,7 +45,7 @@ def test_a_plan_can_be_applied(first: list[Spec], then: list[Spec], there: tuple
     step(state, [InventoryReported(())], 1)
     step(state, [submit(one) for one in then], 1)  # these wait
     state.apply(ev.NodesChanged(there), 1)
-    judge_all(Work(state, 1), there)  # as the step does before its cycle
+    recheck_feasibility(StepContext(state, 1), there)  # as the step does before its cycle
     cycle, seen = Cycle(state, now_ms), set()
     while (proposal := cycle.next()) is not None:
         assert proposal.attempt not in seen, "proposed twice"

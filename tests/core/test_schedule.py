@@ -10,7 +10,7 @@ import pytest
 from ffd.core import effects as ef
 from ffd.core import reports as rp
 from ffd.core import step as core_step
-from ffd.core.cluster.capacity import Space, misfit
+from ffd.core.cluster.capacity import ClusterCapacity, misfit
 from ffd.core.commands import Cordon, Suspend, Uncordon
 from ffd.core.events import ItemAdmitted, NodesChanged
 from ffd.core.limits import Limits
@@ -34,7 +34,7 @@ def place(
     there: Iterable[Node], asked: Task, *, taken: Iterable[Place] = (), domains: Iterable[str] = ()
 ) -> list[str] | None:
     """Names of the nodes, by rank."""
-    space = Space()
+    space = ClusterCapacity()
     space.replace(tuple(there))
     space.take(tuple(taken), Resources(gpu_count=1))
     found = find_places(space, asked.resources, asked.gang, asked.gang.replicas, frozenset(domains))
@@ -62,7 +62,7 @@ def test_a_gang_is_placed_whole_or_not_at_all() -> None:
 
 
 def test_each_replica_gets_gpus_of_its_own() -> None:
-    space = Space()
+    space = ClusterCapacity()
     space.replace(nodes(1, gpu_count=4))
     asked = gang(2, gpus(2))
     assert find_places(space, asked.resources, asked.gang, 2) == (

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from place_strategies import PHASES, clusters, gangs, requests
 
-from ffd.core.cluster.capacity import Space
+from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.node_capacity import misfit
 from ffd.core.model import Node, Place
 from ffd.core.scheduler.placement import find_places
@@ -20,12 +20,12 @@ Held = list[tuple[tuple[Place, ...], Resources]]
 property_test = settings(max_examples=100, deadline=None, derandomize=True, print_blob=True, phases=PHASES)
 
 
-def told(space: Space) -> Any:
+def told(space: ClusterCapacity) -> Any:
     """All that can be asked of the books."""
     return [one.free() for one in space.order], space.version, dict(space.closed)
 
 
-def busy(draw: Any, space: Space, held: Held, depth: int = 0) -> None:
+def busy(draw: Any, space: ClusterCapacity, held: Held, depth: int = 0) -> None:
     """Random takes, gives, closings, openings, and trials of the same."""
     for _ in range(draw(st.integers(0, 5))):
         what = draw(st.sampled_from(("take", "take", "give", "close", "open", "trial")))
@@ -53,10 +53,10 @@ def busy(draw: Any, space: Space, held: Held, depth: int = 0) -> None:
 def test_the_books_equal_their_recomputation_and_trials_leave_no_trace(
     there: tuple[Node, ...], data: st.DataObject
 ) -> None:
-    space, held = Space(), Held()
+    space, held = ClusterCapacity(), Held()
     space.replace(there)
     busy(data.draw, space, held)
-    fresh = Space()
+    fresh = ClusterCapacity()
     fresh.closed = dict(space.closed)
     fresh.replace(there)
     for places, ask in held:
@@ -71,7 +71,7 @@ def test_the_books_equal_their_recomputation_and_trials_leave_no_trace(
 
 
 def test_a_trial_is_undone_also_when_it_fails() -> None:
-    space = Space()
+    space = ClusterCapacity()
     space.replace(nodes(2, gpu_count=2, mig={"1g": 2}))
     before = told(space)
     with pytest.raises(ZeroDivisionError), space.trial() as trial:
@@ -83,7 +83,7 @@ def test_a_trial_is_undone_also_when_it_fails() -> None:
 
 
 def test_changes_are_told_to_those_who_follow_as_long_as_they_are_remembered() -> None:
-    space = Space()
+    space = ClusterCapacity()
     space.replace(nodes(2))
     start = space.change_count
     space.take((Place("n2"),), Resources())
@@ -121,7 +121,7 @@ def test_changes_are_told_to_those_who_follow_as_long_as_they_are_remembered() -
     ],
 )
 def test_what_does_not_fit_is_said(places: tuple[Place, ...], ask: Resources, why: str) -> None:
-    space = Space()
+    space = ClusterCapacity()
     one = Node("n1", gpu_count=4, cpu_millis=5_000, memory_bytes=8, slot_count=8, mig={"1g": 3})
     space.replace((one, Node("n2"), Node("n3", taints=("spot",))))
     space.take((Place("n1", (2,), 500),), Resources(gpu_count=1, gpu_millis=500))
@@ -130,7 +130,7 @@ def test_what_does_not_fit_is_said(places: tuple[Place, ...], ask: Resources, wh
 
 
 def test_a_closed_node_keeps_what_it_holds_and_takes_nothing_new_also_after_a_new_inventory() -> None:
-    space, compact = Space(), Gang(replicas=2)
+    space, compact = ClusterCapacity(), Gang(replicas=2)
     space.replace(nodes(2, gpu_count=1))
     space.take((Place("n1", (0,)),), gpus(1))
     space.close("n1", "drained")
@@ -145,7 +145,7 @@ def test_a_closed_node_keeps_what_it_holds_and_takes_nothing_new_also_after_a_ne
 
 
 def test_a_node_that_came_back_smaller_gets_back_only_what_it_has() -> None:
-    space, ask = Space(), Resources(gpu_count=2)
+    space, ask = ClusterCapacity(), Resources(gpu_count=2)
     space.replace(nodes(1, gpu_count=1, mig={"1g": 1}))
     places = (Place("n1", (0, 5)),)
     space.take(places, ask)

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from ffd.core.model import Node, Quota, TenantRow
-from ffd.core.quota.admission import allowed_models, check_gang, check_quota, hopeless
+from ffd.core.quota.admission import allowed_models, check_gang, check_quota, permanent_quota_block
 from ffd.core.quota.fair_share import dominant_resource, share_billionths
 from ffd.core.quota.tenant_tree import Tenancy
 from ffd.core.quota.usage_decay import TICKS
@@ -211,7 +211,7 @@ def test_models_are_allowed_one_by_one() -> None:
     assert (
         block is not None and block.is_hopeless and block.text() == "quota of a: 0 of 4 gpus/H100 used, 8 more needed"
     )
-    assert hopeless(tenancy, a, only, 1) == block and hopeless(tenancy, a, eight, 1) is None
+    assert permanent_quota_block(tenancy, a, only, 1) == block and permanent_quota_block(tenancy, a, eight, 1) is None
     assert allowed_models(tenancy, tenancy.tenant("b"), only, 1) is None
 
 

@@ -12,7 +12,7 @@ from world import World, run
 from ffd.core.effects import Launch, Settled, Stop
 from ffd.core.model import AttemptId, Place
 from ffd.daemon.launcher import Launcher
-from ffd.daemon.lease_guard import Tenure
+from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Credentials, Lease
@@ -62,7 +62,7 @@ class Scene:
         world = World()
         parts = world.parts(limits=Limits(launches_count=workers))
         self.runtime = Recorder(world)
-        self.tenure = Tenure(Lease(1, "one", 10_000), world.clock.monotonic_ms(), world.clock)
+        self.tenure = LeaseGuard(Lease(1, "one", 10_000), world.clock.monotonic_ms(), world.clock)
         self.clock = world.clock
         self.metrics = Metrics()
         self.launcher = Launcher(parts, self.runtime, self.tenure, self.metrics, "unix:/here")

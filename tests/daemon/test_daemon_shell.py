@@ -28,7 +28,7 @@ from ffd.daemon.controller import LEAST_INPUTS, Pace
 from ffd.daemon.failpoints import NAMES, Failpoints
 from ffd.daemon.fsck import check
 from ffd.daemon.retention import Retention
-from ffd.daemon.telemetry import Hearsay, LagSampler, Metrics, make_log
+from ffd.daemon.telemetry import LagSampler, LibraryLogHandler, Metrics, make_log
 from ffd.errors import Refusal
 from ffd.plugins.ports import ListQuery
 from ffd.plugins.store.memory import MemoryStore
@@ -175,7 +175,9 @@ def test_the_log_is_json_lines_or_clean_words(monkeypatch: pytest.MonkeyPatch) -
 async def test_what_libraries_say_is_logged_and_not_a_hundred_times() -> None:
     log = structlog.testing.CapturingLogger()
     library = logging.Logger("library")
-    library.addHandler(Hearsay(structlog.wrap_logger(log, [], structlog.make_filtering_bound_logger(0)), SimClock()))
+    library.addHandler(
+        LibraryLogHandler(structlog.wrap_logger(log, [], structlog.make_filtering_bound_logger(0)), SimClock())
+    )
     for _ in range(100):
         library.error("out of %s", "files")
     library.warning("another thing")

@@ -18,9 +18,9 @@ from ffd.core.model import Node
 from ffd.core.spec import Need, Spec, Task
 from ffd.daemon.app import Daemon
 from ffd.daemon.clock import Alarm
-from ffd.daemon.dependencies import Parts
+from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.failpoints import Failpoints
-from ffd.daemon.leader_term import Reign
+from ffd.daemon.leader_term import LeaderTerm
 from ffd.plugins.logs.memory import MemoryLogs
 from ffd.plugins.ports import Batch, Head, Store
 from ffd.plugins.runtime.virtual.runtime import VirtualCluster, VirtualRuntime
@@ -101,9 +101,9 @@ class World:
         limits: Limits | None = None,
         owner: str = "one",
         scheduling: Scheduling | None = None,
-    ) -> Parts:
+    ) -> Dependencies:
         daemon = DaemonSettings(lease_ttl_ms=TTL_MS)
-        return Parts(
+        return Dependencies(
             settings=Settings(daemon=daemon, limits=limits or Limits(), scheduling=scheduling or Scheduling()),
             store=store or MemoryStore(self.database),
             make_runtime=lambda: VirtualRuntime(self.cluster),
@@ -117,7 +117,7 @@ class World:
         )
 
     @asynccontextmanager
-    async def daemon(self, parts: Parts | None = None, **more: Any) -> AsyncIterator[Daemon]:
+    async def daemon(self, parts: Dependencies | None = None, **more: Any) -> AsyncIterator[Daemon]:
         """One that leads or stands by; stopped at the end of the block."""
         daemon = Daemon(parts or self.parts(**more))
         async with anyio.create_task_group() as group:
@@ -188,6 +188,6 @@ async def pages(stream: AsyncIterator[WatchPage], kind: str) -> list[WatchPage]:
     return found
 
 
-def reign_of(daemon: Daemon) -> Reign:
+def reign_of(daemon: Daemon) -> LeaderTerm:
     assert daemon.engine.reign is not None
     return daemon.engine.reign

@@ -24,7 +24,7 @@ from ffd.plugins.runtime.kubernetes.log_resume import FILE_BYTES, FILE_NS, GAP, 
 from ffd.plugins.runtime.kubernetes.nodes import node_of, quantity, use_of
 from ffd.plugins.runtime.kubernetes.objects import KubeNode, Pod
 from ffd.plugins.runtime.kubernetes.pod_spec import barred, key_of, name_of, pod_of
-from ffd.plugins.runtime.kubernetes.pod_status import Fate, fate_of
+from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, classify_pod
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins.runtime.local.prepare import Unstartable
 from ffd.settings import build, load
@@ -46,11 +46,11 @@ def order_of(replicas: int = 1, **more: Any) -> Launch:
 
 def seen(
     phase: str, state: dict[str, Any], about: dict[str, Any] | None = None, node: str = "n", **status: Any
-) -> Fate:
+) -> PodOutcome:
     containers = [{"name": "task", "state": state}] if state else []
     told = {"phase": phase, "containerStatuses": containers, **status}
     pod = {"metadata": {"name": "x", **(about or {})}, "spec": {"nodeName": node}, "status": told}
-    return fate_of(msgspec.json.decode(json.dumps(pod), type=Pod), is_asked=False)
+    return classify_pod(msgspec.json.decode(json.dumps(pod), type=Pod), is_asked=False)
 
 
 def disrupted(reason: str) -> dict[str, Any]:
@@ -96,7 +96,9 @@ def unseen(said: str) -> dict[str, Any]:
         (seen("Pending", {}, DYING, node=""), "ended", -1, 0, "evicted", "somebody deleted its pod before it started"),
     ],
 )  # fmt: skip
-def test_what_a_status_means(fate: Fate, stage: str, exit_code: int, signal: int, kind: str, message: str) -> None:
+def test_what_a_status_means(
+    fate: PodOutcome, stage: str, exit_code: int, signal: int, kind: str, message: str
+) -> None:
     assert (fate.stage, fate.exit_code, fate.signal, fate.kind, fate.message) == (
         stage,
         exit_code,

@@ -17,7 +17,7 @@ from ffd.core.reports import InventoryReported, LaunchFailed, ReplicaExited, Rep
 from ffd.errors import PluginError, Unavailable, WrongSettings
 from ffd.plugins.runtime.kubernetes import reflector
 from ffd.plugins.runtime.kubernetes.objects import Pod
-from ffd.plugins.runtime.kubernetes.pod_status import fate_of
+from ffd.plugins.runtime.kubernetes.pod_status import classify_pod
 from ffd.testing.conformance.runtime import Wish, attempt_of, exits_of, launched_waiting, opened
 
 PODS = "/api/v1/namespaces/ffd/pods"
@@ -63,7 +63,7 @@ def test_exit_code_0_is_no_success_after_an_eviction(deleted_at: str, grace_s: i
     container = {"name": "task", "state": {"terminated": {"exitCode": 0, "finishedAt": "2026-01-01T12:00:00Z"}}}
     about = {"deletionTimestamp": deleted_at and f"2026-01-01T{deleted_at}Z", "deletionGracePeriodSeconds": grace_s}
     pod = {"metadata": about, "status": {"phase": "Succeeded", "containerStatuses": [container], **status}}
-    assert fate_of(msgspec.convert(pod, Pod), is_asked=False).kind == kind
+    assert classify_pod(msgspec.convert(pod, Pod), is_asked=False).kind == kind
 
 
 @in_cluster

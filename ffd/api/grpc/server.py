@@ -29,7 +29,7 @@ from h2.settings import SettingCodes
 from ffd.api.access import Access
 from ffd.api.limits import ApiLimits, over
 from ffd.api.listen import Bound
-from ffd.api.protocol_sniffer import Newcomer
+from ffd.api.protocol_sniffer import ProtocolSniffer
 from ffd.api.server_context import Serving
 from ffd.errors import FfdError, Refusal
 from ffd.protocol.address import led_by
@@ -205,7 +205,7 @@ class GrpcServer(grpclib.server.Server):
     ) -> None:
         super().__init__(handlers, status_details_codec=DetailsCodec())
         self.bound = bound
-        self._newcomers: set[Newcomer] = set()
+        self._newcomers: set[ProtocolSniffer] = set()
         self._connections: set[_Connection] = set()
         self._limits = limits
         self._make_http = http
@@ -213,7 +213,7 @@ class GrpcServer(grpclib.server.Server):
         self._http_lock = asyncio.Lock()
 
     def _protocol_factory(self) -> Any:
-        return Newcomer(self._newcomers, self._is_full, self._http2, self._http1)
+        return ProtocolSniffer(self._newcomers, self._is_full, self._http2, self._http1)
 
     def _is_full(self) -> bool:
         count = len(self._newcomers) + len(self._connections) + (self._http.connections_count if self._http else 0)

@@ -65,7 +65,7 @@ def _evaluated(task: Task, values: Values, shared: dict[str, str]) -> Texts:
 # ------------------------------------------------------------------------------------------------------------- keys
 
 
-class Deed(msgspec.Struct, gc=False):
+class TaskFingerprint(msgspec.Struct, gc=False):
     """What all items of a task share. `digest` b"": no other result stands for theirs, nor theirs for others. `inputs`:
     digest of all that a program may ask for; b"" = nobody needed it yet."""
 
@@ -74,7 +74,7 @@ class Deed(msgspec.Struct, gc=False):
     inputs: bytes = b""
 
 
-def deed_of(live: LiveWorkflow, task: LiveTask) -> Deed:
+def task_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
     """Of a task with `cache`. That of many items is kept."""
     name = task.vertex.spec.name
     if len(task.items) == 1:
@@ -83,11 +83,11 @@ def deed_of(live: LiveWorkflow, task: LiveTask) -> Deed:
         live.deeds = {}
     if name not in live.deeds:
         live.deeds[name] = _deed(live, task)
-    found: Deed = live.deeds[name]
+    found: TaskFingerprint = live.deeds[name]
     return found
 
 
-def key_of(live: LiveWorkflow, deed: Deed, name: str, item: int, shared: dict[str, str]) -> str:
+def item_cache_key(live: LiveWorkflow, deed: TaskFingerprint, name: str, item: int, shared: dict[str, str]) -> str:
     """The key of one item; "" when it has to run, and its result is for nobody else. `shared`: as in Values.files."""
     task = live.tasks[name]
     spec = task.vertex.spec
@@ -106,7 +106,7 @@ def key_of(live: LiveWorkflow, deed: Deed, name: str, item: int, shared: dict[st
     return blake2b(deed.digest + does, digest_size=KEY_BYTES).hexdigest()
 
 
-def with_inputs(live: LiveWorkflow, deed: Deed, name: str, item: int, key: str) -> str:
+def with_inputs(live: LiveWorkflow, deed: TaskFingerprint, name: str, item: int, key: str) -> str:
     """The key of an item whose program asked for its inputs, from that of one whose program did not."""
     spec = live.tasks[name].vertex.spec
     if spec.cache is None or spec.cache.key or not key:
@@ -119,7 +119,7 @@ def with_inputs(live: LiveWorkflow, deed: Deed, name: str, item: int, key: str) 
     return blake2b(key.encode() + deed.inputs + own, digest_size=KEY_BYTES).hexdigest()
 
 
-def _deed(live: LiveWorkflow, task: LiveTask) -> Deed:
+def _deed(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
     spec, row = task.vertex.spec, live.row
     assert spec.cache is not None
     names_item = any(name.startswith(("item", "matrix.")) for name in names_used(spec))
@@ -128,7 +128,7 @@ def _deed(live: LiveWorkflow, task: LiveTask) -> Deed:
         names_item = names_item and not mentions(spec, ITEM)
         is_bound = is_bound or mentions(spec, RUN_DIR)
     if is_bound or not all(map(row.file_digests.get, spec.cache.files)):
-        return Deed(b"", names_item)
+        return TaskFingerprint(b"", names_item)
     files = [(path, row.file_digests[path]) for path in sorted(spec.cache.files)]
     if spec.cache.key:
         head: Any = ("key", row.project, row.name, spec.name, files)
@@ -136,7 +136,7 @@ def _deed(live: LiveWorkflow, task: LiveTask) -> Deed:
         gang = (spec.gang.replicas, spec.gang.min_replicas, spec.gang.launcher, spec.gang.success)
         does = [getattr(spec, field) for field in DOES]
         head = ("all", row.project, row.base_dir, does, gang, files, _needs(live, spec))
-    return Deed(blake2b(_encode(head), digest_size=KEY_BYTES).digest(), names_item)
+    return TaskFingerprint(blake2b(_encode(head), digest_size=KEY_BYTES).digest(), names_item)
 
 
 def _needs(live: LiveWorkflow, spec: Task) -> list[Any]:

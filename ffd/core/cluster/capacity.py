@@ -18,12 +18,12 @@ from ffd.core.model import Node, Place
 from ffd.core.policy import Policy
 from ffd.core.spec import Resources
 
-__all__ = ["NodeSpace", "Space", "Trial", "could_host", "misfit"]
+__all__ = ["ClusterCapacity", "NodeSpace", "Trial", "could_host", "misfit"]
 
 CHANGES_LEAST_COUNT = 1024  # changes that are remembered for those who follow, at least
 
 
-class Space:
+class ClusterCapacity:
     """All nodes by name, in the order of the inventory. `version` grows whenever something may have become free.
 
     `closed` says why a node takes nothing new; it may name nodes that are not there (yet). `ending`: nodes that have an
@@ -48,7 +48,7 @@ class Space:
         self.memo: Any = None
         self.mix = Mix()
         self.verdicts: dict[Hashable, str] = {}
-        self._emptied: Space | None = None
+        self._emptied: ClusterCapacity | None = None
         self._trials: list[Trial] = []
         self._changes: list[int] = []  # indices of nodes, oldest change first
         self._dropped_count = 0
@@ -148,9 +148,9 @@ class Space:
         known.node, known.index = node, index
         return known
 
-    def with_more(self, nodes: tuple[Node, ...]) -> Space:
+    def with_more(self, nodes: tuple[Node, ...]) -> ClusterCapacity:
         """The same books for a larger cluster, for a what-if: to be written in a trial of its own only."""
-        larger = Space(self.policy)
+        larger = ClusterCapacity(self.policy)
         larger.closed, larger.mix = dict(self.closed), self.mix
         more = [larger._books(None, node, len(self.order) + k) for k, node in enumerate(nodes)]
         larger.order = [*self.order, *more]
@@ -211,10 +211,10 @@ class Space:
         """The domain of a node at a topology level; see `topology.domain_of`."""
         return domain_of(self.nodes[name].node, word, self.policy.levels)
 
-    def emptied(self) -> Space:
+    def emptied(self) -> ClusterCapacity:
         """The same inventory with everything free and open: for what could ever fit. Made once; not to be written."""
         if self._emptied is None:
-            self._emptied = Space(self.policy)
+            self._emptied = ClusterCapacity(self.policy)
             self._emptied.replace(tuple(without_others(one.node) for one in self.order))
         return self._emptied
 
@@ -248,7 +248,7 @@ class Trial:
 
     __slots__ = ("_closed", "_saved", "_space", "_versions", "close", "give", "open", "take")
 
-    def __init__(self, space: Space) -> None:
+    def __init__(self, space: ClusterCapacity) -> None:
         self._space = space
         self.take, self.give, self.close, self.open = space.take, space.give, space.close, space.open
 

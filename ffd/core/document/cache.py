@@ -18,7 +18,7 @@ from msgspec import UNSET
 from ffd.core.document.diagnostics import Faults, Path, quote
 from ffd.core.document.interpolation import TextReader
 from ffd.core.document.raw import RawCache
-from ffd.core.document.scalars import Wrong, duration_ms, is_file_path
+from ffd.core.document.scalars import InvalidScalar, duration_ms, is_file_path
 from ffd.core.expr import references
 from ffd.core.spec import Cache, Need, Spec, Task, Template, Text
 
@@ -55,7 +55,7 @@ def read_cache(name: str, raw: bool | RawCache, path: Path, texts: TextReader) -
     if raw.ttl is not UNSET:
         try:
             ttl_ms = duration_ms(raw.ttl)
-        except Wrong as wrong:
+        except InvalidScalar as wrong:
             faults.add((*path, "ttl"), wrong.message, hint=wrong.hint)
     words = tuple([texts.text(name, word, (*path, "key", index)) for index, word in enumerate(key)])
     return Cache(words, tuple(posixpath.normpath(file) for file in files), ttl_ms)
@@ -161,12 +161,12 @@ def check_caches(tasks: Sequence[Task], path: Path, faults: Faults) -> None:
 
 def _check_needs(task: Task, tasks: Mapping[str, Task], where: Path, faults: Faults) -> None:
     for need in task.needs:
-        if need.task in tasks and not tasks[need.task].is_workflow and is_spoilt(need, task, tasks):
+        if need.task in tasks and not tasks[need.task].is_workflow and has_uncached_dependency(need, task, tasks):
             warn_of_need(task, need, where, faults)
             return
 
 
-def is_spoilt(need: Need, task: Task, tasks: Mapping[str, Task]) -> bool:
+def has_uncached_dependency(need: Need, task: Task, tasks: Mapping[str, Task]) -> bool:
     """Is no earlier result of `task` ever the same, because what it needs runs each time?"""
     return tasks[need.task].cache is None and counts_by_run(need, task, tasks)
 

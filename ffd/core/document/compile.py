@@ -15,16 +15,24 @@ from ffd.core.document.cache import check_caches
 from ffd.core.document.cycles import check_cycles
 from ffd.core.document.decoding import read_as, read_document
 from ffd.core.document.defaults import with_defaults
-from ffd.core.document.diagnostics import Enough, Fault, Faults, Locate, Nowhere, Path, quote
+from ffd.core.document.diagnostics import Fault, Faults, Locate, Nowhere, Path, TooManyErrors, quote
 from ffd.core.document.expressions import check_expressions
 from ffd.core.document.interpolation import TextReader
 from ffd.core.document.joins import check_joins
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.params import Given, compile_params
 from ffd.core.document.raw import RawDocument, RawTask, RawTtl
-from ffd.core.document.scalars import NAME, PROJECT, PROJECT_CHARS, WORKFLOW_NAME, Wrong, check_name, duration_ms
-from ffd.core.document.submit_time_fields import Settler
-from ffd.core.document.subworkflow import Document, Library, Place, Used, UseReader
+from ffd.core.document.scalars import (
+    NAME,
+    PROJECT,
+    PROJECT_CHARS,
+    WORKFLOW_NAME,
+    InvalidScalar,
+    check_name,
+    duration_ms,
+)
+from ffd.core.document.submit_time_fields import SubmitTimeEvaluator
+from ffd.core.document.subworkflow import Document, Library, Place, Subworkflow, UseReader
 from ffd.core.document.subworkflow_inlining import with_used
 from ffd.core.document.tasks import TaskReader
 from ffd.core.document.volumes import read_volume
@@ -66,7 +74,7 @@ def compile_document(
         spec = compiler.compile(default_name)
     except RecursionError:
         faults.add((), "the document is nested too deeply", code="limit")
-    except Enough:
+    except TooManyErrors:
         pass
     return Compiled(
         None if len(faults) else spec, faults.sorted(), faults.sorted_warnings(), by_params=compiler.by_params
@@ -87,7 +95,7 @@ def compile_raw(
     compiler = _Compiler(None, Faults(locate, 1, is_strict=True), limits, locate)
     try:
         return compiler.build(raw, default_name)
-    except Enough:
+    except TooManyErrors:
         return None
 
 
@@ -121,7 +129,7 @@ class _Compiler:
         groups = [self.mapping.get(group) for group in ("tasks", "finally", "on_exit")]
         if self.too_many_tasks(sum(len(group) for group in groups if isinstance(group, dict))):
             return None
-        settler = Settler(self.mapping, self.given, self.faults, self.limits)
+        settler = SubmitTimeEvaluator(self.mapping, self.given, self.faults, self.limits)
         self.mapping = settler.settled()
         self.by_params = settler.has_expressions
         raw = read_document(self._merged(), self.faults)
@@ -154,7 +162,7 @@ class _Compiler:
         check_caches(tasks, ("tasks",), self.faults)
         params = () if raw.params is UNSET else compile_params(raw.params, self.faults, self.limits)
         uses = self._uses(raw, finals, params)
-        used: dict[str, Used] = {}
+        used: dict[str, Subworkflow] = {}
         if uses is not None:
             before = len(self.faults)
             tasks, used = uses.read_all(tasks, raw.tasks, reader.texts.sites)
@@ -240,7 +248,7 @@ class _Compiler:
             if not NAME.fullmatch(name):
                 try:
                     check_name(name, "task")
-                except Wrong as wrong:
+                except InvalidScalar as wrong:
                     self.faults.add((group, name), wrong.message, hint=wrong.hint, code="name", key=True)
         return names
 
@@ -316,7 +324,7 @@ class _Compiler:
     def _duration(self, value: str, path: Path) -> int:
         try:
             return duration_ms(value)
-        except Wrong as wrong:
+        except InvalidScalar as wrong:
             self.faults.add(path, wrong.message, hint=wrong.hint)
             return 0
 

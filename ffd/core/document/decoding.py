@@ -17,7 +17,7 @@ from msgspec import inspect
 
 from ffd.core.document import raw
 from ffd.core.document.diagnostics import Faults, Path, quote
-from ffd.core.document.scalars import Wrong
+from ffd.core.document.scalars import InvalidScalar
 from ffd.core.expr import nearest
 
 T = TypeVar("T", bound=raw.Raw)
@@ -103,7 +103,7 @@ class _Cleaner:
         if parse is not None and value is not None:
             try:
                 parse(value)
-            except Wrong as wrong:
+            except InvalidScalar as wrong:
                 message, hint = wrong.message, wrong.hint
         elif isinstance(value, str) and any(isinstance(option, inspect.ListType) for option in options):
             hint = f"write [{value}]" if value.isidentifier() else "write a list, one entry per element"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ffd.core.document.scalars import Wrong, gpus
+from ffd.core.document.scalars import InvalidScalar, gpus
 
 _SHORT_FORMS = {"retry": "max", "gang": "replicas", "timeout": "run", "topology": "level"}
 _ACTIONS = ("run", "command", "call")
@@ -65,6 +65,6 @@ def _split_gpus(resources: Any) -> Any:
         return resources
     try:
         count, model = gpus(resources["gpus"])
-    except Wrong:
+    except InvalidScalar:
         return resources
     return {**resources, "gpus": count, **({"gpu_type": model} if model else {})}

@@ -75,7 +75,7 @@ class Nowhere:
         return ""
 
 
-class Enough(Exception):
+class TooManyErrors(Exception):
     """So many faults that looking for more is pointless. Caught where the compilation started."""
 
 
@@ -113,7 +113,7 @@ class Faults:
         may come as a
         function: it is called only if the fault is listed."""
         if self._is_strict:
-            raise Enough
+            raise TooManyErrors
         if not hint and "got `" in message and "${{" in message:
             hint = "`${{ }}` is not evaluated in this field"
         path = self.origin(path)
@@ -134,7 +134,7 @@ class Faults:
     def include(self, fault: Fault, *, warning: bool = False) -> None:
         """One of a document that this one uses, with its place."""
         if self._is_strict:
-            raise Enough
+            raise TooManyErrors
         found = self._warnings if warning else self._faults
         if len(found) < self._limit_count:
             found.setdefault((f"{fault.file}:{fault.path}", fault.message, fault.line, fault.column), fault)
@@ -173,7 +173,7 @@ class Faults:
 
     def _stop_if_enough(self) -> None:
         if self._more_count + self._repeated_count > _COUNTED_PER_LISTED * self._limit_count:
-            raise Enough
+            raise TooManyErrors
 
     @property
     def is_full(self) -> bool:

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from ffd.core.document.diagnostics import Faults, Path
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.raw import Scalar
-from ffd.core.document.scalars import Wrong, check_json
+from ffd.core.document.scalars import InvalidScalar, check_json
 from ffd.core.document.script import compile_script
 from ffd.core.document.shell import Place
 from ffd.core.document.typography import misread_in
@@ -171,7 +171,7 @@ class TextReader:
     def _check_json(self, value: Any, path: Path) -> bool:
         try:
             check_json(value, self.limits.depth_count)
-        except Wrong as wrong:
+        except InvalidScalar as wrong:
             self.faults.add(path, wrong.message, hint=wrong.hint)
             return False
         return True

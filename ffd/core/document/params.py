@@ -17,7 +17,7 @@ from ffd.core.document.decoding import NUMBER, read_as
 from ffd.core.document.diagnostics import Faults, Path, quote
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.raw import RawParam
-from ffd.core.document.scalars import Wrong, check_json, check_name
+from ffd.core.document.scalars import InvalidScalar, check_json, check_name
 from ffd.core.expr import ExprError, Program, Scope, compile_expr, evaluate, nearest
 from ffd.core.spec import Param, ParamType, Spec
 from ffd.errors import Refusal
@@ -44,7 +44,7 @@ def compile_params(raw: dict[str, Any], faults: Faults, limits: DocumentLimits) 
         path: Path = ("params", name)
         try:
             check_name(name, "param")
-        except Wrong as wrong:
+        except InvalidScalar as wrong:
             faults.add(path, wrong.message, hint=wrong.hint, key=True)
             continue
         if not (isinstance(value, dict) and "type" in value):
@@ -96,7 +96,7 @@ def _long_form(name: str, value: dict[str, Any], path: Path, faults: Faults, lim
     elif has_default and param.default is not None:
         try:
             _check_constraints(param, param.default)
-        except Wrong as wrong:
+        except InvalidScalar as wrong:
             faults.add((*path, "default"), f"the default does not fit: {wrong.message}")
     return param
 
@@ -106,9 +106,9 @@ def _default(value: Any, kind: ParamType, path: Path, faults: Faults, limits: Do
         if isinstance(value, str):
             faults.warn_of_quotes(value, path)
         if isinstance(value, str) and "${{" in value:
-            raise Wrong("a default is a fixed value, without ${{ }}")
+            raise InvalidScalar("a default is a fixed value, without ${{ }}")
         return _typed(value, kind, limits)
-    except Wrong as wrong:
+    except InvalidScalar as wrong:
         faults.add(path, wrong.message, hint=wrong.hint)
         return None
 
@@ -168,7 +168,7 @@ def resolve_params(
     for name, param in declared.items():
         try:
             values[name] = value_of(param, given, from_text, limits)
-        except Wrong as wrong:
+        except InvalidScalar as wrong:
             wrongs.append((name, f"param `{name}`: {wrong.message}" + (f" ({wrong.hint})" if wrong.hint else "")))
     if wrongs:
         field = f"params.{wrongs[0][0]}" if len(wrongs) == 1 else "params"
@@ -203,7 +203,7 @@ def known_values(declared: Iterable[Param], given: Given, limits: DocumentLimits
             try:
                 found[param.name] = value_of(param, values, is_text, limits)
                 break
-            except Wrong:
+            except InvalidScalar:
                 continue
     return found
 
@@ -218,7 +218,7 @@ def value_of(param: Param, given: Mapping[str, Any], from_text: bool, limits: Do
     """Wrong says why it has none."""
     if param.name not in given:
         if param.required:
-            raise Wrong(f"required, {_EXPECTED.get(param.type, 'a value')} is expected")
+            raise InvalidScalar(f"required, {_EXPECTED.get(param.type, 'a value')} is expected")
         return param.default
     value = given[param.name]
     if from_text:
@@ -242,7 +242,7 @@ def _from_text(text: str, kind: ParamType) -> Any:
     except (ValueError, KeyError, RecursionError, msgspec.DecodeError):
         expected = _EXPECTED.get(kind, "a JSON value")
         as_json = " as JSON" if kind in ("list", "map") else ""
-        raise Wrong(f"expected {expected}{as_json}, got {quote(text)}") from None
+        raise InvalidScalar(f"expected {expected}{as_json}, got {quote(text)}") from None
 
 
 def _typed(value: Any, kind: ParamType, limits: DocumentLimits) -> Any:
@@ -255,24 +255,24 @@ def _typed(value: Any, kind: ParamType, limits: DocumentLimits) -> Any:
         hint = "put it in quotes" if kind == "string" and isinstance(value, int | float) else ""
         if kind in ("int", "float") and isinstance(value, str) and NUMBER.fullmatch(value):
             hint = f"write {value}, without quotes"
-        raise Wrong(f"expected {_EXPECTED[kind]}, got {quote(value)}", hint)
+        raise InvalidScalar(f"expected {_EXPECTED[kind]}, got {quote(value)}", hint)
     return value
 
 
 def _check_constraints(param: Param, value: Any) -> None:
     if param.enum and value not in param.enum:
-        raise Wrong(f"expected one of {', '.join(map(quote, param.enum))}, got {quote(value)}")
+        raise InvalidScalar(f"expected one of {', '.join(map(quote, param.enum))}, got {quote(value)}")
     if param.min is not None and value < param.min:
-        raise Wrong(f"expected at least {param.min}, got {quote(value)}")
+        raise InvalidScalar(f"expected at least {param.min}, got {quote(value)}")
     if param.max is not None and value > param.max:
-        raise Wrong(f"expected at most {param.max}, got {quote(value)}")
+        raise InvalidScalar(f"expected at most {param.max}, got {quote(value)}")
     if param.pattern:
         try:
             matches = _matches(value, param.pattern)
         except ExprError as error:
-            raise Wrong(error.message) from None
+            raise InvalidScalar(error.message) from None
         if not matches:
-            raise Wrong(f"expected text that matches {quote(param.pattern)}, got {quote(value)}")
+            raise InvalidScalar(f"expected text that matches {quote(param.pattern)}, got {quote(value)}")
 
 
 def _matches(value: str, pattern: str) -> bool:

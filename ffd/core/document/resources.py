@@ -15,7 +15,7 @@ from msgspec import UNSET
 from ffd.core.document.diagnostics import Faults, Path, quote
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.raw import RawGang, RawResources, RawRetry, RawTimeout, RawTopology
-from ffd.core.document.scalars import GPU_TYPE, Wrong, cpu_millis, duration_ms, gpu_request, size_bytes
+from ffd.core.document.scalars import GPU_TYPE, InvalidScalar, cpu_millis, duration_ms, gpu_request, size_bytes
 from ffd.core.expr import nearest
 from ffd.core.spec import WHOLE_MILLIS, Gang, Resources, Retry, Timeouts
 
@@ -191,7 +191,7 @@ class ResourceReader:
     def _read(self, parse: Callable[[Any], T], raw: Any, path: Path, default: T) -> T:
         try:
             return parse(raw)
-        except Wrong as wrong:
+        except InvalidScalar as wrong:
             self.faults.add(path, wrong.message, hint=wrong.hint)
             return default
 

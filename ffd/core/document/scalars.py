@@ -1,6 +1,6 @@
 """Scalars with a grammar of their own: durations, sizes, processors, GPUs, names. Text in, number out, or why not.
 
-Each parser returns its value or raises `Wrong`, whose text says what was expected and what was got. No faults, no
+Each parser returns its value or raises `InvalidScalar`, whose text says what was expected and what was got. No faults, no
 paths here.
 """
 
@@ -35,7 +35,7 @@ LONGEST_MS = 10 * 365 * 86_400_000
 _LARGEST_BYTES = 1 << 60
 
 
-class Wrong(Exception):
+class InvalidScalar(Exception):
     """A scalar that cannot be read; `hint` is what to write instead, if that can be told."""
 
     def __init__(self, message: str, hint: str = "") -> None:
@@ -49,7 +49,7 @@ def duration_ms(value: object) -> int:
     if isinstance(value, str) and _DURATION.fullmatch(value):
         total = round(sum(float(number) * _UNIT_MS[unit] for number, unit in _DURATION_PART.findall(value)))
         if total > LONGEST_MS:
-            raise Wrong(f"expected a duration of at most 10 years, got {quote(value)}")
+            raise InvalidScalar(f"expected a duration of at most 10 years, got {quote(value)}")
         return total
     hint = ""
     if isinstance(value, int) and not isinstance(value, bool):
@@ -58,7 +58,7 @@ def duration_ms(value: object) -> int:
         hint = f"write {value.strip()}s for seconds, {value.strip()}m for minutes"
     elif isinstance(value, str) and _DURATION.fullmatch(re.sub(r"\s+", "", value)):
         hint = f"write {''.join(value.split())}, without blanks"
-    raise Wrong(f"expected a duration such as 90s, 15m, 1h30m or 500ms, got {quote(value)}", hint)
+    raise InvalidScalar(f"expected a duration such as 90s, 15m, 1h30m or 500ms, got {quote(value)}", hint)
 
 
 def size_bytes(value: object) -> int:
@@ -67,7 +67,7 @@ def size_bytes(value: object) -> int:
     if match:
         total = round(float(match.group(1)) * _UNIT_BYTES[match.group(2)])
         if total > _LARGEST_BYTES:
-            raise Wrong(f"expected a size of at most 1024Pi, got {quote(value)}")
+            raise InvalidScalar(f"expected a size of at most 1024Pi, got {quote(value)}")
         return total
     hint = ""
     digits = str(value).strip()
@@ -75,14 +75,14 @@ def size_bytes(value: object) -> int:
         hint = f"write {digits}Gi for gibibytes, {digits}Mi for mebibytes"
     elif isinstance(value, str) and _SIZE.fullmatch(value.replace(" ", "")):
         hint = f"write {value.replace(' ', '')}, without blanks"
-    raise Wrong(f"expected a size such as 512Gi, 64Mi or 4G, got {quote(value)}", hint)
+    raise InvalidScalar(f"expected a size such as 512Gi, 64Mi or 4G, got {quote(value)}", hint)
 
 
 def cpu_millis(value: object) -> int:
     """`4`, `0.5` or `500m` -> thousandths of a processor."""
     match = _CPU.fullmatch(str(value)) if isinstance(value, str | int | float) and not isinstance(value, bool) else None
     if match is None:
-        raise Wrong(f"expected a number of processors such as 4, 0.5 or 500m, got {quote(value)}")
+        raise InvalidScalar(f"expected a number of processors such as 4, 0.5 or 500m, got {quote(value)}")
     return int(match.group(1)) if match.group(1) else round(float(match.group(2)) * 1_000)
 
 
@@ -98,7 +98,9 @@ def gpus(value: object) -> tuple[int, str]:
         hint = f"write {value}:1 for one of them per replica"
     elif isinstance(value, str) and _CPU.fullmatch(value):
         hint = f"write {value}, without quotes"
-    raise Wrong(f"expected a number of GPUs such as 8, or model and number such as H100:8, got {quote(value)}", hint)
+    raise InvalidScalar(
+        f"expected a number of GPUs such as 8, or model and number such as H100:8, got {quote(value)}", hint
+    )
 
 
 def gpu_request(value: object) -> tuple[int, int, str]:
@@ -113,7 +115,7 @@ def gpu_request(value: object) -> tuple[int, int, str]:
     millis = round(part * 1_000) if 0 < part < 1 else 0
     if 1 <= millis <= 999 and abs(part * 1_000 - millis) < 1e-6:
         return 1, millis, match.group(1) if match else ""
-    raise Wrong(f"expected whole GPUs, or a part of one from 0.001 to 0.999 in thousandths, got {quote(value)}")
+    raise InvalidScalar(f"expected whole GPUs, or a part of one from 0.001 to 0.999 in thousandths, got {quote(value)}")
 
 
 def _whole(value: object) -> tuple[int, int, str]:
@@ -132,7 +134,7 @@ def check_name(name: str, kind: str) -> None:
         return
     better = re.sub(r"[^a-z0-9_]+", "_", name.lower()).strip("_")[:63]
     hint = f"write {better}" if NAME.fullmatch(better) else ""
-    raise Wrong(
+    raise InvalidScalar(
         f"{quote(name)} is not a valid {kind} name: expected lower-case letters, digits and `_`, "
         "starting with a letter, at most 63 characters",
         hint,
@@ -148,22 +150,22 @@ def check_json(value: Any, depth_count: int) -> None:
         try:
             value.encode()
         except UnicodeEncodeError:
-            raise Wrong("expected valid Unicode text") from None
+            raise InvalidScalar("expected valid Unicode text") from None
     elif isinstance(value, int):
         if not -(1 << 63) <= value < 1 << 63:
-            raise Wrong("expected a whole number of at most 64 bits")
+            raise InvalidScalar("expected a whole number of at most 64 bits")
     elif isinstance(value, float):
         if not math.isfinite(value):
-            raise Wrong(f"expected a finite number, got {value}")
+            raise InvalidScalar(f"expected a finite number, got {value}")
     elif depth_count == 0:
-        raise Wrong("the value is nested too deeply")
+        raise InvalidScalar("the value is nested too deeply")
     elif isinstance(value, list | tuple):
         for child in value:
             check_json(child, depth_count - 1)
     elif isinstance(value, dict):
         for key, child in value.items():
             if not isinstance(key, str):
-                raise Wrong(f"expected text as a key, got {quote(key)}")
+                raise InvalidScalar(f"expected text as a key, got {quote(key)}")
             check_json(child, depth_count - 1)
     else:
-        raise Wrong(f"expected a JSON value, got a Python {type(value).__name__}")
+        raise InvalidScalar(f"expected a JSON value, got a Python {type(value).__name__}")

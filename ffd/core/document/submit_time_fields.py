@@ -35,7 +35,7 @@ class NotYet(Exception):
     """An expression has no value: it is wrong, or a param is not given yet."""
 
 
-class Settler:
+class SubmitTimeEvaluator:
     """Of one document. `has_expressions`: what was settled depends on the params."""
 
     def __init__(self, mapping: dict[str, Any], given: Given, faults: Faults, limits: DocumentLimits) -> None:

@@ -23,7 +23,7 @@ from ffd.core.document.interpolation import Site
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.params import Given, known_values, value_of
 from ffd.core.document.raw import RawTask
-from ffd.core.document.scalars import Wrong
+from ffd.core.document.scalars import InvalidScalar
 from ffd.core.document.subworkflow_inlining import as_cel
 from ffd.core.expr import ExprError, Scope, compile_expr, declared_type, evaluate, nearest, references, render_text
 from ffd.core.spec import JOINT, OutputType, Param, Spec, Task, Template
@@ -97,7 +97,7 @@ class Child(NamedTuple):
     later: dict[str, str]
 
 
-class Used(NamedTuple):
+class Subworkflow(NamedTuple):
     """What a task with `use` stands for. `outputs`: name -> the tasks of the workflow that declare it."""
 
     children: tuple[Child, ...]
@@ -130,7 +130,7 @@ class UseReader:
         self._values = {f"params.{name}": value for name, value in known_values(params, given, limits).items()}
         self._scope = Scope(params={param.name: declared_type(param.type) for param in params})
 
-    def read(self, task: Task, raw: RawTask, path: Path) -> Used | None:
+    def read(self, task: Task, raw: RawTask, path: Path) -> Subworkflow | None:
         """None: there are faults."""
         before = len(self.faults)
         self._check_fields(task, raw, path)
@@ -156,11 +156,11 @@ class UseReader:
             children.append(Child(prefix, spec, self._checked(spec, known, later, path), later))
             if len(self.faults) > before:
                 return None
-        return Used(tuple(children) if bindings else (), _outputs(children[0].spec), task.is_fanout)
+        return Subworkflow(tuple(children) if bindings else (), _outputs(children[0].spec), task.is_fanout)
 
     def read_all(
         self, tasks: tuple[Task, ...], raws: Mapping[str, RawTask], sites: Iterable[Site]
-    ) -> tuple[tuple[Task, ...], dict[str, Used]]:
+    ) -> tuple[tuple[Task, ...], dict[str, Subworkflow]]:
         """The tasks, those that use workflows with the outputs that others see of them; and what they use, by name."""
         used = {}
         for task in tasks:
@@ -186,7 +186,7 @@ class UseReader:
                     self.faults.add(("tasks", task.name, "gang", "topology", "with"), message)
         return tuple([replace(one, outputs=outputs[one.name]) if one.name in used else one for one in tasks]), used
 
-    def _is_wrong(self, site: Site, parent: str, what: str, used: Used) -> bool:
+    def _is_wrong(self, site: Site, parent: str, what: str, used: Subworkflow) -> bool:
         output = what.split(".")[-1 if what in ("state", "attempts") else 1]
         declared = [task.name for task in used.outputs.get(output, ())]
         message, hint = "", ""
@@ -202,7 +202,7 @@ class UseReader:
             self.faults.add(site.path, message, hint=hint, text=site.source, template=site.template, code="expression")
         return bool(message)
 
-    def check_later(self, spec: Spec, used: Mapping[str, Used]) -> None:
+    def check_later(self, spec: Spec, used: Mapping[str, Subworkflow]) -> None:
         """Has each output that is passed to a param the type of that param?"""
         scope = Scope.of_spec(spec)
         for task in spec.tasks:
@@ -394,7 +394,7 @@ class UseReader:
                 continue
             try:
                 values[param.name] = value_of(param, known, False, self.limits)
-            except Wrong as wrong:
+            except InvalidScalar as wrong:
                 if param.name in known:
                     self.faults.add(where, wrong.message, hint=wrong.hint)
         return values

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from msgspec.structs import replace
 
-from ffd.core.document.cache import is_spoilt, names_used, warn_of_need
+from ffd.core.document.cache import has_uncached_dependency, names_used, warn_of_need
 from ffd.core.document.diagnostics import Faults, quote
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.scalars import NAME
@@ -28,13 +28,13 @@ from ffd.core.expr import LIMITS, ExprError, references, renamed
 from ffd.core.spec import Need, NeedOutcome, Param, Spec, Task, Template, Text
 
 if TYPE_CHECKING:
-    from ffd.core.document.subworkflow import Child, Used
+    from ffd.core.document.subworkflow import Child, Subworkflow
 
 Rename = Callable[[str], str]
 _NAME = re.compile(r"[\w.]+")
 
 
-def with_used(spec: Spec, used: Mapping[str, Used], faults: Faults, limits: DocumentLimits) -> Spec:
+def with_used(spec: Spec, used: Mapping[str, Subworkflow], faults: Faults, limits: DocumentLimits) -> Spec:
     """`used`: by the names of the tasks that use them. Faults: what does not fit into one graph."""
     try:
         found = _with_used(spec, used, _Names(used, limits.edges_count))
@@ -50,7 +50,7 @@ def with_used(spec: Spec, used: Mapping[str, Used], faults: Faults, limits: Docu
     return found
 
 
-def _check_names(spec: Spec, used: Mapping[str, Used], faults: Faults) -> None:
+def _check_names(spec: Spec, used: Mapping[str, Subworkflow], faults: Faults) -> None:
     """Each is another one, and is a name."""
     taken = {one.name for one in (*spec.tasks, *spec.finally_tasks)}
     params = {one.name for one in spec.params}
@@ -71,7 +71,7 @@ def _check_names(spec: Spec, used: Mapping[str, Used], faults: Faults) -> None:
                 others.update(names)
 
 
-def _check_caches(found: Spec, used: Mapping[str, Used], faults: Faults) -> None:
+def _check_caches(found: Spec, used: Mapping[str, Subworkflow], faults: Faults) -> None:
     """Warn of `cache` that has no effect because of a task in another document. `check_caches` does so within one."""
     tasks = {task.name: task for task in found.tasks}
     users = {
@@ -86,12 +86,12 @@ def _check_caches(found: Spec, used: Mapping[str, Used], faults: Faults) -> None
         home = users.get(task.name)
         for need in task.needs:
             is_other = users.get(need.task) != home and not tasks[need.task].is_workflow
-            if is_other and is_spoilt(need, task, tasks):
+            if is_other and has_uncached_dependency(need, task, tasks):
                 warn_of_need(task, need, ("tasks", home[0] if home else task.name), faults)
                 break
 
 
-def _with_used(spec: Spec, used: Mapping[str, Used], names: _Names) -> Spec:
+def _with_used(spec: Spec, used: Mapping[str, Subworkflow], names: _Names) -> Spec:
     tasks: list[Task] = []
     finals: list[Task] = []
     params = list(spec.params)
@@ -115,7 +115,7 @@ def _with_used(spec: Spec, used: Mapping[str, Used], names: _Names) -> Spec:
 class _Names:
     """Turns names of one document into those of the whole graph. `needs_count`: so many needs may be added to it."""
 
-    def __init__(self, used: Mapping[str, Used], needs_count: int) -> None:
+    def __init__(self, used: Mapping[str, Subworkflow], needs_count: int) -> None:
         self._used = used
         self._limit = self._left = needs_count
 

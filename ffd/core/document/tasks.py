@@ -21,7 +21,7 @@ from ffd.core.document.interpolation import Site, TextReader
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.raw import RawCache, RawTask, Scalar
 from ffd.core.document.resources import ResourceReader
-from ffd.core.document.scalars import ENV_NAME, Wrong, check_json, check_name, duration_ms, is_file_path
+from ffd.core.document.scalars import ENV_NAME, InvalidScalar, check_json, check_name, duration_ms, is_file_path
 from ffd.core.document.volumes import read_volumes
 from ffd.core.expr import nearest, references
 from ffd.core.spec import (
@@ -201,7 +201,7 @@ class TaskReader:
         for index, value in enumerate(values):
             try:
                 check_json(value, self.limits.depth_count)
-            except Wrong as wrong:
+            except InvalidScalar as wrong:
                 self.faults.add((*path, index), wrong.message, hint=wrong.hint)
             if isinstance(value, str) and "${{" in value:
                 hint = "write the whole list as one expression: foreach: ${{ [params.a, params.b] }}"
@@ -306,7 +306,7 @@ class TaskReader:
         if value.grace is not UNSET:
             try:
                 grace_ms = duration_ms(value.grace)
-            except Wrong as wrong:
+            except InvalidScalar as wrong:
                 self.faults.add((*path, "grace"), wrong.message, hint=wrong.hint)
         return Checkpoint("" if value.path is UNSET else self.texts.text(name, value.path, (*path, "path")), grace_ms)
 
@@ -328,7 +328,7 @@ class TaskReader:
     def _check_name(self, name: str, kind: str, path: Path) -> None:
         try:
             check_name(name, kind)
-        except Wrong as wrong:
+        except InvalidScalar as wrong:
             self.faults.add(path, wrong.message, hint=wrong.hint, key=True)
 
     # --- edges --------------------------------------------------------------------------------------------------------

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ffd.core.pages import Check
-from ffd.core.quota.admission import QuotaBlock, check_gang, closed_by, hopeless
+from ffd.core.quota.admission import QuotaBlock, check_gang, closed_by, permanent_quota_block
 from ffd.core.quota.tenant_tree import Tenancy, Tenant
 from ffd.core.resources import MODEL_PREFIX, amount_text, amounts, in_units
 from ffd.core.scheduler.pending_item import Subject, some
@@ -67,7 +67,7 @@ def quota(tenancy: Tenancy, it: Subject, size: int) -> tuple[Check, QuotaBlock |
     tenant, ask = it.live.tenant, it.ask
     levels = list(_levels(tenant, it, size))
     facts = {"levels": levels} if levels else {}
-    never = hopeless(tenancy, tenant, ask, size)
+    never = permanent_quota_block(tenancy, tenant, ask, size)
     if never is not None:
         return Check(name="quota", verdict="fail", detail=f"will never run here: {never.text()}", facts=facts), None
     block = check_gang(tenancy, tenant, ask, size)

@@ -1,7 +1,7 @@
 """Why a ready item is not running: the checks of admission and placement in their order, with numbers, computed on
 demand by the functions that decide. Nothing is stored for it, and its cost does not grow with what waits.
 
-Called by `views` (ffd why) and `whatif`. What others have is told to those only who may see it (`Sight`). Never here:
+Called by `views` (ffd why) and `whatif`. What others have is told to those only who may see it (`Visibility`). Never here:
 whether it may start at all (admissible), how far a gang is from fitting (nearest), what would help (whatif).
 """
 
@@ -38,7 +38,7 @@ from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.feasibility import closed_hosts, never_fits, never_fits_open, unfit_counts
 from ffd.core.scheduler.fit_index import Models
 from ffd.core.scheduler.node_expiry import lasting_nodes, reserve_lasting
-from ffd.core.scheduler.pending_item import Sight, Subject, about_text, counted, entry_of, in_text, some
+from ffd.core.scheduler.pending_item import Subject, Visibility, about_text, counted, entry_of, in_text, some
 from ffd.core.scheduler.placement import find_places
 from ffd.core.scheduler.preemption import choose_victims, lends, may_preempt, patient_until_ms
 from ffd.core.scheduler.queue_order import Candidate, head_of, path_of
@@ -63,7 +63,7 @@ class Found(NamedTuple):
         return next((check for check in self.checks if check.name == name), None)
 
 
-def examine(state: State, it: Subject, sight: Sight, now_ms: int) -> Found:
+def examine(state: State, it: Subject, sight: Visibility, now_ms: int) -> Found:
     """All checks of a ready item, in the order in which the scheduler makes them."""
     with lasting_nodes(state, it.live, it.task, now_ms):
         return _Examination(state, it, sight, now_ms).made()
@@ -71,7 +71,7 @@ def examine(state: State, it: Subject, sight: Sight, now_ms: int) -> Found:
 
 def in_brief(state: State, it: Subject, now_ms: int) -> str:
     """The reason that `examine` finds, in a few words that anybody may read. Costs a small part of it."""
-    examination = _Examination(state, it, Sight(state, frozenset(), it.live.row.project), now_ms, is_brief=True)
+    examination = _Examination(state, it, Visibility(state, frozenset(), it.live.row.project), now_ms, is_brief=True)
     with lasting_nodes(state, it.live, it.task, now_ms):
         found = examination.made()
     check = found.check(found.reason)
@@ -93,7 +93,7 @@ class _Examination:
     """One item, looked at as a cycle would. `is_brief`: only what decides, not who is ahead, who holds what is missing,
     or when it will start."""
 
-    def __init__(self, state: State, it: Subject, sight: Sight, now_ms: int, *, is_brief: bool = False) -> None:
+    def __init__(self, state: State, it: Subject, sight: Visibility, now_ms: int, *, is_brief: bool = False) -> None:
         self.is_brief = is_brief
         self.state, self.it, self.sight, self.now_ms = state, it, sight, now_ms
         self.live, self.tenant, self.sizes = it.live, it.live.tenant, it.sizes()

@@ -19,8 +19,8 @@ from ffd.core.pages import HolderPage
 from ffd.core.scheduler.backfill import Reservation
 from ffd.core.scheduler.end_times import FOREVER_MS, end_at_ms
 from ffd.core.scheduler.feasibility import closed_hosts
-from ffd.core.scheduler.fit_index import Ints, Models, Rooms, finder_of
-from ffd.core.scheduler.pending_item import Sight, Subject, ask_text, some
+from ffd.core.scheduler.fit_index import FitVectors, Ints, Models, finder_of
+from ffd.core.scheduler.pending_item import Subject, Visibility, ask_text, some
 from ffd.core.scheduler.placement import ANY, COMPACT, has_room
 from ffd.core.spec import Resources
 from ffd.core.state.apply import State
@@ -72,7 +72,7 @@ def gang_words(it: Subject, size: int) -> str:
     return f"{size} x ({ask_text(it.ask)})" if size > 1 else ask_text(it.ask)
 
 
-def _best_domain(rooms: Rooms, word: str, domains: frozenset[str], hosts: Ints) -> tuple[str, Ints]:
+def _best_domain(rooms: FitVectors, word: str, domains: frozenset[str], hosts: Ints) -> tuple[str, Ints]:
     """Where most replicas fit, in words and as nodes; everywhere when the topology does not matter."""
     if word in (ANY, COMPACT) or not hosts.size:
         return "", hosts
@@ -94,7 +94,7 @@ def _best_domain(rooms: Rooms, word: str, domains: frozenset[str], hosts: Ints) 
 
 
 def _missing(
-    state: State, rooms: Rooms, size: int, replicas: int, there: Ints, facts: dict[str, object]
+    state: State, rooms: FitVectors, size: int, replicas: int, there: Ints, facts: dict[str, object]
 ) -> Iterator[str]:
     """What the rest of the gang asks for, and what is idle and of no use to it."""
     ask = rooms.ask
@@ -112,7 +112,7 @@ def _missing(
         yield f"{idle / 1000:g} {'GPU is' if idle == 1000 else 'GPUs are'} free, but too few on each node"
 
 
-def _closest(state: State, rooms: Rooms, there: Ints) -> NodeSpace | None:
+def _closest(state: State, rooms: FitVectors, there: Ints) -> NodeSpace | None:
     """The node without room that lacks least: of those with most free GPUs (else cpu) the first."""
     full = there[rooms.room[there] == 0]
     if not full.size:
@@ -159,7 +159,7 @@ def _shortages(one: NodeSpace, ask: Resources) -> Iterator[tuple[float, float, s
 # ----------------------------------------------------------------------------------------------------------- holders
 
 
-def holders_on(state: State, nodes: Ints, sight: Sight, now_ms: int) -> tuple[HolderPage, ...]:
+def holders_on(state: State, nodes: Ints, sight: Visibility, now_ms: int) -> tuple[HolderPage, ...]:
     """Who holds room on these nodes (by index), the first to end first; some of them."""
     wanted = {state.space.order[index].node.name for index in nodes.tolist()}  # only asked
     looked = islice(state.reserved(), HOLDERS_LOOKED_COUNT)
@@ -180,12 +180,12 @@ def is_kept(state: State, reservation: Reservation, now_ms: int) -> bool:
         return has_room(state.space, reservation.ask, counts) or len(state.holders) > HOLDERS_LOOKED_COUNT
 
 
-def holders_for(state: State, reservation: Reservation, sight: Sight, now_ms: int) -> tuple[HolderPage, ...]:
+def holders_for(state: State, reservation: Reservation, sight: Visibility, now_ms: int) -> tuple[HolderPage, ...]:
     """Whose end a reservation waits for."""
     return holder_pages(state, [who for who in reservation.counts_on if state.is_live(who)], sight, now_ms)
 
 
-def holder_pages(state: State, attempts: list[AttemptId], sight: Sight, now_ms: int) -> tuple[HolderPage, ...]:
+def holder_pages(state: State, attempts: list[AttemptId], sight: Visibility, now_ms: int) -> tuple[HolderPage, ...]:
     """The first to end first; what the reader may not see as one at the end."""
     ends = sorted((end_at_ms(state, who, now_ms), order, who) for order, who in enumerate(attempts))
     own = [(at_ms, who) for at_ms, _, who in ends if sight.project(state.workflows[who.workflow].row.project)]

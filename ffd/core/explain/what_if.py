@@ -35,12 +35,12 @@ from ffd.core.resources import BYTES, COUNTS, RESOURCES, amount_of
 from ffd.core.scheduler.backfill import followed_domains, fulfil, promise
 from ffd.core.scheduler.cycle import Cycle
 from ffd.core.scheduler.end_times import FOREVER_MS
-from ffd.core.scheduler.pending_item import Sight, Subject
+from ffd.core.scheduler.pending_item import Subject, Visibility
 from ffd.core.scheduler.placement import ANY, find_places
 from ffd.core.scheduler.proposal import Proposal
 from ffd.core.spec import Task
 from ffd.core.state.apply import State
-from ffd.core.state.dry_run import Rehearsal
+from ffd.core.state.dry_run import DryRun
 from ffd.errors import Refusal
 
 CHANGES_MOST_COUNT = 16  # in one question
@@ -72,9 +72,9 @@ class _TooMuchError(Exception):
     """More comes first than is played through."""
 
 
-def try_changes(state: State, it: Subject, changes: Changes, sight: Sight, now_ms: int) -> WhatIfPage:
+def try_changes(state: State, it: Subject, changes: Changes, sight: Visibility, now_ms: int) -> WhatIfPage:
     """What a cycle would do if all of this were so."""
-    with Rehearsal(state) as rehearsal:
+    with DryRun(state) as rehearsal:
         try:
             changed = _apply(rehearsal, it, changes)
             started = _start(rehearsal, changed, changes, now_ms)
@@ -92,7 +92,7 @@ def try_changes(state: State, it: Subject, changes: Changes, sight: Sight, now_m
     )  # fmt: skip
 
 
-def _start(rehearsal: Rehearsal, it: Subject, changes: Changes, now_ms: int) -> WhatIfPage | None:
+def _start(rehearsal: DryRun, it: Subject, changes: Changes, now_ms: int) -> WhatIfPage | None:
     """Where a cycle would start it; None when it would not."""
     proposal = _play(rehearsal, it, now_ms)
     if proposal is None or proposal.victims:
@@ -102,7 +102,7 @@ def _start(rehearsal: Rehearsal, it: Subject, changes: Changes, now_ms: int) -> 
     return WhatIfPage(changes=changes.texts, outcome="starts", nodes=nodes, detail=detail)
 
 
-def _apply(rehearsal: Rehearsal, it: Subject, changes: Changes) -> Subject:
+def _apply(rehearsal: DryRun, it: Subject, changes: Changes) -> Subject:
     """Take all of it to be so. Returns the item as it then is."""
     state, live = rehearsal.state, it.live
     for name in changes.uncordon:
@@ -134,7 +134,7 @@ def _raise_quotas(state: State, level: Tenant, more: dict[str, int]) -> None:
         state.tenancy.suppose(level, replace(level.row, quotas=quotas))
 
 
-def _play(rehearsal: Rehearsal, it: Subject, now_ms: int) -> Proposal | None:
+def _play(rehearsal: DryRun, it: Subject, now_ms: int) -> Proposal | None:
     """Cycles as `step` runs them, until one proposes this item; None when none does."""
     state, admitted_count = rehearsal.state, 0
     for _ in range(ADMISSIONS_MOST_COUNT):
@@ -274,7 +274,7 @@ def helpful(state: State, it: Subject, found: Found, now_ms: int) -> tuple[WhatI
             continue
         changes = parse_changes(state, it, texts)
         page = None
-        with Rehearsal(state) as rehearsal, suppress(_TooMuchError):
+        with DryRun(state) as rehearsal, suppress(_TooMuchError):
             page = _start(rehearsal, _apply(rehearsal, it, changes), changes, now_ms)
         if page is not None:
             pages.append(page)

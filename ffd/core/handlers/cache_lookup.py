@@ -15,19 +15,19 @@ from typing import Final
 import msgspec
 
 from ffd.core import events as ev
-from ffd.core.cache.cache_key import deed_of, key_of, with_inputs
+from ffd.core.cache.cache_key import item_cache_key, task_fingerprint, with_inputs
 from ffd.core.cache.result_cache import EACH_PATH, paths_of
 from ffd.core.document.cache import makes_files
-from ffd.core.handlers.step_context import Work
+from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import AttemptId, Origin, Result
-from ffd.core.queue.deferred_work import Unfinished
+from ffd.core.queue.deferred_work import DeferredWork
 from ffd.core.spec import Task
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
-BYTES_OF_A_UNIT: Final = 8 << 10  # of `Work.room`: outputs that are copied as quickly as one item is settled
+BYTES_OF_A_UNIT: Final = 8 << 10  # of `StepContext.room`: outputs that are copied as quickly as one item is settled
 
 
-def look_up(work: Work, live: LiveWorkflow, left: Unfinished) -> None:
+def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
     """The next ready items of which a result may be known."""
     name, numbers = left.recall.popleft()
     task = live.tasks[name]
@@ -49,13 +49,13 @@ def look_up(work: Work, live: LiveWorkflow, left: Unfinished) -> None:
         work.state.enter_queue(live, name, unknown)
 
 
-def _known(work: Work, live: LiveWorkflow, task: LiveTask, number: int) -> Result | None:
+def _known(work: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> Result | None:
     """Its result, if there is one that is not too old."""
     spec, results = task.vertex.spec, work.state.results
     if not len(results) or spec.cache is None:
         return None
-    deed = deed_of(live, task)
-    key = key_of(live, deed, spec.name, number, work.contents.setdefault((live.row.id, spec.name), {}))
+    deed = task_fingerprint(live, task)
+    key = item_cache_key(live, deed, spec.name, number, work.contents.setdefault((live.row.id, spec.name), {}))
     found = results.find(key) or results.find(with_inputs(live, deed, spec.name, number, key))
     if found is None:
         return None
@@ -78,14 +78,14 @@ def _is_lost(live: LiveWorkflow, spec: Task, result: Result) -> bool:
     return any(not at_ms or int(at_ms) > result.origin.ended_at_ms for at_ms in lost)
 
 
-def keep(work: Work, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
+def keep(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
     """The result of an item that ran and succeeded, unless it lacks an output: that may have been bad luck."""
     spec, item, limits = task.vertex.spec, task.items[attempt.item], work.state.limits
     outputs = item.outputs or {}
     if any(name not in outputs for name in spec.outputs):
         return
-    deed = deed_of(live, task)
-    key = key_of(live, deed, spec.name, attempt.item, work.contents.setdefault((live.row.id, spec.name), {}))
+    deed = task_fingerprint(live, task)
+    key = item_cache_key(live, deed, spec.name, attempt.item, work.contents.setdefault((live.row.id, spec.name), {}))
     if item.has_inputs:
         key = with_inputs(live, deed, spec.name, attempt.item, key)
     origin = Origin(attempt.workflow, live.handle, attempt.task, attempt.item, attempt.attempt, work.now_ms)

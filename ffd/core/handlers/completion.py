@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from ffd.core import events as ev
 from ffd.core.expr import ExprError, Meter
 from ffd.core.handlers.cache_lookup import keep, look_up
-from ffd.core.handlers.step_context import Work
+from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import (
     DOOMED_CAUSES,
     INFRASTRUCTURE_CAUSES,
@@ -33,16 +33,18 @@ from ffd.core.workflow.outcomes import BLOCKS
 
 LOOSE = frozenset({"ready", "backoff", "launching", "running"})  # states of items that are to be settled or stopped
 REGISTRY_PAUSE_MS = 60_000  # before an image is pulled again, unless `max_backoff` is less
-ITEMS_OF_A_UNIT = 20  # of `Work.room`: so many untouched items open, or enter the queue, as quickly as one task does
+ITEMS_OF_A_UNIT = (
+    20  # of `StepContext.room`: so many untouched items open, or enter the queue, as quickly as one task does
+)
 
 
-def start_workflow(work: Work, event: ev.WorkflowStarted) -> None:
+def start_workflow(work: StepContext, event: ev.WorkflowStarted) -> None:
     """Open what needs nothing."""
     live = work.state.workflows[event.workflow]
     _judge_all(work, live, live.dag.roots(live.dag.main_names))
 
 
-def reopen_workflow(work: Work, event: ev.WorkflowReopened) -> None:
+def reopen_workflow(work: StepContext, event: ev.WorkflowReopened) -> None:
     """A new round: open what needs nothing that is still to come."""
     live = work.state.workflows[event.workflow]
     for name in event.asks:
@@ -51,7 +53,7 @@ def reopen_workflow(work: Work, event: ev.WorkflowReopened) -> None:
     _end_if_settled(work, live)
 
 
-def go_on(work: Work) -> None:
+def resume_deferred_work(work: StepContext) -> None:
     """What earlier steps had no room for, as far as there is room now. Large workflows take turns."""
     state = work.state
     for workflow in tuple(state.unfinished):
@@ -74,7 +76,7 @@ def go_on(work: Work) -> None:
         state.end_turn(workflow)
 
 
-def _make_ready(work: Work, live: LiveWorkflow, name: str, first: int) -> None:
+def _make_ready(work: StepContext, live: LiveWorkflow, name: str, first: int) -> None:
     """A retry comes to items of this task, from this one on."""
     task = live.tasks[name]
     for number in range(first, len(task.items)):
@@ -87,7 +89,7 @@ def _make_ready(work: Work, live: LiveWorkflow, name: str, first: int) -> None:
             work.emit(ev.ItemReady(AttemptId(live.row.id, name, number, item.number)))
 
 
-def open_task(work: Work, live: LiveWorkflow, name: str) -> None:
+def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
     """Its needs are settled as asked: evaluate `when` and the fan-out, once; the results are in the events. One that a
     person must approve waits for that, unless there is nothing to run."""
     workflow, spec = live.row.id, live.dag.tasks[name]
@@ -112,7 +114,7 @@ def open_task(work: Work, live: LiveWorkflow, name: str) -> None:
         work.emit(ev.TaskEnded(workflow, name, "succeeded", None))
 
 
-def task_approved(work: Work, event: ev.TaskApproved) -> None:
+def task_approved(work: StepContext, event: ev.TaskApproved) -> None:
     """It opens. A retried one that keeps what succeeded of it has its items already."""
     live = work.state.workflows[event.workflow]
     items = live.tasks[event.task].items
@@ -122,7 +124,7 @@ def task_approved(work: Work, event: ev.TaskApproved) -> None:
         open_task(work, live, event.task)
 
 
-def _room_for_items(work: Work) -> dict[str, int]:
+def _room_for_items(work: StepContext) -> dict[str, int]:
     """How many items one more task may have, by the name of the limit."""
     state, limits = work.state, work.state.limits
     return {
@@ -134,7 +136,7 @@ def _room_for_items(work: Work) -> dict[str, int]:
 # ---------------------------------------------------------------------------------------------------- items
 
 
-def attempt_ended(work: Work, event: ev.AttemptEnded) -> None:
+def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
     """Nothing of the attempt lives any more: its item succeeds, fails, is cancelled, or will be retried."""
     attempt, cause = event.attempt, event.cause
     if event.outcome != "failed" or cause is None:
@@ -199,7 +201,7 @@ def backoff_ms(retry: Retry, failures: int, attempt: AttemptId) -> int:
     return max(0, round(delay * (1 + retry.jitter * (2 * chance - 1))))
 
 
-def item_ended(work: Work, event: ev.ItemEnded) -> None:
+def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
     """Fail fast on the first failure that counts; settle the task with its last item."""
     attempt = event.attempt
     live = work.state.workflows[attempt.workflow]
@@ -221,7 +223,7 @@ def _task_result(task: LiveTask) -> tuple[Outcome, Cause | None]:
     return "succeeded", None
 
 
-def _fail_fast(work: Work, live: LiveWorkflow, task: str) -> None:
+def _fail_fast(work: StepContext, live: LiveWorkflow, task: str) -> None:
     """The first failure that is not excused settles what the workflow ends as, if there is anything left to stop."""
     cause = live.tasks[task].row.cause
     if cause is None or live.row.verdict or not live.main_left:
@@ -233,7 +235,7 @@ def _fail_fast(work: Work, live: LiveWorkflow, task: str) -> None:
 # ------------------------------------------------------------------------------------------ tasks and workflows
 
 
-def task_ended(work: Work, event: ev.TaskEnded) -> None:
+def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
     """Open or skip the children; end the workflow with its last task."""
     live = work.state.workflows[event.workflow]
     if event.state == "failed" and not live.is_finally(event.task):
@@ -251,7 +253,7 @@ def task_ended(work: Work, event: ev.TaskEnded) -> None:
     _end_if_settled(work, live)
 
 
-def _judge_all(work: Work, live: LiveWorkflow, names: Sequence[str]) -> None:
+def _judge_all(work: StepContext, live: LiveWorkflow, names: Sequence[str]) -> None:
     """Each by itself, in order; as many as there is room for."""
     for position, name in enumerate(names):
         if work.room <= 0:
@@ -260,7 +262,7 @@ def _judge_all(work: Work, live: LiveWorkflow, names: Sequence[str]) -> None:
         _judge(work, live, name, live.dag.tasks[name].needs)
 
 
-def _judge(work: Work, live: LiveWorkflow, name: str, needs: Sequence[Need]) -> None:
+def _judge(work: StepContext, live: LiveWorkflow, name: str, needs: Sequence[Need]) -> None:
     """A waiting task: open it when every need is met, skip it when one can no longer be (semantics rule 1). Only
     `needs` are looked at for the latter: those that may have been settled since it was judged last. Without room in
     this step it is judged in a later one."""
@@ -292,7 +294,7 @@ def _is_blocked(live: LiveWorkflow, name: str) -> bool:
     return vertex.hears_all and any(live.tasks[need.task].end in BLOCKS for need in vertex.spec.needs)
 
 
-def doom(work: Work, event: ev.WorkflowDoomed) -> None:
+def abort_workflow(work: StepContext, event: ev.WorkflowDoomed) -> None:
     """Nothing of the main DAG starts any more, and what runs is stopped; with `skip_finally` finally tasks likewise.
     Of a large workflow, too, what runs is stopped first."""
     live = work.state.workflows[event.workflow]
@@ -306,7 +308,7 @@ def doom(work: Work, event: ev.WorkflowDoomed) -> None:
     _end_if_settled(work, live)
 
 
-def _settle_doomed(work: Work, live: LiveWorkflow, first: int, first_item: int) -> None:
+def _settle_doomed(work: StepContext, live: LiveWorkflow, first: int, first_item: int) -> None:
     """Settle or stop what is left of a doomed workflow, from this item of this task on, as far as there is room."""
     row, names, left = live.row, live.dag.names, work.state.unfinished.get(live.row.id)
     if left is not None and left.again:  # a retry first comes to all that it was to run again
@@ -341,7 +343,7 @@ def _doom_cause(cause: Cause) -> Cause:
     return Cause(kind, first + cause.message, task=cause.task)
 
 
-def _stop_item(work: Work, attempt: AttemptId, item: Item, cause: Cause) -> None:
+def _stop_item(work: StepContext, attempt: AttemptId, item: Item, cause: Cause) -> None:
     if item.state in ("ready", "backoff"):
         work.emit(ev.ItemEnded(attempt, "cancelled", cause))
     elif item.state in ("launching", "running"):
@@ -349,7 +351,7 @@ def _stop_item(work: Work, attempt: AttemptId, item: Item, cause: Cause) -> None
         work.emit(ev.AttemptStopping(attempt, cause, work.stop_grace_ms(task)))
 
 
-def _end_if_settled(work: Work, live: LiveWorkflow) -> None:
+def _end_if_settled(work: StepContext, live: LiveWorkflow) -> None:
     row = live.row
     if live.main_left or row.state in TERMINAL:
         return
@@ -360,12 +362,12 @@ def _end_if_settled(work: Work, live: LiveWorkflow) -> None:
         work.emit(ev.WorkflowEnded(row.id, state, cause))
 
 
-def forget(work: Work, event: ev.WorkflowEnded) -> None:
+def forget(work: StepContext, event: ev.WorkflowEnded) -> None:
     """It leaves memory only now: events before this one in the queue still speak of it."""
     work.emit(ev.WorkflowForgotten(event.workflow))
 
 
-def finalize(work: Work, event: ev.WorkflowFinalizing) -> None:
+def finalize(work: StepContext, event: ev.WorkflowFinalizing) -> None:
     """The main DAG is settled: the finally tasks may open; without any, the workflow ends."""
     live = work.state.workflows[event.workflow]
     _judge_all(work, live, live.dag.finally_names)

@@ -23,17 +23,17 @@ from ffd.core.events import (
 )
 from ffd.core.handlers.approval import refuse
 from ffd.core.handlers.preconditions import key_scope, refuse_by_tenant, refuse_if_full, refuse_reuse
-from ffd.core.handlers.step_context import Work
+from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Cause
 from ffd.core.state.apply import State
 from ffd.core.state.reload import load_ended
 from ffd.core.workflow.live import WRONG, LiveWorkflow
-from ffd.core.workflow.retry_plan import not_ended, what_runs_again, would_lose
-from ffd.core.workflow.spec_diff import mend
+from ffd.core.workflow.retry_plan import discarded_results_error, not_ended, plan_retry
+from ffd.core.workflow.spec_diff import diff_spec
 from ffd.errors import Refusal, Unavailable
 
 
-def cancel(work: Work, command: Cancel) -> None:
+def cancel(work: StepContext, command: Cancel) -> None:
     """Final (S16). Again with `now` on a cancelled, still finishing workflow skips its finally tasks; again on one that
     was suspended since lets them go on."""
     live = _open(work, command, command.workflow)
@@ -47,7 +47,7 @@ def cancel(work: Work, command: Cancel) -> None:
     _done(work, command, live)
 
 
-def suspend(work: Work, command: Suspend) -> None:
+def suspend(work: StepContext, command: Suspend) -> None:
     live = _open(work, command, command.workflow)
     if live is None:
         return
@@ -56,7 +56,7 @@ def suspend(work: Work, command: Suspend) -> None:
     _done(work, command, live)
 
 
-def resume(work: Work, command: Resume) -> None:
+def resume(work: StepContext, command: Resume) -> None:
     live = _open(work, command, command.workflow)
     if live is None:
         return
@@ -66,7 +66,7 @@ def resume(work: Work, command: Resume) -> None:
     _done(work, command, live)
 
 
-def set_priority(work: Work, command: SetPriority) -> None:
+def set_priority(work: StepContext, command: SetPriority) -> None:
     if not 0 <= command.priority <= 1000:
         work.answer(Refusal(f"priority is {command.priority}, expected 0 to 1000", field="priority"))
         return
@@ -78,7 +78,7 @@ def set_priority(work: Work, command: SetPriority) -> None:
     _done(work, command, live)
 
 
-def approve(work: Work, command: Approve) -> None:
+def approve(work: StepContext, command: Approve) -> None:
     """Of a task that waits for it; saying the same again changes nothing."""
     live = _open(work, command, command.workflow)
     if live is None:
@@ -97,7 +97,7 @@ def approve(work: Work, command: Approve) -> None:
     _done(work, command, live)
 
 
-def retry(work: Work, command: Retry) -> None:
+def retry(work: StepContext, command: Retry) -> None:
     """A new round of an ended workflow: what went wrong and all behind it runs again, as new attempts (`again`)."""
     state = work.state
     if _answered_before(work, command, command.workflow):
@@ -119,10 +119,10 @@ def retry(work: Work, command: Retry) -> None:
         return
     live = state.take_over(row.id, loaded)
     try:
-        mended = mend(live, command.mended, command.given) if command.mended else None
-        again = what_runs_again(live, mended)
+        mended = diff_spec(live, command.mended, command.given) if command.mended else None
+        again = plan_retry(live, mended)
         if again.lost and not command.may_lose:
-            raise would_lose(row, again.lost)
+            raise discarded_results_error(row, again.lost)
     except Refusal as refusal:
         state.let_go(row.id)
         work.answer(refusal)
@@ -174,7 +174,7 @@ def _first_items(
     return tuple(items), tuple(later)
 
 
-def _open(work: Work, command: AnyCommand, workflow: int) -> LiveWorkflow | None:
+def _open(work: StepContext, command: AnyCommand, workflow: int) -> LiveWorkflow | None:
     """The live workflow a command speaks of; None when it has been answered already (repeated key, unknown, ended)."""
     if _answered_before(work, command, workflow):
         return None
@@ -184,7 +184,7 @@ def _open(work: Work, command: AnyCommand, workflow: int) -> LiveWorkflow | None
     return live
 
 
-def _answered_before(work: Work, command: AnyCommand, workflow: int) -> bool:
+def _answered_before(work: StepContext, command: AnyCommand, workflow: int) -> bool:
     scope = key_scope(command)
     if scope not in work.state.keys:
         return False
@@ -194,7 +194,7 @@ def _answered_before(work: Work, command: AnyCommand, workflow: int) -> bool:
     return True
 
 
-def _done(work: Work, command: AnyCommand, live: LiveWorkflow) -> None:
+def _done(work: StepContext, command: AnyCommand, live: LiveWorkflow) -> None:
     scope = key_scope(command)
     if scope:
         work.emit(KeyRemembered(scope, command.payload_digest, live.row.id))

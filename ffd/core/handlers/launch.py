@@ -10,8 +10,8 @@ from ffd.core import events as ev
 from ffd.core.cache.cache_key import texts_of
 from ffd.core.cluster.node_health import longest_ms, quarantine_timer
 from ffd.core.expr import ExprError
-from ffd.core.handlers.queue_timeouts import judge_all, judge_workflow, watch_all
-from ffd.core.handlers.step_context import Work
+from ffd.core.handlers.queue_timeouts import judge_workflow, recheck_feasibility, watch_all
+from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Attempt, AttemptId, Cause, Item, Timer
 from ffd.core.reports import Recovered
 from ffd.core.spec import Retry, Task
@@ -22,7 +22,7 @@ LOST_COUNT = 1_000_000_000  # more workflows than lost commits can have held
 LOST_HANDLES_COUNT = 1_000  # the same of one name, as far as people are concerned
 
 
-def begin(work: Work, event: ev.ItemAdmitted) -> None:
+def begin(work: StepContext, event: ev.ItemAdmitted) -> None:
     """Evaluate what the attempt needs; an expression that cannot be evaluated fails it before anything starts."""
     try:
         order = make_order(work, event.attempt)
@@ -34,7 +34,7 @@ def begin(work: Work, event: ev.ItemAdmitted) -> None:
     work.emit(ev.AttemptLaunching(event.attempt))
 
 
-def start(work: Work, event: ev.AttemptLaunching) -> None:
+def start(work: StepContext, event: ev.AttemptLaunching) -> None:
     """Effects of a launch: the order, and its timers."""
     work.effect(work.orders.pop(event.attempt))
     task = _if_timed(work, event.attempt)
@@ -46,14 +46,14 @@ def start(work: Work, event: ev.AttemptLaunching) -> None:
         work.effect(effects.SetTimer(Timer("start", event.attempt), work.now_ms + task.timeouts.start_ms))
 
 
-def watch_run(work: Work, event: ev.AttemptRunning) -> None:
+def watch_run(work: StepContext, event: ev.AttemptRunning) -> None:
     """Timers of a running attempt."""
     task = _if_timed(work, event.attempt)
     if task is not None:
         _run_timers(work, event.attempt, task, work.now_ms)
 
 
-def _if_timed(work: Work, attempt: AttemptId) -> Task | None:
+def _if_timed(work: StepContext, attempt: AttemptId) -> Task | None:
     """The task of this attempt; None when no timer of it can be set: of most tasks none can."""
     found = work.state.find(attempt)
     assert found is not None, attempt.label()
@@ -61,7 +61,7 @@ def _if_timed(work: Work, attempt: AttemptId) -> Task | None:
     return vertex.spec if vertex.is_timed else None
 
 
-def stop(work: Work, event: ev.AttemptStopping) -> None:
+def stop(work: StepContext, event: ev.AttemptStopping) -> None:
     found = work.state.current(event.attempt)
     if found is not None:
         live, _, _, running = found
@@ -69,22 +69,22 @@ def stop(work: Work, event: ev.AttemptStopping) -> None:
         work.effect(stop)
 
 
-def settle(work: Work, event: ev.AttemptEnded) -> None:
+def settle(work: StepContext, event: ev.AttemptEnded) -> None:
     task = _if_timed(work, event.attempt)
     if task is not None and (task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts.idle_ms):
         work.effect(effects.ClearTimers(event.attempt))
     work.effect(effects.Settled(event.attempt))
 
 
-def wait_backoff(work: Work, event: ev.ItemBackedOff) -> None:
+def wait_backoff(work: StepContext, event: ev.ItemBackedOff) -> None:
     work.effect(effects.SetTimer(Timer("backoff", event.attempt), event.retry_at_ms))
 
 
-def watch_workflow(work: Work, event: ev.WorkflowStarted) -> None:
+def watch_workflow(work: StepContext, event: ev.WorkflowStarted) -> None:
     _workflow_timer(work, work.state.workflows[event.workflow])
 
 
-def watch_reopened(work: Work, event: ev.WorkflowReopened) -> None:
+def watch_reopened(work: StepContext, event: ev.WorkflowReopened) -> None:
     """A new round: its time-out, and the waiting timers of items that are ready again."""
     live = work.state.workflows[event.workflow]
     _workflow_timer(work, live)
@@ -92,14 +92,14 @@ def watch_reopened(work: Work, event: ev.WorkflowReopened) -> None:
     watch_all(work, live)
 
 
-def forget(work: Work, event: ev.WorkflowForgotten) -> None:
+def forget(work: StepContext, event: ev.WorkflowForgotten) -> None:
     work.effect(effects.Forget(event.workflow))
 
 
 # ---------------------------------------------------------------------------------------------------- the order
 
 
-def make_order(work: Work, attempt: AttemptId) -> effects.Launch:
+def make_order(work: StepContext, attempt: AttemptId) -> effects.Launch:
     """Everything a runtime must know to start the attempt. Deterministic: the same rows give the same order again.
     Raises ExprError."""
     found = work.state.current(attempt)
@@ -137,7 +137,7 @@ def make_order(work: Work, attempt: AttemptId) -> effects.Launch:
     )
 
 
-def _make_inquiry(work: Work, attempt: AttemptId) -> effects.Launch:
+def _make_inquiry(work: StepContext, attempt: AttemptId) -> effects.Launch:
     """An order to start nothing and report each replica as it is. Evaluates nothing: what runs was ordered before."""
     found = work.state.current(attempt)
     assert found is not None
@@ -161,7 +161,7 @@ def _make_inquiry(work: Work, attempt: AttemptId) -> effects.Launch:
 # ----------------------------------------------------------------------------------------------------- restart
 
 
-def recovered(work: Work, report: Recovered) -> None:
+def recovered(work: StepContext, report: Recovered) -> None:
     """First input of a reign: say again whatever must be true outside. Every effect is idempotent, so saying too much
     does no harm; what lives without a committed attempt is stopped (S4). What an earlier version stored otherwise is
     stored anew (`core.storage_format`)."""
@@ -170,7 +170,7 @@ def recovered(work: Work, report: Recovered) -> None:
     for attempt, running, live in work.state.reserved():
         item = live.tasks[attempt.task].items[attempt.item]
         _say_again(work, attempt, item, running, live)
-    judge_all(work, report)
+    recheck_feasibility(work, report)
     for live in work.state.workflows.values():
         _workflow_timer(work, live)
         _wait_backoffs(work, live)
@@ -192,7 +192,7 @@ def recovered(work: Work, report: Recovered) -> None:
         work.emit(ev.NumbersSkipped(next_workflow, first_number))
 
 
-def _wait_backoffs(work: Work, live: LiveWorkflow) -> None:
+def _wait_backoffs(work: StepContext, live: LiveWorkflow) -> None:
     for name, task in live.tasks.items():
         for number, item in enumerate(task.items):
             if item.state == "backoff":
@@ -201,7 +201,7 @@ def _wait_backoffs(work: Work, live: LiveWorkflow) -> None:
                 work.effect(effects.SetTimer(Timer("backoff", attempt), min(item.retry_at_ms, latest_at_ms)))
 
 
-def _say_again(work: Work, attempt: AttemptId, item: Item, running: Attempt, live: LiveWorkflow) -> None:
+def _say_again(work: StepContext, attempt: AttemptId, item: Item, running: Attempt, live: LiveWorkflow) -> None:
     task = live.dag.tasks[attempt.task]
     if item.state == "launching":
         _launch_again(work, attempt, item, task)
@@ -214,7 +214,7 @@ def _say_again(work: Work, attempt: AttemptId, item: Item, running: Attempt, liv
         work.effect(effects.Stop(attempt, len(running.places), running.stop_grace_ms, cause, project))
 
 
-def _launch_again(work: Work, attempt: AttemptId, item: Item, task: Task) -> None:
+def _launch_again(work: StepContext, attempt: AttemptId, item: Item, task: Task) -> None:
     """The order may never have left. One that can no longer be made (an upgrade changed what is allowed) is stopped:
     one bad object must not keep the daemon from starting."""
     try:
@@ -226,20 +226,20 @@ def _launch_again(work: Work, attempt: AttemptId, item: Item, task: Task) -> Non
         _set_timer(work, Timer("start", attempt), item.since_at_ms, task.timeouts.start_ms)
 
 
-def _workflow_timer(work: Work, live: LiveWorkflow) -> None:
+def _workflow_timer(work: StepContext, live: LiveWorkflow) -> None:
     if live.dag.spec.timeout_ms:
         timer = Timer("workflow", AttemptId(live.row.id, "", -1, 0))
         _set_timer(work, timer, live.row.started_at_ms, live.dag.spec.timeout_ms)
 
 
-def _run_timers(work: Work, attempt: AttemptId, task: Task, since_at_ms: int) -> None:
+def _run_timers(work: StepContext, attempt: AttemptId, task: Task, since_at_ms: int) -> None:
     if task.timeouts.run_ms:
         _set_timer(work, Timer("run", attempt), since_at_ms, task.timeouts.run_ms)
     if task.timeouts.idle_ms:
         _set_timer(work, Timer("idle", attempt), since_at_ms, task.timeouts.idle_ms)
 
 
-def _set_timer(work: Work, timer: Timer, since_at_ms: int, after_ms: int) -> None:
+def _set_timer(work: StepContext, timer: Timer, since_at_ms: int, after_ms: int) -> None:
     """A start that lies ahead of now was stored under a clock that has been set back since: count from now then."""
     work.effect(effects.SetTimer(timer, min(since_at_ms, work.now_ms) + after_ms))
 

@@ -19,7 +19,7 @@ from ffd.core.cluster.node_health import UNMARKED, failures_text, quarantine_ms,
 from ffd.core.commands import Cordon, Drain, NodesMarked, OfNodes, Uncordon
 from ffd.core.event_text import duration_text
 from ffd.core.handlers.preconditions import key_scope, refuse_reuse
-from ffd.core.handlers.step_context import Work
+from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Attempt, AttemptId, Cause
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
@@ -28,7 +28,7 @@ from ffd.errors import Refusal
 WHY_CHARS = 500
 
 
-def cordon(work: Work, command: Cordon) -> None:
+def cordon(work: StepContext, command: Cordon) -> None:
     names = _begin(work, command, command.why)
     for name in names:
         mark = work.state.health.mark(name)
@@ -37,7 +37,7 @@ def cordon(work: Work, command: Cordon) -> None:
     _done(work, command, names)
 
 
-def uncordon(work: Work, command: Uncordon) -> None:
+def uncordon(work: StepContext, command: Uncordon) -> None:
     names = _begin(work, command)
     for name in names:
         if work.state.health.mark(name) != UNMARKED:
@@ -45,7 +45,7 @@ def uncordon(work: Work, command: Uncordon) -> None:
     _done(work, command, names)
 
 
-def drain(work: Work, command: Drain) -> None:
+def drain(work: StepContext, command: Drain) -> None:
     names = _begin(work, command, command.why)
     for name in names:
         mark = work.state.health.mark(name)
@@ -101,7 +101,7 @@ def select(state: State, nodes: Iterable[str], labels: Mapping[str, str]) -> tup
     return tuple(sorted(found))
 
 
-def _begin(work: Work, command: OfNodes, why: str = "") -> tuple[str, ...]:
+def _begin(work: StepContext, command: OfNodes, why: str = "") -> tuple[str, ...]:
     """The nodes a command speaks of; none when it has been answered: refused, or its key was used before."""
     if len(why) > WHY_CHARS:
         work.answer(Refusal(f"`why` has {len(why)} characters, at most {WHY_CHARS}", code="limit", field="why"))
@@ -118,7 +118,7 @@ def _begin(work: Work, command: OfNodes, why: str = "") -> tuple[str, ...]:
     return names
 
 
-def _done(work: Work, command: OfNodes, names: tuple[str, ...]) -> None:
+def _done(work: StepContext, command: OfNodes, names: tuple[str, ...]) -> None:
     if not names:
         return
     scope = key_scope(command)
@@ -127,7 +127,7 @@ def _done(work: Work, command: OfNodes, names: tuple[str, ...]) -> None:
     work.answer(_marked(work, command, names))
 
 
-def _marked(work: Work, command: OfNodes, names: tuple[str, ...], is_again: bool = False) -> NodesMarked:
+def _marked(work: StepContext, command: OfNodes, names: tuple[str, ...], is_again: bool = False) -> NodesMarked:
     nodes = frozenset(names)
     stopping = sum(
         running.stop_cause is not None and any(place.node in nodes for place in running.places)
@@ -140,7 +140,7 @@ def _marked(work: Work, command: OfNodes, names: tuple[str, ...], is_again: bool
 # -------------------------------------------------------------------------------------------------------- quarantine
 
 
-def node_failed(work: Work, event: ev.NodeFailed) -> None:
+def node_failed(work: StepContext, event: ev.NodeFailed) -> None:
     """Too often, or again on probation: it is closed for a while."""
     state = work.state
     closed_ms = quarantine_ms(state.health, event.node, state.space.nodes, state.policy, work.now_ms)
@@ -149,9 +149,9 @@ def node_failed(work: Work, event: ev.NodeFailed) -> None:
         work.emit(ev.NodeQuarantined(event.node, work.now_ms + closed_ms, why))
 
 
-def watch_quarantine(work: Work, event: ev.NodeQuarantined) -> None:
+def watch_quarantine(work: StepContext, event: ev.NodeQuarantined) -> None:
     work.effect(effects.SetTimer(quarantine_timer(event.node), event.until_at_ms))
 
 
-def forget_quarantine(work: Work, event: ev.NodeUncordoned) -> None:
+def forget_quarantine(work: StepContext, event: ev.NodeUncordoned) -> None:
     work.effect(effects.ClearTimers(quarantine_timer(event.node).attempt))

@@ -14,38 +14,38 @@ from collections.abc import Iterable
 
 from ffd.core import effects
 from ffd.core import events as ev
-from ffd.core.handlers.step_context import Work
+from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import AttemptId, Timer
-from ffd.core.scheduler.feasibility import never_runs
+from ffd.core.scheduler.feasibility import unschedulable_reason
 from ffd.core.workflow.dag import has_queue_clock
 from ffd.core.workflow.live import LiveWorkflow
 
 
-def watch_opened(work: Work, event: ev.TaskOpened) -> None:
+def watch_opened(work: StepContext, event: ev.TaskOpened) -> None:
     live = work.state.workflows[event.workflow]
     task = live.tasks[event.task]
     if task.vertex.is_timed and not task.row.again_round:  # else those that run again are ready in a moment
         watch(work, live, event.task, range(event.item_count))
 
 
-def watch_ready(work: Work, event: ev.ItemReady | ev.ItemQueued) -> None:
+def watch_ready(work: StepContext, event: ev.ItemReady | ev.ItemQueued) -> None:
     attempt = event.attempt
     watch(work, work.state.workflows[attempt.workflow], attempt.task, (attempt.item,))
 
 
-def watch_again(work: Work, event: ev.WorkflowResumed | ev.WorkflowDoomed) -> None:
+def watch_again(work: StepContext, event: ev.WorkflowResumed | ev.WorkflowDoomed) -> None:
     """What stood still while it was suspended goes on."""
     watch_all(work, work.state.workflows[event.workflow])
 
 
-def watch_all(work: Work, live: LiveWorkflow) -> None:
+def watch_all(work: StepContext, live: LiveWorkflow) -> None:
     """All that is ready in this workflow, and may still start."""
     for name, task in live.tasks.items():
         if task.vertex.is_timed and task.row.state == "open" and not live.is_doomed(name):
             watch(work, live, name, (number for number, item in enumerate(task.items) if item.state == "ready"))
 
 
-def watch(work: Work, live: LiveWorkflow, name: str, numbers: Iterable[int]) -> None:
+def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[int]) -> None:
     """Timers of these ready items, but of those that their user holds back: they get theirs when that is over. A start
     that lies ahead of now was stored under a clock that has been set back since: count from now then."""
     task, items = live.dag.tasks[name], live.tasks[name].items
@@ -63,7 +63,7 @@ def watch(work: Work, live: LiveWorkflow, name: str, numbers: Iterable[int]) -> 
             work.effect(effects.SetTimer(Timer("wait", attempt), since_ms + task.gang.wait_ms))
 
 
-def begin_turns(work: Work) -> None:
+def begin_turns(work: StepContext) -> None:
     """At the end of a step: whose turn came in it, and who was not admitted at once, waits for room from now on."""
     state = work.state
     turns, state.turns = state.turns, []
@@ -81,27 +81,27 @@ def begin_turns(work: Work) -> None:
 # ----------------------------------------------------------------------------------------- what can never run here
 
 
-def judge_opened(work: Work, event: ev.TaskOpened) -> None:
+def judge_opened(work: StepContext, event: ev.TaskOpened) -> None:
     live = work.state.workflows[event.workflow]
     if live.dag.has_bounds:
         _judge(work, live, event.task)
 
 
-def judge_all(work: Work, cause: object) -> None:
+def recheck_feasibility(work: StepContext, cause: object) -> None:
     """The cluster, quotas or tenants are others: what could never run may be able to now, or the other way round."""
     for live in work.state.workflows.values():
         judge_workflow(work, live)
 
 
-def judge_workflow(work: Work, live: LiveWorkflow) -> None:
+def judge_workflow(work: StepContext, live: LiveWorkflow) -> None:
     for name in live.dag.names if live.dag.has_bounds else ():
         _judge(work, live, name)
 
 
-def _judge(work: Work, live: LiveWorkflow, name: str) -> None:
+def _judge(work: StepContext, live: LiveWorkflow, name: str) -> None:
     task, vertex = live.tasks[name], live.dag.vertices[name]
     if task.row.state != "open" or not (vertex.spec.max_parallel or live.dag.spec.max_parallel):
         return
-    is_hopeless = bool(never_runs(work.state, live.tenant, vertex.spec))
+    is_hopeless = bool(unschedulable_reason(work.state, live.tenant, vertex.spec))
     if is_hopeless != (vertex.order in live.hopeless):
         work.state.set_hopeless(live, name, is_hopeless=is_hopeless)

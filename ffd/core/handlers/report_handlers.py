@@ -18,7 +18,7 @@ from ffd.core import events as ev
 from ffd.core.cluster.gpu_assignment import place_on
 from ffd.core.cluster.node_health import blamed_node, end_at_ms, proven_nodes
 from ffd.core.event_text import duration_text
-from ffd.core.handlers.step_context import Work
+from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import (
     DOOMED_CAUSES,
     RUNTIME_CAUSES,
@@ -42,7 +42,7 @@ FEW_NODES_COUNT = 16  # so many are always stored together
 WARNINGS_COUNT, WARNING_CHARS = 10, 300  # that are kept of one attempt's outputs
 
 
-def replica_started(work: Work, report: reports.ReplicaStarted) -> None:
+def replica_started(work: StepContext, report: reports.ReplicaStarted) -> None:
     """A stale one tells of a replica that may live on without right (a lost node came back): it is stopped (S3)."""
     found = work.state.current(report.attempt)
     if found is None:
@@ -66,7 +66,7 @@ def _is_news(live: Attempt, rank: int) -> bool:
     return 0 <= rank < len(live.places) and rank not in live.exited
 
 
-def _correct_place(work: Work, attempt_id: AttemptId, found: Current, rank: int, told: Place | None) -> None:
+def _correct_place(work: StepContext, attempt_id: AttemptId, found: Current, rank: int, told: Place | None) -> None:
     """The runtime chose the node: room is reserved, and failures are counted, where the replica really is."""
     _, task, _, attempt = found
     known = attempt.places[rank]
@@ -82,7 +82,7 @@ def _seen(live: Attempt) -> frozenset[int]:
     return frozenset((*live.started, *live.exited))
 
 
-def replica_exited(work: Work, report: reports.ReplicaExited) -> None:
+def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
     found = work.state.current(report.attempt)
     if found is None:
         _stale(work, report.attempt)
@@ -109,7 +109,7 @@ def _warnings(faults: Mapping[str, OutputFault]) -> dict[str, str]:
     return {name[:WARNING_CHARS]: str(fault)[:WARNING_CHARS] for name, fault in islice(faults.items(), WARNINGS_COUNT)}
 
 
-def launch_failed(work: Work, report: reports.LaunchFailed) -> None:
+def launch_failed(work: StepContext, report: reports.LaunchFailed) -> None:
     found = work.state.current(report.attempt)
     if found is None:
         _stale(work, report.attempt)
@@ -123,7 +123,7 @@ def launch_failed(work: Work, report: reports.LaunchFailed) -> None:
 
 
 def _replica_gone(
-    work: Work,
+    work: StepContext,
     attempt_id: AttemptId,
     found: Current,
     rank: int,
@@ -164,7 +164,9 @@ def _all_warnings(attempt: Attempt, task: Task, outputs: dict[str, Any], warning
     return {**never_set(task, {**attempt.outputs, **outputs}), **warnings} if task.outputs else warnings
 
 
-def _tell_of_nodes(work: Work, attempt_id: AttemptId, attempt: Attempt, outcome: Outcome, cause: Cause | None) -> None:
+def _tell_of_nodes(
+    work: StepContext, attempt_id: AttemptId, attempt: Attempt, outcome: Outcome, cause: Cause | None
+) -> None:
     """What the end of an attempt says of the nodes it ran on."""
     health = work.state.health
     if outcome == "succeeded" and health.marks:
@@ -177,7 +179,7 @@ def _tell_of_nodes(work: Work, attempt_id: AttemptId, attempt: Attempt, outcome:
 
 
 def _stop_rest(
-    work: Work, attempt_id: AttemptId, item: Item, attempt: Attempt, rank: int, cause: Cause | None, spec: Task
+    work: StepContext, attempt_id: AttemptId, item: Item, attempt: Attempt, rank: int, cause: Cause | None, spec: Task
 ) -> None:
     """A gang stands or falls together: the others are stopped by the first failure, or when the leader is done."""
     if attempt.stop_cause is not None or item.state not in ("launching", "running"):
@@ -233,7 +235,7 @@ def _exit_words(report: reports.ReplicaExited) -> str:
 # ------------------------------------------------------------------------------------------------ SDK facts
 
 
-def outputs_reported(work: Work, report: reports.OutputsReported) -> None:
+def outputs_reported(work: StepContext, report: reports.OutputsReported) -> None:
     """Commit outputs of the live attempt. Answer: None, or a Refusal to the caller."""
     found = work.state.current(report.attempt)
     if found is None:
@@ -253,7 +255,7 @@ def outputs_reported(work: Work, report: reports.OutputsReported) -> None:
     work.answer(None)
 
 
-def checkpoint_reported(work: Work, report: reports.CheckpointReported) -> None:
+def checkpoint_reported(work: StepContext, report: reports.CheckpointReported) -> None:
     """Save a checkpoint of the live attempt (S25: the last acknowledged one goes to the next attempt)."""
     if not work.state.is_live(report.attempt):
         _refuse_stale(work)
@@ -267,7 +269,7 @@ def checkpoint_reported(work: Work, report: reports.CheckpointReported) -> None:
     work.answer(None)
 
 
-def inputs_read(work: Work, report: reports.InputsRead) -> None:
+def inputs_read(work: StepContext, report: reports.InputsRead) -> None:
     found = work.state.current(report.attempt)
     if found is None:
         _refuse_stale(work)
@@ -277,7 +279,7 @@ def inputs_read(work: Work, report: reports.InputsRead) -> None:
     work.answer(None)
 
 
-def _refuse_stale(work: Work) -> None:
+def _refuse_stale(work: StepContext) -> None:
     work.state.stale_count += 1
     work.answer(Refusal("another attempt of this task has taken over", code="superseded"))
 
@@ -285,11 +287,11 @@ def _refuse_stale(work: Work) -> None:
 # --------------------------------------------------------------------------------------- timers, nodes, restart
 
 
-def timer_fired(work: Work, report: reports.TimerFired) -> None:
+def timer_fired(work: StepContext, report: reports.TimerFired) -> None:
     TIMERS[report.timer.kind](work, report)
 
 
-def _queue_timer(work: Work, report: reports.TimerFired) -> None:
+def _queue_timer(work: StepContext, report: reports.TimerFired) -> None:
     attempt = report.timer.attempt
     found = work.state.find(attempt)
     if found is None or found[2].state != "ready" or found[2].number != attempt.attempt:
@@ -301,14 +303,14 @@ def _queue_timer(work: Work, report: reports.TimerFired) -> None:
         work.emit(ev.ItemEnded(attempt, "failed", cause))
 
 
-def _is_due(work: Work, timer: Timer, due_at_ms: int) -> bool:
+def _is_due(work: StepContext, timer: Timer, due_at_ms: int) -> bool:
     """A timer of an earlier round may fire late, under a name that is in use again: then it is set for its time."""
     if due_at_ms > work.now_ms:
         work.effect(effects.SetTimer(timer, due_at_ms))
     return due_at_ms <= work.now_ms
 
 
-def _wait_timer(work: Work, report: reports.TimerFired) -> None:
+def _wait_timer(work: StepContext, report: reports.TimerFired) -> None:
     """A gang waited as long as it wanted for its full size: fewer replicas will do."""
     attempt = report.timer.attempt
     found = work.state.find(attempt)
@@ -320,7 +322,7 @@ def _wait_timer(work: Work, report: reports.TimerFired) -> None:
         work.state.accept_less(live, attempt.task, attempt.item)
 
 
-def _run_timer(work: Work, report: reports.TimerFired) -> None:
+def _run_timer(work: StepContext, report: reports.TimerFired) -> None:
     found = work.state.current(report.timer.attempt)
     if found and found[2].state == "running":
         timeout_ms = found[0].dag.tasks[report.timer.attempt.task].timeouts.run_ms
@@ -329,13 +331,13 @@ def _run_timer(work: Work, report: reports.TimerFired) -> None:
         )
 
 
-def _start_timer(work: Work, report: reports.TimerFired) -> None:
+def _start_timer(work: StepContext, report: reports.TimerFired) -> None:
     found = work.state.current(report.timer.attempt)
     if found and found[2].state == "launching":
         _time_out(work, report.timer.attempt, found[0], Cause("launch", "not all replicas started in time"))
 
 
-def _idle_timer(work: Work, report: reports.TimerFired) -> None:
+def _idle_timer(work: StepContext, report: reports.TimerFired) -> None:
     found = work.state.current(report.timer.attempt)
     if not found or found[2].state != "running":
         return
@@ -345,11 +347,11 @@ def _idle_timer(work: Work, report: reports.TimerFired) -> None:
         _time_out(work, report.timer.attempt, found[0], cause)
 
 
-def _time_out(work: Work, attempt: AttemptId, live: LiveWorkflow, cause: Cause) -> None:
+def _time_out(work: StepContext, attempt: AttemptId, live: LiveWorkflow, cause: Cause) -> None:
     work.emit(ev.AttemptStopping(attempt, cause, work.stop_grace_ms(live.dag.tasks[attempt.task])))
 
 
-def _workflow_timer(work: Work, report: reports.TimerFired) -> None:
+def _workflow_timer(work: StepContext, report: reports.TimerFired) -> None:
     live = work.state.workflows.get(report.timer.attempt.workflow)
     if live is None or live.row.finalizing or (live.row.verdict and not live.spared):
         return
@@ -360,13 +362,13 @@ def _workflow_timer(work: Work, report: reports.TimerFired) -> None:
         work.emit(ev.WorkflowDoomed(live.row.id, "failed", False, cause, ""))
 
 
-def _backoff_timer(work: Work, report: reports.TimerFired) -> None:
+def _backoff_timer(work: StepContext, report: reports.TimerFired) -> None:
     found = work.state.find(report.timer.attempt)
     if found and found[2].state == "backoff" and found[2].number == report.timer.attempt.attempt:
         work.emit(ev.ItemReady(report.timer.attempt))
 
 
-def _quarantine_timer(work: Work, report: reports.TimerFired) -> None:
+def _quarantine_timer(work: StepContext, report: reports.TimerFired) -> None:
     node = report.timer.attempt.task
     mark = work.state.health.mark(node)
     if mark.quarantine == "closed" and _is_due(work, report.timer, end_at_ms(mark, work.state.policy, work.now_ms)):
@@ -385,7 +387,7 @@ TIMERS = {
 }
 
 
-def inventory_reported(work: Work, report: reports.InventoryReported) -> None:
+def inventory_reported(work: StepContext, report: reports.InventoryReported) -> None:
     """Only what is otherwise is stored. Now and then all is: the event log can be trimmed before that, and is read
     faster. A few nodes cost no more than their difference."""
     state, nodes = work.state, report.nodes
@@ -412,10 +414,10 @@ def _difference(before: tuple[Node, ...], now: tuple[Node, ...]) -> tuple[tuple[
     return tuple([node for old, node in there if old is not node and old != node]), tuple(known)
 
 
-def poked(work: Work, report: reports.Poke) -> None:
+def poked(work: StepContext, report: reports.Poke) -> None:
     """Nothing happened: there is a step only so that work goes on where the last one stopped."""
 
 
-def _stale(work: Work, attempt: AttemptId) -> None:
+def _stale(work: StepContext, attempt: AttemptId) -> None:
     work.state.stale_count += 1
     work.effect(effects.Settled(attempt))

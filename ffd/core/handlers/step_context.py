@@ -15,7 +15,7 @@ from ffd.core.state.apply import Instant, State
 from ffd.errors import FfdError
 
 
-class Work:
+class StepContext:
     """One step in progress. `now_ms` is the instant of all it decides."""
 
     __slots__ = (

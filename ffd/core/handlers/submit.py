@@ -10,8 +10,8 @@ from itertools import islice
 from ffd.core.commands import Accepted, Submit
 from ffd.core.events import KeyRemembered, SpecAdded, WorkflowAccepted, WorkflowStarted
 from ffd.core.handlers.preconditions import key_scope, refuse_by_tenant, refuse_if_full, refuse_reuse
-from ffd.core.handlers.step_context import Work
-from ffd.core.quota.admission import hopeless
+from ffd.core.handlers.step_context import StepContext
+from ffd.core.quota.admission import permanent_quota_block
 from ffd.core.scheduler.feasibility import never_fits
 from ffd.core.scheduler.pending_item import some
 from ffd.core.spec import Resources
@@ -23,7 +23,7 @@ NOTHING = Resources()
 WARNINGS_COUNT = 20  # different requests that are looked at
 
 
-def submit(work: Work, command: Submit) -> None:
+def submit(work: StepContext, command: Submit) -> None:
     """Answer: Accepted, or a Refusal (conflict, limit) that changed nothing."""
     state, spec = work.state, command.spec
     scope = key_scope(command)
@@ -73,7 +73,7 @@ def _warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
     for ask, gang, tasks in islice(dag.requests(), WARNINGS_COUNT) if state.nodes else ():
         if gang.replicas == 1 and ask == NOTHING and not tenant.has_quota:
             continue
-        block = hopeless(state.tenancy, tenant, ask, gang.min_replicas or gang.replicas)
+        block = permanent_quota_block(state.tenancy, tenant, ask, gang.min_replicas or gang.replicas)
         reason = block.text() if block else never_fits(state, tasks[0])
         if reason:
             names = some([task.name for task in tasks])

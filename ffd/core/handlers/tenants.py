@@ -14,7 +14,7 @@ from ffd.core.commands import OfTenants, RemoveTenant, SetQuota, SetTenant, Tena
 from ffd.core.document.scalars import PROJECT, PROJECT_CHARS
 from ffd.core.events import KeyRemembered, QuotaChanged, TenantChanged, TenantMoved, TenantRemoved, UsageNoted
 from ffd.core.handlers.preconditions import key_scope, refuse_if_too_many_tenants, refuse_reuse
-from ffd.core.handlers.step_context import Work
+from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Quota
 from ffd.core.quota.tenant_tree import UNDECLARED
 from ffd.core.resources import RESOURCES
@@ -27,7 +27,7 @@ QUOTAS_COUNT = 64  # resources one tenant may have quotas for
 FIELDS = ("nominal", "borrow_max", "lend_max")
 
 
-def set_tenant(work: Work, command: SetTenant) -> None:
+def set_tenant(work: StepContext, command: SetTenant) -> None:
     if _answered_before(work, command):
         return
     refusal = _refuse_tenant(work, command)
@@ -46,7 +46,7 @@ def set_tenant(work: Work, command: SetTenant) -> None:
     _done(work, command)
 
 
-def _refuse_tenant(work: Work, command: SetTenant) -> Refusal | None:
+def _refuse_tenant(work: StepContext, command: SetTenant) -> Refusal | None:
     weight, parent = command.weight_millis, command.parent
     refusal = refuse_path(command.tenant)
     if refusal is None and parent is not None:
@@ -58,7 +58,7 @@ def _refuse_tenant(work: Work, command: SetTenant) -> Refusal | None:
     return refusal or refuse_if_too_many_tenants(work.state, command.tenant, *([] if parent is None else [parent]))
 
 
-def _refuse_loop(work: Work, path: str, parent: str) -> Refusal | None:
+def _refuse_loop(work: StepContext, path: str, parent: str) -> Refusal | None:
     if path == "":
         return Refusal("the root / has no parent", field="parent")
     if work.state.tenancy.is_below(parent, path):
@@ -66,12 +66,12 @@ def _refuse_loop(work: Work, path: str, parent: str) -> Refusal | None:
     return None
 
 
-def _parent(work: Work, path: str) -> str | None:
+def _parent(work: StepContext, path: str) -> str | None:
     node = work.state.tenancy.nodes.get(path)
     return node.parent.path if node is not None and node.parent is not None else None
 
 
-def set_quota(work: Work, command: SetQuota) -> None:
+def set_quota(work: StepContext, command: SetQuota) -> None:
     if _answered_before(work, command):
         return
     state, path = work.state, command.tenant
@@ -135,7 +135,7 @@ def _quota(resource: str, fields: dict[str, int | None]) -> Quota:
     return Quota(nominal, borrow_max, lend_max)
 
 
-def remove_tenant(work: Work, command: RemoveTenant) -> None:
+def remove_tenant(work: StepContext, command: RemoveTenant) -> None:
     """As if it had never been there: whoever uses its name again begins without quotas."""
     if _answered_before(work, command):
         return
@@ -147,7 +147,7 @@ def remove_tenant(work: Work, command: RemoveTenant) -> None:
     _done(work, command)
 
 
-def _refuse_removal(work: Work, path: str) -> Refusal | None:
+def _refuse_removal(work: StepContext, path: str) -> Refusal | None:
     nodes = work.state.tenancy.nodes
     node = nodes.get(path)
     if path == "":
@@ -168,7 +168,7 @@ def _refuse_removal(work: Work, path: str) -> Refusal | None:
     return None
 
 
-def note_usage(work: Work) -> None:
+def note_usage(work: StepContext) -> None:
     """Now and then, where decayed usage counts."""
     past = work.state.tenancy.past_to_note()
     if past:
@@ -184,7 +184,7 @@ def refuse_path(path: str, field: str = "tenant") -> Refusal | None:
     )
 
 
-def _answered_before(work: Work, command: OfTenants) -> bool:
+def _answered_before(work: StepContext, command: OfTenants) -> bool:
     scope = key_scope(command)
     if scope not in work.state.keys:
         return False
@@ -192,7 +192,7 @@ def _answered_before(work: Work, command: OfTenants) -> bool:
     return True
 
 
-def _done(work: Work, command: OfTenants) -> None:
+def _done(work: StepContext, command: OfTenants) -> None:
     scope = key_scope(command)
     if scope:
         work.emit(KeyRemembered(scope, command.payload_digest, 0))

@@ -5,7 +5,7 @@ turn: one document stalls nobody.
     cancel   the verdict is decided and answered; the first 1,000 items are settled  `settle` says where to go on
     cache    it is looked up of which items a result is known, of the first ones     `recall` has the others
     retry    all is decided; the first items of what runs again are ready             `again` has the others
-    end      the workflow leaves memory; the last of its objects are freed           `Leaving` has the others
+    end      the workflow leaves memory; the last of its objects are freed           `DeferredFrees` has the others
 
 An index of State: filled by it and by the stages that ran out of `Work.room`, worked off by `finish.go_on`. All of it
 follows from rows, so a crash between two portions loses nothing: loading finds it again.
@@ -21,7 +21,7 @@ FREED_COUNT: Final = 20_000  # objects that are freed in one step, about 0.2 us 
 FEW_COUNT: Final = 1_000  # objects of one list that are not worth to be put off
 
 
-class Unfinished:
+class DeferredWork:
     """Of one workflow. `again`: tasks that a retry opened again, and the item from which on what had not succeeded
     is to become ready. `judge`: waiting tasks for which all, or enough, of what they need is settled. `queue`: ready
     items that are not in the queue yet, by task. `recall`: ready items of tasks with `cache`, of which a result may be
@@ -49,7 +49,7 @@ class Unfinished:
         return frozenset(number for task, numbers in self.recall if task == name for number in numbers)
 
 
-class Leaving:
+class DeferredFrees:
     """Lists of what left memory. An object is freed with the last reference to it, and a million take a while."""
 
     __slots__ = ("_lists",)

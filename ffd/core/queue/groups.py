@@ -20,7 +20,7 @@ from itertools import chain
 from operator import itemgetter
 from typing import Any, Final
 
-from ffd.core.queue.deferred_work import Leaving
+from ffd.core.queue.deferred_work import DeferredFrees
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import amounts
 from ffd.core.spec import Gang, Resources
@@ -39,13 +39,13 @@ NEVER: Final = -1
 ANY_STAMP: Final = -2
 
 
-class Truth(ABC):
+class EligibilitySource(ABC):
     """Who knows which entries still hold: State."""
 
     @abstractmethod
     def is_eligible(self, entry: Entry, lane: Lane) -> bool: ...
 
-    leaving: Leaving
+    leaving: DeferredFrees
 
     @abstractmethod
     def runs_from(self, workflow: int) -> int:
@@ -53,7 +53,7 @@ class Truth(ABC):
         NOWHERE: of none."""
 
 
-class Bonus:
+class AgingBonus:
     """What waiting earned an entry: a point for each `every_count` later admissions of its project, of which there were
     `so_far_count` by now. Counted in admissions, not in time: no clock orders anything (S18)."""
 
@@ -68,7 +68,7 @@ class Bonus:
         return min(self.most, (self.so_far_count - entry[5]) // self.every_count)
 
 
-class Journal:
+class UndoLog:
     """What a trial does to lanes, to be undone at its end; silent while there is none."""
 
     __slots__ = ("is_open", "undo")
@@ -169,7 +169,7 @@ class Lane:
         "project",
     )
 
-    def __init__(self, kind: Kind, project: str, branch: Branch, journal: Journal, emptied: list[Lane]) -> None:
+    def __init__(self, kind: Kind, project: str, branch: Branch, journal: UndoLog, emptied: list[Lane]) -> None:
         self.journal, self.emptied = journal, emptied
         self.kind = kind
         self.project = project
@@ -180,7 +180,7 @@ class Lane:
         self.count = 0  # entries, true or not
         self.compact_at_count = COMPACT_COUNT
 
-    def push(self, entries: list[Entry], truth: Truth) -> None:
+    def push(self, entries: list[Entry], truth: EligibilitySource) -> None:
         """All of one level. A lane that doubled is rid of the entries that do not hold, so that dropped work
         does not pile up behind a blocked head."""
         heap = self.levels.setdefault(entries[0][0], [])
@@ -197,7 +197,7 @@ class Lane:
             else:
                 self.drop_stopped(truth)
 
-    def drop_stopped(self, truth: Truth) -> None:
+    def drop_stopped(self, truth: EligibilitySource) -> None:
         """Drop the entries of workflows, or main DAGs, of which nothing may be scheduled: quick, however many."""
         self.compact_at_count = 2 * self.count
         workflows = dict.fromkeys(chain.from_iterable(map(WORKFLOW, heap) for heap in self.levels.values()))
@@ -236,7 +236,7 @@ class Lane:
             self.keep(lambda entry: (entry[1], entry[3]) not in taken)
         return taken
 
-    def head(self, truth: Truth, bonus: Bonus | None) -> tuple[int, Entry] | None:
+    def head(self, truth: EligibilitySource, bonus: AgingBonus | None) -> tuple[int, Entry] | None:
         """(rank less what waiting earned, entry) of the most urgent one that still holds; drops those that do not."""
         best: tuple[int, Entry] | None = None
         levels = self.levels
@@ -272,7 +272,7 @@ class Lane:
         for heap in self.levels.values():
             yield from heap
 
-    def ahead(self, urgency: tuple[int, Entry], bonus: Bonus | None, most: int) -> Iterator[Entry]:
+    def ahead(self, urgency: tuple[int, Entry], bonus: AgingBonus | None, most: int) -> Iterator[Entry]:
         """Entries, true or not, that go before one of this (rank less what waiting earned, entry), in no order; at most
         `most`. What comes later in a heap is not walked."""
         left = most

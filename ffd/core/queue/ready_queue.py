@@ -9,12 +9,23 @@ from __future__ import annotations
 from collections.abc import Container, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 
-from ffd.core.queue.groups import NEVER, Bonus, Branch, Entry, Journal, Kind, Lane, Shape, Truth, duration_class
+from ffd.core.queue.groups import (
+    NEVER,
+    AgingBonus,
+    Branch,
+    EligibilitySource,
+    Entry,
+    Kind,
+    Lane,
+    Shape,
+    UndoLog,
+    duration_class,
+)
 from ffd.core.quota.tenant_tree import Tenancy, Tenant
 from ffd.core.spec import Gang, Resources, Task
 
 
-class Lanes:
+class ReadyQueue:
     """All lanes. `is_dirty`: something came, or may have left or be freed otherwise than in space, since the last
     cycle, which looked at `seen_version` of space. `small`: (workflow, order, item) of elastic gangs that waited.
     `branches`: by path of the tenant, for each kind. `admitted`: by project, since this memory began; and in all."""
@@ -33,7 +44,7 @@ class Lanes:
         self.small: set[tuple[int, int, int]] = set()  # only asked, never walked
         self.is_dirty = False
         self.seen_version = NEVER
-        self.journal = Journal()
+        self.journal = UndoLog()
         self.cycle_count = 0
         self.news: dict[Lane, None] = {}  # something came, or is due now, since a cycle was last done: it may preempt
         self.patient: dict[Lane, int] = {}  # nobody is stopped for them before this instant; then they are news
@@ -62,7 +73,7 @@ class Lanes:
         self.projects[project] = self.projects.get(project, 0) + 1
         return found
 
-    def push(self, lane: Lane, entries: list[Entry], truth: Truth) -> None:
+    def push(self, lane: Lane, entries: list[Entry], truth: EligibilitySource) -> None:
         """Ascending entries of one level."""
         self._keep_level(lane, entries[0][0])
         lane.push(entries, truth)
@@ -245,6 +256,6 @@ class Lanes:
                 self.journal.changes(level, "served_at_count")
             level.served_at_count = self.admitted_count
 
-    def bonus(self, lane: Lane, every_count: int, most: int) -> Bonus:
+    def bonus(self, lane: Lane, every_count: int, most: int) -> AgingBonus:
         """What waiting earned the entries of this lane."""
-        return Bonus(self.admitted.get(lane.project, 0), every_count, most)
+        return AgingBonus(self.admitted.get(lane.project, 0), every_count, most)

@@ -53,7 +53,7 @@ class QuotaBlock(msgspec.Struct, frozen=True):
         return f"quota of {self.tenant or '/'}: {used} of {bound} {self.resource} used{kept}, {ask} more needed"
 
 
-def is_due(level: Tenant, asked: Amounts) -> bool:
+def is_within_nominal_quota(level: Tenant, asked: Amounts) -> bool:
     """Is something of what is asked guaranteed to this level, and would it be within all its nominal quotas?"""
     quotas = level.row.quotas
     known = {resource: ask for resource, ask in asked.items() if resource in quotas}
@@ -115,7 +115,7 @@ def check_gang(tenancy: Tenancy, tenant: Tenant, ask: Resources, replicas: int) 
     return block
 
 
-def hopeless(tenancy: Tenancy, tenant: Tenant, ask: Resources, replicas: int) -> QuotaBlock | None:
+def permanent_quota_block(tenancy: Tenancy, tenant: Tenant, ask: Resources, replicas: int) -> QuotaBlock | None:
     """What would forbid the gang even if nobody used anything; None when nothing would."""
     if not tenant.has_quota:
         return None

@@ -23,7 +23,7 @@ from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import Amounts, amounts_on
 from ffd.core.scheduler.end_times import FOREVER_MS, ends_of
 from ffd.core.scheduler.placement import find_places, has_room, places_on
-from ffd.core.scheduler.release_search import Relief, fewest, held
+from ffd.core.scheduler.release_search import ReleaseCandidates, fewest, held
 from ffd.core.spec import Resources, Task
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
@@ -60,7 +60,7 @@ def reserve(
     """The earliest start of a gang that does not fit now; None when it would not fit on the empty cluster.
 
     What runs is taken to end as forecast, as far as that helps; `counts_on` are those on its nodes."""
-    relief, size = Relief(state, shape.ask), shape.sizes()[-1]
+    relief, size = ReleaseCandidates(state, shape.ask), shape.sizes()[-1]
     ends = ends_of(state, now_ms, with_gpus=relief.is_by_gpus)
     at_ms: dict[AttemptId, int] = {}  # of those that were looked at; of one that is there twice the first counts
 

@@ -39,7 +39,7 @@ from ffd.core.scheduler.late_reservations import postpone
 from ffd.core.scheduler.node_expiry import lasting_nodes, reserve_lasting
 from ffd.core.scheduler.placement import find_places
 from ffd.core.scheduler.preemption import choose_victims, patient_until_ms, safe_size
-from ffd.core.scheduler.preemption_budget import Looks
+from ffd.core.scheduler.preemption_budget import VictimSearchBudget
 from ffd.core.scheduler.proposal import Proposal
 from ffd.core.scheduler.queue_order import Candidate, Heads, close, head_of
 from ffd.core.state.apply import State
@@ -51,7 +51,7 @@ ANYWHERE: Final = nullcontext()  # no node has an end
 HOLDERS_A_UNIT: Final = 16  # attempts that a reservation or a preemption may look at for one unit of work
 
 
-class Beside:
+class BackfillPlacement:
     """Where a shape fits now. A gang that ends by `until_ms` may go to `places`, any other one to `lasting` only."""
 
     __slots__ = ("lasting", "places", "until_ms")
@@ -79,8 +79,8 @@ class Cycle:
         self._now_ms = now_ms
         self._work_left = state.limits.cycle_work_count
         self._done: set[Shape] = set()
-        self._beside: dict[Shape, Beside] = {}  # as the state is now
-        self._looks = Looks(state)
+        self._beside: dict[Shape, BackfillPlacement] = {}  # as the state is now
+        self._looks = VictimSearchBudget(state)
         self._promised = self._forget_reservations()
         self._ahead = {**self._promised, **{shape: one for shape, one in state.reservations.items() if one.victims}}
         state.lanes.begin_cycle(state.reservations, state.space.version, now_ms)
@@ -304,7 +304,7 @@ class Cycle:
         live = self._state.workflows[candidate.entry[1]]
         return live, live.dag.names[candidate.entry[3]]
 
-    def _find(self, candidate: Candidate, size: int, models: tuple[str, ...] | None) -> Beside | None:
+    def _find(self, candidate: Candidate, size: int, models: tuple[str, ...] | None) -> BackfillPlacement | None:
         """Where it fits now; None = nowhere."""
         state, shape = self._state, candidate.lane.kind.shape
         if shape.blocked_at == state.space.version:
@@ -331,7 +331,7 @@ class Cycle:
         asked = amounts_on(ask, len(places), state.models_of(places, ask))
         return promised_block(state, self._ahead_of(candidate), live.tenant, asked)
 
-    def _look_beside(self, candidate: Candidate, size: int, models: tuple[str, ...] | None) -> Beside | None:
+    def _look_beside(self, candidate: Candidate, size: int, models: tuple[str, ...] | None) -> BackfillPlacement | None:
         state, shape = self._state, candidate.lane.kind.shape
         live, name = self._task_of(candidate)
         domains = followed_domains(state, live, live.dag.tasks[name])
@@ -342,10 +342,10 @@ class Cycle:
         ahead = self._ahead_of(candidate)
         found = conflicts(state, ahead, places, shape.ask)
         if not found:
-            return Beside(places, FOREVER_MS, places)
+            return BackfillPlacement(places, FOREVER_MS, places)
         until_ms = min(-1 if is_closed(state, one) else one.start_at_ms for one in found)
         self._work_left -= len(state.space.nodes) // NODES_A_UNIT
-        return Beside(places, until_ms, places_beside(state, ahead, shape, size, domains, models))
+        return BackfillPlacement(places, until_ms, places_beside(state, ahead, shape, size, domains, models))
 
     # --------------------------------------------------------------------------------------------------- not this time
 

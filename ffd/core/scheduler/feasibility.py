@@ -15,7 +15,7 @@ from ffd.core.cluster.capacity import NodeSpace, could_host, misfit
 from ffd.core.cluster.node_capacity import condition_text, without_others
 from ffd.core.cluster.node_health import closed_text
 from ffd.core.cluster.topology import SAME_NODE
-from ffd.core.quota.admission import hopeless
+from ffd.core.quota.admission import permanent_quota_block
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.scheduler.fit_index import finder_of
 from ffd.core.scheduler.placement import find_places
@@ -26,9 +26,9 @@ WHERE = {"any": "", "compact": " on whole nodes"}
 VERDICTS_MOST_COUNT = 1_024  # requests whose verdict on the empty cluster is remembered
 
 
-def never_runs(state: State, tenant: Tenant, task: Task) -> str:
+def unschedulable_reason(state: State, tenant: Tenant, task: Task) -> str:
     """Why the gang can never run, as the quotas and the cluster are, even if nothing else ran; "" when it can."""
-    never = hopeless(state.tenancy, tenant, task.resources, task.gang.min_replicas or task.gang.replicas)
+    never = permanent_quota_block(state.tenancy, tenant, task.resources, task.gang.min_replicas or task.gang.replicas)
     return never.text() if never is not None else never_fits(state, task)
 
 

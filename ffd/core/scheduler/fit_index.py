@@ -1,7 +1,7 @@
 """Rooms: for one kind of request, how many replicas each node holds now and how good the node is. As vectors that
 follow the books of `core.cluster.capacity`: only nodes that changed are looked at again.
 
-Called by `place`. Kept in `Space.memo` between cycles, bounded in number. Never here: gangs and topology (place), or
+Called by `place`. Kept in `ClusterCapacity.memo` between cycles, bounded in number. Never here: gangs and topology (place), or
 what makes a node good (score).
 """
 
@@ -14,7 +14,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from ffd.core.cluster.capacity import Space, misfit
+from ffd.core.cluster.capacity import ClusterCapacity, misfit
 from ffd.core.cluster.gpu_assignment import assign
 from ffd.core.cluster.node_capacity import NodeSpace, without_others
 from ffd.core.cluster.topology import Level
@@ -28,7 +28,7 @@ Models = tuple[str, ...] | None  # GPU models that may be used; None = any
 REQUESTS_MOST_COUNT = 512  # kinds of requests whose vectors are kept; the one not used for longest goes first
 
 
-class Mirror:
+class CapacityArrays:
     """The books as arrays over all nodes, by index. Brought up to date when somebody needs vectors."""
 
     __slots__ = (
@@ -36,7 +36,7 @@ class Mirror:
         "kinds", "memory", "mig", "others", "shifts", "slots", "whole",
     )  # fmt: skip
 
-    def __init__(self, space: Space) -> None:
+    def __init__(self, space: ClusterCapacity) -> None:
         count = len(space.order)
         widest = max((one.node.gpu_count for one in space.order), default=0)
         self._space, self._seen = space, -1
@@ -126,7 +126,7 @@ class Mirror:
         return found
 
 
-class Rooms:
+class FitVectors:
     """The vectors of one kind of request. `room[k]`: replicas that node k holds now; `capacity[k]`: that it would hold
     if it were empty; `score[k]`: the higher the better, -inf where there is no room; `total`: the sum of `room`;
     `having[n]`: nodes with room for just n."""
@@ -136,7 +136,9 @@ class Rooms:
         "score", "space", "total", "used_at",
     )  # fmt: skip
 
-    def __init__(self, space: Space, mirror: Mirror, scorer: Scorer, ask: Resources, models: Models) -> None:
+    def __init__(
+        self, space: ClusterCapacity, mirror: CapacityArrays, scorer: Scorer, ask: Resources, models: Models
+    ) -> None:
         self.space, self.ask = space, ask
         self._mirror, self._scorer = mirror, scorer
         self.hosts = _hosts(space, mirror, ask, models)
@@ -146,7 +148,7 @@ class Rooms:
         self.total = 0
         self.used_at = 0
         self._best: tuple[int, float] | None = None  # the node with the best score, once somebody asked
-        self._seen = -1  # `Space.change_count` up to which these vectors are right
+        self._seen = -1  # `ClusterCapacity.change_count` up to which these vectors are right
         self._stamp = -1  # of the scorer: what it knows of recent requests
         self._domains: dict[str, Ints] = {}  # level -> room of each domain
         self.capacity: Ints = mirror.room_when_empty(ask) * self.hosts
@@ -245,7 +247,7 @@ class Rooms:
         return assign(self.space.order[index], self.ask, replicas, self._scorer.shared)
 
 
-def _hosts(space: Space, mirror: Mirror, ask: Resources, models: Models) -> NDArray[np.bool_]:
+def _hosts(space: ClusterCapacity, mirror: CapacityArrays, ask: Resources, models: Models) -> NDArray[np.bool_]:
     """Which nodes could hold a replica when empty."""
     rest, labels = (ask, ()) if not ask.node_labels else (_without_labels(ask), ask.node_labels)
     takes_gpus = bool(ask.gpu_count or ask.mig_count)
@@ -269,27 +271,27 @@ class Finder:
 
     __slots__ = ("_clock", "_rooms", "_space", "mirror", "scorer")
 
-    def __init__(self, space: Space) -> None:
+    def __init__(self, space: ClusterCapacity) -> None:
         self._space = space
-        self.mirror = Mirror(space)
+        self.mirror = CapacityArrays(space)
         self.scorer = scorer_of(space, self.mirror)
-        self._rooms: dict[tuple[Resources, Models], Rooms] = {}
+        self._rooms: dict[tuple[Resources, Models], FitVectors] = {}
         self._clock = 0  # counts look-ups
 
-    def rooms(self, ask: Resources, models: Models) -> Rooms:
+    def rooms(self, ask: Resources, models: Models) -> FitVectors:
         """The rooms of a request, right about what is free now."""
         found = self._rooms.get((ask, models))
         if found is None:
             if len(self._rooms) >= REQUESTS_MOST_COUNT:
                 del self._rooms[min(self._rooms, key=lambda key: self._rooms[key].used_at)]
-            found = self._rooms[ask, models] = Rooms(self._space, self.mirror, self.scorer, ask, models)
+            found = self._rooms[ask, models] = FitVectors(self._space, self.mirror, self.scorer, ask, models)
         self._clock += 1
         found.used_at = self._clock
         found.follow()
         return found
 
 
-def finder_of(space: Space) -> Finder:
+def finder_of(space: ClusterCapacity) -> Finder:
     """The finder that belongs to these books."""
     found = space.memo
     if found is None:
@@ -298,14 +300,14 @@ def finder_of(space: Space) -> Finder:
     return found
 
 
-def tight_nodes(space: Space, ask: Resources) -> frozenset[str]:
+def tight_nodes(space: ClusterCapacity, ask: Resources) -> frozenset[str]:
     """Names of the nodes on which what holds no GPUs may be in the way of such replicas with GPUs."""
     mirror = finder_of(space).mirror
     mirror.follow()
     return frozenset(space.order[index].node.name for index in mirror.tight(ask).tolist())
 
 
-def is_tight(space: Space, ask: Resources) -> bool:
+def is_tight(space: ClusterCapacity, ask: Resources) -> bool:
     """Is there any such node?"""
     mirror = finder_of(space).mirror
     mirror.follow()

@@ -24,7 +24,7 @@ from ffd.core.quota.admission import allowed_models
 from ffd.core.scheduler.backfill import Reservation, followed_domains, reserve
 from ffd.core.scheduler.end_times import ends_of
 from ffd.core.scheduler.placement import has_room
-from ffd.core.scheduler.release_search import Relief, held
+from ffd.core.scheduler.release_search import ReleaseCandidates, held
 from ffd.core.state.apply import State
 
 ALSO_KEPT_MOST_COUNT = 16  # each costs time whenever another gang is placed on its nodes; all of them drain in the end
@@ -52,7 +52,7 @@ def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Res
 
 def _later(state: State, found: Reservation, counts: Counter[str], now_ms: int) -> Reservation | None:
     """On the same nodes, when enough will have ended there. None when nothing there runs longer than was expected."""
-    relief, is_late = Relief(state, found.ask), False
+    relief, is_late = ReleaseCandidates(state, found.ask), False
     ended: dict[AttemptId, None] = {}
     with state.space.trial() as trial:
         for at_ms, _, attempt in ends_of(state, now_ms, with_gpus=relief.is_by_gpus):

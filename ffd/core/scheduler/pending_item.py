@@ -57,7 +57,7 @@ def entry_of(state: State, it: Subject, lane: Lane) -> Entry:
     return (state.rank(live, it.name), live.row.id, -state.tail_ms(live, order), order, it.number, born, attempt)
 
 
-class Sight:
+class Visibility:
     """What the reader may see (S23): these projects, None = all; and the tenants that they are charged to. `home`: the
     project that is asked about. Others may have gangs of the same name, so theirs are named with their project."""
 

@@ -14,11 +14,11 @@ from collections.abc import Mapping
 
 import numpy as np
 
-from ffd.core.cluster.capacity import Space
+from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.gpu_assignment import assign
 from ffd.core.cluster.topology import SAME_NODE, Level
 from ffd.core.model import Place
-from ffd.core.scheduler.fit_index import Ints, Models, Rooms, finder_of
+from ffd.core.scheduler.fit_index import FitVectors, Ints, Models, finder_of
 from ffd.core.spec import Gang, Resources
 
 ANY, COMPACT = "any", "compact"
@@ -28,7 +28,7 @@ Counts = list[tuple[int, int]]  # (node, replicas on it)
 
 
 def find_places(
-    space: Space,
+    space: ClusterCapacity,
     ask: Resources,
     gang: Gang,
     replicas: int,
@@ -48,18 +48,18 @@ def find_places(
     return None
 
 
-def has_room(space: Space, ask: Resources, counts: Mapping[str, int]) -> bool:
+def has_room(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int]) -> bool:
     """Is there room for so many replicas on each of these nodes, whichever GPUs they get?"""
     return all(name in space.nodes and space.nodes[name].room(ask) >= count for name, count in counts.items())
 
 
-def places_on(space: Space, ask: Resources, counts: Mapping[str, int]) -> tuple[Place, ...]:
+def places_on(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int]) -> tuple[Place, ...]:
     """Places for so many replicas on each of these nodes, which have the room."""
     shared = finder_of(space).scorer.shared
     return tuple(place for name, count in counts.items() for place in assign(space.nodes[name], ask, count, shared))
 
 
-def _place(rooms: Rooms, gang: Gang, replicas: int, domains: frozenset[str]) -> tuple[Place, ...] | None:
+def _place(rooms: FitVectors, gang: Gang, replicas: int, domains: frozenset[str]) -> tuple[Place, ...] | None:
     if rooms.total < replicas:
         return None
     if replicas == 1 and (not domains or gang.topology in (ANY, COMPACT)):
@@ -72,7 +72,7 @@ def _place(rooms: Rooms, gang: Gang, replicas: int, domains: frozenset[str]) -> 
     return tuple(place for index, count in _in_rank_order(rooms, counts) for place in rooms.places(index, count))
 
 
-def _counts(rooms: Rooms, gang: Gang, replicas: int, domains: frozenset[str]) -> Counts | None:
+def _counts(rooms: FitVectors, gang: Gang, replicas: int, domains: frozenset[str]) -> Counts | None:
     """As the topology asks, were it required."""
     word = gang.topology
     if word == ANY:
@@ -92,7 +92,7 @@ def _counts(rooms: Rooms, gang: Gang, replicas: int, domains: frozenset[str]) ->
     return _spread(rooms, level.members(tightest), replicas)
 
 
-def _in_rank_order(rooms: Rooms, counts: Counts) -> Counts:
+def _in_rank_order(rooms: FitVectors, counts: Counts) -> Counts:
     """Nodes of a domain side by side, the widest level first; then as the inventory has them."""
     if len(counts) == 1:
         return counts
@@ -104,7 +104,9 @@ def _in_rank_order(rooms: Rooms, counts: Counts) -> Counts:
 # ------------------------------------------------------------------------------------------------------- whole nodes
 
 
-def _one_node(rooms: Rooms, members: Ints | None, replicas: int, names: frozenset[str] = frozenset()) -> Counts | None:
+def _one_node(
+    rooms: FitVectors, members: Ints | None, replicas: int, names: frozenset[str] = frozenset()
+) -> Counts | None:
     """All on one node: the best of those that have the room, the first of them."""
     room, score = rooms.room, rooms.score
     if members is None and replicas == 1 and not names:  # where there is no room the score says so
@@ -122,7 +124,7 @@ def _one_node(rooms: Rooms, members: Ints | None, replicas: int, names: frozense
     return [(best if members is None else int(members[best]), replicas)]
 
 
-def _compact(rooms: Rooms, replicas: int) -> Counts | None:
+def _compact(rooms: FitVectors, replicas: int) -> Counts | None:
     """Empty nodes filled wholly, the largest first, then the tightest node that holds the rest. Finds an answer
     whenever there is one: the rest is least after the largest nodes."""
     room = rooms.room
@@ -149,7 +151,7 @@ def _compact(rooms: Rooms, replicas: int) -> Counts | None:
 # ------------------------------------------------------------------------------------------------------- many nodes
 
 
-def _spread(rooms: Rooms, members: Ints | None, replicas: int) -> Counts | None:
+def _spread(rooms: FitVectors, members: Ints | None, replicas: int) -> Counts | None:
     """As few nodes as can be, then as few domains. `members`: only these nodes (None = all)."""
     counts = _one_node(rooms, members, replicas)
     if counts is not None:
@@ -165,7 +167,7 @@ def _spread(rooms: Rooms, members: Ints | None, replicas: int) -> Counts | None:
     return _pack(rooms, np.arange(len(rooms.room)) if members is None else members, replicas)
 
 
-def _tightest_domains(rooms: Rooms, level: Level, members: Ints | None, replicas: int) -> list[int]:
+def _tightest_domains(rooms: FitVectors, level: Level, members: Ints | None, replicas: int) -> list[int]:
     """Domains that hold the gang, the tightest first; a few."""
     if members is None:
         there = rooms.domain_rooms(level)
@@ -179,8 +181,8 @@ def _tightest_domains(rooms: Rooms, level: Level, members: Ints | None, replicas
     return chosen
 
 
-def _having(rooms: Rooms, members: Ints) -> list[int]:
-    """`Rooms.having` of some nodes."""
+def _having(rooms: FitVectors, members: Ints) -> list[int]:
+    """`FitVectors.having` of some nodes."""
     having: list[int] = np.bincount(rooms.room[members]).tolist()
     return having
 
@@ -208,7 +210,7 @@ def _threshold(having: list[int], replicas: int) -> tuple[int, int, int, int] | 
     return None
 
 
-def _pack(rooms: Rooms, members: Ints, replicas: int) -> Counts | None:
+def _pack(rooms: FitVectors, members: Ints, replicas: int) -> Counts | None:
     """The roomiest nodes filled, the rest of the gang on the tightest other node that holds it."""
     room = rooms.room[members]
     found = _threshold(_having(rooms, members), replicas)
@@ -226,14 +228,14 @@ def _pack(rooms: Rooms, members: Ints, replicas: int) -> Counts | None:
     return counts
 
 
-def _rest(rooms: Rooms, members: Ints, free: Ints, rest: int) -> Counts:
+def _rest(rooms: FitVectors, members: Ints, free: Ints, rest: int) -> Counts:
     """The tightest of the members for the last replicas, the best of those alike."""
     there = free[members]
     tight = members[there == there[there >= rest].min()]
     return [(int(tight[rooms.score[tight].argmax()]), rest)]
 
 
-def _choose(rooms: Rooms, equal: Ints, count: int) -> Ints:
+def _choose(rooms: FitVectors, equal: Ints, count: int) -> Ints:
     """`count` of these nodes, which have equal room: from few domains, those with most of them first; then by score,
     then as the inventory has them."""
     if count == 0 or count >= equal.size:

@@ -29,7 +29,7 @@ from typing import Any
 from ffd.core.cluster.topology import SAME_NODE
 from ffd.core.model import Attempt, AttemptId, Place
 from ffd.core.queue.groups import Shape
-from ffd.core.quota.admission import QuotaBlock, allowed_models, check_gang, is_due
+from ffd.core.quota.admission import QuotaBlock, allowed_models, check_gang, is_within_nominal_quota
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import Amounts, amounts, amounts_on
 from ffd.core.scheduler.backfill import Reservation, promised, promised_places
@@ -37,7 +37,7 @@ from ffd.core.scheduler.end_times import ends_of
 from ffd.core.scheduler.placement import COMPACT, find_places
 from ffd.core.scheduler.queue_order import Candidate
 from ffd.core.scheduler.queue_position import has_work
-from ffd.core.scheduler.release_search import Relief, fewest, held
+from ffd.core.scheduler.release_search import ReleaseCandidates, fewest, held
 from ffd.core.spec import WHOLE_MILLIS, Resources
 from ffd.core.state.allocations import Held
 from ffd.core.state.apply import State
@@ -62,7 +62,7 @@ def choose_victims(
     victims = _victims(state, shape, live, block, now_ms)
     if not victims or (block is None and _is_hopeless(state, shape, victims)):
         return None
-    with Attempted(state, shape, live.tenant, domains) as attempted:
+    with SimulatedEviction(state, shape, live.tenant, domains) as attempted:
         if attempted.fits() is not None:
             return None  # what is ending anyway will do
         chosen = _fewest(state, attempted, victims)
@@ -117,13 +117,13 @@ def patient_until_ms(
             row.setdefault(who, at_ms)
     if not row:
         return 0
-    with Attempted(state, shape, tenant, domains) as attempted:
+    with SimulatedEviction(state, shape, tenant, domains) as attempted:
         return min(row.values()) if attempted.fits_without(row) is not None else 0
 
 
-def _relief(state: State, shape: Shape, block: QuotaBlock | None) -> Relief:
+def _relief(state: State, shape: Shape, block: QuotaBlock | None) -> ReleaseCandidates:
     """Who may help a gang, which this quota forbids now."""
-    return Relief(state, shape.ask, is_any=block is not None and not block.resource.startswith("gpus"))
+    return ReleaseCandidates(state, shape.ask, is_any=block is not None and not block.resource.startswith("gpus"))
 
 
 def may_preempt(state: State, shape: Shape, live: LiveWorkflow) -> bool:
@@ -179,9 +179,11 @@ def _by_node(state: State, shape: Shape, victims: list[Victim]) -> list[Victim]:
     return [ranked[3] for ranked in sorted(filter(None, map(rank, victims)))]
 
 
-def _borrowers(state: State, shape: Shape, live: LiveWorkflow, relief: Relief, now_ms: int) -> Iterator[Victim]:
+def _borrowers(
+    state: State, shape: Shape, live: LiveWorkflow, relief: ReleaseCandidates, now_ms: int
+) -> Iterator[Victim]:
     """Those who hold what is due to it, for as long as their tenant would hold more than its own."""
-    over = lenders(levels_due(shape, live.tenant), amounts(shape.ask, 1))
+    over = borrowing_siblings(levels_due(shape, live.tenant), amounts(shape.ask, 1))
     for path in state.holders.tenants() if over else ():
         tenant = state.tenancy.tenant(path)
         if tenant is not live.tenant and any(level.path in over for level in tenant.chain()):
@@ -219,7 +221,7 @@ def levels_due(shape: Shape, tenant: Tenant) -> tuple[Tenant, ...]:
     """The levels above a project at which the gang would be within what is guaranteed, and beside which somebody holds
     some of that: it is lent. Empty = nothing is due to it, or nobody has it."""
     asked = shape.asked
-    return tuple(level for level in tenant.chain() if lends(level, asked) and is_due(level, asked))
+    return tuple(level for level in tenant.chain() if lends(level, asked) and is_within_nominal_quota(level, asked))
 
 
 def lends(level: Tenant, asked: Amounts) -> bool:
@@ -228,7 +230,7 @@ def lends(level: Tenant, asked: Amounts) -> bool:
     return above is not None and any(resource in level.row.quotas and above.lent.get(resource) for resource in asked)
 
 
-def lenders(due: tuple[Tenant, ...], asked: Amounts) -> frozenset[str]:
+def borrowing_siblings(due: tuple[Tenant, ...], asked: Amounts) -> frozenset[str]:
     """Paths of the levels beside one that is due that hold more than their own of what is asked; only to be asked."""
     return frozenset(
         level.path
@@ -273,7 +275,7 @@ def _claims(state: State, beside: Tenant, level: Tenant) -> bool:
     least size in the end."""
     for branch in state.lanes.branches.get(beside.path, {}).values():
         ask, gang = branch.kind.shape.ask, branch.kind.shape.gang
-        is_owed = is_due(beside, amounts(ask, gang.min_replicas or gang.replicas))
+        is_owed = is_within_nominal_quota(beside, amounts(ask, gang.min_replicas or gang.replicas))
         if is_owed and _is_over(level, beside, amounts(ask, 1)) and has_work(state, branch):
             return True
     return False
@@ -293,7 +295,7 @@ def _is_over(level: Tenant, beside: Tenant, asked: Amounts) -> bool:
     return False
 
 
-class Attempted:
+class SimulatedEviction:
     """The state as if some attempts had ended, for as long as it is open; everything that is stopping has ended."""
 
     def __init__(self, state: State, shape: Shape, tenant: Tenant, domains: frozenset[str]) -> None:
@@ -304,7 +306,7 @@ class Attempted:
         self._space = state.space.trial()
         self._tenancy = state.tenancy.trial()
 
-    def __enter__(self) -> Attempted:
+    def __enter__(self) -> SimulatedEviction:
         self._space.__enter__()
         self._tenancy.__enter__()
         for attempt in self._state.holders.stopping:
@@ -380,7 +382,7 @@ class Attempted:
         return found
 
 
-def _fewest(state: State, attempted: Attempted, victims: list[Victim]) -> list[AttemptId]:
+def _fewest(state: State, attempted: SimulatedEviction, victims: list[Victim]) -> list[AttemptId]:
     """The first of them without whom the gang fits, and of those only whom it takes: most hold nothing where it goes.
     Empty when all of them would not do."""
     found = fewest(iter(attempted.fair(victims)), attempted.end, attempted.trial, attempted.fits)
@@ -393,7 +395,7 @@ def _fewest(state: State, attempted: Attempted, victims: list[Victim]) -> list[A
     return _spared(attempted, chosen) if len(chosen) <= SPARED_COUNT else []
 
 
-def _spared(attempted: Attempted, chosen: list[AttemptId]) -> list[AttemptId]:
+def _spared(attempted: SimulatedEviction, chosen: list[AttemptId]) -> list[AttemptId]:
     """Without each that is not needed after all, the dearest first."""
     needed = list(chosen)
     with attempted.trial():

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ffd.core.queue.groups import ANY_STAMP, Lane, Shape
-from ffd.core.quota.admission import QuotaBlock, is_due
+from ffd.core.quota.admission import QuotaBlock, is_within_nominal_quota
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import amounts
 from ffd.core.scheduler.fit_index import is_tight
@@ -21,12 +21,12 @@ from ffd.core.workflow.live import LiveWorkflow
 PREEMPTIONS_COUNT = 4  # looks for victims in one cycle: the head of the line has the right to it, not everybody
 
 
-class Looks:
+class VictimSearchBudget:
     """The looks of one cycle. In a rehearsal nothing is remembered beyond it."""
 
     def __init__(self, state: State) -> None:
         self.left_count = PREEMPTIONS_COUNT if state.policy.preempt != "off" else 0
-        self.in_vain = InVain(state)
+        self.in_vain = FailedVictimSearches(state)
         self._state = state
         self._is_real = not state.lanes.journal.is_open
         self._looked: dict[tuple[Tenant, Shape, int], None] = {}  # only asked
@@ -85,7 +85,7 @@ class Looks:
             shape.give_up_for((live.tenant.path, live.row.priority), self._stamps(), stamp)
 
 
-class InVain:
+class FailedVictimSearches:
     """For whom nobody could be stopped in this cycle. Could what is admitted after them be stopped for one of them? A
     quick look, which costs the same for many of them."""
 
@@ -97,7 +97,7 @@ class InVain:
     def add(self, tenant: Tenant, shape: Shape, priority: int) -> None:
         self._priorities[tenant] = max(priority, self._priorities.get(tenant, priority))
         for level in tenant.chain() if tenant.has_quota else ():
-            if level.parent is not None and is_due(level, shape.asked):
+            if level.parent is not None and is_within_nominal_quota(level, shape.asked):
                 bounded = (resource for resource in shape.asked if resource in level.row.quotas)
                 self._due.setdefault(level.parent, {}).update(dict.fromkeys(bounded))
 

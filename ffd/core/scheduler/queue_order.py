@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from heapq import heapify, heappop, heappush, heapreplace
 from typing import Final
 
-from ffd.core.queue.groups import Bonus, Branch, Entry, Key, Kind, Lane, Shape
+from ffd.core.queue.groups import AgingBonus, Branch, Entry, Key, Kind, Lane, Shape
 from ffd.core.quota.admission import QuotaBlock
 from ffd.core.quota.fair_share import own_share_billionths, share_billionths
 from ffd.core.quota.tenant_tree import UNKNOWN, Tenant
@@ -94,7 +94,7 @@ def _head(state: State, lane: Lane, *, is_all: bool = False) -> tuple[int, Entry
     return lane.head(state, bonus_of(state, lane))
 
 
-def bonus_of(state: State, lane: Lane) -> Bonus | None:
+def bonus_of(state: State, lane: Lane) -> AgingBonus | None:
     """What waiting earned the entries of this lane; None = nothing."""
     policy = state.policy
     most = policy.aging_points_count if state.is_fair else 0

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from ffd.core.queue.groups import Branch, Entry, Key, Lane
 from ffd.core.quota.fair_share import BILLION
-from ffd.core.scheduler.pending_item import Sight, Subject, counted, entry_of, some
+from ffd.core.scheduler.pending_item import Subject, Visibility, counted, entry_of, some
 from ffd.core.scheduler.queue_order import bonus_of, key_of
 from ffd.core.state.apply import State
 
@@ -58,14 +58,14 @@ class Ahead(NamedTuple):
         }  # fmt: skip
 
 
-def ahead_of(state: State, lane: Lane, it: Subject, sight: Sight) -> Ahead:
+def ahead_of(state: State, lane: Lane, it: Subject, sight: Visibility) -> Ahead:
     """Whoever goes before this item, as shares are now."""
     tenants, hidden, is_all_tenants = _tenants(state, lane, sight)
     urgent, older, aged, is_all = _own(state, lane, it)
     return Ahead(tuple(tenants), hidden, urgent, older, aged, is_all and is_all_tenants)
 
 
-def _tenants(state: State, lane: Lane, sight: Sight) -> tuple[list[Before], int, bool]:
+def _tenants(state: State, lane: Lane, sight: Visibility) -> tuple[list[Before], int, bool]:
     found: list[Before] = []
     hidden, is_exact = 0, True
     at = lane.branch

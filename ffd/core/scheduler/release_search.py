@@ -22,7 +22,7 @@ from ffd.core.state.apply import State
 T = TypeVar("T")
 
 
-class Relief:
+class ReleaseCandidates:
     """Who could help a gang that asks this much of space by ending. `is_any`: anybody, whatever it holds."""
 
     def __init__(self, state: State, ask: Resources, *, is_any: bool = False) -> None:

@@ -18,14 +18,14 @@ from typing import TYPE_CHECKING, Final, Protocol
 import numpy as np
 from numpy.typing import NDArray
 
-from ffd.core.cluster.capacity import Space
+from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.gpu_assignment import tightest_shared
 from ffd.core.cluster.node_capacity import NodeSpace
 from ffd.core.scheduler.fragmentation import Fragments
 from ffd.core.spec import WHOLE_MILLIS, Resources
 
 if TYPE_CHECKING:
-    from ffd.core.scheduler.fit_index import Mirror
+    from ffd.core.scheduler.fit_index import CapacityArrays
 
 Ints = NDArray[np.int64]
 Floats = NDArray[np.float64]
@@ -63,7 +63,7 @@ class BestFit:
     stamp: int = 0
     few_count: int = FEW_KNOWN_COUNT
 
-    def __init__(self, space: Space, mirror: Mirror) -> None:
+    def __init__(self, space: ClusterCapacity, mirror: CapacityArrays) -> None:
         self._mirror = mirror
         nodes = [one.node for one in space.order]
         cpu = max((node.cpu_millis for node in nodes), default=0)
@@ -91,7 +91,7 @@ class Gradient:
     """Fragmentation gradient descent. Keeps what the mix makes of each node, and follows the books like a `Rooms`; what
     it found out for one node it remembers by what is free there: nodes come back to the same few states."""
 
-    def __init__(self, space: Space, mirror: Mirror) -> None:
+    def __init__(self, space: ClusterCapacity, mirror: CapacityArrays) -> None:
         self._space, self._mirror = space, mirror
         self._stamp, self._seen = -1, -1
         self._fragments = Fragments({}, [])
@@ -222,7 +222,7 @@ class Blend(Gradient):
     """The default: the gradient, with less to break ties by chance. Weights were found on the openb default trace (see
     bench/scheduling/openb.py), where each of the three parts is worth 0.1 to 0.3 points of allocation."""
 
-    def __init__(self, space: Space, mirror: Mirror) -> None:
+    def __init__(self, space: ClusterCapacity, mirror: CapacityArrays) -> None:
         super().__init__(space, mirror)
         self._fit = BestFit(space, mirror)
 
@@ -245,7 +245,7 @@ class Blend(Gradient):
         return gains
 
 
-def scorer_of(space: Space, mirror: Mirror) -> Scorer:
+def scorer_of(space: ClusterCapacity, mirror: CapacityArrays) -> Scorer:
     """The scorer of the policy."""
     if space.policy.placement == "bestfit":
         return BestFit(space, mirror)

@@ -37,7 +37,7 @@ class Ends:
         self.row, self.fresh = [], None
 
 
-class Holders:
+class Allocations:
     """`sequence` of an attempt: its place in the order of admission (after a restart: in the order of workflows).
     `with_gpus`: those that hold GPUs or slices of some. `stamp` grows with each change, `gpu_stamp` with each among
     those. `stopping`: those that are told to stop. `ends`: of all, `gpu_ends`: of those with GPUs."""

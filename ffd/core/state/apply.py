@@ -21,7 +21,7 @@ from ffd.core.quota.tenant_tree import ONE_WORKFLOW, UNDECLARED
 from ffd.core.resources import amounts_on
 from ffd.core.spec import Task as TaskSpec
 from ffd.core.state.indexes import Found
-from ffd.core.state.persistence import Recorded
+from ffd.core.state.persistence import PersistentState
 from ffd.core.workflow.dag import Dag, dag_of
 from ffd.core.workflow.live import WAITING, LiveTask, LiveWorkflow, end_suspension
 
@@ -34,7 +34,7 @@ NO_OUTPUTS: Final[dict[str, Any]] = {}  # of all attempts that gave none yet: ou
 NO_EXITS: Final[dict[int, int]] = {}  # of all attempts but gangs, which alone keep them
 
 
-class State(Recorded):
+class State(PersistentState):
     """Memory with its door."""
 
     # --------------------------------------------------------------------------------------------------- the door

@@ -23,7 +23,7 @@ from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
 
 
-class Rehearsal:
+class DryRun:
     """One; they do not nest."""
 
     def __init__(self, state: State) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from ffd.core.cache.result_cache import Results
-from ffd.core.cluster.capacity import Space
+from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.node_health import Health, closed_text
 from ffd.core.limits import Limits
 from ffd.core.model import (
@@ -24,13 +24,13 @@ from ffd.core.model import (
     Workflow,
 )
 from ffd.core.policy import Policy
-from ffd.core.queue.deferred_work import Leaving, Unfinished
-from ffd.core.queue.groups import NOWHERE, Entry, Lane, Shape, Truth
-from ffd.core.queue.ready_queue import Lanes
+from ffd.core.queue.deferred_work import DeferredFrees, DeferredWork
+from ffd.core.queue.groups import NOWHERE, EligibilitySource, Entry, Lane, Shape
+from ffd.core.queue.ready_queue import ReadyQueue
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW, Tenancy
 from ffd.core.spec import Resources
 from ffd.core.spec import Task as TaskSpec
-from ffd.core.state.allocations import Holders
+from ffd.core.state.allocations import Allocations
 from ffd.core.workflow.dag import Dag, dag_of, has_queue_clock
 from ffd.core.workflow.duration_estimates import Forecast, length_ms, name_of
 from ffd.core.workflow.live import LiveTask, LiveWorkflow, Placed
@@ -42,7 +42,7 @@ Current = tuple[LiveWorkflow, LiveTask, Item, Attempt]  # an attempt that is its
 FEW_COUNT: Final = 8  # lanes of a workflow that are kept, whether or not anything is in them
 
 
-class Memory(Truth):
+class IndexedState(EligibilitySource):
     """All live workflows, the nodes, the ready queue. Instantiable any number of times; no I/O, no clock."""
 
     def __init__(self, limits: Limits | None = None, policy: Policy | None = None) -> None:
@@ -51,21 +51,21 @@ class Memory(Truth):
         self.is_fair = self.policy.order == "fair"  # else all projects stand in one line
         self.workflows: dict[int, LiveWorkflow] = {}
         self.series: dict[str, dict[int, LiveWorkflow]] = {}  # the same by `LiveWorkflow.series`
-        self.unfinished: dict[int, Unfinished] = {}  # by workflow, whose turn it is first
-        self.leaving = Leaving()
+        self.unfinished: dict[int, DeferredWork] = {}  # by workflow, whose turn it is first
+        self.leaving = DeferredFrees()
         self.draft: Draft | None = None  # of the workflow that is being accepted
         self.dags: dict[str, Dag] = {}
         self.dag_users: dict[str, int] = {}
-        self.space = Space(self.policy)
+        self.space = ClusterCapacity(self.policy)
         self.nodes: tuple[Node, ...] = ()
         self.has_node_rows = True  # False: they were loaded as format 1 stored them
         self.updated_count = 0  # nodes that came, went or changed since the event log last had all of them
         self.health = Health()
         self.tenancy = Tenancy(self.policy.usage_half_life_ms)
-        self.lanes = Lanes(self.tenancy)
+        self.lanes = ReadyQueue(self.tenancy)
         self.forecast = Forecast(self.limits.learnt_durations_count)
         self.reservations: dict[Shape, Any] = {}  # -> schedule.reserve.Reservation, oldest first; made by cycles
-        self.holders = Holders()
+        self.holders = Allocations()
         self.results = Results()
         self.moved: dict[tuple[int, int, int], Lane] = {}  # in a rehearsal: (workflow, order, item) -> where it waits
         self.turns: list[tuple[int, str, Sequence[int]]] = []  # whose turn under a `max_parallel` came in this step
@@ -338,11 +338,11 @@ class Memory(Truth):
                 self.put_off(live).queue.append((name, numbers[room:]))
             self._push(live, [(name, numbers[:room])])
 
-    def put_off(self, live: LiveWorkflow) -> Unfinished:
+    def put_off(self, live: LiveWorkflow) -> DeferredWork:
         """What a later step is to do of this workflow."""
         left = self.unfinished.get(live.row.id)
         if left is None:
-            left = self.unfinished[live.row.id] = Unfinished()
+            left = self.unfinished[live.row.id] = DeferredWork()
         return left
 
     def end_turn(self, workflow: int) -> None:

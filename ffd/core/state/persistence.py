@@ -16,7 +16,7 @@ from ffd.core.model import TERMINAL, AttemptId, Item, Learnt, Listing, Node, Row
 from ffd.core.policy import Policy
 from ffd.core.resources import amounts_on
 from ffd.core.spec import Spec
-from ffd.core.state.indexes import Memory
+from ffd.core.state.indexes import IndexedState
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
@@ -34,7 +34,7 @@ _decode_past = msgspec.msgpack.Decoder(tuple[int, dict[str, dict[str, int]]]).de
 _decode_key = msgspec.msgpack.Decoder(tuple[int, str, str, int]).decode
 
 
-class Recorded(Memory):
+class PersistentState(IndexedState):
     """Memory that notes which of its rows changed."""
 
     def __init__(self, limits: Limits | None = None, policy: Policy | None = None) -> None:
@@ -166,7 +166,7 @@ class Recorded(Memory):
             if number < len(task.items) and not is_void:
                 task.set_item(number, item)
 
-    def take_over(self, workflow: int, loaded: Recorded) -> LiveWorkflow:
+    def take_over(self, workflow: int, loaded: PersistentState) -> LiveWorkflow:
         """An ended workflow that another memory loaded comes into this one (`core.state.reload`)."""
         other = loaded.workflows.pop(workflow)
         row, tasks = other.row, other.tasks

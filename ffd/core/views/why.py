@@ -17,7 +17,7 @@ from ffd.core.explain.what_if import MADE_UP, helpful, parse_changes, try_change
 from ffd.core.model import TERMINAL, Cause, Item, Workflow
 from ffd.core.pages import Check, Explain, HolderPage, WaitPage, WhatIfPage
 from ffd.core.scheduler.end_times import FOREVER_MS
-from ffd.core.scheduler.pending_item import Sight, Subject, counted, in_text, label, some, subject_of
+from ffd.core.scheduler.pending_item import Subject, Visibility, counted, in_text, label, some, subject_of
 from ffd.core.spec import Need
 from ffd.core.state.apply import State
 from ffd.core.views.workflows import TELLING, nodes_of, task_word, waits_for
@@ -42,7 +42,7 @@ def explain(
     """Why it waits, or why it ended as it did. `task` "": of the workflow; `item` -1: the most telling one. `projects`:
     what the reader may see, None = everything. Refusal (field `what_if`): not a change, or nothing that waits."""
     live = state.workflows[workflow]
-    sight = Sight(state, projects, live.row.project)
+    sight = Visibility(state, projects, live.row.project)
     if not task:
         name = _first_ready(live) if what_if else ""
         if not name:
@@ -68,7 +68,7 @@ def _refuse_what_if(what_if: Sequence[str], subject: str, state: str) -> None:
 # ------------------------------------------------------------------------------------------------------- of a workflow
 
 
-def _explain_workflow(state: State, live: LiveWorkflow, sight: Sight, now_ms: int) -> Explain:
+def _explain_workflow(state: State, live: LiveWorkflow, sight: Visibility, now_ms: int) -> Explain:
     row = live.row
     if row.state in TERMINAL:
         allowed = [name for name, task in live.tasks.items() if task.end == "allowed"]
@@ -98,7 +98,7 @@ def _of_all(row: Workflow) -> str:
 
 
 def _groups(
-    state: State, live: LiveWorkflow, counts: dict[str, dict[str, int]], sight: Sight, now_ms: int
+    state: State, live: LiveWorkflow, counts: dict[str, dict[str, int]], sight: Visibility, now_ms: int
 ) -> Iterator[WaitPage]:
     """What its tasks wait for: those in the queue each with its reason, the others by what they wait for."""
     more_tasks = more_items = 0
@@ -131,7 +131,7 @@ def _groups(
 
 
 def _ready_groups(
-    state: State, live: LiveWorkflow, name: str, ready_count: int, sight: Sight, now_ms: int
+    state: State, live: LiveWorkflow, name: str, ready_count: int, sight: Visibility, now_ms: int
 ) -> Iterator[WaitPage]:
     """Ready items that may be scheduled, and those behind `max_parallel`: each by the first of them."""
     items = live.tasks[name].items
@@ -206,7 +206,7 @@ def _telling_item(task: LiveTask) -> int:
 
 
 def _explain_item(
-    state: State, live: LiveWorkflow, name: str, number: int, sight: Sight, now_ms: int, what_if: Sequence[str]
+    state: State, live: LiveWorkflow, name: str, number: int, sight: Visibility, now_ms: int, what_if: Sequence[str]
 ) -> Explain:
     item, subject = live.tasks[name].items[number], label(live, name, number)
     cause = item.cause or (item.live.stop_cause if item.live else None)
@@ -230,7 +230,7 @@ def _explain_item(
 
 
 def _waiting_page(
-    state: State, it: Subject, found: Found, what_ifs: tuple[WhatIfPage, ...], sight: Sight, now_ms: int,
+    state: State, it: Subject, found: Found, what_ifs: tuple[WhatIfPage, ...], sight: Visibility, now_ms: int,
     cause: Cause | None,
 ) -> Explain:  # fmt: skip
     check = found.check(found.reason)
@@ -247,7 +247,7 @@ def _waiting_page(
 
 
 def _hints(
-    what_ifs: tuple[WhatIfPage, ...], holders: tuple[HolderPage, ...], sight: Sight, now_ms: int
+    what_ifs: tuple[WhatIfPage, ...], holders: tuple[HolderPage, ...], sight: Visibility, now_ms: int
 ) -> Iterator[str]:
     """What would start it now, as was tried; and who holds what it lacks."""
     for page in what_ifs:
@@ -268,7 +268,7 @@ def _where(page: WhatIfPage) -> str:
     return f", on {some(nodes)}" if nodes else ""
 
 
-def _holder_text(holder: HolderPage, sight: Sight, now_ms: int) -> str:
+def _holder_text(holder: HolderPage, sight: Visibility, now_ms: int) -> str:
     if not holder.workflow:
         whose = "more" if sight.is_full else "of other tenants"
         use = "uses" if holder.gang_count == 1 else "use"

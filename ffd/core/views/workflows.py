@@ -32,8 +32,8 @@ from ffd.core.state.apply import State
 from ffd.core.workflow.expr_context import Values, foreach_values, output_values
 from ffd.core.workflow.fanout import binding
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
-from ffd.core.workflow.retry_plan import not_ended, what_runs_again
-from ffd.core.workflow.spec_diff import mend
+from ffd.core.workflow.retry_plan import not_ended, plan_retry
+from ffd.core.workflow.spec_diff import diff_spec
 
 # The most telling state of a fan-out, first match wins.
 TELLING = ("stopping", "running", "launching", "admitted", "backoff", "ready", "failed", "cancelled", "succeeded")
@@ -200,8 +200,8 @@ def retry_page(live: LiveWorkflow, mended: Spec | None = None, given: Mapping[st
     row = live.row
     if row.state not in TERMINAL:
         raise not_ended(row)
-    change = mend(live, mended, given or {}) if mended else None
-    again = what_runs_again(live, change)
+    change = diff_spec(live, mended, given or {}) if mended else None
+    again = plan_retry(live, change)
     names, counts = again.names(), dict(again.partly)
     known, dag = live.tasks, change.dag if change else live.dag
     shown = [name for name in dag.names if name in names][:RETRY_TASKS_COUNT]

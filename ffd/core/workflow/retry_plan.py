@@ -22,13 +22,13 @@ import msgspec
 from ffd.core.model import Workflow
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
-from ffd.core.workflow.spec_diff import Mended
+from ffd.core.workflow.spec_diff import SpecDiff
 from ffd.errors import Refusal
 
 WANTED: Final = ("input", "expression")  # causes of a task that failed because a value was missing
 
 
-class Again(msgspec.Struct, frozen=True):
+class RetryPlan(msgspec.Struct, frozen=True):
     """`waiting`: tasks that start over, or are new. `partly`: tasks that keep what succeeded of them, and how many
     of their items run again. `lost`: tasks that succeeded, or of whose items some did, which counts no more only for a
     change of the document."""
@@ -42,7 +42,7 @@ class Again(msgspec.Struct, frozen=True):
         return dict.fromkeys((*self.waiting, *(name for name, _ in self.partly)))
 
 
-def what_runs_again(live: LiveWorkflow, mended: Mended | None = None) -> Again:
+def plan_retry(live: LiveWorkflow, mended: SpecDiff | None = None) -> RetryPlan:
     """Of an ended workflow. Refusal (conflict) when all went well, and the document changes nothing."""
     found = _again(live, mended.dag, mended.changed) if mended else _again(live, live.dag, frozenset())
     if live.row.state == "succeeded" and not found.names():
@@ -53,21 +53,21 @@ def what_runs_again(live: LiveWorkflow, mended: Mended | None = None) -> Again:
     anyway = _again(live, live.dag, frozenset()).waiting
     dropped = (name for name in (*found.waiting, *mended.gone) if name in live.tasks and name not in anyway)
     lost = tuple(name for name in dropped if _has_made_something(live.tasks[name]))
-    return Again(found.waiting, found.partly, lost)
+    return RetryPlan(found.waiting, found.partly, lost)
 
 
 def _has_made_something(task: LiveTask) -> bool:
     return task.row.state == "succeeded" or any(item.state == "succeeded" for item in task.items)
 
 
-def _again(live: LiveWorkflow, dag: Dag, changed: frozenset[str]) -> Again:
+def _again(live: LiveWorkflow, dag: Dag, changed: frozenset[str]) -> RetryPlan:
     """By the graph of `dag`. Tasks that are `changed` start over; new ones are among them."""
     states = {name: "changed" if name in changed else live.tasks[name].row.state for name in dag.names}
     wrong = [name for name, state in states.items() if state in ("failed", "cancelled", "changed")]
     counted = [name for name in wrong if states[name] != "failed" or not dag.is_excused(name)]
     first = counted or wrong
     if not first:
-        return Again() if live.row.state == "succeeded" else Again(dag.finally_names)
+        return RetryPlan() if live.row.state == "succeeded" else RetryPlan(dag.finally_names)
     main = [name for name in first if not dag.vertices[name].is_final]
     again = dict.fromkeys(main or first)
     for name in tuple(again):
@@ -85,7 +85,7 @@ def _again(live: LiveWorkflow, dag: Dag, changed: frozenset[str]) -> Again:
             partly.append((name, live.tasks[name].failed + live.tasks[name].cancelled))
         else:
             waiting.append(name)
-    return Again(tuple(waiting), tuple(partly))
+    return RetryPlan(tuple(waiting), tuple(partly))
 
 
 def _wanted(live: LiveWorkflow, dag: Dag, name: str) -> Iterable[str]:
@@ -111,7 +111,7 @@ def not_ended(row: Workflow) -> Refusal:
     return Refusal(f"{row.handle} is {row.state}: only an ended workflow can be retried", code="conflict")
 
 
-def would_lose(row: Workflow, lost: Sequence[str]) -> Refusal:
+def discarded_results_error(row: Workflow, lost: Sequence[str]) -> Refusal:
     """The document changes what had succeeded."""
     more = f" and {len(lost) - 10} more" if len(lost) > 10 else ""
     return Refusal(

@@ -25,7 +25,7 @@ HOW: Final = (
 _PARAM = re.compile(rb"\bparams\W+(\w+)")  # in an encoded task; what only looks like one does no harm
 
 
-class Mended(msgspec.Struct, frozen=True):
+class SpecDiff(msgspec.Struct, frozen=True):
     """`changed`: tasks of `dag` that are new, or do something else. `gone`: those that the document has no more."""
 
     dag: Dag
@@ -34,7 +34,7 @@ class Mended(msgspec.Struct, frozen=True):
     gone: tuple[str, ...]
 
 
-def mend(live: LiveWorkflow, spec: Spec, given: Mapping[str, Any]) -> Mended:
+def diff_spec(live: LiveWorkflow, spec: Spec, given: Mapping[str, Any]) -> SpecDiff:
     """Raises Refusal when a param has no value that fits."""
     old, new = live.dag, Dag(spec)
     params = _params(old.spec, live.row.params, spec, given)
@@ -48,7 +48,7 @@ def mend(live: LiveWorkflow, spec: Spec, given: Mapping[str, Any]) -> Mended:
         or (other and not other.isdisjoint(_PARAM.findall(msgspec.json.encode(task))))
         or (live.tasks[name].row.state == "failed" and task.allow_failure != old.tasks[name].allow_failure)
     ]
-    return Mended(new, params, frozenset(changed), tuple(name for name in old.names if name not in new.tasks))
+    return SpecDiff(new, params, frozenset(changed), tuple(name for name in old.names if name not in new.tasks))
 
 
 _NONE = object()

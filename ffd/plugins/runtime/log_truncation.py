@@ -42,7 +42,7 @@ class Log(msgspec.Struct):
     size_bytes: int = 0
 
 
-class Keeper:
+class LogTruncator:
     """`log_bytes`: how much disk one log may take."""
 
     def __init__(self, log_bytes: int) -> None:

@@ -32,7 +32,7 @@ from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.log_resume import ONE_FILE_BYTES, SECOND_NS, LineReader, Position, end_of
 from ffd.plugins.runtime.kubernetes.pod_spec import Key
 from ffd.plugins.runtime.kubernetes.pod_status import CONTAINER
-from ffd.plugins.runtime.log_truncation import Keeper
+from ffd.plugins.runtime.log_truncation import LogTruncator
 
 RETRY_S = 1.0
 NOTE_S = 1.0  # between two notes of a position
@@ -83,7 +83,7 @@ class LogCollector:
         self._api = api
         self._store = store
         self._root = root
-        self._keeper = Keeper(log_bytes)
+        self._keeper = LogTruncator(log_bytes)
         self._streams = asyncio.Semaphore(streams_count)
         self._reads = asyncio.Semaphore(READS_COUNT)
         self._disk = Disk(is_shared)

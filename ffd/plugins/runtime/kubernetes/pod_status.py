@@ -23,7 +23,7 @@ Stage = Literal["waiting", "running", "ended"]
 Reading = tuple[str, str]  # kind of cause, and what to say
 
 
-class Fate(msgspec.Struct, frozen=True):
+class PodOutcome(msgspec.Struct, frozen=True):
     """`kind` and `message` as in reports: why it ended, or what keeps it waiting (`is_final`: for good). `has_run`: its
     program did; `has_failed`: it could not be started. `output`: what it wrote to $FFD_OUTPUT; of one that failed and
     wrote nothing there, the last lines of its log."""
@@ -104,11 +104,11 @@ WRAPPERS = re.compile(
 OTHER_NODES = re.compile(r"NodeAffinity|node affinity", re.IGNORECASE)
 
 
-def fate_of(pod: Pod, is_asked: bool) -> Fate:
+def classify_pod(pod: Pod, is_asked: bool) -> PodOutcome:
     """`is_asked`: ffd itself had it deleted."""
     if BARRED in pod.metadata.annotations:
         kind, said = BARS[pod.metadata.annotations[BARRED]]
-        return Fate("ended", kind=kind, message=said)
+        return PodOutcome("ended", kind=kind, message=said)
     state = _state(pod)
     ended, phase = state.terminated, pod.status.phase
     if ended is not None and (phase in ("Succeeded", "Failed") or pod.metadata.deletion_timestamp):
@@ -116,43 +116,43 @@ def fate_of(pod: Pod, is_asked: bool) -> Fate:
     if phase == "Failed":
         kind, said = _disruption(pod) or POD_REASONS.get(pod.status.reason) or ("launch", "its node did not let it in")
         message = _joined(said, pod.status.reason, pod.status.message)
-        return Fate("ended", has_failed=kind == "launch", kind=kind, message=message)
+        return PodOutcome("ended", has_failed=kind == "launch", kind=kind, message=message)
     if phase == "Succeeded":
-        return Fate("ended", has_run=True, exit_code=0)
+        return PodOutcome("ended", has_run=True, exit_code=0)
     if state.running is not None:
-        return Fate("running", has_run=True, started_at_ms=instant_ms(state.running.started_at))
+        return PodOutcome("running", has_run=True, started_at_ms=instant_ms(state.running.started_at))
     if pod.metadata.deletion_timestamp and (not pod.spec.node_name or pod.metadata.deletion_grace_period_seconds == 0):
         return _unstarted(is_asked, _disruption(pod))
     return _waiting(pod, state)
 
 
-def gone(last: Fate, is_asked: bool) -> Fate:
+def gone(last: PodOutcome, is_asked: bool) -> PodOutcome:
     """Of a pod that vanished before its end was seen: somebody forced it out of the API server."""
     if last.stage == "ended":
         return last
     if not last.has_run:
         return _unstarted(is_asked)
     said = "its pod was removed by force, so nobody saw how it ended"
-    return Fate("ended", has_run=True, kind="evicted", message=said)
+    return PodOutcome("ended", has_run=True, kind="evicted", message=said)
 
 
-def _unstarted(is_asked: bool, disruption: Reading | None = None) -> Fate:
+def _unstarted(is_asked: bool, disruption: Reading | None = None) -> PodOutcome:
     if is_asked:
-        return Fate("ended", message=BARS["stopped"][1])
+        return PodOutcome("ended", message=BARS["stopped"][1])
     if disruption is not None:
-        return Fate("ended", kind=disruption[0], message=disruption[1])
-    return Fate("ended", kind="evicted", message="somebody deleted its pod before it started")
+        return PodOutcome("ended", kind=disruption[0], message=disruption[1])
+    return PodOutcome("ended", kind="evicted", message="somebody deleted its pod before it started")
 
 
 def _state(pod: Pod) -> ContainerState:
     return next((one.state for one in pod.status.container_statuses if one.name == CONTAINER), ContainerState())
 
 
-def _ended(pod: Pod, ended: Terminated, is_asked: bool) -> Fate:
+def _ended(pod: Pod, ended: Terminated, is_asked: bool) -> PodOutcome:
     at_ms = instant_ms(ended.finished_at)
     if ended.reason in NEVER_STARTED:
         message = f"its command cannot be started: {_plain(ended.message)}"
-        return Fate("ended", has_failed=True, kind="error", message=message, ended_at_ms=at_ms)
+        return PodOutcome("ended", has_failed=True, kind="error", message=message, ended_at_ms=at_ms)
     if ended.reason == UNKNOWN and not ended.started_at:
         return _unseen(pod, ended, is_asked)
     code, signal = ended.exit_code, ended.signal
@@ -160,7 +160,7 @@ def _ended(pod: Pod, ended: Terminated, is_asked: bool) -> Fate:
         code, signal = -1, code - KILLED
     has_succeeded = code == 0 and (is_asked or not _was_interrupted(pod, at_ms))
     kind, message = ("", "") if has_succeeded else _cause(pod, ended, is_asked)
-    return Fate(
+    return PodOutcome(
         "ended", has_run=True, exit_code=-1 if signal else code, signal=signal, kind=kind, message=message,
         output=ended.message, started_at_ms=instant_ms(ended.started_at), ended_at_ms=at_ms,
     )  # fmt: skip
@@ -178,10 +178,12 @@ def _was_interrupted(pod: Pod, ended_at_ms: int) -> bool:
     return about.deletion_grace_period_seconds > 0 or 0 < deleted_at_ms <= ended_at_ms + CLEANUP_MS
 
 
-def _unseen(pod: Pod, ended: Terminated, is_asked: bool) -> Fate:
+def _unseen(pod: Pod, ended: Terminated, is_asked: bool) -> PodOutcome:
     """Its node knows of no container. The exit code is made up."""
     if WAS_RUNNING in ended.message:
-        return Fate("ended", has_run=True, kind="node-lost", message="its node lost track of it, as after a restart")
+        return PodOutcome(
+            "ended", has_run=True, kind="node-lost", message="its node lost track of it, as after a restart"
+        )
     return _unstarted(is_asked, _disruption(pod))
 
 
@@ -205,21 +207,23 @@ def _disruption(pod: Pod) -> Reading | None:
     return None
 
 
-def _waiting(pod: Pod, state: ContainerState) -> Fate:
+def _waiting(pod: Pod, state: ContainerState) -> PodOutcome:
     reason = state.waiting.reason if state.waiting else ""
     if state.waiting is not None and reason in WAITING_REASONS:
         kind, said, is_final = WAITING_REASONS[reason]
         kind = "error" if kind == "image-pull" and NO_IMAGE.search(state.waiting.message) else kind
         message = _joined(said, reason, state.waiting.message)
-        return Fate("waiting", kind=kind, message=message, is_final=is_final)
+        return PodOutcome("waiting", kind=kind, message=message, is_final=is_final)
     for condition in pod.status.conditions:
         if condition.type == "PodScheduled" and condition.reason == "Unschedulable":
             kind = "error" if NO_CLAIM.search(condition.message) else "launch"
-            return Fate("waiting", kind=kind, message=_joined("its node cannot take it", "", _lacks(condition.message)))
+            return PodOutcome(
+                "waiting", kind=kind, message=_joined("its node cannot take it", "", _lacks(condition.message))
+            )
     if reason == "ContainerCreating":
         command = f"kubectl -n {pod.metadata.namespace} describe pod {pod.metadata.name}"
-        return Fate("waiting", message=f"its node is preparing its image, volumes or network (see `{command}`)")
-    return Fate("waiting")
+        return PodOutcome("waiting", message=f"its node is preparing its image, volumes or network (see `{command}`)")
+    return PodOutcome("waiting")
 
 
 def _lacks(message: str) -> str:

@@ -40,7 +40,7 @@ from ffd.plugins.runtime.kubernetes.nodes import Nodes
 from ffd.plugins.runtime.kubernetes.objects import Pod
 from ffd.plugins.runtime.kubernetes.pod_client import NO_FINALIZERS, Pods, path_of
 from ffd.plugins.runtime.kubernetes.pod_spec import FINALIZER, OUTPUT_BYTES, OWNER, Key, barred, key_of, pod_of
-from ffd.plugins.runtime.kubernetes.pod_status import Fate, fate_of, gone
+from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, classify_pod, gone
 from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens, not_valid
 from ffd.plugins.runtime.kubernetes.previous_namespaces import earlier_pods
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
@@ -62,7 +62,7 @@ class Replica(msgspec.Struct, eq=False):
 
     key: Key
     pod: Pod
-    fate: Fate = Fate("waiting")
+    fate: PodOutcome = PodOutcome("waiting")
     node: str = ""
     is_let_go: bool = False
     is_asked: bool = False
@@ -203,7 +203,7 @@ class KubernetesRuntime:
             return
         replica.pod = pod
         self._callers[pod.metadata.uid] = key[0]
-        replica.fate = fate_of(pod, replica.is_asked) if is_there else gone(replica.fate, replica.is_asked)
+        replica.fate = classify_pod(pod, replica.is_asked) if is_there else gone(replica.fate, replica.is_asked)
         self._follow(replica)
 
     def _drop(self, replica: Replica) -> None:
@@ -276,7 +276,7 @@ class KubernetesRuntime:
             for replica in ranks.values():
                 if replica.pod.spec.node_name == node and not replica.is_over:
                     replica.is_over = True
-                    replica.fate = Fate("ended", has_run=replica.fate.has_run, kind="node-lost", message=why)
+                    replica.fate = PodOutcome("ended", has_run=replica.fate.has_run, kind="node-lost", message=why)
                     self._start(self._end_lost(replica))
 
     async def _end_lost(self, replica: Replica) -> None:
@@ -523,7 +523,7 @@ def _is_forgotten(pod: Pod) -> bool:
     return bool(pod.metadata.deletion_timestamp) and FINALIZER not in pod.metadata.finalizers
 
 
-def _outputs_of(fate: Fate) -> Outputs:
+def _outputs_of(fate: PodOutcome) -> Outputs:
     data = fate.output.encode()
     if len(data) >= OUTPUT_BYTES:
         return parse_outputs(data, TOO_LARGE)

@@ -19,7 +19,7 @@ from ffd.plugins.runtime.local.processes import signal_marked
 PAUSE_FIRST_S, PAUSE_MOST_S = 0.002, 2.0  # between looks at what was killed and does not die
 
 
-class Hunter:
+class OrphanKiller:
     """One per runtime. Has a task of its own while there is something to do."""
 
     def __init__(self) -> None:

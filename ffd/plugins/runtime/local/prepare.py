@@ -73,7 +73,7 @@ def replica_path(root: str, attempt: AttemptId, rank: int) -> str:
     return f"{root}/{attempt.replica_path(rank)}"
 
 
-class Here(msgspec.Struct):
+class HostContext(msgspec.Struct):
     """What all replicas share: where their files are made, what they inherit of our environment, and what the driver
     calls the GPUs (known once the inventory of this machine was taken)."""
 
@@ -101,7 +101,7 @@ def grace_env(order: Launch) -> dict[str, str]:
     return {"TORCH_ELASTIC_SHUTDOWN_TIMEOUT": str(math.ceil(order.grace_ms / 1000))}
 
 
-def prepare(here: Here, order: Launch, rank: int, env: dict[str, str], leader_record: str) -> Prepared:
+def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], leader_record: str) -> Prepared:
     """Make the directories and files of one replica. Idempotent. `leader_record`: the record of rank 0."""
     folders = here.folders
     own = replica_path(folders.root, order.attempt, rank)
@@ -266,7 +266,7 @@ def _program(name: str, cwd: str, env: dict[str, str]) -> str:
 # ------------------------------------------------------------------------------------------------------ environment
 
 
-def _add_own(found: dict[str, str], here: Here, order: Launch, rank: int, own: str) -> None:
+def _add_own(found: dict[str, str], here: HostContext, order: Launch, rank: int, own: str) -> None:
     """What belongs to this replica. It wins over what is inherited, what the document says, and what the core and the
     shell add, which win over each other in this order."""
     folders = here.folders

@@ -48,7 +48,7 @@ class Facts(msgspec.Struct, frozen=True):
         return self.exit_code >= 0 or self.signal > 0
 
 
-class Sight(msgspec.Struct, frozen=True):
+class RecordSnapshot(msgspec.Struct, frozen=True):
     """A record as it was found. `is_held`: some process that inherited it lives."""
 
     facts: Facts
@@ -84,11 +84,11 @@ class Records:
         finally:
             os.close(fd)
 
-    def look(self, key: Key) -> Sight | None:
+    def look(self, key: Key) -> RecordSnapshot | None:
         """None when there is no trace of it."""
         return _look(self.path(key)) or _look(self._settled_path(key))
 
-    def all_live(self) -> list[tuple[Key, Sight]]:
+    def all_live(self) -> list[tuple[Key, RecordSnapshot]]:
         """Every replica that is not settled, sorted. Costs one open per entry, and nothing for history."""
         keys = filter(None, map(key_of, os.listdir(self._live)))
         found = ((key, _look(self.path(key))) for key in sorted(keys))
@@ -105,14 +105,14 @@ class Records:
                 os.rename(self.path(key), settled)
 
 
-def _look(path: str) -> Sight | None:
+def _look(path: str) -> RecordSnapshot | None:
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
         return None
     try:
         is_held = not _lock(fd, fcntl.LOCK_SH)
-        return Sight(parse(os.read(fd, MOST_BYTES)), is_held)
+        return RecordSnapshot(parse(os.read(fd, MOST_BYTES)), is_held)
     finally:
         os.close(fd)
 

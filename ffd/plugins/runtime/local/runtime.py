@@ -41,12 +41,12 @@ from ffd.plugins.runtime import exit_report
 from ffd.plugins.runtime.local import processes
 from ffd.plugins.runtime.local.directory_pool import Folders
 from ffd.plugins.runtime.local.machine import this_machine
-from ffd.plugins.runtime.local.orphan_killer import Hunter
-from ffd.plugins.runtime.local.prepare import STOP, Here, Unstartable, inherited, link_sdk, prepare, replica_path
+from ffd.plugins.runtime.local.orphan_killer import OrphanKiller
+from ffd.plugins.runtime.local.prepare import STOP, HostContext, Unstartable, inherited, link_sdk, prepare, replica_path
 from ffd.plugins.runtime.local.records import Facts, Key, Records, name_of
 from ffd.plugins.runtime.local.replica import Replica
-from ffd.plugins.runtime.local.supervisor_client import Told, WardenLink, start_request
-from ffd.plugins.runtime.log_truncation import Keeper
+from ffd.plugins.runtime.local.supervisor_client import SupervisorMessage, WardenLink, start_request
+from ffd.plugins.runtime.log_truncation import LogTruncator
 
 LOOK_AGAIN_S = 60.0  # between questions to an nvidia-smi that does not answer
 RETRY_S = 0.25  # between tries of what the machine does not let us do now
@@ -79,7 +79,7 @@ class LocalRuntime:
         self._records = Records(self._root)
         self._folders = Folders(self._root)
         self._pretend = parse_pretend(pretend) if pretend else ()
-        self._here = Here(self._folders, inherited(), secrets_dir=secrets_dir)
+        self._here = HostContext(self._folders, inherited(), secrets_dir=secrets_dir)
         self._slot_count = slot_count
         self._output_bytes = output_bytes
         self._tail_bytes = tail_bytes
@@ -91,8 +91,8 @@ class LocalRuntime:
         self._recovering: asyncio.Task[None] | None = None
         self._looking: asyncio.Task[None] | None = None  # for GPUs, while nvidia-smi does not answer
         self._is_full = False  # the disk was, when something was started last
-        self._hunter = Hunter()
-        self._keeper = Keeper(log_bytes)
+        self._hunter = OrphanKiller()
+        self._keeper = LogTruncator(log_bytes)
         self._reports: list[AnyReport] = []  # bounded by the replicas: each has few before its consumer takes them
         self._reports_woken = asyncio.Event()
         try:
@@ -167,7 +167,7 @@ class LocalRuntime:
 
     # ------------------------------------------------------------------------------------- what the warden tells
 
-    def _told(self, told: Told) -> None:
+    def _told(self, told: SupervisorMessage) -> None:
         replica = self._replicas.get(told.name)
         if replica is None or replica.is_over:
             return  # another daemon's: it hears of it too
@@ -247,7 +247,7 @@ class LocalRuntime:
             loop = asyncio.get_running_loop()
             replica.retry_timer = loop.call_later(RETRY_S, self._retrying, step, replica)
 
-    def _end(self, told: Told, replica: Replica) -> None:
+    def _end(self, told: SupervisorMessage, replica: Replica) -> None:
         """The main process is gone, and its group; in the common case there was nothing else."""
         if replica.kill_at_s:
             self._end_rest(replica)

@@ -93,7 +93,7 @@ class Connection:
         return [json.loads(line) for line in lines]
 
 
-class Warden:
+class Supervisor:
     """In the directory ROOT; `listener` is where daemons connect."""
 
     def __init__(self, listener: socket.socket) -> None:
@@ -104,7 +104,7 @@ class Warden:
         self.names: dict[int, str] = {}
         self.marks: dict[str, bytes] = {}  # of replicas that do not adopt their orphans, by name
         self.ending: dict[str, Ending] = {}  # main process gone, something of it not yet
-        self.blanks = Blanks()
+        self.blanks = FilePool()
         self.rest_s = 0.0  # monotonic: blanks may be made from then on
         self.poll = select.poll()
         self.wakeup, write_end = os.pipe()
@@ -377,7 +377,7 @@ class Demand:
         return time.monotonic() - self.asked_s >= REST_MS / 1000
 
 
-class Blanks:
+class FilePool:
     """Empty files made in advance, while there is nothing else to do, for records and logs: on some file systems making
     one costs as much as starting a process, giving it another name costs little. What one warden leaves the
     next one uses."""
@@ -552,7 +552,7 @@ def main(root: str) -> int:
     os.setsid()
     os.ftruncate(lock, 0)
     os.write(lock, b"%d\n" % os.getpid())
-    Warden(listener).run()
+    Supervisor(listener).run()
     return 0
 
 

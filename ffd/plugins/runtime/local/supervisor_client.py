@@ -27,7 +27,7 @@ Asked = Callable[[dict[str, int]], None]
 _encode = msgspec.json.Encoder().encode
 
 
-class Told(msgspec.Struct, frozen=True):
+class SupervisorMessage(msgspec.Struct, frozen=True):
     """A line of the warden. `told`: started (with `pid`), failed (`errno`), known, ended: of the replica whose record
     has this `name`; asked: the answer to `ask`. Of one that ended: its `exit` code or `signal`, and whether its record
     `is_free`, so that nothing of it lives (when not, or not told, that is to be looked for)."""
@@ -43,14 +43,14 @@ class Told(msgspec.Struct, frozen=True):
     pids: dict[str, int] = {}
 
 
-_decode = msgspec.json.Decoder(Told).decode
+_decode = msgspec.json.Decoder(SupervisorMessage).decode
 
 
 class WardenLink(asyncio.Protocol):
     """`told` is called for each line but answers, `lost` when the warden is gone: then open it again. Both from the
     event loop."""
 
-    def __init__(self, root: str, told: Callable[[Told], None], lost: Callable[[], None]) -> None:
+    def __init__(self, root: str, told: Callable[[SupervisorMessage], None], lost: Callable[[], None]) -> None:
         self._root = root
         self._told = told
         self._lost = lost

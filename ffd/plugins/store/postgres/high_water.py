@@ -15,7 +15,7 @@ from ffd.plugins.store.statedir import HighWater
 NOTE_S = 1.0  # between a commit and its place in the file
 
 
-class Seen:
+class HighWaterTracker:
     """Over the file `mark`, which outlives the daemon."""
 
     def __init__(self, mark: HighWater) -> None:

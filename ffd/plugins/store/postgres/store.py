@@ -41,7 +41,7 @@ from ffd.plugins.store.postgres import copy, retention, schema
 from ffd.plugins.store.postgres.connections import Connection, Link, Links, Server
 from ffd.plugins.store.postgres.doctor import check_database
 from ffd.plugins.store.postgres.errors import replica
-from ffd.plugins.store.postgres.high_water import Seen
+from ffd.plugins.store.postgres.high_water import HighWaterTracker
 from ffd.plugins.store.postgres.settings import PostgresSettings
 from ffd.plugins.store.statedir import HighWater
 
@@ -92,7 +92,7 @@ class PostgresStore:
         self._server = server = Server(settings)
         self._writer, self._leaser, self._readers = Link(server), Link(server), Links(server, READERS_COUNT)
         self._mark = HighWater(Path(state_dir).absolute() / "high-water-postgres")
-        self._seen = Seen(self._mark)
+        self._seen = HighWaterTracker(self._mark)
         self._accept_loss = accept_loss
         self._candidate = Candidate(NoLock())
         self._format = 0  # of the database, as far as we know
@@ -481,7 +481,7 @@ def head_of(last: Last | None) -> Head:
     return last.commit.head if last else event_log.GENESIS
 
 
-async def lost_commits(db: Connection, seen: Seen, name: str) -> str:
+async def lost_commits(db: Connection, seen: HighWaterTracker, name: str) -> str:
     """How the database falls short of what was seen, in words; "" when it does not."""
     known, head = seen.highest(), head_of(await last_commit(db))
     if known is None:
