@@ -105,11 +105,14 @@ def plain(shape: int) -> dict[str, Task]:
     """The tasks of a shape, none of them a gang yet."""
     return {
         f"t{k}": Task(
-            f"t{k}", "command", argv=("true",), resources=Resources(cpu_millis=1_000),
+            f"t{k}",
+            "command",
+            argv=("true",),
+            resources=Resources(cpu_millis=1_000),
             needs=tuple(Need(f"t{parent}") for parent in task["parents"]),
         )
         for k, task in enumerate(executions()[shape]["tasks"])
-    }  # fmt: skip
+    }
 
 
 @cache
@@ -119,9 +122,14 @@ def document(shape: int, gangs: tuple[tuple[str, int, int], ...]) -> Spec:
     for name, gpus, limit_s in gangs:
         topology = "any" if gpus == 1 else "same-node" if gpus <= GPUS else "compact"
         tasks[name] = Task(
-            name, "command", argv=("train",), needs=tasks[name].needs, resources=Resources(gpu_count=1),
-            gang=Gang(gpus, topology=topology), timeouts=Timeouts(run_ms=limit_s * MS),
-        )  # fmt: skip
+            name,
+            "command",
+            argv=("train",),
+            needs=tasks[name].needs,
+            resources=Resources(gpu_count=1),
+            gang=Gang(gpus, topology=topology),
+            timeouts=Timeouts(run_ms=limit_s * MS),
+        )
     name = f"w{shape}_" + "_".join(f"{gpus}x{limit_s}" for _, gpus, limit_s in gangs)
     return Spec(name, tuple(tasks.values()))
 
@@ -175,9 +183,12 @@ class Told:
         self._accepted: dict[int, int] = {}
         self._held: dict[AttemptId, tuple[int, int]] = {}  # GPUs, since
         for kind, hook in (
-            (ev.ItemAdmitted, self._admitted), (ev.AttemptEnded, self._gone), (ev.ItemReady, self._again),
-            (ev.WorkflowEnded, self._ended), (ev.WorkflowAccepted, self._began),
-        ):  # fmt: skip
+            (ev.ItemAdmitted, self._admitted),
+            (ev.AttemptEnded, self._gone),
+            (ev.ItemReady, self._again),
+            (ev.WorkflowEnded, self._ended),
+            (ev.WorkflowAccepted, self._began),
+        ):
             world.on(kind, hook)
 
     def _again(self, at_ms: int, event: ev.ItemReady) -> None:

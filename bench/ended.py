@@ -47,10 +47,11 @@ async def multiply(dsn: str, tasks_count: int) -> int:
         known = await db.fetchval("SELECT count(*) FROM ffd.items")
         copies = -(-tasks_count // known) - 1
         numbers = {
-            "$COPIES": copies, "$COPY": "copy",
+            "$COPIES": copies,
+            "$COPY": "copy",
             "$COMMITS": await db.fetchval("SELECT max(number) FROM ffd.commits"),
             "$EARLIER": f"({copies} - copy) * {await db.fetchval('SELECT count(*) FROM ffd.workflows')}",
-        }  # fmt: skip
+        }
         for table in _COPIED:
             where = "WHERE workflow > 0" if table == "story" else ""
             await db.execute(f"CREATE TEMP TABLE {table} AS SELECT * FROM ffd.{table} {where}")

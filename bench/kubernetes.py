@@ -135,9 +135,13 @@ class BareClient:
     async def live(self, number: int) -> str:
         """The whole life of a pod, until it has succeeded and its log was read."""
         order = Launch(
-            AttemptId(number, "bare", 0, 1), "bare.1", "bench", (Place(f"node-{number % NODES_COUNT:04d}"),),
-            argv=("true",), resources=Resources(gpu_count=1),
-        )  # fmt: skip
+            AttemptId(number, "bare", 0, 1),
+            "bare.1",
+            "bench",
+            (Place(f"node-{number % NODES_COUNT:04d}"),),
+            argv=("true",),
+            resources=Resources(gpu_count=1),
+        )
         pod = pod_of(SETTINGS, order, 0, {})
         field = {"key": "metadata.name", "operator": "In", "values": [order.places[0].node]}
         terms = {"nodeSelectorTerms": [{"matchFields": [field]}]}

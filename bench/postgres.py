@@ -105,9 +105,13 @@ class Bench:
         """On the database as it is. Its daemon takes numbers that no workflow had before (`accept_loss`)."""
         state, given = mkdtemp(dir=self.folder), self.settings()
         daemon = msgspec.structs.replace(
-            given.daemon, state_dir=state, runtime="virtual", pretend="64x8:H100", listen=(f"unix:{state}/s",),
+            given.daemon,
+            state_dir=state,
+            runtime="virtual",
+            pretend="64x8:H100",
+            listen=(f"unix:{state}/s",),
             accept_loss=True,
-        )  # fmt: skip
+        )
         batches: list[Batch] = []
         durable_at_s: list[float] = []
 
@@ -252,4 +256,4 @@ async def _main(bench: Bench) -> None:
             ("kill -9 of the leader to the next decision", f"{killed_s:.1f} s", verdict(killed_s, 12, 5, less=True)),
             ("the same after a clean stop", f"{stopped_s:.2f} s", verdict(stopped_s, 1, 0.3, less=True)),
         ]
-    )  # fmt: skip
+    )

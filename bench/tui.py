@@ -206,11 +206,13 @@ def main() -> None:
         ("processor", 100 * found["cpu"], "% of a core", 20, 10),
         ("a graph of 500 tasks is laid out", layout_ms(), "ms", 150, 70),
     ]
-    show([
-        ("first frame with data", f"{first_ms:.0f} ms", verdict(first_ms, 700, 450, less=True)),
-        ("  floor: to import it", f"{floor_ms:.0f} ms", ""),
-        *(
-            (what, f"{value:.1f} {unit}", verdict(value, must, aim, less=True))
-            for what, value, unit, must, aim in figures
-        ),
-    ])  # fmt: skip
+    show(
+        [
+            ("first frame with data", f"{first_ms:.0f} ms", verdict(first_ms, 700, 450, less=True)),
+            ("  floor: to import it", f"{floor_ms:.0f} ms", ""),
+            *(
+                (what, f"{value:.1f} {unit}", verdict(value, must, aim, less=True))
+                for what, value, unit, must, aim in figures
+            ),
+        ]
+    )

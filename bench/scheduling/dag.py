@@ -38,11 +38,14 @@ def document(execution: Any) -> tuple[Spec, dict[str, int]]:
     durations = {f"t{k}": round(task["runtime_s"] * MS) for k, task in enumerate(execution["tasks"])}
     tasks = tuple(
         Task(
-            f"t{k}", "command", argv=("true",), needs=tuple(Need(f"t{parent}") for parent in task["parents"]),
+            f"t{k}",
+            "command",
+            argv=("true",),
+            needs=tuple(Need(f"t{parent}") for parent in task["parents"]),
             timeouts=Timeouts(run_ms=max(1, durations[f"t{k}"])),
         )
         for k, task in enumerate(execution["tasks"])
-    )  # fmt: skip
+    )
     return Spec("graph", tasks), durations
 
 

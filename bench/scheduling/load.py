@@ -45,9 +45,14 @@ def projects() -> list[str]:
 def document(node_count: int, run_ms: int, items_count: int = 1) -> Spec:
     """A gang of whole nodes; `items_count` of them as a fan-out."""
     task = Task(
-        TASK, "command", argv=("true",), resources=Resources(gpu_count=GPUS), gang=Gang(node_count),
-        timeouts=Timeouts(run_ms=run_ms), foreach=tuple(range(items_count)) if items_count > 1 else None,
-    )  # fmt: skip
+        TASK,
+        "command",
+        argv=("true",),
+        resources=Resources(gpu_count=GPUS),
+        gang=Gang(node_count),
+        timeouts=Timeouts(run_ms=run_ms),
+        foreach=tuple(range(items_count)) if items_count > 1 else None,
+    )
     return Spec(f"gang{node_count}_{run_ms}_{items_count}", (task,))
 
 

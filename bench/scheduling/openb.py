@@ -63,11 +63,15 @@ def rows_of(name: str) -> Iterator[dict[str, str]]:
 def nodes() -> list[Node]:
     return [
         Node(
-            row["sn"], gpu_type=row["model"], gpu_count=int(row["gpu"]), cpu_millis=int(row["cpu_milli"]),
-            memory_bytes=int(row["memory_mib"]) << 20, slot_count=10_000,
+            row["sn"],
+            gpu_type=row["model"],
+            gpu_count=int(row["gpu"]),
+            cpu_millis=int(row["cpu_milli"]),
+            memory_bytes=int(row["memory_mib"]) << 20,
+            slot_count=10_000,
         )
         for row in rows_of("node_list_gpu_node")
-    ]  # fmt: skip
+    ]
 
 
 def pods(trace: str) -> list[Pod]:
@@ -79,9 +83,11 @@ def pod(row: dict[str, str]) -> Pod:
     spec = row.get("gpu_spec", "")
     models = tuple(spec.split("|")) if spec else ()
     ask = Resources(
-        gpu_count=count, gpu_millis=millis if count else 1000, cpu_millis=cpu,
+        gpu_count=count,
+        gpu_millis=millis if count else 1000,
+        cpu_millis=cpu,
         memory_bytes=int(row["memory_mib"]) << 20,
-    )  # fmt: skip
+    )
     return Pod(ask, models or None, (cpu, count, ask.gpu_millis, models))
 
 

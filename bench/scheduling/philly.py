@@ -62,10 +62,14 @@ def document(gpus: int, duration_s: int, checkpoint: bool) -> Spec:
     level = "same-node" if gpus <= GPUS else "compact"
     name = f"gang{gpus}_{duration_s}"
     task = Task(
-        name, "command", argv=("train",), resources=Resources(gpu_count=1),
+        name,
+        "command",
+        argv=("train",),
+        resources=Resources(gpu_count=1),
         gang=Gang(replicas=gpus, topology=level if gpus > 1 else "any"),
-        timeouts=Timeouts(run_ms=duration_s * MS), checkpoint=Checkpoint(grace_ms=0) if checkpoint else None,
-    )  # fmt: skip
+        timeouts=Timeouts(run_ms=duration_s * MS),
+        checkpoint=Checkpoint(grace_ms=0) if checkpoint else None,
+    )
     return Spec(name, (task,))
 
 
@@ -124,9 +128,14 @@ def is_whole(event: ev.ItemAdmitted, gpus: int) -> bool:
 
 
 def replay(
-    policy: Policy, *, trace: tuple[Job, ...] | None = None, node_count: int = NODES_COUNT, shares: bool = False,
-    checkpoint: bool = False, check_every_count: int = 5_000,
-) -> Replay:  # fmt: skip
+    policy: Policy,
+    *,
+    trace: tuple[Job, ...] | None = None,
+    node_count: int = NODES_COUNT,
+    shares: bool = False,
+    checkpoint: bool = False,
+    check_every_count: int = 5_000,
+) -> Replay:
     """Play a trace with ffd's scheduler. `shares`: the trace's tenants are tenants, with their guaranteed nodes as
     nominal quota and weight, lending and borrowing without bound; else all is one project. Raises on a job that did not
     end, or was refused."""

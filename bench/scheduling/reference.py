@@ -50,9 +50,14 @@ def queue_times(jobs: list[Job], node_count: int, policy: str) -> list[int]:
 
 
 def _starts(
-    jobs: list[Job], queue: list[int], free: list[int], ends: list[tuple[int, int]],
-    places: dict[int, dict[int, int]], now_s: int, policy: str,
-) -> list[int]:  # fmt: skip
+    jobs: list[Job],
+    queue: list[int],
+    free: list[int],
+    ends: list[tuple[int, int]],
+    places: dict[int, dict[int, int]],
+    now_s: int,
+    policy: str,
+) -> list[int]:
     """One pass: who starts now; `free` and `places` are changed for them."""
     started: list[int] = []
     head_s: int | None = None  # when the blocked head will start

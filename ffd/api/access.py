@@ -198,9 +198,13 @@ class Access(msgspec.Struct, frozen=True):
         page = await self.engine.workflow(await self.locate(ref, project, to_change=True))
         payload = msgspec.json.encode([kind.__name__, page.id, sorted(arguments.items())])
         command = kind(
-            by=self.principal.name, project=page.project, key=key, payload_digest=sha256(payload).hexdigest(),
-            workflow=page.id, **arguments,
-        )  # fmt: skip
+            by=self.principal.name,
+            project=page.project,
+            key=key,
+            payload_digest=sha256(payload).hexdigest(),
+            workflow=page.id,
+            **arguments,
+        )
         answer = await self.engine.ask(command)
         assert isinstance(answer, Done)
         return answer
@@ -218,9 +222,16 @@ class Access(msgspec.Struct, frozen=True):
         """Let a task start that waits for a person, or fail it. Refusal (forbidden) says who may."""
         check_name(reason, "reason", self.limits)
         return await self.control(
-            Approve, ref, project, key, task=check_name(task, "task", self.limits), reject=reject, reason=reason,
-            groups=self.principal.groups, is_admin="admin" in self.principal.granted,
-        )  # fmt: skip
+            Approve,
+            ref,
+            project,
+            key,
+            task=check_name(task, "task", self.limits),
+            reject=reject,
+            reason=reason,
+            groups=self.principal.groups,
+            is_admin="admin" in self.principal.granted,
+        )
 
     async def given_params(self, ref: str, project: str) -> dict[str, Any]:
         """Params of a workflow that are not at their default."""
@@ -328,9 +339,14 @@ class Access(msgspec.Struct, frozen=True):
         _grace(arguments.get("grace_ms"))
         payload = msgspec.json.encode([kind.__name__, sorted(nodes), sorted(labels.items()), sorted(arguments.items())])
         command = kind(
-            by=self.principal.name, project="", key=key, payload_digest=sha256(payload).hexdigest(),
-            nodes=tuple(nodes), labels=dict(labels), **arguments,
-        )  # fmt: skip
+            by=self.principal.name,
+            project="",
+            key=key,
+            payload_digest=sha256(payload).hexdigest(),
+            nodes=tuple(nodes),
+            labels=dict(labels),
+            **arguments,
+        )
         answer = await self.engine.ask(command)
         assert isinstance(answer, NodesMarked)
         return answer

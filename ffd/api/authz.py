@@ -93,9 +93,10 @@ def permit(principal: Principal, verb: str) -> None:
     if permission != "known" and permission not in principal.granted:
         granted = " and ".join(principal.granted) or "none"
         raise Refusal(
-            f"{verb} requires the permission {permission}, {principal.name} has {granted}", code="forbidden",
+            f"{verb} requires the permission {permission}, {principal.name} has {granted}",
+            code="forbidden",
             hint="`ffd whoami` lists what you may do",
-        )  # fmt: skip
+        )
 
 
 def permitted(principal: Principal) -> tuple[str, ...]:

@@ -64,9 +64,13 @@ class Source(NamedTuple):
 
 async def _workflows(access: Access, query: LiveQuery) -> Sequence[Page]:
     asked = ListQuery(
-        project=query.scope, name=query.name, states=query.states, by=query.by, before=_number(query.after, 0),
+        project=query.scope,
+        name=query.name,
+        states=query.states,
+        by=query.by,
+        before=_number(query.after, 0),
         limit=query.limit,
-    )  # fmt: skip
+    )
     found = access.live_workflows(asked, query.order, query.skip) if query.order else access.workflows(asked)
     return [msgspec.structs.replace(page, number=0) for page in await found]  # it changes with each commit
 

@@ -80,9 +80,13 @@ class ApiServer:
     def _grpc(self, bound: Bound) -> GrpcServer:
         serving = self._serving
         services = (
-            Workflows(serving), Tasks(serving), Logs(serving), Cluster(serving), Live(serving, self._live),
+            Workflows(serving),
+            Tasks(serving),
+            Logs(serving),
+            Cluster(serving),
+            Live(serving, self._live),
             Health(serving, SERVICES),
-        )  # fmt: skip
+        )
         return GrpcServer(services, bound, serving.limits, lambda: self._rest(bound))
 
     def _rest(self, bound: Bound) -> HttpServer:

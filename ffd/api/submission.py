@@ -271,15 +271,21 @@ async def _ask_apart(submission: Submission) -> bytes:
 
 
 def _compile(
-    submission: Submission, source_digest: str, capabilities: Capabilities, answer: bytes | None = None,
+    submission: Submission,
+    source_digest: str,
+    capabilities: Capabilities,
+    answer: bytes | None = None,
     keeps_row: bool = False,
-) -> _Compiled:  # fmt: skip
+) -> _Compiled:
     """`answer`: of the process that compiled it. `keeps_row`: its encoded spec is to be stored as it is."""
     if answer is None:
         compiled = compile_source(
-            submission.source, submission.filename, submission.format, given=_seen(submission),
+            submission.source,
+            submission.filename,
+            submission.format,
+            given=_seen(submission),
             documents=submission.documents,
-        )  # fmt: skip
+        )
         spec, faults, warnings, by_params = compiled.spec, compiled.faults, compiled.warnings, compiled.by_params
         row = msgspec.msgpack.encode(spec)
     else:
@@ -292,9 +298,18 @@ def _compile(
         spec, row = placed, msgspec.msgpack.encode(placed)
     kept_bytes = max(_size(submission), len(row))  # a short document may use a workflow a thousand times
     return _Compiled(
-        spec, sha256(row).hexdigest(), source_digest, kept_bytes, warnings, capability_warnings(spec, capabilities), by_params,
-        tenant_policy.asked(spec), files_named(spec), tasks_with_files(spec), row if keeps_row else b"",
-    )  # fmt: skip
+        spec,
+        sha256(row).hexdigest(),
+        source_digest,
+        kept_bytes,
+        warnings,
+        capability_warnings(spec, capabilities),
+        by_params,
+        tenant_policy.asked(spec),
+        files_named(spec),
+        tasks_with_files(spec),
+        row if keeps_row else b"",
+    )
 
 
 def _given(spec: Spec, submission: Submission) -> dict[str, Any]:
@@ -310,8 +325,14 @@ def _given(spec: Spec, submission: Submission) -> dict[str, Any]:
 def _payload_digest(submission: Submission, source_digest: str, project: str) -> str:
     """Names what was asked, so that a key used for something else is noticed. The filename is only for messages."""
     asked = [
-        source_digest, submission.format, project, submission.priority, submission.base_dir,
-        submission.params, submission.params_text, submission.labels,
-    ]  # fmt: skip
+        source_digest,
+        submission.format,
+        project,
+        submission.priority,
+        submission.base_dir,
+        submission.params,
+        submission.params_text,
+        submission.labels,
+    ]
     asked += ["no_cache"] if submission.no_cache else []  # else as earlier versions named it
     return sha256(msgspec.json.encode(asked, order="sorted")).hexdigest()

@@ -83,9 +83,13 @@ async def _ask(access: Access, kind: type[OfTenants], tenant: str, key: str, **a
     check_name(key, "key", access.limits)
     payload = msgspec.json.encode([kind.__name__, tenant, sorted(arguments.items())])
     command = kind(
-        by=access.principal.name, project=tenant, key=key, payload_digest=sha256(payload).hexdigest(), tenant=tenant,
+        by=access.principal.name,
+        project=tenant,
+        key=key,
+        payload_digest=sha256(payload).hexdigest(),
+        tenant=tenant,
         **arguments,
-    )  # fmt: skip
+    )
     answer = await access.engine.ask(command)
     assert isinstance(answer, TenantSet)
     return TenantSet(answer.tenant or "/", answer.duplicate)

@@ -177,9 +177,15 @@ def uncordon(session: Session, names: tuple[str, ...], labels: dict[str, str], k
 @output.object_option
 @pass_session
 def drain(
-    session: Session, names: tuple[str, ...], labels: dict[str, str], dry_run: bool, grace_ms: int | None, why: str,
-    key: str, form: str,
-) -> None:  # fmt: skip
+    session: Session,
+    names: tuple[str, ...],
+    labels: dict[str, str],
+    dry_run: bool,
+    grace_ms: int | None,
+    why: str,
+    key: str,
+    form: str,
+) -> None:
     """Cordon nodes and stop what runs there. It runs again elsewhere, from its last checkpoint."""
 
     async def work(client: Client) -> Any:

@@ -43,9 +43,17 @@ def daemon() -> None:
 @click.option("--accept-loss", is_flag=True, help="Start although part of the saved state was lost.")
 @pass_session
 def run(
-    session: Session, config: str | None, state: str | None, listen: tuple[str, ...], http: tuple[str, ...],
-    advertise_to_clients: str | None, runtime: str | None, store: str | None, pretend: str | None, accept_loss: bool,
-) -> int:  # fmt: skip
+    session: Session,
+    config: str | None,
+    state: str | None,
+    listen: tuple[str, ...],
+    http: tuple[str, ...],
+    advertise_to_clients: str | None,
+    runtime: str | None,
+    store: str | None,
+    pretend: str | None,
+    accept_loss: bool,
+) -> int:
     """Run a daemon until it is stopped. TERM, ctrl+c and `ffd daemon stop` do that; running tasks
     continue without it.
 
@@ -54,9 +62,15 @@ def run(
     """
     session.flags["state"] = state or ""
     given = {
-        "state_dir": state, "listen": listen, "http": http, "advertise_to_clients": advertise_to_clients,
-        "runtime": runtime, "store": store, "pretend": pretend, "accept_loss": accept_loss,
-    }  # fmt: skip
+        "state_dir": state,
+        "listen": listen,
+        "http": http,
+        "advertise_to_clients": advertise_to_clients,
+        "runtime": runtime,
+        "store": store,
+        "pretend": pretend,
+        "accept_loss": accept_loss,
+    }
     settings = settings_of(session, config, {key: value for key, value in given.items() if value})
     from ffd.daemon import bootstrap  # heavy: only once the settings are right
 
@@ -134,18 +148,27 @@ def stop(session: Session) -> None:
 @daemon.command()
 @click.argument("name")
 @click.option(
-    "--project", "projects", metavar="PROJECT", multiple=True,
+    "--project",
+    "projects",
+    metavar="PROJECT",
+    multiple=True,
     help='Access to this project and those below it; "*" = all. Repeatable.',
-)  # fmt: skip
+)
 @click.option(
-    "--permission", "permissions", multiple=True, type=click.Choice(PERMISSIONS),
+    "--permission",
+    "permissions",
+    multiple=True,
+    type=click.Choice(PERMISSIONS),
     help="What it allows there: read; write (workflows, the default); operate (nodes); admin (everything). Repeatable.",
-)  # fmt: skip
+)
 @click.option("--admin", is_flag=True, help="Short for --permission admin.")
 @click.option(
-    "--group", "groups", metavar="GROUP", multiple=True, help="Member of this group: see `approve` in workflow files. "
-    "Repeatable.",
-)  # fmt: skip
+    "--group",
+    "groups",
+    metavar="GROUP",
+    multiple=True,
+    help="Member of this group: see `approve` in workflow files. Repeatable.",
+)
 @click.option("--config", metavar="FILE", envvar="FFD_CONFIG", help="The daemon's settings.")
 def token(
     name: str,

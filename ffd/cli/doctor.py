@@ -53,9 +53,11 @@ FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE = 0x01, 0x02
 
 @click.command(cls=Verb)
 @click.option(
-    "--config", metavar="FILE", envvar="FFD_CONFIG",
+    "--config",
+    metavar="FILE",
+    envvar="FFD_CONFIG",
     help="The daemon's settings: checks the state directory, database and cluster that they name.",
-)  # fmt: skip
+)
 @output.output_option
 @pass_session
 def doctor(session: Session, config: str | None, form: str) -> int:

@@ -47,22 +47,35 @@ def _space(nodes: Sequence[NodePage], is_empty: bool) -> ClusterCapacity:
     space.replace(
         tuple(
             Node(
-                name=page.name, gpu_type=page.gpu_type, gpu_count=page.gpu_count, cpu_millis=page.cpu_millis,
-                memory_bytes=page.memory_bytes, slot_count=page.slot_count, disk_bytes=PLENTY, labels=page.labels,
-                mig=page.mig, numa=page.numa,
+                name=page.name,
+                gpu_type=page.gpu_type,
+                gpu_count=page.gpu_count,
+                cpu_millis=page.cpu_millis,
+                memory_bytes=page.memory_bytes,
+                slot_count=page.slot_count,
+                disk_bytes=PLENTY,
+                labels=page.labels,
+                mig=page.mig,
+                numa=page.numa,
                 taints=tuple(taint for taint in page.taints if taint not in page.conditions),
             )
             for page in nodes
         )
-    )  # fmt: skip
+    )
     for page in () if is_empty else nodes:
         gpus = page.gpu_free_millis
         slices = {profile: tuple(range(count)) for profile, count in page.mig_free.items()}
         space.nodes[page.name].restore(
             (
-                page.slot_count - page.slot_used_count, page.cpu_millis - page.cpu_used_millis,
-                page.memory_bytes - page.memory_used_bytes, PLENTY, gpus, page.gpu_count - page.gpu_used_count, slices,
-                page.state in CLOSED, 0,
+                page.slot_count - page.slot_used_count,
+                page.cpu_millis - page.cpu_used_millis,
+                page.memory_bytes - page.memory_used_bytes,
+                PLENTY,
+                gpus,
+                page.gpu_count - page.gpu_used_count,
+                slices,
+                page.state in CLOSED,
+                0,
             )
-        )  # fmt: skip
+        )
     return space

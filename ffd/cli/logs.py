@@ -89,9 +89,15 @@ class PatternType(click.ParamType["re.Pattern[bytes]"]):
 @click.option("--attempt", type=click.IntRange(1), default=None, help="Only this attempt.")
 @pass_session
 def logs(
-    session: Session, target: refs.Target, follow: bool, tail: int | None, since_ms: int | None,
-    grep: re.Pattern[bytes] | None, ranks: tuple[int, ...] | str | None, attempt: int | None,
-) -> None:  # fmt: skip
+    session: Session,
+    target: refs.Target,
+    follow: bool,
+    tail: int | None,
+    since_ms: int | None,
+    grep: re.Pattern[bytes] | None,
+    ranks: tuple[int, ...] | str | None,
+    attempt: int | None,
+) -> None:
     """Print what a workflow, task (REF/task), item (REF/task[item]) or replica (REF/task[item].rank) wrote.
 
     With more than one of them, each line begins with where it comes from. Pipes and files get the bytes unchanged; on a
@@ -149,9 +155,16 @@ class Query(NamedTuple):
     def batches(self, *, follow: bool, offset: int = 0, cursor: str = "") -> AsyncIterator[LogBatch]:
         """What there is, from `offset` of each log (negative: before its end) or after `cursor`."""
         return self.client.follow_log(
-            self.target.workflow, self.target.task, item=self.target.item, attempt=self.attempt, ranks=self.ranks,
-            offset=offset, since_at_ms=self.since_at_ms, follow=follow, cursor=cursor,
-        )  # fmt: skip
+            self.target.workflow,
+            self.target.task,
+            item=self.target.item,
+            attempt=self.attempt,
+            ranks=self.ranks,
+            offset=offset,
+            since_at_ms=self.since_at_ms,
+            follow=follow,
+            cursor=cursor,
+        )
 
     def is_one(self, tasks: Mapping[str, TaskPage]) -> bool:
         """Whether it is one replica, as far as can be told now, so that its lines need no head."""

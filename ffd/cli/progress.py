@@ -205,9 +205,16 @@ class Follower:
     simulated for it; a retry needs them again. `state`: where it is kept, if elsewhere than other commands look."""
 
     def __init__(
-        self, workflow: int, handle: str, view: View, document: str = "", logs: bool | None = False, known: int = 0,
-        pretend: str = "", state: str = "",
-    ) -> None:  # fmt: skip
+        self,
+        workflow: int,
+        handle: str,
+        view: View,
+        document: str = "",
+        logs: bool | None = False,
+        known: int = 0,
+        pretend: str = "",
+        state: str = "",
+    ) -> None:
         self.workflow = workflow
         self.handle = handle
         self.view = view

@@ -36,9 +36,15 @@ if TYPE_CHECKING:
 @KEY
 @pass_session
 def retry(
-    session: Session, targets: tuple[refs.Target, ...], path: str | None, pairs: tuple[str, ...], dry_run: bool,
-    yes: bool, pretend: str, key: str,
-) -> int:  # fmt: skip
+    session: Session,
+    targets: tuple[refs.Target, ...],
+    path: str | None,
+    pairs: tuple[str, ...],
+    dry_run: bool,
+    yes: bool,
+    pretend: str,
+    key: str,
+) -> int:
     """Run again what failed or was cancelled, and the tasks that need it. What succeeded is kept.
 
     --with FILE continues with a corrected workflow file. Unchanged tasks keep their results; you are asked before

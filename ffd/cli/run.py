@@ -46,9 +46,18 @@ Begin = Callable[["Client"], Awaitable[Follower | int]]  # an exit code when the
 @progress_option
 @pass_session
 def run(
-    session: Session, file: str, pairs: tuple[str, ...], params_file: str | None, priority: int | None,
-    no_cache: bool, logs: bool | None, detach: bool, state: str, pretend: str, progress: str,
-) -> int:  # fmt: skip
+    session: Session,
+    file: str,
+    pairs: tuple[str, ...],
+    params_file: str | None,
+    priority: int | None,
+    no_cache: bool,
+    logs: bool | None,
+    detach: bool,
+    state: str,
+    pretend: str,
+    progress: str,
+) -> int:
     """Run a workflow and watch it until it ends. FILE - reads it from stdin.
 
     No daemon is needed: if none is running, this command brings its own. ctrl+c asks whether to leave the workflow

@@ -99,9 +99,14 @@ async def waits(client: Client, pages: Iterable[WorkflowPage]) -> dict[int, str]
 @click.option("--name", default="", help="Only of this name.")
 @click.option("--by", default="", help="Only submitted by this user.")
 @click.option(
-    "-l", "--label", "labels", metavar="KEY=VALUE", multiple=True, callback=read_labels,
+    "-l",
+    "--label",
+    "labels",
+    metavar="KEY=VALUE",
+    multiple=True,
+    callback=read_labels,
     help="Only with this label of the document; repeatable.",
-)  # fmt: skip
+)
 @click.option("-A", "--all-projects", is_flag=True, help="Of all projects, not only the configured one.")
 @click.option(
     "-n", "--limit", type=click.IntRange(1, 100_000), default=50, show_default=True, help="At most this many."
@@ -109,9 +114,15 @@ async def waits(client: Client, pages: Iterable[WorkflowPage]) -> dict[int, str]
 @output.output_option
 @pass_session
 def ls(
-    session: Session, states: tuple[str, ...], name: str, by: str, labels: dict[str, str], all_projects: bool,
-    limit: int, form: str,
-) -> None:  # fmt: skip
+    session: Session,
+    states: tuple[str, ...],
+    name: str,
+    by: str,
+    labels: dict[str, str],
+    all_projects: bool,
+    limit: int,
+    form: str,
+) -> None:
     """List workflows, newest first. `--project research/` includes the projects below research."""
     project = "" if all_projects else session.config.project.text
 

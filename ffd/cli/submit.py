@@ -82,9 +82,18 @@ def params_options(command: Any) -> Any:
 @output.object_option
 @pass_session
 def submit(
-    session: Session, files: tuple[str, ...], pairs: tuple[str, ...], params_file: str | None, priority: int | None,
-    no_cache: bool, dry_run: bool, wait: bool, key: str, progress: str, form: str,
-) -> int:  # fmt: skip
+    session: Session,
+    files: tuple[str, ...],
+    pairs: tuple[str, ...],
+    params_file: str | None,
+    priority: int | None,
+    no_cache: bool,
+    dry_run: bool,
+    wait: bool,
+    key: str,
+    progress: str,
+    form: str,
+) -> int:
     """Submit workflows to the daemon and print the name of each. FILE - reads it from stdin."""
     if key and len(files) > 1:
         raise click.UsageError("--idempotency-key works with a single FILE")

@@ -43,7 +43,7 @@ def tui(
         name = config.context.text if is_named else config.address.text if config.chosen else ""
         dashboard = Dashboard(
             client, name=name, start=" ".join(start), is_readonly=readonly, is_ascii=is_plain, is_demo=is_demo
-        )  # fmt: skip
+        )
         await dashboard.run_async(mouse=not no_mouse)
 
     session.call(work)

@@ -125,11 +125,21 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         limit, forbidden, conflict (the key)."""
         return await self.submit_one(
             Submission(
-                source=source, filename=filename, format=format, params=dict(params or {}),
-                params_text=dict(params_text or {}), project=project, priority=priority, key=key, base_dir=base_dir,
-                dry_run=dry_run, labels=dict(labels or {}), no_cache=no_cache, documents=dict(documents or {}),
+                source=source,
+                filename=filename,
+                format=format,
+                params=dict(params or {}),
+                params_text=dict(params_text or {}),
+                project=project,
+                priority=priority,
+                key=key,
+                base_dir=base_dir,
+                dry_run=dry_run,
+                labels=dict(labels or {}),
+                no_cache=no_cache,
+                documents=dict(documents or {}),
             )
-        )  # fmt: skip
+        )
 
     async def submit_one(self, submission: Submission) -> SubmitResult:
         request = self._submit_request(submission)
@@ -181,12 +191,20 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
     def _submit_request(self, submission: Submission) -> pb.SubmitRequest:
         """All but the document."""
         return pb.SubmitRequest(
-            filename=submission.filename, format=submission.format, params_json=encode_json(submission.params),
-            params_text=submission.params_text, project=submission.project,
-            default_project=submission.default_project or self._project, priority=submission.priority,
-            key=submission.key or new_key(), base_dir=submission.base_dir, dry_run=submission.dry_run,
-            labels=submission.labels, no_cache=submission.no_cache, documents=submission.documents,
-        )  # fmt: skip
+            filename=submission.filename,
+            format=submission.format,
+            params_json=encode_json(submission.params),
+            params_text=submission.params_text,
+            project=submission.project,
+            default_project=submission.default_project or self._project,
+            priority=submission.priority,
+            key=submission.key or new_key(),
+            base_dir=submission.base_dir,
+            dry_run=submission.dry_run,
+            labels=submission.labels,
+            no_cache=submission.no_cache,
+            documents=submission.documents,
+        )
 
     # -------------------------------------------------------------------------------------------------------- pages
 
@@ -377,9 +395,10 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
                 continue
             except msgspec.ValidationError:
                 raise Refusal(
-                    "the daemon is older than this client and has no public events", code="unsupported",
+                    "the daemon is older than this client and has no public events",
+                    code="unsupported",
                     hint="update the daemon",
-                ) from None  # fmt: skip
+                ) from None
             except Unavailable as error:
                 await patience.wait(error)
             if not request.token:
@@ -406,9 +425,15 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
     ) -> LogChunk:
         """A piece of one replica's log from byte `offset` (negative: before its end). `attempt` 0 = the last."""
         request = logs_pb2.ReadLogRequest(
-            ref=ref, project=self._project, task=task, item=item, attempt=attempt, rank=rank, offset=offset,
+            ref=ref,
+            project=self._project,
+            task=task,
+            item=item,
+            attempt=attempt,
+            rank=rank,
+            offset=offset,
             limit_bytes=limit_bytes,
-        )  # fmt: skip
+        )
         return from_proto(LogChunk, await self._link.call(LogsStub, "Read", request))
 
     async def follow_log(
@@ -431,9 +456,17 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         patience = self._link.patience(lasts=follow)
         while True:
             request = logs_pb2.FollowLogRequest(
-                ref=ref, project=self._project, task=task, item=item if item >= 0 else None, attempt=attempt,
-                ranks=ranks or (), offset=offset, since_at_ms=since_at_ms, follow=follow, cursor=cursor,
-            )  # fmt: skip
+                ref=ref,
+                project=self._project,
+                task=task,
+                item=item if item >= 0 else None,
+                attempt=attempt,
+                ranks=ranks or (),
+                offset=offset,
+                since_at_ms=since_at_ms,
+                follow=follow,
+                cursor=cursor,
+            )
             try:
                 async with self._link.subscribe(LogsStub, "Follow", request, patience) as messages:
                     async for message in messages:

@@ -252,9 +252,11 @@ class _Channel(Channel):
 def _open_channel(address: Address) -> Channel:
     codec = DetailsCodec()
     config = Configuration(
-        _keepalive_time=ASK_S, _keepalive_timeout=SIGN_S, _http2_max_pings_without_data=0,
+        _keepalive_time=ASK_S,
+        _keepalive_timeout=SIGN_S,
+        _http2_max_pings_without_data=0,
         _http2_min_sent_ping_interval_without_data=ASK_S / 2,
-    )  # fmt: skip
+    )
     if address.scheme == "unix":
         return _Channel(path=address.path, status_details_codec=codec, config=config)
     context = None

@@ -76,9 +76,19 @@ class LiveCalls:
         what, key = LISTS[kind]
         decoder = msgspec.json.Decoder(list[kind])  # type: ignore[valid-type]
         request = LivePageRequest(
-            list=what, ref=ref, project=self._project, task=task, scope=project, name=name, states=states, by=by,
-            order=order, after=after, skip=skip, limit=limit,
-        )  # fmt: skip
+            list=what,
+            ref=ref,
+            project=self._project,
+            task=task,
+            scope=project,
+            name=name,
+            states=states,
+            by=by,
+            order=order,
+            after=after,
+            skip=skip,
+            limit=limit,
+        )
         patience = self._link.patience()
         rows: dict[str, R] = {}
         is_again = False

@@ -102,9 +102,12 @@ def _capacity_of(node: Node) -> dict[str, int]:
     gpus = node.gpu_count * GPU_MILLIS
     slices = sum(count * slice_millis(profile) for profile, count in node.mig.items())
     found = {
-        "gpus": gpus + slices, "cpus": node.cpu_millis, "memory": node.memory_bytes, "storage": node.disk_bytes,
+        "gpus": gpus + slices,
+        "cpus": node.cpu_millis,
+        "memory": node.memory_bytes,
+        "storage": node.disk_bytes,
         "pods": node.slot_count,
-    }  # fmt: skip
+    }
     if node.gpu_type:
         found[f"{MODEL_PREFIX}{node.gpu_type}"] = gpus
     for profile, count in node.mig.items():

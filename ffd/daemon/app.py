@@ -119,17 +119,23 @@ class Daemon:
             raise WrongSettings(error.message, hint=error.hint, field=field) from None
         if "://0.0.0.0:" in told or "://[::]:" in told:
             raise WrongSettings(
-                f"tasks and clients cannot call {told}", field=field,
+                f"tasks and clients cannot call {told}",
+                field=field,
                 hint="listen on a unix socket too (unix:PATH), or name an address in daemon.advertise",
-            )  # fmt: skip
+            )
         return told
 
     def _say_who(self) -> None:
         settings = self._parts.settings.daemon
         self._parts.log.info(
-            "started", version=ffd.__version__, process=self._parts.owner, addresses=self.addresses,
-            state_dir=settings.state_dir, store=settings.store, runtime=settings.runtime,
-        )  # fmt: skip
+            "started",
+            version=ffd.__version__,
+            process=self._parts.owner,
+            addresses=self.addresses,
+            state_dir=settings.state_dir,
+            store=settings.store,
+            runtime=settings.runtime,
+        )
 
     def _tasks(self) -> list[tuple[str, Callable[[], Awaitable[None]]]]:
         parts = self._parts

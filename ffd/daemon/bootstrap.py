@@ -229,11 +229,19 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies
         return tokens.mint(attempt, clock.wall_ms() / 1000 + TOKEN_LIFE_S)
 
     parts = Dependencies(
-        settings=settings, store=store, logs=logs, clock=clock, entropy=entropy, failpoints=Failpoints(), mint=mint,
-        make_runtime=lambda: registry.make("runtime", runtime_name, for_runtime), owner=_owner(entropy), log=log,
+        settings=settings,
+        store=store,
+        logs=logs,
+        clock=clock,
+        entropy=entropy,
+        failpoints=Failpoints(),
+        mint=mint,
+        make_runtime=lambda: registry.make("runtime", runtime_name, for_runtime),
+        owner=_owner(entropy),
+        log=log,
         authority=Authority(settings.daemon.tls_ca, log) if settings.daemon.tls_ca else None,
         accepted_loss=_accepted_loss(offered["state_dir"], settings.daemon.accept_loss),
-    )  # fmt: skip
+    )
     return parts, tokens
 
 
@@ -296,10 +304,11 @@ def refuse_shared(settings: Settings, store: Store, capabilities: Capabilities) 
         daemon = settings.daemon
         raise WrongSettings(
             f"the runtime {daemon.runtime} runs tasks on this machine only, and the store {daemon.store} is shared with"
-            " daemons on others: they could not take over what runs here", field="daemon.runtime",
+            " daemons on others: they could not take over what runs here",
+            field="daemon.runtime",
             hint="choose another runtime or store; if all daemons share this machine and one state directory, set"
             " local.allow_shared_store",
-        )  # fmt: skip
+        )
 
 
 def _keeps_logs_apart(settings: Settings, store: Store, capabilities: Capabilities) -> bool:

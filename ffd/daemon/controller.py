@@ -80,9 +80,15 @@ class Controller:
     that is being made: if it raises, one of them hit a bug."""
 
     def __init__(
-        self, parts: Dependencies, epoch: int, state: State, commits: Commits, inbox: Inbox, metrics: Metrics,
+        self,
+        parts: Dependencies,
+        epoch: int,
+        state: State,
+        commits: Commits,
+        inbox: Inbox,
+        metrics: Metrics,
         release: Callable[[Decision, Batch | None], None],
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.state = state
         self.degraded = ""
         self.suspects: list[Entry] = []

@@ -217,9 +217,11 @@ class DaemonEngine:
 
         def is_asked(row: Workflow) -> bool:
             return (
-                (not projects or scope.holds(row.project)) and query.name in ("", row.name)
-                and (not query.states or row.state in query.states) and query.by in ("", row.by)
-            )  # fmt: skip
+                (not projects or scope.holds(row.project))
+                and query.name in ("", row.name)
+                and (not query.states or row.state in query.states)
+                and query.by in ("", row.by)
+            )
 
         return await self.lead().reads.cluster(
             lambda state: workflows.live_workflow_pages(state, is_asked, order, skip, query.limit)
@@ -346,9 +348,12 @@ class DaemonEngine:
         settings = self._parts.settings
         limits = CoreLimits(**{name: getattr(settings.limits, name) for name in CoreLimits.__struct_fields__})
         head = SnapshotHead(
-            ffd.__version__, loaded.head.number, self._parts.clock.wall_ms(),
-            msgspec.msgpack.encode(settings.scheduling), msgspec.msgpack.encode(limits),
-        )  # fmt: skip
+            ffd.__version__,
+            loaded.head.number,
+            self._parts.clock.wall_ms(),
+            msgspec.msgpack.encode(settings.scheduling),
+            msgspec.msgpack.encode(limits),
+        )
         return head, loaded.rows
 
     # ------------------------------------------------------------------------------------------------------- events
@@ -464,17 +469,28 @@ class DaemonEngine:
     async def status(self) -> DaemonPage:
         reign, settings = self.reign, self._parts.settings.daemon
         page = DaemonPage(
-            version=ffd.__version__, role=self._role(), leader_address=self.leader.told if self.leader else "",
-            epoch=self.leader.epoch if self.leader else 0, runtime=settings.runtime, store=settings.store,
-            pid=os.getpid(), started_at_ms=self._started_at_ms, degraded=self.obstacle,
-        )  # fmt: skip
+            version=ffd.__version__,
+            role=self._role(),
+            leader_address=self.leader.told if self.leader else "",
+            epoch=self.leader.epoch if self.leader else 0,
+            runtime=settings.runtime,
+            store=settings.store,
+            pid=os.getpid(),
+            started_at_ms=self._started_at_ms,
+            degraded=self.obstacle,
+        )
         if reign is None:
             return page
         return msgspec.structs.replace(
-            page, epoch=reign.epoch, leader_address=self.address, commit_number=reign.commits.durable,
-            workflow_count=len(reign.state.workflows), ready_count=reign.ready_count(),
-            running_count=reign.state.reserved_count, degraded=reign.degraded,
-        )  # fmt: skip
+            page,
+            epoch=reign.epoch,
+            leader_address=self.address,
+            commit_number=reign.commits.durable,
+            workflow_count=len(reign.state.workflows),
+            ready_count=reign.ready_count(),
+            running_count=reign.state.reserved_count,
+            degraded=reign.degraded,
+        )
 
     def _role(self) -> Any:
         if self.is_stopping:

@@ -179,6 +179,8 @@ def _make_room(barriers: dict[str, Barrier]) -> None:
             del barriers[name]
             return
     raise Refusal(
-        f"{len(barriers)} barriers of this attempt are waited at, more are not kept", code="limit",
-        field="limits.barriers_count", hint="use fewer names",
-    )  # fmt: skip
+        f"{len(barriers)} barriers of this attempt are waited at, more are not kept",
+        code="limit",
+        field="limits.barriers_count",
+        hint="use fewer names",
+    )

@@ -56,8 +56,9 @@ class Inbox:
         if len(self._commands) >= self._limit_count:
             raise Unavailable(
                 f"{len(self._commands)} commands wait for the daemon (limits.inbox_count)",
-                field="limits.inbox_count", hint="try again in a moment",
-            )  # fmt: skip
+                field="limits.inbox_count",
+                hint="try again in a moment",
+            )
         waiter: Waiter = asyncio.get_running_loop().create_future()
         self._commands.append(Entry(command, waiter))
         self._filled.set()

@@ -57,9 +57,15 @@ class LeaderTerm:
     demand: Demand | None  # only for a runtime that wants to know
 
     def __init__(
-        self, parts: Dependencies, tenure: LeaseGuard, poison: Poison, metrics: Metrics, address: str,
-        entered: Callable[[LeaderTerm], None], left: Callable[[], None],
-    ) -> None:  # fmt: skip
+        self,
+        parts: Dependencies,
+        tenure: LeaseGuard,
+        poison: Poison,
+        metrics: Metrics,
+        address: str,
+        entered: Callable[[LeaderTerm], None],
+        left: Callable[[], None],
+    ) -> None:
         self.epoch = tenure.epoch
         self.failure: Exception | None = None
         self.ephemeral = Ephemeral(parts.settings.limits.barriers_count)
@@ -140,10 +146,13 @@ class LeaderTerm:
 
     async def _lead(self) -> None:
         tasks: list[tuple[str, Callable[[], Awaitable[None]]]] = [
-            ("controller", self._control), ("controller", self.controller.commit_all), ("watcher", self.watcher.run),
-            ("timers", self.timers.fire_all), ("timers", self.timers.fire_idle),
+            ("controller", self._control),
+            ("controller", self.controller.commit_all),
+            ("watcher", self.watcher.run),
+            ("timers", self.timers.fire_all),
+            ("timers", self.timers.fire_idle),
             *[("launcher", work) for work in self.launcher.tasks()],
-        ]  # fmt: skip
+        ]
         if self.demand is not None:
             tasks.append(("demand", self.demand.run))
         async with anyio.create_task_group() as group:

@@ -64,6 +64,7 @@ async def alone(store: Store, owner: str, ttl_ms: int, clock: Clock) -> AsyncIte
 def _taken(found: LeaseInfo) -> Refusal:
     where = f" at {found.told}" if found.told else ""
     return Refusal(
-        f"a daemon runs on this state: {found.owner}{where}", code="conflict",
+        f"a daemon runs on this state: {found.owner}{where}",
+        code="conflict",
         hint="stop it first, and each that stands by: `ffd daemon stop`",
-    )  # fmt: skip
+    )

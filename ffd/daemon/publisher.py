@@ -171,7 +171,7 @@ class Publisher:
 
     def __init__(
         self, store: Store, names: Names, number: int, limit_count: int, clock: Clock, metrics: Metrics
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.number = number
         self._store = store
         self._clock = clock

@@ -47,9 +47,10 @@ async def copy(
         raise Refusal("there is nothing to copy", code="not_found", hint="name the state with --state or --config")
     if there.number and not replace and not await source.has(there):  # else it is an earlier copy
         raise Refusal(
-            f"the target has state of its own: {there.number} commits; the source has {head.number}", code="conflict",
+            f"the target has state of its own: {there.number} commits; the source has {head.number}",
+            code="conflict",
             hint="check the direction; then copy to an empty one, or give up what it has with --replace",
-        )  # fmt: skip
+        )
     given, found = Sums(), Sums()
     async with aclosing(_read(source, given, held)) as pages:
         if there != head or replace:
@@ -64,9 +65,10 @@ async def copy(
     faults = [f"{table} differs" for table in given.differing(found)] or (await target.verify()).faults
     if faults:
         raise PluginError(
-            f"the copy is not sound: {'; '.join(faults[:FAULTS_COUNT])}", code="damaged",
+            f"the copy is not sound: {'; '.join(faults[:FAULTS_COUNT])}",
+            code="damaged",
             hint="the source is unchanged: check it with `ffd fsck`, then copy again with --replace",
-        )  # fmt: skip
+        )
     return head
 
 

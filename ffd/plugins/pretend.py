@@ -27,8 +27,9 @@ def parse_pretend(text: str) -> tuple[Node, ...]:
         if not match or not 1 <= count <= NODES_MOST - len(found) or gpus > GPUS_MOST:
             raise Refusal(
                 f"pretend nodes are {text!r}, expected NODESxGPUS:MODEL",
-                field="daemon.pretend", hint="for example 16x8:H100 or 16x8:H100,4x8:A100; 4x0 for nodes without GPUs",
-            )  # fmt: skip
+                field="daemon.pretend",
+                hint="for example 16x8:H100 or 16x8:H100,4x8:A100; 4x0 for nodes without GPUs",
+            )
         found += [_node(number, gpus, match[3] or "GPU") for number in range(len(found), len(found) + count)]
     return tuple(found)
 
@@ -36,8 +37,14 @@ def parse_pretend(text: str) -> tuple[Node, ...]:
 def _node(number: int, gpus: int, model: str) -> Node:
     rack, block = number // NODES_PER_RACK, number // (NODES_PER_RACK * RACKS_PER_BLOCK)
     return Node(
-        f"node-{number:04}", gpu_type=model if gpus else "", gpu_count=gpus, gpu_memory_bytes=80 << 30 if gpus else 0,
-        cpu_millis=128_000, memory_bytes=1 << 40, disk_bytes=8 << 40, rdma=True,
+        f"node-{number:04}",
+        gpu_type=model if gpus else "",
+        gpu_count=gpus,
+        gpu_memory_bytes=80 << 30 if gpus else 0,
+        cpu_millis=128_000,
+        memory_bytes=1 << 40,
+        disk_bytes=8 << 40,
+        rdma=True,
         numa=tuple(index * NUMA_NODES // gpus for index in range(gpus)),
         labels={"rack": f"rack-{rack:03}", "block": f"block-{block:02}", "nvlink": f"node-{number:04}"},
-    )  # fmt: skip
+    )

@@ -47,8 +47,9 @@ def make(kind: str, name: str, offered: Mapping[str, Any]) -> Any:
         if parameter.name in offered:
             given[parameter.name] = offered[parameter.name]
         elif parameter.default is parameter.empty and parameter.kind not in (
-            parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD,
-        ):  # fmt: skip
+            parameter.VAR_POSITIONAL,
+            parameter.VAR_KEYWORD,
+        ):
             raise WrongSettings(
                 f"the {kind} plugin {name!r} asks for {parameter.name!r}, which no daemon offers",
                 hint=f"offered: {', '.join(offered)}",

@@ -125,9 +125,11 @@ def from_grpc(error: GRPCError) -> FfdError:
 
 def to_detail(error: FfdError) -> errors_pb2.ErrorDetail:
     detail = errors_pb2.ErrorDetail(
-        code=error.code, message=error.message[:MESSAGE_CHARS], field=error.field[:MESSAGE_CHARS],
+        code=error.code,
+        message=error.message[:MESSAGE_CHARS],
+        field=error.field[:MESSAGE_CHARS],
         hint=error.hint[:MESSAGE_CHARS],
-    )  # fmt: skip
+    )
     if isinstance(error, DocumentRefusal):
         detail.faults.extend(_fitting(error.faults, DETAIL_BYTES - 2 * len(detail.message)))
     return detail
@@ -162,9 +164,14 @@ def _fitting(faults: Iterable[Fault], limit_bytes: int) -> list[errors_pb2.Fault
 
 def _fault(fault: Fault) -> errors_pb2.Fault:
     return errors_pb2.Fault(
-        code=fault.code, message=fault.message[:MESSAGE_CHARS], path=fault.path[:MESSAGE_CHARS],
-        hint=fault.hint[:MESSAGE_CHARS], line=fault.line, column=fault.column, file=fault.file,
-    )  # fmt: skip
+        code=fault.code,
+        message=fault.message[:MESSAGE_CHARS],
+        path=fault.path[:MESSAGE_CHARS],
+        hint=fault.hint[:MESSAGE_CHARS],
+        line=fault.line,
+        column=fault.column,
+        file=fault.file,
+    )
 
 
 class DetailsCodec(StatusDetailsCodecBase):

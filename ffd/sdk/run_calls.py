@@ -45,9 +45,14 @@ class Outputs(dict[str, Any]):
 
 
 async def submit(
-    calls: Calls, source: Source, params: Mapping[str, Any], project: str, priority: int | None,
-    labels: Mapping[str, str] | None, no_cache: bool = False,
-) -> RunCalls:  # fmt: skip
+    calls: Calls,
+    source: Source,
+    params: Mapping[str, Any],
+    project: str,
+    priority: int | None,
+    labels: Mapping[str, str] | None,
+    no_cache: bool = False,
+) -> RunCalls:
     """Refusal lists all faults of the document."""
     text, filename, form = read_source(source)
     envelope = {

@@ -79,9 +79,14 @@ class World:
     """
 
     def __init__(
-        self, state: State, behave: Behave, *, now_ms: int = 0, check_every_count: int = 0,
+        self,
+        state: State,
+        behave: Behave,
+        *,
+        now_ms: int = 0,
+        check_every_count: int = 0,
         keep: Callable[[int, Decision], None] | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.state = state
         self.behave = behave
         self.now_ms = now_ms
@@ -277,11 +282,17 @@ class World:
             elif behaviour.outputs or behaviour.exit_code:
                 inputs.append(
                     ReplicaExited(
-                        attempt, rank, behaviour.exit_code, outputs=behaviour.outputs, at_ms=now_ms,
-                        outputs_are_json=behaviour.outputs_are_json, kind=behaviour.kind, message=behaviour.message,
+                        attempt,
+                        rank,
+                        behaviour.exit_code,
+                        outputs=behaviour.outputs,
+                        at_ms=now_ms,
+                        outputs_are_json=behaviour.outputs_are_json,
+                        kind=behaviour.kind,
+                        message=behaviour.message,
                         tail=behaviour.tail,
                     )
-                )  # fmt: skip
+                )
             else:
                 inputs.append(ReplicaExited(attempt, rank, behaviour.exit_code, at_ms=now_ms))
 

@@ -84,9 +84,20 @@ class Tenant:
     """What is gathered of one project (or of a size class, or of all)."""
 
     __slots__ = (
-        "cancelled_count", "failed_count", "gang_count", "lost", "name", "preemption_count", "started_count",
-        "succeeded_count", "turnaround", "used", "wait", "waiting", "workflow_count",
-    )  # fmt: skip
+        "cancelled_count",
+        "failed_count",
+        "gang_count",
+        "lost",
+        "name",
+        "preemption_count",
+        "started_count",
+        "succeeded_count",
+        "turnaround",
+        "used",
+        "wait",
+        "waiting",
+        "workflow_count",
+    )
 
     def __init__(self, name: str, begin_ms: int) -> None:
         self.name = name
@@ -127,13 +138,18 @@ class Recorder:
         self._set_capacity(self.begin_ms, world.state.nodes)
         self._adopt()
         for kind, hook in (
-            (ev.NodesChanged, self._nodes_changed), (ev.NodesUpdated, self._nodes_changed),
+            (ev.NodesChanged, self._nodes_changed),
+            (ev.NodesUpdated, self._nodes_changed),
             (ev.WorkflowAccepted, self._accepted),
-            (ev.WorkflowEnded, self._workflow_ended), (ev.WorkflowForgotten, self._forgotten),
-            (ev.TaskOpened, self._opened), (ev.ItemAdmitted, self._admitted),
-            (ev.AttemptStopping, self._stopping), (ev.AttemptEnded, self._attempt_ended),
-            (ev.ItemReady, self._ready), (ev.ItemEnded, self._ended),
-        ):  # fmt: skip
+            (ev.WorkflowEnded, self._workflow_ended),
+            (ev.WorkflowForgotten, self._forgotten),
+            (ev.TaskOpened, self._opened),
+            (ev.ItemAdmitted, self._admitted),
+            (ev.AttemptStopping, self._stopping),
+            (ev.AttemptEnded, self._attempt_ended),
+            (ev.ItemReady, self._ready),
+            (ev.ItemEnded, self._ended),
+        ):
             world.on(kind, hook)
 
     def _adopt(self) -> None:

@@ -182,8 +182,9 @@ def form_of_file(path: str) -> str:
     if not named:
         raise Refusal(
             f"{path}: what is it? It does not begin like any trace that is known",
-            field=path, hint=f"say what: --format {', '.join(dict.fromkeys([*FORMATS, *FORMS]))}",
-        )  # fmt: skip
+            field=path,
+            hint=f"say what: --format {', '.join(dict.fromkeys([*FORMATS, *FORMS]))}",
+        )
     return named
 
 

@@ -78,9 +78,13 @@ def compile_source(
         return parse_source(documents[path], path, limits=limits) if documents and path in documents else None
 
     compiled = compile_document(
-        parsed.mapping, locate=parsed.locate, limits=limits, default_name=name, given=given,
+        parsed.mapping,
+        locate=parsed.locate,
+        limits=limits,
+        default_name=name,
+        given=given,
         place=Place(Library(read), filename),
-    )  # fmt: skip
+    )
     if not parsed.faults and not parsed.warnings:
         return compiled
     faults, warnings = _merged(parsed.faults, compiled.faults), _merged(parsed.warnings, compiled.warnings)

@@ -56,7 +56,7 @@ def _shared(piece: bytes) -> tuple[Task, ...]:
 
 def question(
     data: bytes, filename: str, format: str, given: Given, documents: Mapping[str, bytes] | None = None
-) -> bytes:  # fmt: skip
+) -> bytes:
     """What the process reads."""
     return msgspec.msgpack.encode((data, filename, format, given, documents or {}))
 

@@ -79,9 +79,20 @@ class PostgresServer:
         secret = self.directory / "password"
         secret.write_text(PASSWORD)
         self.run(
-            "initdb", "--no-sync", "-D", data, "-U", USER, "--pwfile", str(secret),
-            "-E", "UTF8", "--auth-local=trust", "--auth-host=scram-sha-256", "--locale=C",
-        )  # fmt: skip
+            "initdb",
+            "--no-sync",
+            "-D",
+            data,
+            "-U",
+            USER,
+            "--pwfile",
+            str(secret),
+            "-E",
+            "UTF8",
+            "--auth-local=trust",
+            "--auth-host=scram-sha-256",
+            "--locale=C",
+        )
 
     def run(self, program: str, *arguments: str) -> None:
         """One of Postgres's programs, as the user that the server runs as."""
@@ -94,9 +105,15 @@ class PostgresServer:
         command = [str(self._programs / "postgres"), *place, *settings]
         with open(self.directory / "log", "ab") as log:
             self._process = process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.directory, start_new_session=True,
-                preexec_fn=_die_with_parent, **self._as_user,
-            )  # fmt: skip
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                cwd=self.directory,
+                start_new_session=True,
+                preexec_fn=_die_with_parent,
+                **self._as_user,
+            )
         give_up_at_s = time.monotonic() + START_S
         while not self._answers():
             if process.poll() is not None or time.monotonic() > give_up_at_s:

@@ -120,8 +120,10 @@ class World:
         self._starts.add(key)
         for found in self.cluster.living():
             same_item = (found.attempt.workflow, found.attempt.task, found.attempt.item) == (
-                attempt.workflow, attempt.task, attempt.item,
-            )  # fmt: skip
+                attempt.workflow,
+                attempt.task,
+                attempt.item,
+            )
             if same_item and found.attempt != attempt:
                 self.faults.append(f"S3 {attempt.label()} was started while {found.attempt.label()} lives")
 
@@ -176,10 +178,17 @@ class Process:
         self.scope = anyio.CancelScope()
         self._ears: list[Callable[[AnyReport], None]] = []  # what of it the cluster tells
         parts = Dependencies(
-            settings=settings, store=StoreGate(self, self._store), logs=MemoryLogs(), clock=SimClock(self),
-            entropy=SimEntropy(Random(f"{name}")), failpoints=self.failpoints, mint=lambda attempt: attempt.label(),
-            make_runtime=self._make_runtime, owner=name, log=self.log,
-        )  # fmt: skip
+            settings=settings,
+            store=StoreGate(self, self._store),
+            logs=MemoryLogs(),
+            clock=SimClock(self),
+            entropy=SimEntropy(Random(f"{name}")),
+            failpoints=self.failpoints,
+            mint=lambda attempt: attempt.label(),
+            make_runtime=self._make_runtime,
+            owner=name,
+            log=self.log,
+        )
         self.daemon = Daemon(parts)
 
     def _make_runtime(self) -> RuntimeGate:

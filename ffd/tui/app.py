@@ -60,9 +60,16 @@ class Dashboard(App[None], inherit_bindings=False):
     ]
 
     def __init__(
-        self, client: Client, *, name: str = "", start: str = "", is_readonly: bool = False, is_ascii: bool = False,
-        is_demo: bool = False, now_ms: Callable[[], int] = terminal.now_ms,
-    ) -> None:  # fmt: skip
+        self,
+        client: Client,
+        *,
+        name: str = "",
+        start: str = "",
+        is_readonly: bool = False,
+        is_ascii: bool = False,
+        is_demo: bool = False,
+        now_ms: Callable[[], int] = terminal.now_ms,
+    ) -> None:
         super().__init__(ansi_color=True)  # the terminal's own colours, whatever they are; none with NO_COLOR
         self.theme = "ansi-dark"
         self.feed = Feed(client, now_ms)

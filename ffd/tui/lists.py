@@ -74,38 +74,59 @@ def workflows(reasons: Mapping[int, str], title: str, empty: str) -> Listing:
         return (formatting.may_wait(page) and reasons.get(page.id)) or formatting.counts(page.counts)
 
     return Listing(
-        pages.WorkflowPage, "id",
+        pages.WorkflowPage,
+        "id",
         (
             Column(title, lambda page, now: page.handle, 14, 30),
             Column("STATE", lambda page, now: formatting.workflow(page), 12, is_state=True),
             Column("SUCCEEDED", lambda page, now: formatting.succeeded(page.counts), 9, worth=6, is_right=True),
-            Column("TOOK", lambda page, now: formatting.took(page.started_at_ms, page.ended_at_ms, now), 6, worth=4,
-                   is_right=True, by=_took_ms),
-            Column("AGE", lambda page, now: terminal.duration(now - page.accepted_at_ms), 6, worth=5, is_right=True,
-                   by=lambda page, now: now - page.accepted_at_ms),
+            Column(
+                "TOOK",
+                lambda page, now: formatting.took(page.started_at_ms, page.ended_at_ms, now),
+                6,
+                worth=4,
+                is_right=True,
+                by=_took_ms,
+            ),
+            Column(
+                "AGE",
+                lambda page, now: terminal.duration(now - page.accepted_at_ms),
+                6,
+                worth=5,
+                is_right=True,
+                by=lambda page, now: now - page.accepted_at_ms,
+            ),
             Column("PROJECT", lambda page, now: page.project, 12, 24, worth=3),
             Column("BY", lambda page, now: page.by, 6, 12, worth=2),
             Column("PRIORITY", lambda page, now: str(page.priority), 8, worth=1, is_right=True),
             Column("WHY", why, 20, worth=8),
         ),
-        empty, "ffd ls",
-    )  # fmt: skip
+        empty,
+        "ffd ls",
+    )
 
 
 TASKS = Listing(
-    pages.TaskPage, "name",
+    pages.TaskPage,
+    "name",
     (
         Column("TASK", lambda page, now: page.name + (" (finally)" if page.finally_ else ""), 14, 30),
         Column("STATE", lambda page, now: formatting.shown(page.state), 12, is_state=True),
         Column("SUCCEEDED", lambda page, now: formatting.succeeded(page.counts), 9, 11, worth=6, is_right=True),
         Column("ATTEMPT", lambda page, now: str(page.attempt or ""), 7, worth=4, is_right=True),
         Column("REPLICAS", lambda page, now: str(page.replicas), 8, worth=3, is_right=True),
-        Column("TOOK", lambda page, now: formatting.took(page.started_at_ms, page.ended_at_ms, now), 6, worth=5,
-               is_right=True, by=_took_ms),
+        Column(
+            "TOOK",
+            lambda page, now: formatting.took(page.started_at_ms, page.ended_at_ms, now),
+            6,
+            worth=5,
+            is_right=True,
+            by=_took_ms,
+        ),
         Column("NODES", lambda page, now: formatting.some(page.nodes, 3), 10, 36, worth=2),
         Column("WHY", _why_task, 24, worth=7),
     ),
-)  # fmt: skip
+)
 GRAPH = TASKS._replace(
     columns=(
         *(column for column in TASKS.columns if column.title not in ("REPLICAS", "NODES", "WHY")),
@@ -117,7 +138,8 @@ TIMELINE = TASKS._replace(
     columns=tuple(column for column in TASKS.columns if column.title in ("TASK", "STATE", "TOOK"))
 )
 ITEMS = Listing(
-    pages.ItemPage, "item",
+    pages.ItemPage,
+    "item",
     (
         Column("#", lambda page, now: str(page.item), 6, is_right=True),
         Column("STATE", lambda page, now: formatting.shown(page.state), 12, is_state=True),
@@ -130,25 +152,40 @@ ITEMS = Listing(
         Column("CAUSE", _why_item, 20, worth=3),
     ),
     "no items yet",
-)  # fmt: skip
+)
 NODES = Listing(
-    pages.NodePage, "name",
+    pages.NodePage,
+    "name",
     (
         Column("NODE", lambda page, now: page.name, 14, 30),
         Column("STATE", lambda page, now: page.state, 13, is_state=True),
         Column("GPUS", lambda page, now: formatting.gpus(page), 9, 16, worth=8),
-        Column("CPUS", lambda page, now: f"{formatting.cpus(page.cpu_used_millis)}/{formatting.cpus(page.cpu_millis)}", 8, 11,
-               worth=5, is_right=True),
-        Column("MEMORY",
-               lambda page, now: f"{terminal.size(page.memory_used_bytes)}/{terminal.size(page.memory_bytes)}", 14, 17,
-               worth=4, is_right=True, by=lambda page, now: page.memory_used_bytes),
+        Column(
+            "CPUS",
+            lambda page, now: f"{formatting.cpus(page.cpu_used_millis)}/{formatting.cpus(page.cpu_millis)}",
+            8,
+            11,
+            worth=5,
+            is_right=True,
+        ),
+        Column(
+            "MEMORY",
+            lambda page, now: f"{terminal.size(page.memory_used_bytes)}/{terminal.size(page.memory_bytes)}",
+            14,
+            17,
+            worth=4,
+            is_right=True,
+            by=lambda page, now: page.memory_used_bytes,
+        ),
         Column("LABELS", lambda page, now: formatting.pairs(page.labels), 12, 40, worth=2),
         Column("WHY", _until, 16, worth=7),
     ),
-    "no nodes", "ffd nodes",
-)  # fmt: skip
+    "no nodes",
+    "ffd nodes",
+)
 QUEUE = Listing(
-    pages.QueuePage, "position",
+    pages.QueuePage,
+    "position",
     (
         Column("ORDER", lambda page, now: str(page.position), 5, is_right=True),
         Column("FIRST IN LINE", lambda page, now: page.head, 18, 40),
@@ -158,11 +195,13 @@ QUEUE = Listing(
         Column("STARTS", _starts, 10, worth=5, is_right=True, by=lambda page, now: page.expected_at_ms),
         Column("WHY", lambda page, now: page.reason, 12, worth=6),
     ),
-    "nothing waits", "ffd queue",
-)  # fmt: skip
+    "nothing waits",
+    "ffd queue",
+)
 WAITING = QUEUE._replace(columns=(QUEUE.columns[1]._replace(title="WAITING"), *QUEUE.columns[2:]))
 GPUS = Listing(
-    pages.GpuPage, "model",
+    pages.GpuPage,
+    "model",
     (
         Column("MODEL", lambda page, now: page.model or "(unknown)", 8, 20),
         Column("NODES", lambda page, now: f"{page.node_count:,}", 5, worth=5, is_right=True),
@@ -174,10 +213,12 @@ GPUS = Listing(
         Column("QUARANTINED", lambda page, now: f"{page.quarantined_count:,}", 11, worth=3, is_right=True),
         Column("LARGEST GANG THAT FITS NOW", _largest, 26, worth=6),
     ),
-    "no GPUs", "ffd gpus",
-)  # fmt: skip
+    "no GPUs",
+    "ffd gpus",
+)
 SHARES = Listing(
-    pages.SharePage, "tenant",
+    pages.SharePage,
+    "tenant",
     (
         Column("TENANT", lambda page, now: page.tenant, 14, 30),
         Column("WEIGHT", lambda page, now: f"{page.weight:g}", 6, worth=6, is_right=True),
@@ -185,5 +226,6 @@ SHARES = Listing(
         Column("DOMINANT", lambda page, now: page.dominant, 8, 12, worth=4),
         Column("", _bar, BAR_COLUMNS, worth=3),
     ),
-    "no tenants", "ffd share ls",
-)  # fmt: skip
+    "no tenants",
+    "ffd share ls",
+)

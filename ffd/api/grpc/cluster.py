@@ -28,18 +28,29 @@ class Logs(logs_grpc.LogsBase):
     @unary("read_log")
     async def Read(self, access: Access, request: logs_pb2.ReadLogRequest) -> LogChunk:
         query = await access.log_query(
-            request.ref, request.project, task=request.task, item=request.item, attempt=request.attempt,
+            request.ref,
+            request.project,
+            task=request.task,
+            item=request.item,
+            attempt=request.attempt,
             offset=request.offset,
-        )  # fmt: skip
+        )
         return await logs.read(access.engine, query, request.rank, request.limit_bytes, access.limits)
 
     @streaming("follow_log")
     async def Follow(self, access: Access, request: logs_pb2.FollowLogRequest, send: Send) -> None:
         query = await access.log_query(
-            request.ref, request.project, task=request.task, item=request.item if request.HasField("item") else -1,
-            attempt=request.attempt, ranks=tuple(request.ranks), offset=request.offset,
-            since_at_ms=request.since_at_ms, follow=request.follow, cursor=request.cursor,
-        )  # fmt: skip
+            request.ref,
+            request.project,
+            task=request.task,
+            item=request.item if request.HasField("item") else -1,
+            attempt=request.attempt,
+            ranks=tuple(request.ranks),
+            offset=request.offset,
+            since_at_ms=request.since_at_ms,
+            follow=request.follow,
+            cursor=request.cursor,
+        )
         async with logs.follow(access.engine, query, access.limits) as batches:
             async for batch in batches:
                 await send(batch)
@@ -102,11 +113,13 @@ class Cluster(cluster_grpc.ClusterBase):
     @unary("set_tenant")
     async def SetTenant(self, access: Access, request: pb.SetTenantRequest) -> TenantSet:
         return await tenants.set_tenant(
-            access, request.tenant, request.key,
+            access,
+            request.tenant,
+            request.key,
             weight=request.weight if request.HasField("weight") else None,
             enabled=request.enabled if request.HasField("enabled") else None,
             parent=request.parent if request.HasField("parent") else None,
-        )  # fmt: skip
+        )
 
     @unary("remove_tenant")
     async def RemoveTenant(self, access: Access, request: pb.RemoveTenantRequest) -> TenantSet:

@@ -23,10 +23,18 @@ class Live(live_grpc.LiveBase):
         for name in ("task", "scope", "name", "by", "order", "after"):
             check_name(getattr(request, name), name, access.limits)
         query = LiveQuery(
-            list=request.list, workflow=await access.locate(request.ref, request.project) if request.ref else 0,
-            task=request.task, scope=request.scope, name=request.name, states=tuple(request.states), by=request.by,
-            order=request.order, after=request.after, skip=request.skip, limit=request.limit,
-        )  # fmt: skip
+            list=request.list,
+            workflow=await access.locate(request.ref, request.project) if request.ref else 0,
+            task=request.task,
+            scope=request.scope,
+            name=request.name,
+            states=tuple(request.states),
+            by=request.by,
+            order=request.order,
+            after=request.after,
+            skip=request.skip,
+            limit=request.limit,
+        )
         async with closing(self._pages.watch(access, query)) as updates:
             async for update in updates:
                 await send(update)

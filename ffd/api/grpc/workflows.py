@@ -63,9 +63,13 @@ class Workflows(workflows_grpc.WorkflowsBase):
     @unary("list")
     async def List(self, access: Access, request: pb.ListRequest) -> pb.ListReply:
         query = ListQuery(
-            project=request.project, name=request.name, states=tuple(request.states), by=request.by,
-            before=request.before, limit=request.limit,
-        )  # fmt: skip
+            project=request.project,
+            name=request.name,
+            states=tuple(request.states),
+            by=request.by,
+            before=request.before,
+            limit=request.limit,
+        )
         pages = await access.workflows(query)
         workflows, more = fitting(pages, access.limits.reply_bytes)
         return pb.ListReply(workflows=workflows, more=more or is_cut(request.limit, len(pages), access.limits))
@@ -145,9 +149,13 @@ class Workflows(workflows_grpc.WorkflowsBase):
     @streaming("watch")
     async def Watch(self, access: Access, request: pb.WatchRequest, send: Send) -> None:
         found = await access.watch(
-            request.ref, request.project, request.token, version=request.version, scope=request.scope,
+            request.ref,
+            request.project,
+            request.token,
+            version=request.version,
+            scope=request.scope,
             follow=not request.until_now,
-        )  # fmt: skip
+        )
         async with closing(found) as pages:
             async for page in pages:
                 await send(page)

@@ -148,9 +148,12 @@ async def _change(call: Call) -> Change | None:
     if not body.source:
         return None
     submission = Submission(
-        source=body.source.encode(), filename=body.filename, format=body.format, params=body.params,
+        source=body.source.encode(),
+        filename=body.filename,
+        format=body.format,
+        params=body.params,
         documents=_encoded(body.documents),
-    )  # fmt: skip
+    )
     return await call.serving.submitter.change(call.access, submission, call.path["id"], call.query.project)
 
 
@@ -197,9 +200,13 @@ async def stream_events(call: Call, sink: EventSink) -> None:
 async def read_log(call: Call) -> shapes.LogPiece:
     query = call.query
     found = await call.access.log_query(
-        call.path["id"], query.project, task=query.task, item=query.item or 0, attempt=query.attempt,
+        call.path["id"],
+        query.project,
+        task=query.task,
+        item=query.item or 0,
+        attempt=query.attempt,
         offset=query.offset,
-    )  # fmt: skip
+    )
     piece = await logs.read(call.access.engine, found, query.rank or 0, query.limit_bytes, call.access.limits)
     return shapes.LogPiece(
         piece.attempt, piece.rank, piece.offset, piece.next_offset, piece.dropped_bytes, piece.eof, _text(piece.data)
@@ -224,10 +231,17 @@ async def stream_task_log(call: Call, sink: EventSink) -> None:
 async def _stream_log(call: Call, sink: EventSink, ref: str, task: str, item: int | None) -> None:
     query, limit = call.query, call.access.limits.log_event_id_chars
     found = await call.access.log_query(
-        ref, query.project, task=task, item=-1 if item is None else item, attempt=query.attempt,
-        ranks=() if query.rank is None else (query.rank,), offset=query.offset,
-        since_at_ms=query.since_at_ms, follow=query.follow, cursor=call.last_event_id or query.cursor,
-    )  # fmt: skip
+        ref,
+        query.project,
+        task=task,
+        item=-1 if item is None else item,
+        attempt=query.attempt,
+        ranks=() if query.rank is None else (query.rank,),
+        offset=query.offset,
+        since_at_ms=query.since_at_ms,
+        follow=query.follow,
+        cursor=call.last_event_id or query.cursor,
+    )
     async with logs.follow(call.access.engine, found, call.access.limits) as batches:
         await sink.open()
         async for batch in batches:
@@ -237,12 +251,18 @@ async def _stream_log(call: Call, sink: EventSink, ref: str, task: str, item: in
             data = shapes.LogEvent(
                 [
                     shapes.LogText(
-                        lines.task, lines.item, lines.attempt, lines.rank, lines.offset, lines.next_offset,
-                        lines.dropped_bytes, _text(lines.data),
+                        lines.task,
+                        lines.item,
+                        lines.attempt,
+                        lines.rank,
+                        lines.offset,
+                        lines.next_offset,
+                        lines.dropped_bytes,
+                        _text(lines.data),
                     )
                     for lines in batch.lines
                 ]
-            )  # fmt: skip
+            )
             await sink.send(batch.cursor, "log", data)
 
 

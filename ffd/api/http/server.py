@@ -113,9 +113,11 @@ class HttpServer:
         is_ours = match is not None and self._is_ours(match["name"].strip("[]").lower())
         if not is_ours and "Authorization" not in request.headers:
             raise Refusal(
-                f"host {host[:200]!r} is not allowed", code="forbidden", field="Host",
+                f"host {host[:200]!r} is not allowed",
+                code="forbidden",
+                field="Host",
                 hint="call it by IP address, as localhost, or by a name in daemon.allowed_hosts",
-            )  # fmt: skip
+            )
         origin = request.headers.get("Origin")
         if origin is not None and origin.partition("://")[2] != host:
             raise Refusal("requests from other web pages are refused", code="forbidden", field="Origin")
@@ -306,10 +308,13 @@ def _refuse_http(request: web.Request, error: web.HTTPException) -> web.Response
     codes = {404: "not_found", 405: "unsupported", 413: "limit", 415: "unsupported"}
     details = {404: f"there is nothing at {request.path[:200]}", 405: f"{request.method} is not possible here"}
     found = Problem(
-        type="about:blank", title=HTTPStatus(error.status).phrase, status=error.status,
-        detail=details.get(error.status, error.reason), code=codes.get(error.status, "invalid"),
+        type="about:blank",
+        title=HTTPStatus(error.status).phrase,
+        status=error.status,
+        detail=details.get(error.status, error.reason),
+        code=codes.get(error.status, "invalid"),
         hint="see /openapi.json",
-    )  # fmt: skip
+    )
     headers = {**HEADERS, "Content-Type": PROBLEM_TYPE}
     if "Allow" in error.headers:
         headers["Allow"] = error.headers["Allow"]

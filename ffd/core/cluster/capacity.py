@@ -31,9 +31,24 @@ class ClusterCapacity:
     to the next. `mix`: what is asked for these days. `verdicts`: of this inventory, empty, by request (explain)."""
 
     __slots__ = (
-        "_changes", "_changes_most_count", "_dropped_count", "_emptied", "_trials", "closed", "ending",
-        "inventory_version", "memo", "mix", "nodes", "order", "policy", "topology", "unwell", "verdicts", "version",
-    )  # fmt: skip
+        "_changes",
+        "_changes_most_count",
+        "_dropped_count",
+        "_emptied",
+        "_trials",
+        "closed",
+        "ending",
+        "inventory_version",
+        "memo",
+        "mix",
+        "nodes",
+        "order",
+        "policy",
+        "topology",
+        "unwell",
+        "verdicts",
+        "version",
+    )
 
     def __init__(self, policy: Policy | None = None) -> None:
         self.policy = policy or Policy()

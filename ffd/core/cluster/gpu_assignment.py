@@ -17,9 +17,7 @@ ChooseShared = Callable[[NodeSpace, Sequence[int], Resources], int]  # (node, fr
 
 def tightest_shared(space: NodeSpace, free_millis: Sequence[int], ask: Resources) -> int:
     """The GPU with the least room that holds the fraction, the first of them."""
-    return min(
-        (free, index) for index, free in enumerate(free_millis) if free >= ask.gpu_millis
-    )[1]  # fmt: skip
+    return min((free, index) for index, free in enumerate(free_millis) if free >= ask.gpu_millis)[1]
 
 
 def assign(space: NodeSpace, ask: Resources, replicas: int, shared: ChooseShared = tightest_shared) -> Sequence[Place]:

@@ -27,18 +27,38 @@ class NodeSpace:
     `bare`: the place of one that asks for none of them. `whole_count`: GPUs that are wholly free and not others'."""
 
     __slots__ = (
-        "bare", "cpu_millis", "disk_bytes", "gpu_millis", "gpu_shifts", "gpu_slots", "index", "is_closed", "kind",
-        "memory_bytes", "mig", "node", "slots", "whole_count",
-    )  # fmt: skip
+        "bare",
+        "cpu_millis",
+        "disk_bytes",
+        "gpu_millis",
+        "gpu_shifts",
+        "gpu_slots",
+        "index",
+        "is_closed",
+        "kind",
+        "memory_bytes",
+        "mig",
+        "node",
+        "slots",
+        "whole_count",
+    )
 
     def __init__(self, node: Node, index: int = 0) -> None:
         self.node = node
         self.index = index
         self.bare: tuple[Place, ...] = (Place(node.name),)
         self.kind = (
-            node.gpu_type, node.gpu_count, node.gpu_memory_bytes, node.cpu_millis, node.memory_bytes, node.disk_bytes,
-            node.slot_count, node.rdma, node.taints, tuple(sorted(node.mig.items())) if node.mig else (),
-        )  # fmt: skip
+            node.gpu_type,
+            node.gpu_count,
+            node.gpu_memory_bytes,
+            node.cpu_millis,
+            node.memory_bytes,
+            node.disk_bytes,
+            node.slot_count,
+            node.rdma,
+            node.taints,
+            tuple(sorted(node.mig.items())) if node.mig else (),
+        )
         self.is_closed = False
         others = node.others
         self.slots = node.slot_count - others.slot_count
@@ -153,16 +173,30 @@ class NodeSpace:
         """All that is free, as one value: to compare, and to `restore` later."""
         mig = {profile: tuple(slices) for profile, slices in self.mig.items()} if self.mig else {}
         return (
-            self.slots, self.cpu_millis, self.memory_bytes, self.disk_bytes, tuple(self.gpu_millis), self.whole_count,
-            mig, self.is_closed, self.gpu_slots,
-        )  # fmt: skip
+            self.slots,
+            self.cpu_millis,
+            self.memory_bytes,
+            self.disk_bytes,
+            tuple(self.gpu_millis),
+            self.whole_count,
+            mig,
+            self.is_closed,
+            self.gpu_slots,
+        )
 
     def restore(self, free: tuple[Any, ...]) -> None:
         """Exactly as it was when `free` was asked."""
         (
-            self.slots, self.cpu_millis, self.memory_bytes, self.disk_bytes, millis, self.whole_count,
-            mig, self.is_closed, self.gpu_slots,
-        ) = free  # fmt: skip
+            self.slots,
+            self.cpu_millis,
+            self.memory_bytes,
+            self.disk_bytes,
+            millis,
+            self.whole_count,
+            mig,
+            self.is_closed,
+            self.gpu_slots,
+        ) = free
         self.gpu_millis = list(millis)
         self.gpu_shifts += 1
         self.mig = {profile: list(slices) for profile, slices in mig.items()}

@@ -110,9 +110,14 @@ def refuse_count(raw: RawDocument, locate: Locate, limits: DocumentLimits) -> tu
 
 class _Compiler:
     def __init__(
-        self, mapping: Any, faults: Faults, limits: DocumentLimits, locate: Locate, given: Given | None = None,
+        self,
+        mapping: Any,
+        faults: Faults,
+        limits: DocumentLimits,
+        locate: Locate,
+        given: Given | None = None,
         place: Place | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.mapping = mapping
         self.faults = faults
         self.limits = limits

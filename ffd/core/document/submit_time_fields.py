@@ -127,9 +127,14 @@ class SubmitTimeEvaluator:
     def _say(self, error: ExprError, path: Path, expression: str = "", number: int = 0) -> None:
         for problem in error.problems:
             self.faults.add(
-                path, problem.message, hint=problem.hint, code="expression", text=expression, template=number,
+                path,
+                problem.message,
+                hint=problem.hint,
+                code="expression",
+                text=expression,
+                template=number,
                 offset=max(problem.offset, 0),
-            )  # fmt: skip
+            )
 
     @cached_property
     def _declared(self) -> tuple[Param, ...]:

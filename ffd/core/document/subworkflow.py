@@ -117,9 +117,15 @@ class UseReader:
     """Of one document. `by_params`: given other params, it may be other tasks that are used."""
 
     def __init__(
-        self, faults: Faults, limits: DocumentLimits, place: Place, locate: Locate, params: tuple[Param, ...],
-        given: Given, compile_child: Callable[[Document, Given], Compiled],
-    ) -> None:  # fmt: skip
+        self,
+        faults: Faults,
+        limits: DocumentLimits,
+        place: Place,
+        locate: Locate,
+        params: tuple[Param, ...],
+        given: Given,
+        compile_child: Callable[[Document, Given], Compiled],
+    ) -> None:
         self.faults = faults
         self.limits = limits
         self.by_params = False

@@ -91,16 +91,21 @@ def _levels(tenant: Tenant, it: Subject, size: int) -> Iterator[dict[str, object
             used, bound = level.usage.get(resource, 0), quota.bound
             most = None if bound is None else in_units(resource, bound)
             numbers = {
-                "used": used, "nominal": quota.nominal, "borrowed": level.borrowed(resource),
-                "kept_for_members": level.reserve.get(resource, 0), "asked": ask,
-            }  # fmt: skip
+                "used": used,
+                "nominal": quota.nominal,
+                "borrowed": level.borrowed(resource),
+                "kept_for_members": level.reserve.get(resource, 0),
+                "asked": ask,
+            }
             yield {
-                "tenant": level.label, "resource": resource, "bound": most,
+                "tenant": level.label,
+                "resource": resource,
+                "bound": most,
                 **{name: in_units(resource, amount) for name, amount in numbers.items()},
                 "used_text": f"{amount_text(resource, used)} {resource}",
                 "bound_text": amount_text(resource, quota.nominal)
                 + ("" if bound == quota.nominal else f" (may borrow {_most(resource, quota.borrow_max)})"),
-            }  # fmt: skip
+            }
 
 
 def _most(resource: str, amount: int | None) -> str:

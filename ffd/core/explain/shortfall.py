@@ -132,10 +132,13 @@ def short_text(one: NodeSpace, ask: Resources) -> str:
 
 
 def _short_text(one: NodeSpace, ask: Resources) -> str:
-    return "; ".join(
-        f"has {there:g} {unit if there == 1 else many} free, {wanted:g} needed"
-        for there, wanted, unit, many in _shortages(one, ask)
-    ) or "has no room"  # fmt: skip
+    return (
+        "; ".join(
+            f"has {there:g} {unit if there == 1 else many} free, {wanted:g} needed"
+            for there, wanted, unit, many in _shortages(one, ask)
+        )
+        or "has no room"
+    )
 
 
 def _shortages(one: NodeSpace, ask: Resources) -> Iterator[tuple[float, float, str, str]]:
@@ -203,12 +206,17 @@ def _holder(state: State, who: AttemptId, at_ms: int) -> HolderPage:
     live, _, item, running = found
     ask, places = live.dag.tasks[who.task].resources, running.places
     return HolderPage(
-        workflow=live.row.handle, project=live.row.project, task=who.task,
-        item=who.item if live.dag.tasks[who.task].is_fanout else -1, replica_count=len(places),
-        gpu_millis=ask.held_gpu_millis * len(places), nodes=_nodes(running), since_at_ms=running.admitted_at_ms,
+        workflow=live.row.handle,
+        project=live.row.project,
+        task=who.task,
+        item=who.item if live.dag.tasks[who.task].is_fanout else -1,
+        replica_count=len(places),
+        gpu_millis=ask.held_gpu_millis * len(places),
+        nodes=_nodes(running),
+        since_at_ms=running.admitted_at_ms,
         ends_at_ms=at_ms if at_ms < FOREVER_MS else 0,
         basis="stopping" if item.state == "stopping" else basis_of(state, who),
-    )  # fmt: skip
+    )
 
 
 def _nodes(running: Attempt) -> tuple[str, ...]:

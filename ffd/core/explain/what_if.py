@@ -86,10 +86,12 @@ def try_changes(state: State, it: Subject, changes: Changes, sight: Visibility, 
     check = found.check(found.reason)
     start_ms = found.reservation.start_at_ms if found.reservation else FOREVER_MS
     return WhatIfPage(
-        changes=changes.texts, outcome="waits", check=found.reason,
+        changes=changes.texts,
+        outcome="waits",
+        check=found.reason,
         detail=check.detail if check else "others ahead of it would take what becomes free",
         start_at_ms=start_ms if start_ms < FOREVER_MS else 0,
-    )  # fmt: skip
+    )
 
 
 def _start(rehearsal: DryRun, it: Subject, changes: Changes, now_ms: int) -> WhatIfPage | None:
@@ -246,8 +248,16 @@ def _nodes(state: State, task: Task, value: str, number: int) -> tuple[Node, ...
     like = next((node for node in alike if could_host(node, task.resources)), alike[0] if alike else None)
     if like is None:
         name = model or (task.resources.gpu_types[:1] or ("GPU",))[0]
-        like = Node("", gpu_type=name if each else "", gpu_count=each, gpu_memory_bytes=80 << 30 if each else 0,
-                    cpu_millis=128_000, memory_bytes=1 << 40, disk_bytes=8 << 40, rdma=True)  # fmt: skip
+        like = Node(
+            "",
+            gpu_type=name if each else "",
+            gpu_count=each,
+            gpu_memory_bytes=80 << 30 if each else 0,
+            cpu_millis=128_000,
+            memory_bytes=1 << 40,
+            disk_bytes=8 << 40,
+            rdma=True,
+        )
     levels = {state.policy.levels.get(word, word): "what-if" for word in state.policy.levels}
     labels = {**like.labels, **levels}
     return tuple(replace(like, name=f"{MADE_UP}{number + n:04}", labels=labels) for n in range(how_many))

@@ -30,9 +30,10 @@ def refuse(live: LiveWorkflow, command: Approve) -> Refusal | None:
         return Refusal(f"{live.handle}/{name} needs no approval", code="conflict", field="task")
     if not may_approve(approvers, command):
         return Refusal(
-            f"{command.by or 'an unnamed user'} may not approve {live.handle}/{name}", code="forbidden",
+            f"{command.by or 'an unnamed user'} may not approve {live.handle}/{name}",
+            code="forbidden",
             hint=f"{any_of(approvers)} may, and administrators",
-        )  # fmt: skip
+        )
     return _refuse_by_state(live, task, command)
 
 

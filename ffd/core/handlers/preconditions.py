@@ -63,8 +63,10 @@ def refuse_if_too_many_tenants(state: State, *paths: str) -> Refusal | None:
         return None
     return Refusal(
         f"the daemon knows {tenancy.least_count()} of at most {bound} tenants (tenants_count)",
-        code="limit", field="limits.tenants_count", hint="use a project that exists, or raise the limit",
-    )  # fmt: skip
+        code="limit",
+        field="limits.tenants_count",
+        hint="use a project that exists, or raise the limit",
+    )
 
 
 def refuse_by_tenant(state: State, project: str) -> Refusal | None:
@@ -73,9 +75,11 @@ def refuse_by_tenant(state: State, project: str) -> Refusal | None:
     closed = closed_by(tenant)
     if closed is not None:
         return Refusal(
-            f"tenant {closed.label} is disabled", code="conflict", field="project",
+            f"tenant {closed.label} is disabled",
+            code="conflict",
+            field="project",
             hint=f"`ffd tenant set {closed.label} --enable` lets it go on",
-        )  # fmt: skip
+        )
     block = check_quota(tenant, ONE_WORKFLOW)
     return refuse_if_too_many_tenants(state, project) if block is None else _over_quota(block)
 
@@ -90,7 +94,8 @@ def _nearest(state: State, project: str) -> Tenant:
 def _over_quota(block: QuotaBlock) -> Refusal:
     level = block.tenant or "/"
     return Refusal(
-        f"tenant {level} has {block.used} of at most {block.bound} live workflows", code="limit",
+        f"tenant {level} has {block.used} of at most {block.bound} live workflows",
+        code="limit",
         field="quota.workflows",
         hint=f"wait until some end, or raise it: `ffd quota set {level} workflows={block.bound + 1}`",
-    )  # fmt: skip
+    )

@@ -19,10 +19,19 @@ class StepContext:
     """One step in progress. `now_ms` is the instant of all it decides."""
 
     __slots__ = (
-        "_at_ms", "answers", "contents", "done_count", "effects", "events", "input_index", "meter", "now_ms", "orders",
+        "_at_ms",
+        "answers",
+        "contents",
+        "done_count",
+        "effects",
+        "events",
+        "input_index",
+        "meter",
+        "now_ms",
+        "orders",
         "room",
         "state",
-    )  # fmt: skip
+    )
 
     def __init__(self, state: State, now_ms: int) -> None:
         self.state = state

@@ -110,9 +110,10 @@ def quotas_after(before: dict[str, Quota], command: SetQuota) -> dict[str, Quota
 
 def _unknown(resource: str) -> Refusal:
     return Refusal(
-        f"unknown resource {resource[:80]!r}", field=f"quotas.{resource[:80]}",
+        f"unknown resource {resource[:80]!r}",
+        field=f"quotas.{resource[:80]}",
         hint=f"one of {', '.join(RESOURCES)}, or gpus/MODEL",
-    )  # fmt: skip
+    )
 
 
 def _quota(resource: str, fields: dict[str, int | None]) -> Quota:
@@ -129,9 +130,10 @@ def _quota(resource: str, fields: dict[str, int | None]) -> Quota:
         raise Refusal(f"a quota of {resource} needs a nominal amount", field=f"quotas.{resource}.nominal")
     if lend_max is not None and lend_max > nominal:
         raise Refusal(
-            f"{resource}: it cannot lend more than its nominal amount", field=f"quotas.{resource}.lend_max",
+            f"{resource}: it cannot lend more than its nominal amount",
+            field=f"quotas.{resource}.lend_max",
             hint="without lend_max it lends all that lies idle",
-        )  # fmt: skip
+        )
     return Quota(nominal, borrow_max, lend_max)
 
 
@@ -157,9 +159,11 @@ def _refuse_removal(work: StepContext, path: str) -> Refusal | None:
     if node.usage:
         count = node.usage.get("workflows", 0)
         return Refusal(
-            f"{path} has {count} live workflow{'' if count == 1 else 's'}", code="conflict", field="tenant",
+            f"{path} has {count} live workflow{'' if count == 1 else 's'}",
+            code="conflict",
+            field="tenant",
             hint=f"`ffd tenant set {path} --disable` lets no new ones in; remove it when they have ended",
-        )  # fmt: skip
+        )
     below = sorted(other.path for other in nodes.values() if other.declared and node in other.chain()[1:])
     if below:
         return Refusal(

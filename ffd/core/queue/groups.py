@@ -302,9 +302,22 @@ class Branch:
     """
 
     __slots__ = (
-        "children", "closed_pool", "fresh", "heap", "is_closed", "is_known", "is_own_closed", "is_queued", "is_stale",
-        "key", "kind", "lane", "parent", "refused", "tenant",
-    )  # fmt: skip
+        "children",
+        "closed_pool",
+        "fresh",
+        "heap",
+        "is_closed",
+        "is_known",
+        "is_own_closed",
+        "is_queued",
+        "is_stale",
+        "key",
+        "kind",
+        "lane",
+        "parent",
+        "refused",
+        "tenant",
+    )
 
     def __init__(self, kind: Kind, tenant: Tenant, parent: Branch | None) -> None:
         self.kind = kind

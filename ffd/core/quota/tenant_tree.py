@@ -33,9 +33,25 @@ class Tenant:
     `known_share` belongs to `scheduler.queue_order`."""
 
     __slots__ = (
-        "_chain", "children", "declared", "excused", "has_quota", "is_marked", "is_open", "known_share", "lent",
-        "parent", "past", "past_tick", "path", "quoted", "reserve", "row", "served_at_count", "usage",
-    )  # fmt: skip
+        "_chain",
+        "children",
+        "declared",
+        "excused",
+        "has_quota",
+        "is_marked",
+        "is_open",
+        "known_share",
+        "lent",
+        "parent",
+        "past",
+        "past_tick",
+        "path",
+        "quoted",
+        "reserve",
+        "row",
+        "served_at_count",
+        "usage",
+    )
 
     def __init__(self, path: str, parent: Tenant | None) -> None:
         self.path = path

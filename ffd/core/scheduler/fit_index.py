@@ -32,9 +32,24 @@ class CapacityArrays:
     """The books as arrays over all nodes, by index. Brought up to date when somebody needs vectors."""
 
     __slots__ = (
-        "_seen", "_space", "closed", "cpu", "disk", "gpu_millis", "gpu_slots", "has_gpus", "kind_nodes", "kind_of",
-        "kinds", "memory", "mig", "others", "shifts", "slots", "whole",
-    )  # fmt: skip
+        "_seen",
+        "_space",
+        "closed",
+        "cpu",
+        "disk",
+        "gpu_millis",
+        "gpu_slots",
+        "has_gpus",
+        "kind_nodes",
+        "kind_of",
+        "kinds",
+        "memory",
+        "mig",
+        "others",
+        "shifts",
+        "slots",
+        "whole",
+    )
 
     def __init__(self, space: ClusterCapacity) -> None:
         count = len(space.order)
@@ -107,8 +122,10 @@ class CapacityArrays:
     def _room_beside_gpus(self, ask: Resources, slots: Ints, at: Ints | slice) -> Ints:
         """The same, were all GPUs free and all nodes open; `slots` are written over."""
         for free, wanted in (
-            (self.cpu, ask.cpu_millis), (self.memory, ask.held_memory_bytes), (self.disk, ask.disk_bytes),
-        ):  # fmt: skip
+            (self.cpu, ask.cpu_millis),
+            (self.memory, ask.held_memory_bytes),
+            (self.disk, ask.disk_bytes),
+        ):
             if wanted:
                 np.minimum(slots, free[at] // wanted, out=slots)
         return slots
@@ -132,9 +149,22 @@ class FitVectors:
     `having[n]`: nodes with room for just n."""
 
     __slots__ = (
-        "_best", "_domains", "_mirror", "_scorer", "_seen", "_stamp", "ask", "capacity", "having", "hosts", "room",
-        "score", "space", "total", "used_at",
-    )  # fmt: skip
+        "_best",
+        "_domains",
+        "_mirror",
+        "_scorer",
+        "_seen",
+        "_stamp",
+        "ask",
+        "capacity",
+        "having",
+        "hosts",
+        "room",
+        "score",
+        "space",
+        "total",
+        "used_at",
+    )
 
     def __init__(
         self, space: ClusterCapacity, mirror: CapacityArrays, scorer: Scorer, ask: Resources, models: Models

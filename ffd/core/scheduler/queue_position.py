@@ -51,11 +51,16 @@ class Ahead(NamedTuple):
 
     def facts(self) -> dict[str, object]:
         return {
-            "tenants": [{"tenant": one.tenant, "share": one.share / BILLION, "own_share": one.own_share / BILLION}
-                        for one in self.tenants[:20]],
-            "tenant_count": len(self.tenants) + self.hidden_count, "higher_priority_count": self.urgent,
-            "submitted_before_count": self.older, "waited_longer_count": self.aged, "is_exact": self.is_exact,
-        }  # fmt: skip
+            "tenants": [
+                {"tenant": one.tenant, "share": one.share / BILLION, "own_share": one.own_share / BILLION}
+                for one in self.tenants[:20]
+            ],
+            "tenant_count": len(self.tenants) + self.hidden_count,
+            "higher_priority_count": self.urgent,
+            "submitted_before_count": self.older,
+            "waited_longer_count": self.aged,
+            "is_exact": self.is_exact,
+        }
 
 
 def ahead_of(state: State, lane: Lane, it: Subject, sight: Visibility) -> Ahead:
@@ -139,9 +144,10 @@ def ahead_text(ahead: Ahead) -> str:
     if ahead.hidden_count:
         parts.append(f"{counted(ahead.hidden_count, 'other tenant')} with a lower share, or less borrowed")
     for count, why in (
-        (ahead.urgent, "with a higher priority"), (ahead.older, "with the same priority, submitted earlier"),
+        (ahead.urgent, "with a higher priority"),
+        (ahead.older, "with the same priority, submitted earlier"),
         (ahead.aged, "that waited longer"),
-    ):  # fmt: skip
+    ):
         if count:
             parts.append(f"{counted(count, 'gang')} of its project {why}")
     return "ahead of it: " + some(parts, most=6) if parts else "next in line"

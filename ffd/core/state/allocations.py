@@ -43,9 +43,18 @@ class Allocations:
     those. `stopping`: those that are told to stop. `ends`: of all, `gpu_ends`: of those with GPUs."""
 
     __slots__ = (
-        "_by_tenant", "_count", "_gpus_by_tenant", "_live", "_lowest", "ends", "gpu_ends", "gpu_stamp", "stamp",
-        "stopping", "with_gpus",
-    )  # fmt: skip
+        "_by_tenant",
+        "_count",
+        "_gpus_by_tenant",
+        "_live",
+        "_lowest",
+        "ends",
+        "gpu_ends",
+        "gpu_stamp",
+        "stamp",
+        "stopping",
+        "with_gpus",
+    )
 
     def __init__(self) -> None:
         self._live: dict[AttemptId, Held] = {}

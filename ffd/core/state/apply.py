@@ -57,10 +57,20 @@ class State(PersistentState):
 
     def _workflow_accepted(self, e: ev.WorkflowAccepted, at_ms: Instant) -> None:
         row = Workflow(
-            e.workflow, e.name, e.number, e.project, e.spec, e.params, priority=e.priority, by=e.by,
-            base_dir=e.base_dir, labels=e.labels, accepted_at_ms=at_ms, no_cache=e.no_cache,
+            e.workflow,
+            e.name,
+            e.number,
+            e.project,
+            e.spec,
+            e.params,
+            priority=e.priority,
+            by=e.by,
+            base_dir=e.base_dir,
+            labels=e.labels,
+            accepted_at_ms=at_ms,
+            no_cache=e.no_cache,
             file_digests=e.file_digests,
-        )  # fmt: skip
+        )
         self.next_workflow = max(self.next_workflow, e.workflow + 1)
         label = f"{e.project}/{e.name}"
         self.numbers[label] = e.number

@@ -283,6 +283,14 @@ def listing(live: LiveWorkflow) -> Listing:
     ended = row.state in TERMINAL
     keep_ms = spec.ttl_success_ms if row.state == "succeeded" else spec.ttl_failure_ms
     return Listing(
-        row.id, row.project, row.name, row.number, row.state, row.by, not ended, row.accepted_at_ms, row.ended_at_ms,
+        row.id,
+        row.project,
+        row.name,
+        row.number,
+        row.state,
+        row.by,
+        not ended,
+        row.accepted_at_ms,
+        row.ended_at_ms,
         keep_ms if ended else 0,
-    )  # fmt: skip
+    )

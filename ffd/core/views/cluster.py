@@ -54,12 +54,17 @@ def node_detail(state: State, name: str) -> NodeDetail:
         if places:
             holds.append(
                 HoldPage(
-                    workflow=live.row.handle, project=live.row.project, task=attempt.task, item=attempt.item,
-                    attempt=attempt.attempt, state=live.tasks[attempt.task].items[attempt.item].state,
-                    replica_count=len(places), gpus=tuple(sorted(gpu for place in places for gpu in place.gpus)),
+                    workflow=live.row.handle,
+                    project=live.row.project,
+                    task=attempt.task,
+                    item=attempt.item,
+                    attempt=attempt.attempt,
+                    state=live.tasks[attempt.task].items[attempt.item].state,
+                    replica_count=len(places),
+                    gpus=tuple(sorted(gpu for place in places for gpu in place.gpus)),
                     since_at_ms=running.admitted_at_ms,
                 )
-            )  # fmt: skip
+            )
     return NodeDetail(node=page, holds=tuple(sorted(holds, key=lambda hold: hold.since_at_ms)))
 
 
@@ -67,18 +72,32 @@ def _node_page(state: State, space: NodeSpace) -> NodePage:
     node, others, mark = space.node, space.node.others, state.health.mark(space.node.name)
     used_slots = node.slot_count - space.slots
     return NodePage(
-        name=node.name, gpu_type=node.gpu_type, gpu_count=node.gpu_count,
-        gpu_used_count=node.gpu_count - space.whole_count, cpu_millis=node.cpu_millis,
-        cpu_used_millis=node.cpu_millis - space.cpu_millis, memory_bytes=node.memory_bytes,
-        memory_used_bytes=node.memory_bytes - space.memory_bytes, slot_count=node.slot_count,
-        slot_used_count=used_slots, labels=node.labels, state=_state_word(mark, used_slots > others.slot_count, node),
+        name=node.name,
+        gpu_type=node.gpu_type,
+        gpu_count=node.gpu_count,
+        gpu_used_count=node.gpu_count - space.whole_count,
+        cpu_millis=node.cpu_millis,
+        cpu_used_millis=node.cpu_millis - space.cpu_millis,
+        memory_bytes=node.memory_bytes,
+        memory_used_bytes=node.memory_bytes - space.memory_bytes,
+        slot_count=node.slot_count,
+        slot_used_count=used_slots,
+        labels=node.labels,
+        state=_state_word(mark, used_slots > others.slot_count, node),
         why="; ".join(filter(None, (_why(mark), condition_text(node)))),
-        until_at_ms=mark.until_at_ms, gpu_free_millis=tuple(space.gpu_millis), mig=node.mig,
-        mig_free={profile: space.free_slices_count(profile) for profile in sorted(space.mig)}, numa=node.numa,
-        taints=node.taints, others_gpu_count=others.gpu_count, others_cpu_millis=others.cpu_millis,
-        others_memory_bytes=others.memory_bytes, others_slot_count=others.slot_count, ends_at_ms=node.ends_at_ms,
+        until_at_ms=mark.until_at_ms,
+        gpu_free_millis=tuple(space.gpu_millis),
+        mig=node.mig,
+        mig_free={profile: space.free_slices_count(profile) for profile in sorted(space.mig)},
+        numa=node.numa,
+        taints=node.taints,
+        others_gpu_count=others.gpu_count,
+        others_cpu_millis=others.cpu_millis,
+        others_memory_bytes=others.memory_bytes,
+        others_slot_count=others.slot_count,
+        ends_at_ms=node.ends_at_ms,
         conditions=tuple(node.conditions),
-    )  # fmt: skip
+    )
 
 
 def _lost_page(state: State, name: str) -> NodePage:
@@ -133,10 +152,18 @@ def _gpu_page(state: State, model: str, spaces: list[NodeSpace]) -> GpuPage:
     size = max(empty, key=lambda count: (count * len(empty[count]), count), default=0)
     nodes = empty.get(size, [])
     return GpuPage(
-        model=model, node_count=len(spaces), total_count=total, used_count=total - free - cordoned - quarantined,
-        free_count=free, fragmented_count=fragmented, cordoned_count=cordoned, quarantined_count=quarantined,
-        gang_replicas=len(nodes), gang_gpus_count=size, domains=_largest_domains(state, nodes),
-    )  # fmt: skip
+        model=model,
+        node_count=len(spaces),
+        total_count=total,
+        used_count=total - free - cordoned - quarantined,
+        free_count=free,
+        fragmented_count=fragmented,
+        cordoned_count=cordoned,
+        quarantined_count=quarantined,
+        gang_replicas=len(nodes),
+        gang_gpus_count=size,
+        domains=_largest_domains(state, nodes),
+    )
 
 
 def _largest_domains(state: State, nodes: list[Node]) -> dict[str, int]:
@@ -195,11 +222,14 @@ def _queue_page(state: State, candidate: Candidate, position: int, own: Reservat
     live = state.workflows[entry[1]]
     name = live.dag.names[entry[3]]
     return QueuePage(
-        position=position, project=live.row.project, gang=gang_text(live.dag.tasks[name]),
-        waiting_count=lane.count, head=f"{live.row.handle}/{name}[{entry[4]}]",
+        position=position,
+        project=live.row.project,
+        gang=gang_text(live.dag.tasks[name]),
+        waiting_count=lane.count,
+        head=f"{live.row.handle}/{name}[{entry[4]}]",
         reason=in_brief(state, subject_of(state, live, name, entry[4]), state.now_ms),
         expected_at_ms=_expected_at_ms(state, own) if own is not None else 0,
-    )  # fmt: skip
+    )
 
 
 def _expected_at_ms(state: State, own: Reservation) -> int:
@@ -230,11 +260,13 @@ def drain_page(
         elsewhere = _elsewhere(state, trial, found)
     stops = tuple(map(partial(_stop_page, state, grace_ms, now_ms), found, elsewhere))
     return DrainPage(
-        nodes=names, stops=stops, replica_count=sum(stop.replica_count for stop in stops),
+        nodes=names,
+        stops=stops,
+        replica_count=sum(stop.replica_count for stop in stops),
         gpu_millis=sum(stop.gpu_millis for stop in stops),
         lost_gpu_ms=sum(stop.lost_ms * stop.gpu_millis for stop in stops) // 1000,
         waiting_count=sum(not stop.elsewhere for stop in stops),
-    )  # fmt: skip
+    )
 
 
 def _elsewhere(state: State, trial: Trial, found: list[Victim]) -> list[tuple[str, ...]]:
@@ -261,10 +293,15 @@ def _stop_page(state: State, grace_ms: int | None, now_ms: int, victim: Victim, 
     began_at_ms = max(running.running_at_ms, running.saved_at_ms)
     default_ms = task.checkpoint.grace_ms if task.checkpoint else state.limits.stop_grace_ms
     return StopPage(
-        workflow=live.row.handle, project=live.row.project, task=attempt.task, item=attempt.item,
-        attempt=attempt.attempt, replica_count=len(running.places),
+        workflow=live.row.handle,
+        project=live.row.project,
+        task=attempt.task,
+        item=attempt.item,
+        attempt=attempt.attempt,
+        replica_count=len(running.places),
         gpu_millis=task.resources.held_gpu_millis * len(running.places),
-        lost_ms=max(now_ms - began_at_ms, 0) if running.running_at_ms else 0, has_checkpoint=running.saved_at_ms > 0,
+        lost_ms=max(now_ms - began_at_ms, 0) if running.running_at_ms else 0,
+        has_checkpoint=running.saved_at_ms > 0,
         grace_ms=default_ms if grace_ms is None else grace_ms,
         elsewhere=elsewhere,
-    )  # fmt: skip
+    )

@@ -45,11 +45,19 @@ def public_event(
     subject = ev.subject_of(event)
     values = {name: read(event) for name, read in form.data.items()}
     return PublicEvent(
-        version=VERSION, id=f"{number}.{index}", at_ms=at_ms, type=form.type, project=project, workflow=handle,
-        workflow_id=subject.workflow, task=subject.task, item=subject.item if subject.item >= 0 else None,
-        attempt=subject.attempt, text=event_text(event),
+        version=VERSION,
+        id=f"{number}.{index}",
+        at_ms=at_ms,
+        type=form.type,
+        project=project,
+        workflow=handle,
+        workflow_id=subject.workflow,
+        task=subject.task,
+        item=subject.item if subject.item >= 0 else None,
+        attempt=subject.attempt,
+        text=event_text(event),
         data={name: value for name, value in values.items() if value is not None},
-    )  # fmt: skip
+    )
 
 
 # -------------------------------------------------------------------------------------------------- values with parts
@@ -61,10 +69,16 @@ def _cause(cause: Cause | None) -> dict[str, Any] | None:
         return None
     fields: dict[str, Any] = {"kind": cause.kind}
     for name, value, unknown in (
-        ("message", cause.message, ""), ("rank", cause.rank, -1), ("exit_code", cause.exit_code, -1),
-        ("signal", cause.signal, 0), ("tail", cause.tail, ""), ("task", cause.task, ""), ("item", cause.item, -1),
-        ("attempt", cause.attempt, 0), ("node", cause.node, ""),
-    ):  # fmt: skip
+        ("message", cause.message, ""),
+        ("rank", cause.rank, -1),
+        ("exit_code", cause.exit_code, -1),
+        ("signal", cause.signal, 0),
+        ("tail", cause.tail, ""),
+        ("task", cause.task, ""),
+        ("item", cause.item, -1),
+        ("attempt", cause.attempt, 0),
+        ("node", cause.node, ""),
+    ):
         if value != unknown:
             fields[name] = value
     return fields

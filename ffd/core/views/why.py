@@ -74,9 +74,12 @@ def _explain_workflow(state: State, live: LiveWorkflow, sight: Visibility, now_m
         allowed = [name for name, task in live.tasks.items() if task.end == "allowed"]
         despite = f"; {some(allowed)} failed, which is allowed" if allowed else ""
         return Explain(
-            subject=row.handle, state=row.state, headline=_ended(row.state, row.cause) + despite, cause=row.cause,
+            subject=row.handle,
+            state=row.state,
+            headline=_ended(row.state, row.cause) + despite,
+            cause=row.cause,
             tail=row.cause.tail if row.cause else "",
-        )  # fmt: skip
+        )
     counts = {name: task.counts() for name, task in live.tasks.items()}
     groups = tuple(_groups(state, live, counts, sight, now_ms))
     for word in ("unapproved", "ready", "backoff", "running", "launching", "stopping", "waiting"):
@@ -230,20 +233,32 @@ def _explain_item(
 
 
 def _waiting_page(
-    state: State, it: Subject, found: Found, what_ifs: tuple[WhatIfPage, ...], sight: Visibility, now_ms: int,
+    state: State,
+    it: Subject,
+    found: Found,
+    what_ifs: tuple[WhatIfPage, ...],
+    sight: Visibility,
+    now_ms: int,
     cause: Cause | None,
-) -> Explain:  # fmt: skip
+) -> Explain:
     check = found.check(found.reason)
     start_ms = found.reservation.start_at_ms if found.reservation else FOREVER_MS
     is_blocked = check is not None and check.verdict == "wait" and found.reason in HELD
     holders = found.holders if is_blocked else ()
     return Explain(
-        subject=label(it.live, it.name, it.number), state="ready",
+        subject=label(it.live, it.name, it.number),
+        state="ready",
         headline=check.detail if check else "nothing blocks it: it starts in a moment",
-        checks=found.checks, position=found.ahead.position if found.ahead else 0,
-        hints=tuple(_hints(what_ifs, holders, sight, now_ms)), cause=cause, tail=cause.tail if cause else "",
-        reason=found.reason, start_at_ms=start_ms if start_ms < FOREVER_MS else 0, holders=holders, what_ifs=what_ifs,
-    )  # fmt: skip
+        checks=found.checks,
+        position=found.ahead.position if found.ahead else 0,
+        hints=tuple(_hints(what_ifs, holders, sight, now_ms)),
+        cause=cause,
+        tail=cause.tail if cause else "",
+        reason=found.reason,
+        start_at_ms=start_ms if start_ms < FOREVER_MS else 0,
+        holders=holders,
+        what_ifs=what_ifs,
+    )
 
 
 def _hints(

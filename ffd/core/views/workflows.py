@@ -48,12 +48,26 @@ def workflow_page(state: State, workflow: int, number: int = 0) -> WorkflowPage:
 def page_of(row: Workflow, summary: Summary, number: int = 0) -> WorkflowPage:
     """The page of a workflow whose tasks are summed up."""
     return WorkflowPage(
-        id=row.id, handle=row.handle, name=row.name, project=row.project, state=row.state, verdict=row.verdict,
-        priority=row.priority, by=row.by, round=row.round, description=summary.description, labels=row.labels,
-        params=row.params, task_count=summary.task_count, counts=summary.counts,
-        accepted_at_ms=row.accepted_at_ms, started_at_ms=row.started_at_ms, ended_at_ms=row.ended_at_ms,
-        cause=row.cause, number=number,
-    )  # fmt: skip
+        id=row.id,
+        handle=row.handle,
+        name=row.name,
+        project=row.project,
+        state=row.state,
+        verdict=row.verdict,
+        priority=row.priority,
+        by=row.by,
+        round=row.round,
+        description=summary.description,
+        labels=row.labels,
+        params=row.params,
+        task_count=summary.task_count,
+        counts=summary.counts,
+        accepted_at_ms=row.accepted_at_ms,
+        started_at_ms=row.started_at_ms,
+        ended_at_ms=row.ended_at_ms,
+        cause=row.cause,
+        number=number,
+    )
 
 
 ORDERS: Mapping[str, Callable[[Workflow], Any]] = {
@@ -93,26 +107,40 @@ def _task_page(state: State, live: LiveWorkflow, name: str) -> TaskPage:
     one = task.items[0] if len(task.items) == 1 else None
     origins = [] if spec.cache is None else [item.origin for item in task.items if item.origin is not None]
     return TaskPage(
-        workflow=live.row.handle, name=name, state=word, finally_=live.is_finally(name),
-        item_count=len(task.items) if task.items else int(task.row.state != "succeeded"), fanout=spec.is_fanout,
-        counts=counts, needs=tuple(need.task for need in spec.needs), replicas=spec.gang.replicas,
-        attempt=one.number if one else 0, nodes=nodes_of(one) if one else (),
+        workflow=live.row.handle,
+        name=name,
+        state=word,
+        finally_=live.is_finally(name),
+        item_count=len(task.items) if task.items else int(task.row.state != "succeeded"),
+        fanout=spec.is_fanout,
+        counts=counts,
+        needs=tuple(need.task for need in spec.needs),
+        replicas=spec.gang.replicas,
+        attempt=one.number if one else 0,
+        nodes=nodes_of(one) if one else (),
         reason=_short_reason(state, live, name, word),
-        outputs=output_values(live, name) if task.row.state == "succeeded" else {}, opened_at_ms=task.row.opened_at_ms,
-        started_at_ms=_started_at_ms(task), ended_at_ms=task.row.ended_at_ms,
-        cause=task.row.cause or (one.cause if one else None), warning=_first_warning(task),
-        reused_from=origins[0].ref if origins else "", reused_count=len(origins),
+        outputs=output_values(live, name) if task.row.state == "succeeded" else {},
+        opened_at_ms=task.row.opened_at_ms,
+        started_at_ms=_started_at_ms(task),
+        ended_at_ms=task.row.ended_at_ms,
+        cause=task.row.cause or (one.cause if one else None),
+        warning=_first_warning(task),
+        reused_from=origins[0].ref if origins else "",
+        reused_count=len(origins),
         approval=_approval_page(task) if task.row.asked_at_ms >= 0 else None,
-    )  # fmt: skip
+    )
 
 
 def _approval_page(task: LiveTask) -> ApprovalPage:
     row = task.row
     given = row.approval or Approval("", 0)
     return ApprovalPage(
-        approvers=task.vertex.spec.approve, asked_at_ms=row.asked_at_ms, by=given.by, at_ms=given.at_ms,
+        approvers=task.vertex.spec.approve,
+        asked_at_ms=row.asked_at_ms,
+        by=given.by,
+        at_ms=given.at_ms,
         reason=given.reason,
-    )  # fmt: skip
+    )
 
 
 def _first_warning(task: LiveTask) -> str:
@@ -164,9 +192,13 @@ def waits_for(live: LiveWorkflow, name: str) -> str:
 
 
 def item_pages(
-    state: State, workflow: int, task: str, after: int = -1, limit: int = 1000,
+    state: State,
+    workflow: int,
+    task: str,
+    after: int = -1,
+    limit: int = 1000,
     progress: dict[AttemptId, dict[str, Any]] | None = None,
-) -> list[ItemPage]:  # fmt: skip
+) -> list[ItemPage]:
     """Items of one task in order, from the one after number `after`. `progress`: what running attempts told last."""
     live, spec = state.workflows[workflow], state.workflows[workflow].dag.tasks[task]
     items, is_due = live.tasks[task].items, live.tasks[task].is_due
@@ -214,9 +246,12 @@ def retry_page(live: LiveWorkflow, mended: Spec | None = None, given: Mapping[st
         for name in shown
     ]
     return RetryPage(
-        workflow=row.handle, again=tuple(pages), again_count=len(names), kept_count=len(dag.names) - len(names),
+        workflow=row.handle,
+        again=tuple(pages),
+        again_count=len(names),
+        kept_count=len(dag.names) - len(names),
         lost=again.lost[:RETRY_TASKS_COUNT],
-    )  # fmt: skip
+    )
 
 
 def attempt_ids(state: State, workflow: int, task: str, item: int) -> list[AttemptId]:
@@ -231,10 +266,18 @@ def event_page(number: int, index: int, at_ms: int, event: ev.AnyEvent, handle: 
     subject = ev.subject_of(event)
     fields = {} if isinstance(event, ev.SpecAdded) else _fields(event)
     return EventPage(
-        number=number, index=index, at_ms=at_ms, kind=type(event).__name__, workflow=subject.workflow, handle=handle,
-        task=subject.task, item=subject.item, attempt=subject.attempt, text=event_text(event),
+        number=number,
+        index=index,
+        at_ms=at_ms,
+        kind=type(event).__name__,
+        workflow=subject.workflow,
+        handle=handle,
+        task=subject.task,
+        item=subject.item,
+        attempt=subject.attempt,
+        text=event_text(event),
         data=msgspec.to_builtins(fields) if fields else fields,
-    )  # fmt: skip
+    )
 
 
 _FIELDS = {

@@ -26,9 +26,17 @@ class Vertex:
     that it needs has ended, because somebody behind it asks whether a failure led to that (`not-failed`)."""
 
     __slots__ = (
-        "_held", "_models", "_replicas", "children", "has_expressions", "hears_all", "is_final", "is_timed", "order",
+        "_held",
+        "_models",
+        "_replicas",
+        "children",
+        "has_expressions",
+        "hears_all",
+        "is_final",
+        "is_timed",
+        "order",
         "spec",
-    )  # fmt: skip
+    )
 
     def __init__(self, spec: Task, order: int, children: Edges, is_final: bool) -> None:
         self.spec = spec
@@ -62,9 +70,22 @@ class Dag:
     this one's are (`with`). `has_bounds`: there is a `max_parallel` somewhere."""
 
     __slots__ = (
-        "_after_failure", "_first_after_failure", "_programs", "_requests", "_scope", "_tails", "_upwards",
-        "finally_names", "followers", "has_bounds", "main_names", "names", "spec", "tasks", "vertices",
-    )  # fmt: skip
+        "_after_failure",
+        "_first_after_failure",
+        "_programs",
+        "_requests",
+        "_scope",
+        "_tails",
+        "_upwards",
+        "finally_names",
+        "followers",
+        "has_bounds",
+        "main_names",
+        "names",
+        "spec",
+        "tasks",
+        "vertices",
+    )
 
     def __init__(self, spec: Spec) -> None:
         self.spec = spec

@@ -34,8 +34,18 @@ class LiveTask:
     happened yet."""
 
     __slots__ = (
-        "active", "backlog", "cancelled", "failed", "items", "left", "row", "shared", "unheard", "unmet", "vertex",
-    )  # fmt: skip
+        "active",
+        "backlog",
+        "cancelled",
+        "failed",
+        "items",
+        "left",
+        "row",
+        "shared",
+        "unheard",
+        "unmet",
+        "vertex",
+    )
 
     def __init__(self, row: Task, vertex: Vertex, unmet: int = 0) -> None:
         self.row = row
@@ -126,9 +136,22 @@ class LiveWorkflow:
     are numbered together, and learnt from together."""
 
     __slots__ = (
-        "behind", "dag", "deeds", "finally_left", "handle", "hopeless", "lanes", "main_left", "news_count", "placed",
-        "row", "series", "tails", "tasks", "tenant",
-    )  # fmt: skip
+        "behind",
+        "dag",
+        "deeds",
+        "finally_left",
+        "handle",
+        "hopeless",
+        "lanes",
+        "main_left",
+        "news_count",
+        "placed",
+        "row",
+        "series",
+        "tails",
+        "tasks",
+        "tenant",
+    )
 
     def __init__(self, row: Workflow, dag: Dag, tenant: Tenant, tasks: dict[str, LiveTask] | None = None) -> None:
         self.row = row

@@ -116,5 +116,7 @@ def discarded_results_error(row: Workflow, lost: Sequence[str]) -> Refusal:
     more = f" and {len(lost) - 10} more" if len(lost) > 10 else ""
     return Refusal(
         f"{row.handle}: what {', '.join(lost[:10])}{more} had made would be lost, because the document was changed",
-        code="conflict", field="may_lose", hint="agree to that (`ffd retry --yes`), or leave these tasks as they were",
-    )  # fmt: skip
+        code="conflict",
+        field="may_lose",
+        hint="agree to that (`ffd retry --yes`), or leave these tasks as they were",
+    )

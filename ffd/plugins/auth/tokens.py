@@ -64,11 +64,16 @@ def add_token(
     with file:
         TokenAuth(path)
         lines = [
-            "", "[[token]]", f"name = {_quoted(name)}", f'sha256 = "{sha256}"',
-            f"projects = [{', '.join(map(_quoted, projects))}]", f"admin = {str(admin).lower()}",
+            "",
+            "[[token]]",
+            f"name = {_quoted(name)}",
+            f'sha256 = "{sha256}"',
+            f"projects = [{', '.join(map(_quoted, projects))}]",
+            f"admin = {str(admin).lower()}",
             *([f"permissions = {json.dumps(list(permissions))}"] if permissions else ()),
-            *([f"groups = [{', '.join(map(_quoted, groups))}]"] if groups else ()), "",
-        ]  # fmt: skip
+            *([f"groups = [{', '.join(map(_quoted, groups))}]"] if groups else ()),
+            "",
+        ]
         file.write("\n".join(lines).encode())  # at once: a daemon may be reading
         os.fsync(file.fileno())
     return token

@@ -77,9 +77,17 @@ def exit_report(
     outputs = read_outputs(outputs_path, output_bytes)
     kind, message = ("error", outputs.lacks) if outputs.lacks else (found.kind, found.message)
     return ReplicaExited(
-        *key, found.code, found.signal, kind, message, outputs.pairs, outputs.fault,
-        "" if found.code == 0 else read_tail(log_path, tail_bytes), at_ms, outputs.are_json,
-    )  # fmt: skip
+        *key,
+        found.code,
+        found.signal,
+        kind,
+        message,
+        outputs.pairs,
+        outputs.fault,
+        "" if found.code == 0 else read_tail(log_path, tail_bytes),
+        at_ms,
+        outputs.are_json,
+    )
 
 
 def read_tail(path: str, limit_bytes: int) -> str:

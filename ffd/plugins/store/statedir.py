@@ -153,10 +153,12 @@ class HighWater:
             if mark is not None and mark.number > head.number:
                 raise WrongSettings(
                     f"{path.parent} was last used with the store {other}, up to commit {mark.number}, but {own} ends at"
-                    f" commit {head.number}", code="lost_commits", field="daemon.store",
+                    f" commit {head.number}",
+                    code="lost_commits",
+                    field="daemon.store",
                     hint=f'run `ffd store copy {other} {own}` first, or set daemon.store = "{other}";'
                     " to give up that state and its running tasks: --accept-loss",
-                )  # fmt: skip
+                )
 
     def raise_to(self, head: Head) -> None:
         """Never lowers it: a leader that was paused may come late. OSError when it cannot be written."""

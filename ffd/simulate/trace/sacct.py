@@ -13,7 +13,7 @@
 | `Timelimit`, `TimelimitRaw` | its `timeout.run`; a job that ran longer gets the whole minutes it took |
 | `JobName`, `Account` | name and project |
 | `State`, `ExitCode` | how it ended: `0:9` is 137; FAILED, TIMEOUT and their like with `0:0` are 1, CANCELLED is 0 |
-"""  # fmt: skip
+"""
 
 from __future__ import annotations
 

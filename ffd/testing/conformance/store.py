@@ -258,8 +258,12 @@ async def entries_are_runs_of_one_workflow(opener: Opener) -> None:
         await commit(store, lease, *parts)
         entries = await store.read_story((0, 0))
         assert [(entry.number, entry.index, len(entry.events)) for entry in entries] == [
-            (1, 0, 1), (1, 1, 2), (1, 3, 2), (1, 5, 4), (1, 9, 1),
-        ]  # fmt: skip
+            (1, 0, 1),
+            (1, 1, 2),
+            (1, 3, 2),
+            (1, 5, 4),
+            (1, 9, 1),
+        ]
         assert {entry.at_ms for entry in entries} == {AT_MS + 1000}
         assert isinstance(entries[0].events[0], SpecAdded)
         ours = await store.read_story((0, 0), workflow=1)
@@ -273,13 +277,19 @@ async def reading_goes_on_after_any_position(opener: Opener) -> None:
         await commit(store, lease, progress(1, "t", (0, 1)), progress(2, "t", (0,)), inventory("n1"))
         for workflow in (0, 1, 2):
             whole = await store.read_story((0, 0), workflow=workflow)
-            places = [(entry.number, entry.index + offset, event)
-                      for entry in whole for offset, event in enumerate(entry.events)]  # fmt: skip
+            places = [
+                (entry.number, entry.index + offset, event)
+                for entry in whole
+                for offset, event in enumerate(entry.events)
+            ]
             for number in range(4):
                 for index in range(9):
                     left = await store.read_story((number, index), workflow=workflow)
-                    told = [(entry.number, entry.index + offset, event)
-                            for entry in left for offset, event in enumerate(entry.events)]  # fmt: skip
+                    told = [
+                        (entry.number, entry.index + offset, event)
+                        for entry in left
+                        for offset, event in enumerate(entry.events)
+                    ]
                     assert told == [place for place in places if place[:2] > (number, index)]
                     for limit in (0, 1, 2):
                         page = await store.read_story((number, index), workflow=workflow, limit=limit)

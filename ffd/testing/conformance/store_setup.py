@@ -113,9 +113,7 @@ def added(digest: str, size_bytes: int = 0) -> Part:
 def listing(workflow: int, state: str = "running", ended_at_ms: int = 0, keep_ms: int = 0) -> Listing:
     name, by = f"name-{workflow % 3}", f"user-{workflow % 5 // 3}"
     project = f"project-{workflow % 2}{'' if workflow % 7 else '/below'}"
-    return Listing(
-        workflow, project, name, workflow // 3, state, by, not ended_at_ms, AT_MS, ended_at_ms, keep_ms
-    )  # fmt: skip
+    return Listing(workflow, project, name, workflow // 3, state, by, not ended_at_ms, AT_MS, ended_at_ms, keep_ms)
 
 
 def accepted(workflow: int, digest: str = "a") -> Part:

@@ -216,16 +216,20 @@ class Frame(Screen[None], inherit_bindings=False):
         )
 
     def act(
-        self, question: str, call: Callable[[Client], Awaitable[str]],
+        self,
+        question: str,
+        call: Callable[[Client], Awaitable[str]],
         preview: Callable[[Client], Awaitable[Sequence[Text]]] | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Ask the question, do it, and say what came of it."""
         self.run_worker(self._act(question, call, preview))
 
     async def _act(
-        self, question: str, call: Callable[[Client], Awaitable[str]],
+        self,
+        question: str,
+        call: Callable[[Client], Awaitable[str]],
         preview: Callable[[Client], Awaitable[Sequence[Text]]] | None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         try:
             more = await self.feed.ask(preview) if preview is not None else ()
             if not question or await self.app.push_screen_wait(Question(question, more)):

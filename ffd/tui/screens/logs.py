@@ -61,9 +61,13 @@ class Logs(Reading):
             if not self._tasks:
                 self._tasks = await self.feed.ask(self._find_tasks)
             batches = self.feed.log(
-                ref, task, item=item, attempt=attempt, ranks=(rank,) if rank >= 0 else (),
+                ref,
+                task,
+                item=item,
+                attempt=attempt,
+                ranks=(rank,) if rank >= 0 else (),
                 offset=-END_BYTES if self._is_end else 0,
-            )  # fmt: skip
+            )
             async with aclosing(batches) as found:
                 async for batch in found:
                     self.add(

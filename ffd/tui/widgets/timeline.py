@@ -71,6 +71,7 @@ class Timeline(Table):
         ran = max(end - start, 1) if page.started_at_ms else 0
         waited = TRIED if page.attempt > 1 else WAITS
         return [
-            Segment(" " * begin), Segment(waited * (start - begin), state_styles.DIM),
+            Segment(" " * begin),
+            Segment(waited * (start - begin), state_styles.DIM),
             Segment(RUNS * ran, state_styles.style(page.state)),
-        ]  # fmt: skip
+        ]

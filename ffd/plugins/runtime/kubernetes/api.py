@@ -101,9 +101,13 @@ class Api:
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=silence_s or None)
         try:
             async with self._http.get(
-                path, params=params, headers=await self._headers(), timeout=timeout, proxy=self._access.proxy or None,
+                path,
+                params=params,
+                headers=await self._headers(),
+                timeout=timeout,
+                proxy=self._access.proxy or None,
                 read_bufsize=AHEAD_BYTES,
-            ) as answer:  # fmt: skip
+            ) as answer:
                 if answer.status == 401:  # a call finds out what is wrong
                     await self._access.renew()
                     raise Unavailable("the token for the Kubernetes API server has expired")

@@ -163,9 +163,10 @@ async def _may(api: Api, verb: str, resource: str, namespace: str) -> bool:
     kind, _, group = kind.partition(".")
     asked = {"verb": verb, "group": group, "resource": kind, "subresource": part, "namespace": namespace}
     review = {
-        "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
+        "apiVersion": "authorization.k8s.io/v1",
+        "kind": "SelfSubjectAccessReview",
         "spec": {"resourceAttributes": asked},
-    }  # fmt: skip
+    }
     return (await api.call("POST", REVIEWS, Review, review)).status.allowed
 
 

@@ -87,13 +87,14 @@ class PodGroups(OwnGangs):
         if pod.spec.scheduling_group is None:
             raise DROPPED
         group = {
-            "apiVersion": f"{GROUP}/{self._version}", "kind": "PodGroup",
+            "apiVersion": f"{GROUP}/{self._version}",
+            "kind": "PodGroup",
             "metadata": {"name": gang_name(self._settings, order.attempt)},
             "spec": {
                 "schedulingPolicy": {"gang": {"minCount": len(order.places)}},
                 "disruptionMode": VERSIONS[self._version],
             },
-        }  # fmt: skip
+        }
         try:
             await self._api.call("POST", self._path(pod.metadata.namespace), Conditioned, group)
         except Refused as error:

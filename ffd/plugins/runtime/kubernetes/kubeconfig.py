@@ -63,9 +63,10 @@ async def find_access(kubeconfig: str, context: str) -> Access:
         return Access(kubeconfig, context, server, namespace or "default", _tls(found), found, proxy)
     except (config.ConfigException, OSError) as error:
         raise WrongSettings(
-            f"the Kubernetes cluster cannot be found: {error}", field="kubernetes.kubeconfig",
+            f"the Kubernetes cluster cannot be found: {error}",
+            field="kubernetes.kubeconfig",
             hint="set kubernetes.kubeconfig and kubernetes.context to what kubectl takes as --kubeconfig and --context",
-        ) from None  # fmt: skip
+        ) from None
 
 
 def _check_there(path: str) -> None:

@@ -93,10 +93,13 @@ def use_of(requests: Iterable[dict[str, str]], gpu_resource: str) -> Use:
     """What one pod takes of its node."""
     total = _total(requests)
     return Use(
-        cpu_millis=int(total.get("cpu", 0) * 1000), memory_bytes=int(total.get("memory", 0)),
-        disk_bytes=int(total.get("ephemeral-storage", 0)), slot_count=1, gpu_count=int(total.get(gpu_resource, 0)),
+        cpu_millis=int(total.get("cpu", 0) * 1000),
+        memory_bytes=int(total.get("memory", 0)),
+        disk_bytes=int(total.get("ephemeral-storage", 0)),
+        slot_count=1,
+        gpu_count=int(total.get(gpu_resource, 0)),
         mig=_slices(total),
-    )  # fmt: skip
+    )
 
 
 def _slices(amounts: dict[str, Decimal]) -> dict[str, int]:
@@ -108,9 +111,13 @@ def _sum(uses: Iterable[Use]) -> Use:
     for use in uses:
         slices = {name: total.mig.get(name, 0) + use.mig.get(name, 0) for name in {**total.mig, **use.mig}}
         total = Use(
-            total.cpu_millis + use.cpu_millis, total.memory_bytes + use.memory_bytes, total.disk_bytes + use.disk_bytes,
-            total.slot_count + use.slot_count, total.gpu_count + use.gpu_count, slices,
-        )  # fmt: skip
+            total.cpu_millis + use.cpu_millis,
+            total.memory_bytes + use.memory_bytes,
+            total.disk_bytes + use.disk_bytes,
+            total.slot_count + use.slot_count,
+            total.gpu_count + use.gpu_count,
+            slices,
+        )
     return total
 
 

@@ -91,10 +91,12 @@ def barred(settings: KubernetesSettings, key: Key, why: str) -> dict[str, Any]:
     pod = _frame(settings, key)
     pod["metadata"]["annotations"][BARRED] = why
     pod["spec"] = {
-        "restartPolicy": "Never", "schedulingGates": [{"name": BARRED}], "automountServiceAccountToken": False,
+        "restartPolicy": "Never",
+        "schedulingGates": [{"name": BARRED}],
+        "automountServiceAccountToken": False,
         "containers": [{"name": CONTAINER, "image": "none", "securityContext": _closed(settings.user_id)}],
         "securityContext": _user(settings.user_id),
-    }  # fmt: skip
+    }
     return pod
 
 
@@ -109,30 +111,39 @@ def pod_of(settings: KubernetesSettings, order: Launch, rank: int, credentials: 
     for kind, own in (("labels", template.labels), ("annotations", {**template.annotations, RUN: order.handle})):
         pod["metadata"][kind] = {**own, **pod["metadata"][kind]}
     container = {
-        "name": CONTAINER, "image": image, "command": _command(settings, order),
+        "name": CONTAINER,
+        "image": image,
+        "command": _command(settings, order),
         "env": _env(settings, order, rank, credentials),
-        "resources": _resources(settings, order), "terminationMessagePath": OUTPUT,
+        "resources": _resources(settings, order),
+        "terminationMessagePath": OUTPUT,
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": [{"name": name, "mountPath": path, **more} for name, path, more in _mounts(settings, order)],
         "securityContext": _closed(user_id, template.capabilities),
-    }  # fmt: skip
+    }
     if order.workdir:
         container["workingDir"] = f"/{order.workdir.lstrip('/')}"
     if order.script or order.artifacts():  # the shell waits for what it runs, which must hear of the end as well
         container["lifecycle"] = {"preStop": {"exec": {"command": ["/bin/sh", "-c", "kill -TERM -1"]}}}
     pod["spec"] = {
-        "restartPolicy": "Never", "enableServiceLinks": False, "automountServiceAccountToken": False,
+        "restartPolicy": "Never",
+        "enableServiceLinks": False,
+        "automountServiceAccountToken": False,
         "terminationGracePeriodSeconds": max(GRACE_S, math.ceil(order.grace_ms / 1000)),  # when others end it
         "shareProcessNamespace": True,  # else it is process 1, which signals do not end
-        "containers": [container], "volumes": _volumes(settings, order), "securityContext": _user(user_id),
+        "containers": [container],
+        "volumes": _volumes(settings, order),
+        "securityContext": _user(user_id),
         "tolerations": [{"key": key, "operator": "Exists"} for key in (*settings.tolerate, *order.resources.tolerate)],
         "imagePullSecrets": [{"name": name} for name in settings.pull_secrets],
-    }  # fmt: skip
+    }
     special = {
         "serviceAccountName": template.service_account or tenant_policy.filled(settings.service_account, order.project),
-        "runtimeClassName": template.runtime_class, "priorityClassName": template.priority_class,
-        "hostNetwork": template.host_network, "dnsPolicy": template.host_network and "ClusterFirstWithHostNet",
-    }  # fmt: skip
+        "runtimeClassName": template.runtime_class,
+        "priorityClassName": template.priority_class,
+        "hostNetwork": template.host_network,
+        "dnsPolicy": template.host_network and "ClusterFirstWithHostNet",
+    }
     pod["spec"] |= {name: value for name, value in special.items() if value}
     if len(order.places) > 1:
         pod["spec"] |= {"hostname": pod["metadata"]["name"], "subdomain": settings.name}

@@ -161,9 +161,16 @@ def _ended(pod: Pod, ended: Terminated, is_asked: bool) -> PodOutcome:
     has_succeeded = code == 0 and (is_asked or not _was_interrupted(pod, at_ms))
     kind, message = ("", "") if has_succeeded else _cause(pod, ended, is_asked)
     return PodOutcome(
-        "ended", has_run=True, exit_code=-1 if signal else code, signal=signal, kind=kind, message=message,
-        output=ended.message, started_at_ms=instant_ms(ended.started_at), ended_at_ms=at_ms,
-    )  # fmt: skip
+        "ended",
+        has_run=True,
+        exit_code=-1 if signal else code,
+        signal=signal,
+        kind=kind,
+        message=message,
+        output=ended.message,
+        started_at_ms=instant_ms(ended.started_at),
+        ended_at_ms=at_ms,
+    )
 
 
 def _was_interrupted(pod: Pod, ended_at_ms: int) -> bool:

@@ -63,10 +63,14 @@ class PodTokens:
         """Of the pod that has this token. Refusal (unauthenticated): it is not the cluster's, or not valid any more."""
         try:
             claims = jwt.decode(
-                token, await self._key(str(jwt.get_unverified_header(token).get("kid", ""))), algorithms=ALGORITHMS,
-                audience=TASK_AUDIENCE, issuer=self._issuer, leeway=LEEWAY_S,
+                token,
+                await self._key(str(jwt.get_unverified_header(token).get("kid", ""))),
+                algorithms=ALGORITHMS,
+                audience=TASK_AUDIENCE,
+                issuer=self._issuer,
+                leeway=LEEWAY_S,
                 options={"require": ["iss", "aud", "exp", "iat"]},
-            )  # fmt: skip
+            )
             return str(claims["kubernetes.io"]["pod"]["uid"])
         except (jwt.PyJWTError, KeyError, TypeError) as error:
             raise not_valid(str(error)) from None

@@ -151,9 +151,12 @@ class Reflector(Generic[T]):
         """Until the server ends it. False: it said nothing at all."""
         watch_s = round(WATCH_S * random.uniform(1, 1.25))
         params = {
-            **self._query, "watch": "1", "allowWatchBookmarks": "true", "resourceVersion": self._version,
+            **self._query,
+            "watch": "1",
+            "allowWatchBookmarks": "true",
+            "resourceVersion": self._version,
             "timeoutSeconds": str(watch_s),
-        }  # fmt: skip
+        }
         try:
             async with self._api.stream(self._path, params, watch_s + SILENCE_S) as pieces:
                 rest, has_told = b"", False

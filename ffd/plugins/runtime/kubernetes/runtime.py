@@ -86,9 +86,14 @@ class KubernetesRuntime:
     runs_images = True
 
     def __init__(
-        self, state_dir: Path, logs: Logs, settings: KubernetesSettings | None = None, tail_bytes: int = 4096,
-        log_bytes: int = 64 << 20, logs_dir: Path | None = None,
-    ) -> None:  # fmt: skip
+        self,
+        state_dir: Path,
+        logs: Logs,
+        settings: KubernetesSettings | None = None,
+        tail_bytes: int = 4096,
+        log_bytes: int = 64 << 20,
+        logs_dir: Path | None = None,
+    ) -> None:
         self._settings = settings or KubernetesSettings()
         self.outlives_store = bool(self._settings.checkpoint_claim or self._settings.run_claim)
         self._root = str(logs_dir or f"{state_dir}/runs")
@@ -113,9 +118,16 @@ class KubernetesRuntime:
         settings = settings or KubernetesSettings()
         offers = {name: template.offer() for name, template in settings.templates.items()}
         return Capabilities(
-            runs_images=True, has_files=False, keeps_logs=True, claims=settings.claims, secrets=settings.secrets,
-            templates=offers, needs_image=not settings.image, shares_gpus=False, spans_mpi=False,
-        )  # fmt: skip
+            runs_images=True,
+            has_files=False,
+            keeps_logs=True,
+            claims=settings.claims,
+            secrets=settings.secrets,
+            templates=offers,
+            needs_image=not settings.image,
+            shares_gpus=False,
+            spans_mpi=False,
+        )
 
     @staticmethod
     async def checks(settings: KubernetesSettings | None, projects: tuple[str, ...] = ()) -> list[Finding]:
@@ -147,8 +159,11 @@ class KubernetesRuntime:
                 )
                 ours = Reflector(api, pods.path, Pod, self._see, query)
                 self._reflectors: tuple[Reflector[Any], ...] = (
-                    ours, *earlier, self._nodes.reflector, *self._gangs.reflectors,
-                )  # fmt: skip
+                    ours,
+                    *earlier,
+                    self._nodes.reflector,
+                    *self._gangs.reflectors,
+                )
                 for reflector in self._reflectors:
                     self._start(reflector.run())
                 self._start(self._nodes.follow_others())
@@ -304,9 +319,17 @@ class KubernetesRuntime:
             outputs = _outputs_of(fate)
             kind, message = ("error", outputs.lacks) if outputs.lacks else (fate.kind, fate.message)
             replica.told = ReplicaExited(
-                *key, fate.exit_code, fate.signal, kind, message, outputs.pairs, outputs.fault, tail, at_ms,
+                *key,
+                fate.exit_code,
+                fate.signal,
+                kind,
+                message,
+                outputs.pairs,
+                outputs.fault,
+                tail,
+                at_ms,
                 outputs.are_json,
-            )  # fmt: skip
+            )
         self._tell(replica.told)
 
     def _tell_again(self, replica: Replica) -> None:

@@ -72,9 +72,16 @@ class LocalRuntime:
         return Capabilities(is_of_one_machine=True, secrets=("*",))
 
     def __init__(
-        self, state_dir: Path, *, pretend: str = "", slot_count: int = 0, log_bytes: int = 64 << 20,
-        output_bytes: int = 1 << 20, tail_bytes: int = 4 << 10, secrets_dir: Path | None = None,
-    ) -> None:  # fmt: skip
+        self,
+        state_dir: Path,
+        *,
+        pretend: str = "",
+        slot_count: int = 0,
+        log_bytes: int = 64 << 20,
+        output_bytes: int = 1 << 20,
+        tail_bytes: int = 4 << 10,
+        secrets_dir: Path | None = None,
+    ) -> None:
         self._root = os.path.abspath(f"{state_dir}/runs")
         self._records = Records(self._root)
         self._folders = Folders(self._root)

@@ -232,9 +232,14 @@ class Supervisor:
         try:
             os.chdir(request["cwd"])
             return os.posix_spawn(
-                request["program"], request["argv"], request["env"], file_actions=actions, setsid=True,
-                setsigdef=self.ignored, setsigmask=(),
-            )  # fmt: skip
+                request["program"],
+                request["argv"],
+                request["env"],
+                file_actions=actions,
+                setsid=True,
+                setsigdef=self.ignored,
+                setsigmask=(),
+            )
         finally:
             os.fchdir(self.root)
 

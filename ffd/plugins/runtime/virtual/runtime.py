@@ -71,9 +71,12 @@ class VirtualCluster:
     `places_itself`: a replica goes to the node with the fewest, wherever its order says."""
 
     def __init__(
-        self, nodes: tuple[Node, ...], behave: Behave = told_by_environment, clock: Clock | None = None,
+        self,
+        nodes: tuple[Node, ...],
+        behave: Behave = told_by_environment,
+        clock: Clock | None = None,
         places_itself: bool = False,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.nodes = {node.name: node for node in nodes}
         self.clock = clock or LoopClock()
         self.behave = behave
@@ -130,10 +133,17 @@ class VirtualCluster:
 
     def _own_exit(self, attempt: AttemptId, rank: int, behaviour: Behaviour, node: str) -> ReplicaExited:
         return ReplicaExited(
-            attempt, rank, behaviour.exit_code, outputs=behaviour.outputs, at_ms=self.clock.now_ms(),
-            outputs_are_json=behaviour.outputs_are_json, kind=behaviour.kind, message=behaviour.message,
-            tail=behaviour.tail, place=self._place(node),
-        )  # fmt: skip
+            attempt,
+            rank,
+            behaviour.exit_code,
+            outputs=behaviour.outputs,
+            at_ms=self.clock.now_ms(),
+            outputs_are_json=behaviour.outputs_are_json,
+            kind=behaviour.kind,
+            message=behaviour.message,
+            tail=behaviour.tail,
+            place=self._place(node),
+        )
 
     def finish(self, attempt: AttemptId, rank: int) -> None:
         """A living replica ends by itself, now."""
@@ -219,9 +229,12 @@ class VirtualRuntime:
     runs_images = True  # as much as anything else
 
     def __init__(
-        self, cluster: VirtualCluster | None = None, pretend: str = "", settings: VirtualSettings | None = None,
+        self,
+        cluster: VirtualCluster | None = None,
+        pretend: str = "",
+        settings: VirtualSettings | None = None,
         logs: LogWriter | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         settings = settings or VirtualSettings()
         nodes = parse_pretend(pretend) if pretend else (Node("virtual", cpu_millis=1_000_000, slot_count=1000),)
         self.cluster = cluster or VirtualCluster(nodes, clock=WallClock(), places_itself=settings.places_itself)

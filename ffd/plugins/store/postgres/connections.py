@@ -68,16 +68,18 @@ class Server:
         if bool(given.dsn) == bool(given.dsn_file):
             how = "both postgres.dsn and postgres.dsn_file say" if given.dsn else "nothing says"
             raise WrongSettings(
-                f"{how} where the database is", field="postgres.dsn",
+                f"{how} where the database is",
+                field="postgres.dsn",
                 hint="put postgres://USER:PASSWORD@HOST:PORT/DATABASE into postgres.dsn, or into a postgres.dsn_file",
-            )  # fmt: skip
+            )
         if given.dsn:
             return given.dsn
         if "://" in given.dsn_file or "password=" in given.dsn_file:
             raise WrongSettings(
-                "postgres.dsn_file is a connection string, not a path", field="postgres.dsn_file",
+                "postgres.dsn_file is a connection string, not a path",
+                field="postgres.dsn_file",
                 hint="write it into a file and name that, or use postgres.dsn",
-            )  # fmt: skip
+            )
         try:
             return Path(given.dsn_file).read_text(encoding="utf-8").strip()
         except (OSError, UnicodeDecodeError) as error:
@@ -123,9 +125,10 @@ class Server:
             raise _not_a_dsn(str(error)) from None
         except (asyncpg.UndefinedObjectError, asyncpg.InvalidParameterValueError) as error:
             raise WrongSettings(
-                f"{self.name} does not take an option of the dsn: {error}", field="postgres.dsn",
+                f"{self.name} does not take an option of the dsn: {error}",
+                field="postgres.dsn",
                 hint="mend it, or take it out",
-            ) from None  # fmt: skip
+            ) from None
         except errors.ERRORS as error:
             is_in_file = self._settings.dsn_file != ""
             raise errors.translate(error, self.name, is_in_file) from None
@@ -137,8 +140,9 @@ class Server:
         if await db.fetchval("SELECT current_setting('synchronous_commit')") == "off":
             raise WrongSettings(
                 f"{self.name} acknowledges commits before they are on its disk (synchronous_commit = off)",
-                hint="ALTER ROLE ... SET synchronous_commit = on", field="postgres.dsn",
-            )  # fmt: skip
+                hint="ALTER ROLE ... SET synchronous_commit = on",
+                field="postgres.dsn",
+            )
 
 
 def _named(dsn: str) -> str:
@@ -159,9 +163,10 @@ def _check_files(dsn: str) -> None:
     for option, path in parse_qsl(urlsplit(dsn).query):
         if option in FILES and not os.access(path, os.R_OK):
             raise WrongSettings(
-                f"cannot read {path}, which the dsn of [postgres] names as {option}", field="postgres.dsn",
+                f"cannot read {path}, which the dsn of [postgres] names as {option}",
+                field="postgres.dsn",
                 hint="name a file that the daemon may read",
-            )  # fmt: skip
+            )
 
 
 def _not_a_dsn(told: str = "") -> PluginError:

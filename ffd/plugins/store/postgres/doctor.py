@@ -47,9 +47,11 @@ async def _database(server: Server, link: Link) -> Finding:
                 raise event_log.newer_format(server.name, number)
         elif not await db.fetchval(schema.MAY_MAKE):
             return Finding(
-                "database", "fail", f"{server.name} lets us make no tables",
+                "database",
+                "fail",
+                f"{server.name} lets us make no tables",
                 "make its user the owner: ALTER DATABASE ... OWNER TO ...",
-            )  # fmt: skip
+            )
         try:
             await db.execute(TRIAL, timeout=COMMIT_S)
         except TimeoutError:
@@ -62,9 +64,11 @@ def _stuck(name: str, replicas: str) -> Finding:
     if not replicas:
         return Finding("database", "fail", f"{name} did not finish a commit in {COMMIT_S:g} s", "look at its disk")
     return Finding(
-        "database", "fail", f"{name} finishes no commit: no replica confirms it",
+        "database",
+        "fail",
+        f"{name} finishes no commit: no replica confirms it",
         f'start enough of those in synchronous_standby_names, "{replicas}", or change that setting',
-    )  # fmt: skip
+    )
 
 
 def _secret(path: str) -> list[Finding]:

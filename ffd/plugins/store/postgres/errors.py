@@ -44,16 +44,19 @@ def translate(error: Exception, where: str, is_in_file: bool = False) -> Excepti
         )
     if isinstance(error, FULL):
         return Refusal(
-            f"no space is left for {where}", code="storage_full",
+            f"no space is left for {where}",
+            code="storage_full",
             hint="free some disk space on its server; nothing was written; the daemon then continues by itself",
-        )  # fmt: skip
+        )
     if isinstance(error, REPLICA):
         return replica(where)
     if isinstance(error, REFUSED):
         return WrongSettings(
-            f"{where} refuses us: {told}", hint="check user, password, database and rights", field="postgres.dsn",
+            f"{where} refuses us: {told}",
+            hint="check user, password, database and rights",
+            field="postgres.dsn",
             code="wrong_password" if is_in_file and isinstance(error, pg.InvalidPasswordError) else "",
-        )  # fmt: skip
+        )
     if isinstance(error, DAMAGED):
         return PluginError(f"{where} is damaged: {told}", code="damaged", hint="restore a backup")
     if isinstance(error, LATER):

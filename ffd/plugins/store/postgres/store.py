@@ -270,9 +270,18 @@ class PostgresStore:
         arrays = [column for columns in parts.values() for column in columns]
         try:
             done = await db.execute(
-                sql, commit.epoch, commit.number, week, commit.at_ms, commit.entries, commit.payload, commit.digest,
-                before.week, before.commit.digest, *arrays,
-            )  # fmt: skip
+                sql,
+                commit.epoch,
+                commit.number,
+                week,
+                commit.at_ms,
+                commit.entries,
+                commit.payload,
+                commit.digest,
+                before.week,
+                before.commit.digest,
+                *arrays,
+            )
         except asyncpg.UniqueViolationError:
             return False  # an earlier try of it was still under way
         if done != "INSERT 0 1":
@@ -345,9 +354,10 @@ class PostgresStore:
             if await db.fetchval(schema.IS_REPLICA):
                 raise replica(self._server.name)  # it may only be behind
             raise WrongSettings(
-                loss, code="lost_commits",
+                loss,
+                code="lost_commits",
                 hint="bring the server back that has them, or continue without them: --accept-loss",
-            )  # fmt: skip
+            )
 
     async def head(self) -> Head:
         """Behind the commits under way, so it also tells what became of one whose caller was cancelled."""
