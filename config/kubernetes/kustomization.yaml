@@ -1,4 +1,4 @@
-# What ffd needs of a cluster: a namespace for its pods, and the rights to make and watch them.
+# Creates the namespace for task pods, and a service account that lets the daemon manage them.
 #   kubectl apply -k config/kubernetes
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

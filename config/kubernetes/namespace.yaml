@@ -3,5 +3,5 @@ kind: Namespace
 metadata:
   name: ffd
   labels:
-    # ffd's pods are valid here as long as kubernetes.user_id is not 0
+    # Task pods meet this standard unless kubernetes.user_id is 0 or a template adds privileges.
     pod-security.kubernetes.io/enforce: restricted

@@ -1,4 +1,5 @@
-# No secrets, no exec, nothing outside the namespace but looking. The tests run with exactly these rights.
+# The daemon's permissions. It cannot read Secrets or exec into pods, and has read-only access outside its namespace.
+# The tests run with exactly these permissions.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: ffd, namespace: ffd}
@@ -14,10 +15,10 @@ rules:
     resources: [pods/log]
     verbs: [get]
   - apiGroups: [""]
-    resources: [services] # one, which gives the replicas of gangs their names
+    resources: [services] # a headless Service provides DNS names for gang replicas
     verbs: [create]
   - apiGroups: [""]
-    resources: [configmaps] # the SDK, for images that lack it
+    resources: [configmaps] # a ConfigMap provides the SDK to task pods
     verbs: [create]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -34,7 +35,7 @@ rules:
     resources: [nodes]
     verbs: [list, watch]
   - apiGroups: [""]
-    resources: [pods] # what others take of the nodes; without it, ffd finds out by being refused
+    resources: [pods] # to account for other workloads; without this rule, ffd may choose nodes that are already full
     verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -2,7 +2,7 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: ffd-state}
 spec:
-  accessModes: [ReadWriteOnce] # a disk: SQLite refuses network file systems
+  accessModes: [ReadWriteOnce] # use block storage, because the SQLite store rejects network file systems
   resources: {requests: {storage: 20Gi}}
 ---
 apiVersion: apps/v1
@@ -10,13 +10,13 @@ kind: Deployment
 metadata: {name: ffd-daemon}
 spec:
   replicas: 1
-  strategy: {type: Recreate} # the volume is one daemon's; tasks go on meanwhile
+  strategy: {type: Recreate} # only one pod may use the volume at a time; tasks keep running during the restart
   selector: {matchLabels: {app: ffd-daemon}}
   template:
     metadata: {labels: {app: ffd-daemon}}
     spec:
       serviceAccountName: ffd
-      enableServiceLinks: false # its variables would begin with FFD_, as ours do
+      enableServiceLinks: false # service link variables would start with FFD_ and could clash with ffd's own
       securityContext:
         runAsNonRoot: true
         runAsUser: 1000
@@ -30,7 +30,7 @@ spec:
           args: [daemon, run]
           env:
             - {name: FFD_CONFIG, value: /etc/ffd/ffd.toml}
-            - {name: FFD_STATE, value: /var/lib/ffd/state} # so `kubectl exec` finds the daemon
+            - {name: FFD_STATE, value: /var/lib/ffd/state} # lets commands run with `kubectl exec` find the daemon
           ports:
             - {name: grpcs, containerPort: 7443}
             - {name: https, containerPort: 7444}
@@ -60,14 +60,14 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: ffd-daemon} # `ffd` is the service that names the replicas of gangs
+metadata: {name: ffd-daemon} # the name `ffd` is taken by the headless Service for gang replicas
 spec:
   selector: {app: ffd-daemon}
   ports:
     - {name: grpcs, port: 7443, targetPort: grpcs}
     - {name: https, port: 7444, targetPort: https}
 ---
-# Nobody but other tasks connects to a task. What tasks connect to is not restricted: data lies in many places.
+# Allow connections to a task only from other tasks. Outgoing connections are unrestricted so that tasks can fetch data.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: ffd-tasks}

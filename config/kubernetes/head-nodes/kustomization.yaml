@@ -1,6 +1,6 @@
-# Two daemons on different nodes, with their state in Postgres: one leads, the other stands by.
-#   kubectl apply -k config/kubernetes              # first: the namespace and the rights
-#   kubectl apply -k config/kubernetes/head-nodes   # needs secrets and an image: docs/how-to/high-availability.md
+# Runs a leader and a standby on different nodes, with their state in Postgres.
+#   kubectl apply -k config/kubernetes              # apply first, to create the namespace and permissions
+#   kubectl apply -k config/kubernetes/head-nodes   # requires Secrets and an image (docs/how-to/high-availability.md)
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: ffd

@@ -2,13 +2,13 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: ffd-logs}
 spec:
-  accessModes: [ReadWriteMany] # NFS, CephFS, EFS, Filestore: both head nodes read and write here
-  # storageClassName: yours, if the default one has disks for one node only
+  accessModes: [ReadWriteMany] # both daemons write here, so use NFS, CephFS, EFS, Filestore or similar
+  # Set storageClassName here if the default storage class does not support ReadWriteMany.
   resources: {requests: {storage: 100Gi}}
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: ffd-head} # gives each of the two a name
+metadata: {name: ffd-head} # gives each daemon pod a stable DNS name
 spec:
   clusterIP: None
   publishNotReadyAddresses: true

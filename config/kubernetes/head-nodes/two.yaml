@@ -1,9 +1,9 @@
-# What makes two head nodes of the one daemon: names of their own, a small disk each, and a directory for all logs.
+# Turns the Deployment into a StatefulSet of two daemons, each with its own DNS name and disk. They share a log volume.
 - {op: replace, path: /kind, value: StatefulSet}
 - {op: remove, path: /spec/strategy}
 - {op: replace, path: /spec/replicas, value: 2}
 - {op: add, path: /spec/serviceName, value: ffd-head}
-- {op: add, path: /spec/podManagementPolicy, value: Parallel} # the standby is never ready
+- {op: add, path: /spec/podManagementPolicy, value: Parallel} # the standby never reports ready
 - op: add
   path: /spec/volumeClaimTemplates
   value:
@@ -23,7 +23,7 @@
 - op: replace
   path: /spec/template/spec/containers/0/args
   value: [daemon, run, --advertise-to-clients, "grpcs://$(POD).ffd-head.ffd.svc:7443"]
-- op: replace # only the leader is ready, so the service ffd-daemon leads there
+- op: replace # only the leader reports ready, so the ffd-daemon Service routes to it
   path: /spec/template/spec/containers/0/readinessProbe
   value: {httpGet: {path: /readyz, port: https, scheme: HTTPS}, periodSeconds: 2, failureThreshold: 1}
 - op: add

@@ -3,10 +3,10 @@ kind: Role
 metadata: {name: ffd-kueue}
 rules:
   - apiGroups: [kueue.x-k8s.io]
-    resources: [workloads] # with its task, else Kueue keeps the pods
+    resources: [workloads] # Kueue keeps a task's pods until ffd deletes their Workload
     verbs: [delete]
   - apiGroups: [kueue.x-k8s.io]
-    resources: [localqueues] # for `ffd doctor`
+    resources: [localqueues] # `ffd doctor` checks that the queue exists
     verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -20,10 +20,10 @@ kind: ClusterRole
 metadata: {name: ffd-kueue}
 rules:
   - apiGroups: [kueue.x-k8s.io]
-    resources: [workloads] # what a task waits for
+    resources: [workloads] # to report why a task is pending
     verbs: [list, watch]
   - apiGroups: [kueue.x-k8s.io]
-    resources: [resourceflavors] # which labels of a node tell its flavor
+    resources: [resourceflavors] # to match nodes to flavors by their labels
     verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

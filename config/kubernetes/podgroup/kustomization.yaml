@@ -1,6 +1,6 @@
-# The rights that ffd needs beside those of config/kubernetes when Kubernetes itself starts gangs whole (kubernetes.gang_backend).
+# Additional permissions for kubernetes.gang_backend = "podgroup". Apply config/kubernetes first.
 #   kubectl apply -k config/kubernetes/podgroup
-# Where tenants have namespaces of their own: once more for each, with its namespace below.
+# If each tenant has its own namespace, change `namespace` below and apply this directory once per tenant.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: ffd

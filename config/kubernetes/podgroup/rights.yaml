@@ -3,7 +3,7 @@ kind: Role
 metadata: {name: ffd-podgroup}
 rules:
   - apiGroups: [scheduling.k8s.io]
-    resources: [podgroups] # one for each gang
+    resources: [podgroups] # ffd creates one PodGroup per gang
     verbs: [create, delete]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -17,7 +17,7 @@ kind: ClusterRole
 metadata: {name: ffd-podgroup}
 rules:
   - apiGroups: [scheduling.k8s.io]
-    resources: [podgroups] # what a gang waits for
+    resources: [podgroups] # to report why a gang is pending
     verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

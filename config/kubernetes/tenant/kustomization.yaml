@@ -1,5 +1,5 @@
-# The namespace of one tenant, where kubernetes.namespace is a rule such as "ml-{tenant}": here that of the project
-# research/llm. Copy the folder for another one, or change the name and apply it again.
+# Creates a tenant's namespace, for use when kubernetes.namespace is a pattern such as "ml-{tenant}". This example is
+# for the project research/llm. For another tenant, change `namespace` here or in a copy of this directory.
 #   kubectl apply -k config/kubernetes/tenant
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

@@ -1,4 +1,4 @@
-# Nobody but other tasks of this tenant connects to a task. What tasks connect to is not restricted.
+# Allow connections to a task only from tasks of the same tenant. Outgoing connections are not restricted.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: ffd-tasks}

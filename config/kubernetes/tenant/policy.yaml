@@ -1,5 +1,5 @@
-# Pods tell ffd which task they are. So that nobody can pass for the task of somebody else, also who may make pods here,
-# only those write that who may make pods in the namespace of ffd.
+# Prevent task impersonation. ffd identifies a task by the pod's ffd/owner label and ffd/replica annotation.
+# Only accounts that can create pods in the `ffd` namespace may set or change these two fields.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata: {name: ffd-tenants}

@@ -1,4 +1,4 @@
-# What ffd may do here. Its service account is that of config/kubernetes.
+# Grants the daemon access to the tenant's namespace. Its service account is defined in config/kubernetes.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {name: ffd}
@@ -10,10 +10,10 @@ rules:
     resources: [pods/log]
     verbs: [get]
   - apiGroups: [""]
-    resources: [services] # one, which gives the replicas of gangs their names
+    resources: [services] # a headless Service provides DNS names for gang replicas
     verbs: [create]
   - apiGroups: [""]
-    resources: [configmaps] # the SDK, for images that lack it
+    resources: [configmaps] # a ConfigMap provides the SDK to task pods
     verbs: [create]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
