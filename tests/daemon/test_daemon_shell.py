@@ -52,7 +52,7 @@ def test_only_the_roots_catch_every_exception() -> None:
         if isinstance(node, ast.ExceptHandler)
         and (node.type is None or (isinstance(node.type, ast.Name) and node.type.id in ("Exception", "BaseException")))
     ]
-    assert found == ["roots.py"]
+    assert found == ["error_boundary.py"]
 
 
 def test_only_the_clock_reads_a_clock_or_draws_a_random_number() -> None:
