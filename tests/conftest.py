@@ -1,7 +1,19 @@
-"""Tests press ^C, and a shell lets what it starts with `&` ignore that: here it counts again, for children too."""
+"""Settings for all tests."""
 
 from __future__ import annotations
 
 import signal
 
+import pytest
+
+SLOW_TIMEOUT_S = 3_600
+
+# A shell starts background jobs with SIGINT ignored, and children inherit that. Some tests send it, so restore it.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_collection_modifyitems(items):
+    """Give slow tests more time than the default in pyproject.toml, unless they set their own timeout."""
+    for item in items:
+        if item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(SLOW_TIMEOUT_S))

@@ -16,7 +16,7 @@ from real_kueue import apply, start_kueue
 from test_control_plane import CONFIG, kill_while_gangs_start
 from test_gangs import GPUS, SAME_SIZE
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 NUMBERS = itertools.count()
 QUEUES = f"""
 apiVersion: kueue.x-k8s.io/v1beta2

@@ -92,6 +92,7 @@ DOCUMENT = {
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_gangs_meet_and_logs_are_whole_on_real_nodes(tmp_path: Path) -> None:
     if os.geteuid() or shutil.which("unshare") is None:
         pytest.skip("only root can run nodes, with unshare of util-linux")
