@@ -10,6 +10,7 @@ import click
 from ffd import __version__
 from ffd.cli import output
 from ffd.cli.session import Session, Verb, pass_session
+from ffd.core.storage_format import FORMAT
 from ffd.view import terminal
 
 SHELLS = ("bash", "zsh", "fish")
@@ -19,9 +20,14 @@ VARIABLE = "_FFD_COMPLETE"
 @click.command()
 @output.object_option
 def version(form: str) -> None:
-    """Print the version of this program. `ffd daemon status` shows the daemon's."""
-    page = {"version": __version__, "python": platform.python_version(), "platform": sys.platform}
-    output.emit_object(page, form, lambda: f"ffd {__version__}\n", __version__)
+    """Print the version of this client and its storage format. `ffd daemon status` shows the daemon's version."""
+    page = {
+        "version": __version__,
+        "storage_format": FORMAT,
+        "python": platform.python_version(),
+        "platform": sys.platform,
+    }
+    output.emit_object(page, form, lambda: f"ffd {__version__} (storage format {FORMAT})\n", __version__)
 
 
 @click.command(cls=Verb)
