@@ -50,16 +50,6 @@ def any_of(approvers: Sequence[str]) -> str:
     return " or ".join(filter(None, (", ".join(approvers[:-1]), *approvers[-1:])))
 
 
-def duration_text(ms: int) -> str:
-    """`1h30m`, `2s`, `500ms`: a duration as documents write it."""
-    parts = []
-    for unit, size in (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)):
-        count, ms = divmod(ms, size)
-        if count:
-            parts.append(f"{count}{unit}")
-    return "".join(parts) or "0s"
-
-
 def quota_text(resource: str, quota: Quota | None) -> str:
     """`gpus 64, borrows at most 16, lends at most 8`: a quota for people."""
     if quota is None:

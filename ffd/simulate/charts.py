@@ -12,6 +12,7 @@ from html import escape
 from itertools import accumulate
 from typing import NamedTuple
 
+from ffd.core.text import short_duration
 from ffd.simulate.record import Bar
 from ffd.simulate.result import Line, Plot, Result
 
@@ -130,16 +131,8 @@ def tenants_of(results: Sequence[Result]) -> dict[str, int]:
 
 
 def span_text(seconds: float) -> str:
-    """`850ms`, `12s`, `3m05s`, `2h07m`, `4d03h`: at most two units."""
-    if seconds < 1:
-        return f"{seconds * 1_000:.0f}ms"
-    whole = int(seconds)
-    for big, small, words in ((60, 1, "ms"), (3_600, 60, "hm"), (86_400, 3_600, "dh")):
-        if whole < big * (60 if big == 60 else 24) or big == 86_400:
-            if whole < 60:
-                return f"{whole}s"
-            return f"{whole // big}{words[0]}{whole % big // small:02d}{words[1]}"
-    raise AssertionError(seconds)
+    """Format a duration in seconds with at most two units, e.g. `3m05s`."""
+    return short_duration(round(seconds * 1_000) if seconds < 1 else int(seconds) * 1_000)
 
 
 class _Frame:

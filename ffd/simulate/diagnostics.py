@@ -5,9 +5,9 @@ Used by everything here that reads a text. Bounded: the first are listed, some m
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Iterable
 
+from ffd.core import text
 from ffd.core.document import Fault, clean, render
 from ffd.errors import Refusal
 
@@ -72,5 +72,4 @@ class _OneLine(list[str]):
 def did_you_mean(word: str, known: Iterable[str]) -> str:
     """A hint: the nearest of what is known, else all of it."""
     names = list(known)
-    near = difflib.get_close_matches(word, names, n=1)
-    return f"did you mean `{near[0]}`?" if near else f"known: {', '.join(names)}"
+    return text.did_you_mean(word, names, template="`{}`") or f"known: {', '.join(names)}"

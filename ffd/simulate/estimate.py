@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections import Counter
 
 from ffd.core.effects import Launch
-from ffd.core.event_text import duration_text
 from ffd.core.spec import Task
 from ffd.core.state.apply import State
+from ffd.core.text import duration_text
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.plugins.simulated_task import NOOP, Behaviour, told_by_environment
 

@@ -9,11 +9,12 @@ import pytest
 from ffd.core import events as ev
 from ffd.core.commands import Cancel, Suspend
 from ffd.core.commands import Retry as RetryWorkflow
-from ffd.core.event_text import WORDS, cause_text, duration_text
+from ffd.core.event_text import WORDS, cause_text
 from ffd.core.model import AttemptId
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Gang, Retry, Timeouts
 from ffd.core.state.apply import State
+from ffd.core.text import duration_text
 from ffd.core.views import cluster, workflows
 from ffd.core.views.why import explain
 from ffd.testing.builders import attempt, gpus, nodes, spec, submit, task

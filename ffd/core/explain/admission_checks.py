@@ -12,7 +12,8 @@ from ffd.core.pages import Check
 from ffd.core.quota.admission import QuotaBlock, check_gang, closed_by, permanent_quota_block
 from ffd.core.quota.tenant_tree import Tenancy, Tenant
 from ffd.core.resources import MODEL_PREFIX, amount_text, amounts, in_units
-from ffd.core.scheduler.pending_item import Subject, some
+from ffd.core.scheduler.pending_item import Subject
+from ffd.core.text import some
 from ffd.core.workflow.live import LiveWorkflow
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ffd.core.event_text import duration_text
 from ffd.core.explain.admission_checks import enabled, parallel, quota, suspended
 from ffd.core.explain.shortfall import (
     Nearest,
@@ -38,12 +37,13 @@ from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.feasibility import closed_hosts, never_fits, never_fits_open, unfit_counts
 from ffd.core.scheduler.fit_index import Models
 from ffd.core.scheduler.node_expiry import lasting_nodes, reserve_lasting
-from ffd.core.scheduler.pending_item import Subject, Visibility, about_text, counted, entry_of, in_text, some
+from ffd.core.scheduler.pending_item import Subject, Visibility, about_text, entry_of, in_text
 from ffd.core.scheduler.placement import find_places
 from ffd.core.scheduler.preemption import choose_victims, lends, may_preempt, patient_until_ms
 from ffd.core.scheduler.queue_order import Candidate, head_of, path_of
 from ffd.core.scheduler.queue_position import Ahead, ahead_of, ahead_text
 from ffd.core.state.apply import State
+from ffd.core.text import counted, duration_text, some
 
 LANES_MOST_COUNT = 1_000  # that are asked for the first of a kind
 HOLDERS_MOST_COUNT = 20_000  # beyond so many attempts no forecast is made on demand, and no preemption tried

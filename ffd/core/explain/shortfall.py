@@ -20,10 +20,11 @@ from ffd.core.scheduler.backfill import Reservation
 from ffd.core.scheduler.end_times import FOREVER_MS, end_at_ms
 from ffd.core.scheduler.feasibility import closed_hosts
 from ffd.core.scheduler.fit_index import FitVectors, Ints, Models, finder_of
-from ffd.core.scheduler.pending_item import Subject, Visibility, ask_text, some
+from ffd.core.scheduler.pending_item import Subject, Visibility, ask_text
 from ffd.core.scheduler.placement import ANY, COMPACT, has_room
 from ffd.core.spec import Resources
 from ffd.core.state.apply import State
+from ffd.core.text import some
 
 HOLDERS_LOOKED_COUNT = 4_096  # attempts that are looked at for who holds what is missing
 HOLDERS_SHOWN_COUNT = 5

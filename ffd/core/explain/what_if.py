@@ -18,7 +18,6 @@ why it waits (explain), or doing any of it.
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -41,6 +40,7 @@ from ffd.core.scheduler.proposal import Proposal
 from ffd.core.spec import Task
 from ffd.core.state.apply import State
 from ffd.core.state.dry_run import DryRun
+from ffd.core.text import did_you_mean
 from ffd.errors import Refusal
 
 CHANGES_MOST_COUNT = 16  # in one question
@@ -185,8 +185,9 @@ def _with(state: State, it: Subject, changes: Changes, key: str, value: str) -> 
         return changes._replace(nodes=(*changes.nodes, *_nodes(state, task, value, len(changes.nodes))))
     if key == "uncordon":
         if value not in state.space.nodes:
-            near = difflib.get_close_matches(value, state.space.nodes, n=1)
-            raise _wrong(f"there is no node {value[:80]!r}", f"did you mean {near[0]}?" if near else "see `ffd nodes`")
+            raise _wrong(
+                f"there is no node {value[:80]!r}", did_you_mean(value, state.space.nodes) or "see `ffd nodes`"
+            )
         return changes._replace(uncordon=(*changes.uncordon, value))
     if key == "gang.min":
         least = _number(key, value, 1, task.gang.replicas)
@@ -210,8 +211,8 @@ def _changed_task(task: Task, key: str, value: str) -> Task:
         return replace(task, resources=replace(ask, gpu_types=tuple(value.replace(",", "|").split("|"))))
     if key == "gpus":
         return replace(task, resources=replace(ask, gpu_count=_number(key, value, 1, 1_000)))
-    near = difflib.get_close_matches(key, [*KEYS, *(f"quota.{resource}" for resource in RESOURCES)], n=1)
-    hint = f"did you mean {near[0]}?" if near else f"one of {', '.join(KEYS)}"
+    known = [*KEYS, *(f"quota.{resource}" for resource in RESOURCES)]
+    hint = did_you_mean(key, known) or f"one of {', '.join(KEYS)}"
     raise _wrong(f"there is no {key[:80]!r} to try", hint.replace("quota.,", "quota.RESOURCE,"))
 
 
@@ -220,8 +221,7 @@ def _quota(it: Subject, resource: str, value: str) -> dict[str, int]:
         named = sorted({known for level in it.live.tenant.chain() for known in level.row.quotas})
         if not named:
             raise _wrong(f"no quota limits {it.live.tenant.label}", "more of it would change nothing")
-        near = difflib.get_close_matches(resource, named, n=1)
-        hint = f"did you mean quota.{near[0]}?" if near else f"there is one of {', '.join(named)}"
+        hint = did_you_mean(resource, named, template="quota.{}") or f"there is one of {', '.join(named)}"
         raise _wrong(f"no level of {it.live.tenant.label} has a quota of {resource[:80]!r}", hint)
     if not value.startswith("+"):
         raise _wrong(f"quota.{resource[:80]}={value[:80]} is no more and no less", "write what is added: +64")

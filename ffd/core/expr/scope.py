@@ -6,7 +6,6 @@ answers one question, `type_of(name)`; it never evaluates. Called by `program.py
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -14,6 +13,7 @@ import msgspec
 
 from ffd.core.expr.limits import Problem
 from ffd.core.spec import Spec, Task
+from ffd.core.text import did_you_mean
 
 # Types of expressions, by the names that users know. `dyn` is "only known when it runs".
 SCALARS = ("int", "float", "string", "bool", "dyn")
@@ -47,8 +47,7 @@ def value_type(values: Iterable[Any]) -> str:
 def nearest(word: str, known: Iterable[str]) -> str:
     """`did you mean ...?`, or "" when nothing is near. Looks at no more than a bounded number of similar words."""
     similar = [name for name in known if name[:1] == word[:1] or abs(len(name) - len(word)) <= 1]
-    match = difflib.get_close_matches(word, similar[:_NEAREST_CANDIDATES], n=1, cutoff=0.6)
-    return f"did you mean `{match[0]}`?" if match else ""
+    return did_you_mean(word, similar[:_NEAREST_CANDIDATES], template="`{}`")
 
 
 class Scope(msgspec.Struct, frozen=True):

@@ -9,8 +9,9 @@ Called by `control`. Never here: what follows from it (`finish`).
 from __future__ import annotations
 
 from ffd.core.commands import Approve
-from ffd.core.event_text import any_of, duration_text
+from ffd.core.event_text import any_of
 from ffd.core.handlers.preconditions import no_task
+from ffd.core.text import duration_text
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.errors import Refusal
 

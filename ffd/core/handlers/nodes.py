@@ -7,7 +7,6 @@ work).
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Iterable, Mapping
 
 import msgspec
@@ -17,11 +16,11 @@ from ffd.core import events as ev
 from ffd.core.cluster.node_capacity import condition_text
 from ffd.core.cluster.node_health import UNMARKED, failures_text, quarantine_ms, quarantine_timer
 from ffd.core.commands import Cordon, Drain, NodesMarked, OfNodes, Uncordon
-from ffd.core.event_text import duration_text
 from ffd.core.handlers.preconditions import key_scope, refuse_reuse
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Attempt, AttemptId, Cause
 from ffd.core.state.apply import State
+from ffd.core.text import did_you_mean, duration_text
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.errors import Refusal
 
@@ -86,8 +85,7 @@ def select(state: State, nodes: Iterable[str], labels: Mapping[str, str]) -> tup
     found: dict[str, None] = {}
     for name in nodes:
         if name not in state.space.nodes and name not in state.health.marks:
-            near = difflib.get_close_matches(name, list(state.space.nodes)[:10_000], n=1)
-            hint = f"did you mean {near[0]}?" if near else "`ffd nodes` lists them"
+            hint = did_you_mean(name, list(state.space.nodes)[:10_000]) or "`ffd nodes` lists them"
             return Refusal(f"there is no node {name[:80]!r}", code="not_found", field="nodes", hint=hint)
         found[name] = None
     if labels:

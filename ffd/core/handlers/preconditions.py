@@ -5,13 +5,13 @@ Never here: what a command does.
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Sequence
 
 from ffd.core.commands import Command
 from ffd.core.quota.admission import QuotaBlock, check_quota, closed_by
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW, Tenant
 from ffd.core.state.apply import State
+from ffd.core.text import did_you_mean
 from ffd.errors import Refusal
 
 
@@ -31,10 +31,7 @@ def refuse_reuse(state: State, command: Command, scope: str) -> Refusal | None:
 
 def no_task(handle: str, name: str, known: Sequence[str]) -> Refusal:
     """The refusal for a task that a workflow does not have, with what it has."""
-    near = difflib.get_close_matches(name, known[:1_000], n=1)
-    hint = (
-        f"did you mean {near[0]}?" if near else f"it has: {', '.join(known[:10])}{', ...' if len(known) > 10 else ''}"
-    )
+    hint = did_you_mean(name, known[:1_000]) or f"it has: {', '.join(known[:10])}{', ...' if len(known) > 10 else ''}"
     return Refusal(f"{handle} has no task {name[:80]!r}", code="not_found", field="task", hint=hint)
 
 

@@ -17,7 +17,6 @@ from ffd.core import effects, reports
 from ffd.core import events as ev
 from ffd.core.cluster.gpu_assignment import place_on
 from ffd.core.cluster.node_health import blamed_node, end_at_ms, proven_nodes
-from ffd.core.event_text import duration_text
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import (
     DOOMED_CAUSES,
@@ -34,6 +33,7 @@ from ffd.core.model import (
 )
 from ffd.core.spec import Task
 from ffd.core.state.indexes import Current
+from ffd.core.text import duration_text
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.core.workflow.outputs import OutputFault, never_set, read_outputs, size_bytes
 from ffd.errors import Refusal

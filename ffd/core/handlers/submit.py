@@ -13,9 +13,9 @@ from ffd.core.handlers.preconditions import key_scope, refuse_by_tenant, refuse_
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.quota.admission import permanent_quota_block
 from ffd.core.scheduler.feasibility import never_fits
-from ffd.core.scheduler.pending_item import some
 from ffd.core.spec import Resources
 from ffd.core.state.apply import State
+from ffd.core.text import some
 from ffd.core.workflow.dag import Dag
 from ffd.errors import Refusal
 

@@ -15,12 +15,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ffd.core.event_text import duration_text
 from ffd.core.queue.groups import Entry, Shape
 from ffd.core.scheduler.backfill import Reservation, reserve
 from ffd.core.scheduler.pending_item import in_text
 from ffd.core.spec import Task
 from ffd.core.state.apply import State
+from ffd.core.text import duration_text
 from ffd.core.workflow.live import LiveWorkflow
 
 TRIES_COUNT = 4  # searches for a start; each leaves out the nodes that would end too early after the one before

@@ -5,14 +5,13 @@ Made by `explain` and `whatif`. Never here: why it waits.
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import NamedTuple
 
-from ffd.core.event_text import duration_text
 from ffd.core.model import AttemptId
 from ffd.core.queue.groups import Entry, Lane, Shape
 from ffd.core.spec import Resources, Task
 from ffd.core.state.apply import State
+from ffd.core.text import duration_text
 from ffd.core.workflow.live import LiveWorkflow
 
 SECOND_MS, MINUTE_MS = 1_000, 60_000
@@ -135,15 +134,3 @@ def about_text(ms: int) -> str:
     """`4h29m`: a duration without what nobody wants to know."""
     size = SECOND_MS if ms < 60 * MINUTE_MS else MINUTE_MS
     return duration_text(ms // size * size if ms >= size else ms)
-
-
-def counted(count: int, word: str) -> str:
-    """`1 gang`, `2 gangs`."""
-    return f"{count} {word}" + ("" if count == 1 else "s")
-
-
-def some(names: list[str], most: int = 3) -> str:
-    """The first of them, and how many more."""
-    unique = list(dict.fromkeys(names))
-    more = f" and {len(unique) - most} more" if len(unique) > most else ""
-    return ", ".join(islice(unique, most)) + more

@@ -11,9 +11,10 @@ from typing import NamedTuple
 
 from ffd.core.queue.groups import Branch, Entry, Key, Lane
 from ffd.core.quota.fair_share import BILLION
-from ffd.core.scheduler.pending_item import Subject, Visibility, counted, entry_of, some
+from ffd.core.scheduler.pending_item import Subject, Visibility, entry_of
 from ffd.core.scheduler.queue_order import bonus_of, key_of
 from ffd.core.state.apply import State
+from ffd.core.text import counted, some
 
 TENANTS_LOOKED_COUNT = 1_000  # at each level
 GANGS_LOOKED_COUNT = 1_000  # of its own project

@@ -17,9 +17,10 @@ from ffd.core.explain.what_if import MADE_UP, helpful, parse_changes, try_change
 from ffd.core.model import TERMINAL, Cause, Item, Workflow
 from ffd.core.pages import Check, Explain, HolderPage, WaitPage, WhatIfPage
 from ffd.core.scheduler.end_times import FOREVER_MS
-from ffd.core.scheduler.pending_item import Subject, Visibility, counted, in_text, label, some, subject_of
+from ffd.core.scheduler.pending_item import Subject, Visibility, in_text, label, subject_of
 from ffd.core.spec import Need
 from ffd.core.state.apply import State
+from ffd.core.text import counted, some
 from ffd.core.views.workflows import TELLING, nodes_of, task_word, waits_for
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.errors import Refusal
