@@ -10,7 +10,7 @@ Instants are milliseconds since the Unix epoch (`_at_ms`), for people only: they
 
 from __future__ import annotations
 
-from typing import Any, Literal, get_args
+from typing import Any, Literal
 
 import msgspec
 
@@ -32,7 +32,6 @@ CauseKind = Literal[
 INFRASTRUCTURE_CAUSES: frozenset[str] = frozenset(
     {"node-lost", "preempted", "evicted", "gpu-error", "image-pull", "launch"}
 )
-CAUSE_KINDS: frozenset[str] = frozenset(get_args(CauseKind))
 # An attempt that ended for one of these goes back to the queue at once, with its priority, and nobody's try is used up.
 REQUEUED_CAUSES: frozenset[str] = frozenset({"preempted"})
 # Infrastructure failures that speak against the node they happened on. Not `evicted`: who drains a node, deletes pods
