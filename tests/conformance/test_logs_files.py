@@ -17,8 +17,8 @@ from ffd.plugins.logs import inotify
 from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.ports import Chunk
 from ffd.plugins.runtime import log_truncation
-from ffd.plugins.runtime.local.processes import punch_hole
 from ffd.plugins.runtime.log_truncation import BLOCK_BYTES, LEAST_BYTES, TIMES_BYTES, trim
+from ffd.plugins.runtime.sparse_files import punch_hole
 from ffd.testing.conformance.logs import waiting
 from ffd.testing.conformance.runtime import PATIENCE_S, attempt_of, opened
 

@@ -14,8 +14,9 @@ from ffd.core.model import Node, Place
 from ffd.core.reports import InventoryReported, ReplicaExited
 from ffd.errors import Refusal
 from ffd.plugins.pretend import parse_pretend
+from ffd.plugins.runtime.gpu_models import short_model
 from ffd.plugins.runtime.local import cgroup
-from ffd.plugins.runtime.local.machine import short_model, this_machine
+from ffd.plugins.runtime.local.machine import this_machine
 from ffd.plugins.runtime.local.runtime import LocalRuntime
 from ffd.plugins.runtime.virtual.runtime import VirtualCluster, VirtualRuntime
 from ffd.plugins.simulated_task import Behaviour, told_by_environment

@@ -18,10 +18,11 @@ from ffd.core.model import AttemptId, Place
 from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.core.spec import Resources, Volume
 from ffd.plugins.runtime import exit_report
+from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.local import supervisor
 from ffd.plugins.runtime.local.directory_pool import LEAST_COUNT, MOST_COUNT, Folders
-from ffd.plugins.runtime.local.prepare import INHERITED, HostContext, Unstartable, prepare
-from ffd.plugins.runtime.local.records import Facts, parse
+from ffd.plugins.runtime.local.prepare import INHERITED, HostContext, prepare
+from ffd.plugins.runtime.local.records import Facts, exit_of, parse
 from ffd.testing.conformance.runtime import CREDENTIALS, attempt_of, exits_of, opened
 
 A = attempt_of("a")
@@ -486,7 +487,7 @@ STARTED = Facts("b", has_started=True, pid=5)
     ids=str,
 )
 def test_how_it_ended(facts: Facts, wanted: exit_report.Exit) -> None:
-    assert exit_report.exit_of(facts, "b") == wanted
+    assert exit_of(facts, "b") == wanted
 
 
 @pytest.mark.parametrize(

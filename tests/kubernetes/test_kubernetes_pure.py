@@ -26,7 +26,7 @@ from ffd.plugins.runtime.kubernetes.objects import KubeNode, Pod
 from ffd.plugins.runtime.kubernetes.pod_spec import barred, key_of, name_of, pod_of
 from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, classify_pod
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins.runtime.local.prepare import Unstartable
+from ffd.plugins.runtime.launch import Unstartable
 from ffd.settings import build, load
 
 A = AttemptId(42, "train_all", 3, 2)

@@ -38,7 +38,7 @@ _LINE = re.compile(rb"^%s([a-z][a-z0-9_]*)=(\S+) (\S+) (.+)\n?" % ARTIFACT.encod
 # `place`: tell the program where an artifact is to be. `register`: add what is there now. `each`: run a command with
 # all files of a place. `go_on`: write a line every `pause` seconds, so that a `timeout.idle` does not end the task.
 SHELL = r"""
-trap 'trap - TERM; kill -TERM $$' TERM  # as `prepare.SHELL_WAITS`
+trap 'trap - TERM; kill -TERM $$' TERM  # as `launch.SHELL_WAITS`
 newline='
 '
 tell() {

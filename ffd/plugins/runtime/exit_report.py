@@ -11,9 +11,9 @@ from typing import Any
 
 import msgspec
 
+from ffd.core.model import AttemptId
 from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.plugins.runtime.artifacts import MOST_BYTES, registered
-from ffd.plugins.runtime.local.records import Facts, Key
 
 TAIL_LINES_COUNT = 20
 NOT_THE_FILES_FAULT = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EIO})
@@ -51,7 +51,7 @@ class Exit(msgspec.Struct, frozen=True):
     message: str = ""
 
 
-def launch_failed(key: Key, number: int, at_ms: int) -> LaunchFailed:
+def launch_failed(key: tuple[AttemptId, int], number: int, at_ms: int) -> LaunchFailed:
     """The report of a replica that the system refused to start, with this errno."""
     if number in USERS_ERRNOS:
         return LaunchFailed(*key, "error", USERS_ERRNOS[number], at_ms)
@@ -59,19 +59,14 @@ def launch_failed(key: Key, number: int, at_ms: int) -> LaunchFailed:
     return LaunchFailed(*key, "launch", said, at_ms)
 
 
-def exit_of(facts: Facts, boot_id: str) -> Exit:
-    """How a replica ended, as its record tells; `boot_id`: of the machine now."""
-    if facts.has_ended:
-        return Exit(facts.exit_code, facts.signal)
-    if facts.is_barred:
-        return Exit(message="it was stopped before it started")
-    if facts.boot_id != boot_id:
-        return Exit(kind="node-lost", message="the machine restarted while it ran")
-    return Exit(kind="node-lost", message="the warden of its processes was killed, so nobody saw how it ended")
-
-
 def exit_report(
-    key: Key, found: Exit, outputs_path: str, log_path: str, output_bytes: int, tail_bytes: int, at_ms: int
+    key: tuple[AttemptId, int],
+    found: Exit,
+    outputs_path: str,
+    log_path: str,
+    output_bytes: int,
+    tail_bytes: int,
+    at_ms: int,
 ) -> ReplicaExited:
     """The report of an exit, with outputs, and with the end of the log where something went wrong."""
     outputs = read_outputs(outputs_path, output_bytes)

@@ -23,7 +23,7 @@ import time
 import anyio.to_thread
 import msgspec
 
-from ffd.plugins.runtime.local.processes import punch_hole
+from ffd.plugins.runtime.sparse_files import punch_hole
 
 LOOK_LEAST_S, LOOK_MOST_S = 0.05, 0.5
 LOOKS_PER_FILL = 8  # looks in the time in which the fastest log would write as much as the limit

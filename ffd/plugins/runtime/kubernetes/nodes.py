@@ -18,12 +18,12 @@ from functools import lru_cache
 
 from ffd.core.model import Node, Use
 from ffd.errors import PluginError
+from ffd.plugins.runtime.gpu_models import short_model
 from ffd.plugins.runtime.kubernetes.api import Api
 from ffd.plugins.runtime.kubernetes.objects import ForeignPod, ForeignSpec, KubeNode
 from ffd.plugins.runtime.kubernetes.pod_spec import MIG, OWNER
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins.runtime.local.machine import short_model
 
 REST_S = 0.2  # changes are told together that come within this
 NOT_READY = "node.kubernetes.io/not-ready"

@@ -35,7 +35,7 @@ from ffd.plugins.runtime.artifacts import registering
 from ffd.plugins.runtime.kubernetes.pod_status import BARRED, CONTAINER
 from ffd.plugins.runtime.kubernetes.sdk_volume import SDK_DIR, sdk_map
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PodTemplate
-from ffd.plugins.runtime.local.prepare import SHELL_WAITS, Unstartable, grace_env
+from ffd.plugins.runtime.launch import SHELL_WAITS, Unstartable, grace_env
 
 OWNER, WORKFLOW, REPLICA, RUN = "ffd/owner", "ffd/workflow", "ffd/replica", "ffd/run"
 GATE, FINALIZER = "ffd/gang", "ffd/exit"

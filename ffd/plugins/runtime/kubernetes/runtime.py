@@ -45,7 +45,7 @@ from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens, not_valid
 from ffd.plugins.runtime.kubernetes.previous_namespaces import earlier_pods
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins.runtime.local.prepare import Unstartable
+from ffd.plugins.runtime.launch import Unstartable
 
 ANSWER_S = 20.0
 OTHERS_S = 5.0  # the first inventory waits so long for the pods of others: their GPUs would look free

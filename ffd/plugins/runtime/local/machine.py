@@ -18,6 +18,7 @@ import msgspec
 
 from ffd.core.model import Node, Place
 from ffd.errors import Unavailable
+from ffd.plugins.runtime.gpu_models import short_model
 from ffd.plugins.runtime.local import cgroup
 
 SMI_TIMEOUT_S = 120.0  # without the persistence daemon each GPU takes some seconds to start
@@ -148,9 +149,3 @@ def _numa(bus: str) -> int:
         return int((PCI_DEVICES / bus.lower().removeprefix("0000") / "numa_node").read_text())
     except (OSError, ValueError):
         return -1
-
-
-def short_model(name: str) -> str:
-    """`NVIDIA A100-SXM4-80GB` -> A100, `Tesla T4` -> T4: the first word that holds a digit, up to its first dash."""
-    words = [word for word in name.split() if any(letter.isdigit() for letter in word)]
-    return words[0].partition("-")[0] if words else name.strip().replace(" ", "-")

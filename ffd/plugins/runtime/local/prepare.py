@@ -17,7 +17,6 @@ machine is at fault; both leave nothing that has to be cleaned up.
 
 from __future__ import annotations
 
-import math
 import os
 import re
 import shutil
@@ -30,6 +29,7 @@ from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.spec import WHOLE_MILLIS
 from ffd.plugins.runtime.artifacts import registering
+from ffd.plugins.runtime.launch import SHELL_WAITS, Unstartable, grace_env
 from ffd.plugins.runtime.local import gang_env
 from ffd.plugins.runtime.local.directory_pool import Folders
 from ffd.plugins.runtime.local.machine import Devices
@@ -42,18 +42,10 @@ INHERITED = (
 )  # fmt: skip
 BASH = shutil.which("bash")
 SHELL_COMMAND = (BASH, "-euo", "pipefail") if BASH else ("/bin/sh", "-eu")
-# A shell dies of TERM at once, and what it runs would be killed with it. With a trap it first lets the command end that
-# it waits for, which got the signal as well and has its grace. On the script's first line: the numbers of lines stay.
-SHELL_WAITS = "trap 'trap - TERM; kill -TERM $$' TERM; "
-TORCHRUN_GRACE_MS = 30_000  # by default torchrun kills its workers so long after SIGTERM
 RUN = "run"  # no task's file is called so: those have dots
 STOP = ".stop"  # file where the notice to stop will stand; its path is the replica's mark (processes.MARK)
 PACKAGE = str(Path(__file__).parents[3])  # `ffd` itself
 SDK_FOLDER = "sdk"  # holds a link to it and nothing else: who has that on the path gets no other package of ours
-
-
-class Unstartable(Exception):
-    """The replica cannot be started as its document has it; the message says what to change."""
 
 
 class Prepared(msgspec.Struct, frozen=True):
@@ -92,13 +84,6 @@ def inherited() -> dict[str, str]:
         "SPT_NOENV": "1",
         **{name: os.environ[name] for name in INHERITED if name in os.environ},
     }
-
-
-def grace_env(order: Launch) -> dict[str, str]:
-    """Lets the workers of torchrun have the whole grace, also where a script starts it by itself."""
-    if order.grace_ms <= TORCHRUN_GRACE_MS:
-        return {}
-    return {"TORCH_ELASTIC_SHUTDOWN_TIMEOUT": str(math.ceil(order.grace_ms / 1000))}
 
 
 def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], leader_record: str) -> Prepared:

@@ -1,19 +1,15 @@
-"""The one small door to what differs between systems: whose a process is, punching holes, when the machine started.
+"""System-specific process operations: find and signal a replica's processes, and read the boot ID.
 
-Linux has /proc, pidfds and hole punching. Elsewhere `ps` tells the environment of processes, and logs are punched where
-the system knows how. Nothing here signals a process by its number alone: it carries the mark of a replica in its
-environment. Called by `hunter`, `keeper` and `local`. Never here: what is run, what an exit means.
+Linux provides /proc and pidfds; other systems use `ps`. A process is never signaled by its PID alone: its environment
+must contain the replica's marker (`MARK`).
 """
 
 from __future__ import annotations
 
 import contextlib
 import ctypes
-import errno
-import fcntl
 import os
 import signal
-import struct
 import subprocess
 import sys
 from collections.abc import Iterator, Set
@@ -26,9 +22,7 @@ LISTING_TIMEOUT_S = 10.0
 
 _IS_LINUX = sys.platform == "linux"
 _MARK_BYTES = f"{MARK}=".encode()
-_PUNCH_AND_KEEP_SIZE = 0x02 | 0x01  # Linux: FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # of all architectures
-_F_PUNCHHOLE = 99  # macOS: fcntl with struct {flags, reserved, offset, length}
 
 
 def oom_kill_count() -> int:
@@ -143,31 +137,6 @@ def boot_id() -> str:
         return ""
 
 
-def punch_hole(path: str, start: int, end: int) -> bool:
-    """Give the disk space of bytes [start, end) back; what is beyond keeps its offset. False where the file system or
-    the system cannot. OSError when the file cannot be opened."""
-    fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
-    try:
-        return _punch(fd, start, end - start)
-    finally:
-        os.close(fd)
-
-
-def _punch(fd: int, start: int, size: int) -> bool:
-    if not _IS_LINUX:
-        try:
-            fcntl.fcntl(fd, _F_PUNCHHOLE, struct.pack("IIqq", 0, 0, start, size))
-        except OSError:
-            return False
-        return True
-    while _libc().fallocate(fd, _PUNCH_AND_KEEP_SIZE, start, size):
-        if ctypes.get_errno() != errno.EINTR:
-            return False
-    return True
-
-
 @cache
 def _libc() -> ctypes.CDLL:
-    libc = ctypes.CDLL(None, use_errno=True)
-    libc.fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
-    return libc
+    return ctypes.CDLL(None, use_errno=True)

@@ -21,6 +21,7 @@ import os
 import msgspec
 
 from ffd.core.model import AttemptId
+from ffd.plugins.runtime.exit_report import Exit
 
 Key = tuple[AttemptId, int]  # a replica: attempt and rank
 
@@ -158,3 +159,14 @@ def key_of(name: str) -> Key | None:
     if len(parts) != 5 or not all(part.isascii() and part.isdecimal() for part in (parts[0], *parts[2:])):
         return None
     return AttemptId(int(parts[0]), parts[1], int(parts[2]), int(parts[3])), int(parts[4])
+
+
+def exit_of(facts: Facts, boot_id: str) -> Exit:
+    """How a replica ended, as its record tells; `boot_id`: of the machine now."""
+    if facts.has_ended:
+        return Exit(facts.exit_code, facts.signal)
+    if facts.is_barred:
+        return Exit(message="it was stopped before it started")
+    if facts.boot_id != boot_id:
+        return Exit(kind="node-lost", message="the machine restarted while it ran")
+    return Exit(kind="node-lost", message="the warden of its processes was killed, so nobody saw how it ended")

@@ -38,12 +38,13 @@ from ffd.errors import PluginError, Unavailable
 from ffd.plugins.ports import Capabilities, Credentials, Found, Reports
 from ffd.plugins.pretend import parse_pretend
 from ffd.plugins.runtime import exit_report
+from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.local import processes
 from ffd.plugins.runtime.local.directory_pool import Folders
 from ffd.plugins.runtime.local.machine import this_machine
 from ffd.plugins.runtime.local.orphan_killer import OrphanKiller
-from ffd.plugins.runtime.local.prepare import STOP, HostContext, Unstartable, inherited, link_sdk, prepare, replica_path
-from ffd.plugins.runtime.local.records import Facts, Key, Records, name_of
+from ffd.plugins.runtime.local.prepare import STOP, HostContext, inherited, link_sdk, prepare, replica_path
+from ffd.plugins.runtime.local.records import Facts, Key, Records, exit_of, name_of
 from ffd.plugins.runtime.local.replica import Replica
 from ffd.plugins.runtime.local.supervisor_client import SupervisorMessage, WardenLink, start_request
 from ffd.plugins.runtime.log_truncation import LogTruncator
@@ -291,7 +292,7 @@ class LocalRuntime:
         del self._replicas[replica.name]
 
     def _exit_report(self, key: Key, own: str, facts: Facts) -> ReplicaExited:
-        found = exit_report.exit_of(facts, self._boot_id)
+        found = exit_of(facts, self._boot_id)
         if signal.SIGKILL in (found.signal, found.code - 128) and self._lacked_memory():
             found = msgspec.structs.replace(found, kind="oom")
         return exit_report.exit_report(
