@@ -42,10 +42,10 @@ def describe(session: Session, target: refs.Target, is_document: bool, form: str
 
     async def work(client: Client) -> dict[str, Any]:
         if target.item >= 0:
-            item = await show.find_item(client, target)
+            item = await refs.find_item(client, target)
             return {"item": item, "attempts": [each.attempt for each in item.attempts]}
         if target.task:
-            task = await show.find_task(client, target)
+            task = await refs.find_task(client, target)
             return {"task": task, "items": await client.items(target.workflow, target.task)}
         page = await client.get(target.workflow)
         tasks = [task async for task in client.all_tasks(target.workflow)]

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ffd.cli import output, refs, show
+from ffd.cli import output, refs
 from ffd.cli.output import Column
 from ffd.cli.session import Session, Verb, pass_session
 from ffd.errors import Refusal
@@ -134,9 +134,9 @@ def items(session: Session, target: refs.Target, by: str, descending: bool, form
     async def work(client: Client) -> tuple[list[ItemPage], str]:
         """And what to say where there are none."""
         if target.item >= 0:
-            return [await show.find_item(client, target)], ""
+            return [await refs.find_item(client, target)], ""
         asked = target if target.task else target._replace(task=await _only_sweep(client, target.workflow))
-        task = await show.find_task(client, asked)
+        task = await refs.find_task(client, asked)
         history = task.item_count <= HISTORY_COUNT
         found = [page async for page in client.all_items(asked.workflow, asked.task, history=history)]
         names = [] if found else [page.name async for page in client.all_tasks(asked.workflow)]

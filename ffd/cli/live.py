@@ -13,7 +13,7 @@ from rich.console import Console
 from rich.live import Live as RichLive
 from rich.text import Text
 
-from ffd.cli import progress
+from ffd.cli import progress_text
 from ffd.core.pages import EventPage, PublicEvent, WorkflowPage
 from ffd.view import formatting, terminal
 from ffd.view.workflow_tracker import WARNED, Board, Change, Row
@@ -52,7 +52,7 @@ class Live:
         for change in changes:
             if change.word in ("failed", WARNED) and self.live is not None:
                 style = "red" if change.word == "failed" else "yellow"
-                self.live.console.print(Text(terminal.cell(progress.sentence(change, event.at_ms)), style))
+                self.live.console.print(Text(terminal.cell(progress_text.sentence(change, event.at_ms)), style))
 
     def ended(self, page: WorkflowPage, lines: list[str]) -> None:
         self.pause()
@@ -81,9 +81,9 @@ class Live:
             if self.live is not None:
                 self.live.refresh()
             if turn % ASKS_EVERY == 0:
-                self.reasons = await progress.reasons(client, self.board)
-                self.steps = await progress.steps(client, self.board)
-                self.sweeps = await progress.sweeps(client, self.board)
+                self.reasons = await progress_text.reasons(client, self.board)
+                self.steps = await progress_text.steps(client, self.board)
+                self.sweeps = await progress_text.sweeps(client, self.board)
             turn += 1
             await anyio.sleep(REDRAW_SECONDS)
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
-from ffd.cli import refs, show
+from ffd.cli import refs
 from ffd.cli.session import DurationType, Session, Verb, pass_session
 from ffd.errors import Refusal
 from ffd.view import formatting, terminal
@@ -230,9 +230,9 @@ async def _first_fail(query: Query) -> Query:
     """The query for the replica that failed first. Refusal (not_found) when none did."""
     client, target = query.client, query.target
     if target.item >= 0:
-        cause = (await show.find_item(client, target)).cause
+        cause = (await refs.find_item(client, target)).cause
     elif target.task:
-        cause = (await show.find_task(client, target)).cause
+        cause = (await refs.find_task(client, target)).cause
     else:
         cause = (await client.get(target.workflow)).cause
     if cause is None or cause.rank < 0:

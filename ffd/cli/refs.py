@@ -1,6 +1,8 @@
-"""Argument types of the command line for what `ffd.view.refs` parses."""
+"""Parse REF arguments, and fetch the task or item that a REF names."""
 
 from __future__ import annotations
+
+from typing import TYPE_CHECKING
 
 import click
 
@@ -8,7 +10,11 @@ from ffd.errors import Refusal
 from ffd.view import refs
 from ffd.view.refs import Target, shown
 
-__all__ = ["TARGET", "WORKFLOW", "Target", "TargetType", "parse", "shown"]
+if TYPE_CHECKING:
+    from ffd.client.client import Client
+    from ffd.core.pages import ItemPage, TaskPage
+
+__all__ = ["TARGET", "WORKFLOW", "Target", "TargetType", "find_item", "find_task", "parse", "shown"]
 
 
 def parse(text: str) -> Target:
@@ -36,3 +42,22 @@ class TargetType(click.ParamType[Target]):
 
 WORKFLOW = TargetType(only_workflow=True)
 TARGET = TargetType()
+
+
+async def find_task(client: Client, target: Target) -> TaskPage:
+    """The page of one task; Refusal (not_found) names what tasks there are."""
+    near = []
+    async for page in client.all_tasks(target.workflow):
+        if page.name == target.task:
+            return page
+        near.append(page.name)
+    known = ", ".join(near[:10]) + (", ..." if len(near) > 10 else "")
+    raise Refusal(f"{target.workflow} has no task {target.task!r}", code="not_found", hint=f"it has: {known}")
+
+
+async def find_item(client: Client, target: Target) -> ItemPage:
+    """The page of one item; Refusal (not_found) when the fan-out has fewer."""
+    pages = await client.items(target.workflow, target.task, after=target.item - 1, limit=1, history=True)
+    if not pages or pages[0].item != target.item:
+        raise Refusal(f"{target.workflow}/{target.task} has no item {target.item}", code="not_found")
+    return pages[0]

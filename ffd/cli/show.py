@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ffd.cli import output, refs
+from ffd.cli import items, output, refs
 from ffd.cli.output import Column
 from ffd.cli.session import Session, Verb, pass_session, read_labels
 from ffd.errors import Refusal
@@ -64,25 +64,6 @@ def task_columns() -> list[Column]:
         Column("NEEDS", lambda page: ",".join(page.needs), wide=True),
         Column("WHY", formatting.why_task),
     ]
-
-
-async def find_task(client: Client, target: refs.Target) -> TaskPage:
-    """The page of one task; Refusal (not_found) names what tasks there are."""
-    near = []
-    async for page in client.all_tasks(target.workflow):
-        if page.name == target.task:
-            return page
-        near.append(page.name)
-    known = ", ".join(near[:10]) + (", ..." if len(near) > 10 else "")
-    raise Refusal(f"{target.workflow} has no task {target.task!r}", code="not_found", hint=f"it has: {known}")
-
-
-async def find_item(client: Client, target: refs.Target) -> ItemPage:
-    """The page of one item; Refusal (not_found) when the fan-out has fewer."""
-    pages = await client.items(target.workflow, target.task, after=target.item - 1, limit=1, history=True)
-    if not pages or pages[0].item != target.item:
-        raise Refusal(f"{target.workflow}/{target.task} has no item {target.item}", code="not_found")
-    return pages[0]
 
 
 async def waits(client: Client, pages: Iterable[WorkflowPage]) -> dict[int, str]:
@@ -160,14 +141,13 @@ def ls(
 @pass_session
 def get(session: Session, target: refs.Target, form: str) -> None:
     """Show one workflow, task (REF/task) or item (REF/task[item])."""
-    from ffd.cli import items
 
     async def work(client: Client) -> tuple[WorkflowPage | TaskPage | ItemPage, list[Column]]:
         if target.item >= 0:
-            item = await find_item(client, target)
+            item = await refs.find_item(client, target)
             return item, items.columns([item])
         if target.task:
-            return await find_task(client, target), task_columns()
+            return await refs.find_task(client, target), task_columns()
         page = await client.get(target.workflow)
         return page, workflow_columns(await waits(client, [page]) if form in ("table", "wide") else {})
 

@@ -433,7 +433,7 @@ def test_the_live_view_shows_what_matters(story: Story, monkeypatch: pytest.Monk
 
 
 def test_running_tasks_are_asked_how_far_they_are(story: Story) -> None:
-    from ffd.cli.progress import steps
+    from ffd.cli.progress_text import steps
     from ffd.view.workflow_tracker import Board
 
     network = story.network
@@ -449,7 +449,7 @@ def test_running_tasks_are_asked_how_far_they_are(story: Story) -> None:
 
 
 def test_a_sweep_shows_what_each_item_found(story: Story) -> None:
-    from ffd.cli.progress import sweeps
+    from ffd.cli.progress_text import sweeps
     from ffd.view.workflow_tracker import Board
 
     network = story.network
