@@ -1,5 +1,4 @@
-"""Every bound of the API, as one frozen struct, and the checks of what a request holds that both transports make. The
-daemon builds the struct from its settings; the names are the same.
+"""Check gRPC and HTTP requests against the limits in `ffd.limits`.
 
 Full means a refusal whose `field` is "limits.<name>", never an unbounded list and never silent loss. HTTP/2 flow
 control adds its own bound below these: at most 4 MiB under way per connection and direction.
@@ -9,41 +8,11 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
-
 from ffd.errors import Refusal
+from ffd.limits import PAGE_COUNT as PAGE_COUNT
+from ffd.limits import Limits
 
-PAGE_COUNT = 1_000  # entries that a client may ask for at once, though it gets them in several pages
-
-
-class ApiLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """Counts, bytes and milliseconds, as the names end. All are positive."""
-
-    message_bytes: int = 4 << 20  # one gRPC message, or an HTTP body that is not a document
-    document_bytes: int = 16 << 20  # one submitted document
-    params_bytes: int = 256 << 10  # all parameters of one workflow, as JSON
-    name_chars: int = 512  # a reference, a project, a key, a label or another short text
-    labels_count: int = 64  # labels of one submit
-    submits_count: int = 1_000  # documents of one SubmitBatch
-    page_count: int = PAGE_COUNT  # entries of one page of any list
-    reply_bytes: int = 3 << 20  # one page of workflows, tasks or items; a larger one is cut, and says so
-    connections_count: int = 2_000  # open connections of each listener; fewer if `ulimit -n` is low
-    connection_streams_count: int = 1_000  # calls and streams at once on one gRPC connection; more wait at the client
-    watchers_count: int = 1_000  # open watch and follow streams, gRPC and HTTP together
-    request_ms: int = 60_000  # a call that is not a stream and has no deadline of its own
-    heartbeat_ms: int = 15_000  # between signs of life of an idle HTTP event stream
-    compile_inline_bytes: int = 8 << 10  # a larger document is compiled in a thread
-    compile_thread_bytes: int = 512 << 10  # a larger document is compiled in a process of its own
-    compile_threads_count: int = 2  # documents compiled at once in threads, and as many in processes
-    compile_cache_bytes: int = 4 << 20  # compiled documents that are kept
-    log_read_bytes: int = 1 << 20  # one piece of a log that is asked for
-    log_chunk_bytes: int = 64 << 10  # one piece of a followed log; a longer line is given in pieces
-    log_buffer_count: int = 16  # pieces that wait for one reader of followed logs
-    log_streams_count: int = 256  # replicas that one reader follows at once; the others wait their turn
-    log_backlog_count: int = 200_000  # replicas that wait their turn
-    log_partial_ms: int = 1_000  # how long an unfinished line is held back
-    log_event_id_chars: int = 6_000  # position of an HTTP log stream; more replicas at once do not fit a header
-    metrics_count: int = 256  # metrics of one report of a task
+ApiLimits = Limits  # the API reads its limits directly from the daemon's `[limits]` table
 
 
 def over(name: str, what: str, limit: int, hint: str = "") -> Refusal:

@@ -26,7 +26,6 @@ import msgspec
 
 from ffd.api.authz import TokenMinter
 from ffd.api.engine import Engine
-from ffd.api.limits import ApiLimits
 from ffd.api.listen import Tls
 from ffd.api.server import ApiServer
 from ffd.core.model import AttemptId
@@ -368,7 +367,6 @@ def _listen(settings: Settings) -> tuple[str, ...]:
 
 def _api(settings: Settings, engine: Engine, tokens: TokenMinter, stop: Any) -> ApiServer:
     daemon = settings.daemon
-    names = set(ApiLimits.__struct_fields__) & set(settings.limits.__struct_fields__)
     return ApiServer(
         engine,
         auth=_auth(settings),
@@ -376,7 +374,7 @@ def _api(settings: Settings, engine: Engine, tokens: TokenMinter, stop: Any) -> 
         listen=_listen(settings),
         http=daemon.http,
         stop=stop,
-        limits=ApiLimits(**{name: getattr(settings.limits, name) for name in names}),
+        limits=settings.limits,
         tls=Tls(daemon.tls_cert, daemon.tls_key) if daemon.tls_cert or daemon.tls_key else None,
         remote_auth=bool(daemon.tokens_file),
         allowed_hosts=daemon.allowed_hosts,

@@ -58,10 +58,7 @@ def test_each_setting_is_read_by_somebody() -> None:
 def test_the_limits_are_those_of_the_core_and_of_the_api() -> None:
     limits = settings.Limits()
     assert isinstance(limits, CoreLimits)
-    api = ApiLimits()
-    assert {name: getattr(limits, name) for name in api.__struct_fields__} == {
-        name: getattr(api, name) for name in api.__struct_fields__
-    }
+    assert isinstance(limits, ApiLimits)
 
 
 def test_a_byte_order_mark_is_no_setting() -> None:
