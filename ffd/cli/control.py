@@ -188,6 +188,7 @@ async def until(client: Client, page: WorkflowPage, wanted: str) -> WorkflowPage
 
     Watches from the commit that the first page reflects, so that no change falls between the two."""
     while page.state != wanted and page.state not in ENDED:
+        # Use raw events so that `ffd wait` also works with daemons that predate public events.
         async for seen in client.watch(str(page.id), token=f"{page.number}.0"):
             if seen.gap or any(not event.task for event in seen.events):
                 page = await client.get(str(page.id))

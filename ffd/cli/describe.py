@@ -62,7 +62,7 @@ async def _last_events(client: Client, workflow: str) -> list[EventPage]:
     last: deque[EventPage] = deque(maxlen=EVENTS_SHOWN)
     token = "0.0"
     for _ in range(STORY_PAGES):
-        page = await client.story(workflow, token=token)
+        page = await client.story(workflow, token=token)  # raw events, because `-o json` prints that form
         if not page.events:
             return list(last)
         last.extend(event for event in page.events if event.kind not in INTERNAL)

@@ -14,7 +14,7 @@ from rich.live import Live as RichLive
 from rich.text import Text
 
 from ffd.cli import progress_text
-from ffd.core.pages import EventPage, PublicEvent, WorkflowPage
+from ffd.core.pages import PublicEvent, WorkflowPage
 from ffd.view import formatting, terminal
 from ffd.view.workflow_tracker import WARNED, Board, Change, Row
 
@@ -48,7 +48,7 @@ class Live:
         self.board = board
         self.resume()
 
-    def told(self, event: PublicEvent | EventPage, changes: list[Change]) -> None:
+    def told(self, event: PublicEvent, changes: list[Change]) -> None:
         for change in changes:
             if change.word in ("failed", WARNED) and self.live is not None:
                 style = "red" if change.word == "failed" else "yellow"

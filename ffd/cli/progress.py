@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 import time
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, cast
 
 import click
 
@@ -42,7 +42,7 @@ class View(Protocol):
 
     def begin(self, board: Board) -> None: ...
 
-    def told(self, event: PublicEvent | EventPage, changes: list[Change]) -> None: ...
+    def told(self, event: PublicEvent, changes: list[Change]) -> None: ...
 
     def ended(self, page: WorkflowPage, lines: list[str]) -> None:
         """`lines`: how it ended, for people (`ending`)."""
@@ -67,7 +67,7 @@ class Quiet:
     def begin(self, board: Board) -> None:
         self.board = board
 
-    def told(self, event: PublicEvent | EventPage, changes: list[Change]) -> None:
+    def told(self, event: PublicEvent, changes: list[Change]) -> None:
         pass
 
     def ended(self, page: WorkflowPage, lines: list[str]) -> None:
@@ -87,7 +87,7 @@ class Quiet:
 class Json(Quiet):
     """Each event as one JSON object per line on stdout; nothing else there."""
 
-    is_raw = True  # scripts know these
+    is_raw = True  # existing scripts parse the raw event form
 
     def told(self, event: PublicEvent | EventPage, changes: list[Change]) -> None:
         output.write(output.encode(event) + "\n")
@@ -98,7 +98,7 @@ class Plain(Quiet):
 
     told_count = 0
 
-    def told(self, event: PublicEvent | EventPage, changes: list[Change]) -> None:
+    def told(self, event: PublicEvent, changes: list[Change]) -> None:
         self.told_count += 1
         for change in changes:
             terminal.say(f"{_clock(event.at_ms)} {sentence(change, event.at_ms)}")
@@ -186,7 +186,10 @@ class Follower:
                     group.start_soon(interrupts.listen, client, self, group.cancel_scope)
                 async with anyio.create_task_group() as told:
                     told.start_soon(self._logs, client, self._printer)
-                    await self._events(client, self.board)
+                    if self.view.is_raw:
+                        await self._raw_events(client, cast(Json, self.view))
+                    else:
+                        await self._events(client, self.board)
                     told.cancel_scope.deadline = anyio.current_time() + LOGS_SECONDS
                 group.cancel_scope.cancel()
         except BaseExceptionGroup as errors:
@@ -219,21 +222,24 @@ class Follower:
         printer.end()
 
     async def _events(self, client: Client, board: Board) -> None:
-        """Every event exactly once. After a gap the stored story is read on from the last event that was told."""
-        ended = False
-        while not ended:
-            ended = True
-            watch = client.watch if self.view.is_raw else client.events
-            async for page in watch(self.ref, token=self.token):
-                if page.gap and self.view.is_raw:
-                    ended = False
+        """Apply each event to the board and pass it to the view, until the workflow ends."""
+        async for batch in client.events(self.ref, token=self.token):
+            for event in batch.events:
+                changes = board.apply(event)
+                commit, _, _ = event.id.partition(".")
+                if int(commit) > self.known:
+                    self.view.told(event, changes)
+            self.token = batch.token
+
+    async def _raw_events(self, client: Client, view: Json) -> None:
+        """Pass each raw event to the view of `--progress json`. After a gap, resume from the last event received."""
+        while True:
+            async for page in client.watch(self.ref, token=self.token):
+                if page.gap:
                     break
                 for event in page.events:
-                    changes = board.apply(event) if isinstance(event, PublicEvent) else []
-                    if _commit(event) > self.known:
-                        self.view.told(event, changes)
+                    if event.number > self.known:
+                        view.told(event, [])
                 self.token = page.token
-
-
-def _commit(event: PublicEvent | EventPage) -> int:
-    return event.number if isinstance(event, EventPage) else int(event.id.partition(".")[0])
+            else:
+                return
