@@ -69,11 +69,13 @@ class Cursor:
         cursor = cls()
         for entry in filter(None, text.split(";")):
             if match := _WHOLE.fullmatch(entry):
-                for item in _items(match[3], MAX_ITEMS - len(cursor._whole)):
-                    cursor._whole[(match[1], item)] = int(match[2])
+                task, number, spans = match.groups()
+                for item in _items(spans, MAX_ITEMS - len(cursor._whole)):
+                    cursor._whole[(task, item)] = int(number)
             elif match := _OPEN.fullmatch(entry):
-                attempt = AttemptId(0, match[1], int(match[2]), int(match[3]))
-                cursor.advance(attempt, int(match[4]), int(match[5]))
+                task, index, number, rank, offset = match.groups()
+                attempt = AttemptId(0, task, int(index), int(number))
+                cursor.advance(attempt, int(rank), int(offset))
             else:
                 raise _refusal()
         cursor._whole_text = None

@@ -17,6 +17,7 @@ from typing import Any
 import anyio.to_thread
 
 REMOTE = "remote"
+_UID_COLUMN = 7
 _ESTABLISHED = "01"  # in other states the kernel reports uid 0
 _UCRED = struct.Struct("iII")  # pid, uid, gid
 _TABLES = {4: Path("/proc/net/tcp"), 6: Path("/proc/net/tcp6")}
@@ -44,7 +45,7 @@ async def _loopback_peer(theirs: tuple[Any, ...], ours: tuple[Any, ...]) -> str:
     ip = ipaddress.ip_address(str(theirs[0]).partition("%")[0])
     if not ip.is_loopback:
         return REMOTE
-    ends = [(str(theirs[0]).partition("%")[0], theirs[1]), (str(ours[0]).partition("%")[0], ours[1])]
+    ends = [(str(host).partition("%")[0], port) for host, port, *_ in (theirs, ours)]
     tables = {_TABLES[ip.version]: ends}
     if ip.version == 4:  # many clients (Java, gRPC's own) reach 127.0.0.1 through an IPv6 socket
         tables[_TABLES[6]] = [(f"::ffff:{host}", port) for host, port in ends]
@@ -61,7 +62,7 @@ def _find_uid(tables: dict[Path, list[tuple[str, int]]]) -> int | None:
                 for row in rows:
                     columns = row.split(maxsplit=8)
                     if columns[1:4] == wanted:
-                        return int(columns[7])
+                        return int(columns[_UID_COLUMN])
         except OSError:
             continue  # another kernel, or one without IPv6
     return None

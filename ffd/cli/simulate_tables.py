@@ -6,7 +6,7 @@ Never here: figures (`ffd.simulate.result`).
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ffd.cli import output
 from ffd.cli.output import Column
@@ -17,6 +17,11 @@ if TYPE_CHECKING:
 
 STARTS_SHOWN_COUNT = 20
 ALL = ""  # the name of the total
+
+
+class _Row(NamedTuple):
+    policy: str
+    stats: Share | SizeWaits
 
 
 def show(results: list[Result], form: str, *, with_starts: bool) -> None:
@@ -33,10 +38,10 @@ def show(results: list[Result], form: str, *, with_starts: bool) -> None:
         f"simulated {length}{'; ' if len(there) > 1 else ' on '}{', '.join(rooms if len(there) > 1 else there)}\n\n"
     )
     names = [*sorted({share.tenant for result in results for share in result.tenants}), ALL]
-    shares = [(result.label, share) for name in names for result in results for share in _shares(result, name)]
+    shares = [_Row(result.label, share) for name in names for result in results for share in _shares(result, name)]
     output.write(output.table(shares, _columns(first.unit, many)))
     least = sorted({size.least for result in results for size in result.sizes})
-    sizes = [(result.label, size) for low in least for result in results for size in _sizes(result, low)]
+    sizes = [_Row(result.label, size) for low in least for result in results for size in _sizes(result, low)]
     if sizes:
         output.write("\n" + output.table(sizes, _size_columns(first.unit, many)))
     if with_starts:
@@ -77,19 +82,19 @@ def _seconds(value: float) -> str:
 
 
 def _columns(unit: str, many: bool) -> list[Column]:
-    policy = [Column("POLICY", lambda row: row[0])] if many else []
+    policy = [Column("POLICY", lambda row: row.policy)] if many else []
     return [
-        Column("PROJECT", lambda row: row[1].tenant or "(all)"),
+        Column("PROJECT", lambda row: row.stats.tenant or "(all)"),
         *policy,
-        Column("GANGS", lambda row: str(row[1].gangs), right=True),
-        Column("STARTED", lambda row: str(row[1].started), right=True),
-        Column("FAILED", lambda row: str(row[1].failed), right=True),
-        Column("WAITING", lambda row: str(row[1].waiting), right=True),
+        Column("GANGS", lambda row: str(row.stats.gangs), right=True),
+        Column("STARTED", lambda row: str(row.stats.started), right=True),
+        Column("FAILED", lambda row: str(row.stats.failed), right=True),
+        Column("WAITING", lambda row: str(row.stats.waiting), right=True),
         *_wait_columns("mean", "p50", "p99", "max"),
-        Column(f"{unit.upper()}-HOURS", lambda row: f"{row[1].used_hours:,.1f}", right=True),
-        Column("USED", lambda row: f"{100 * row[1].utilisation:.1f}%", right=True),
-        Column("PREEMPTED", lambda row: str(row[1].preemptions), right=True),
-        Column("LOST HOURS", lambda row: f"{row[1].lost_hours:,.1f}", right=True),
+        Column(f"{unit.upper()}-HOURS", lambda row: f"{row.stats.used_hours:,.1f}", right=True),
+        Column("USED", lambda row: f"{100 * row.stats.utilisation:.1f}%", right=True),
+        Column("PREEMPTED", lambda row: str(row.stats.preemptions), right=True),
+        Column("LOST HOURS", lambda row: f"{row.stats.lost_hours:,.1f}", right=True),
     ]
 
 
@@ -97,20 +102,20 @@ def _wait_columns(*names: str) -> list[Column]:
     """They are those of settled gangs: where there is none, no wait is told, not one of nothing."""
 
     def told(name: str) -> Callable[[Any], str]:
-        return lambda row: _seconds(getattr(row[1].wait, f"{name}_s")) if row[1].wait.count else ""
+        return lambda row: _seconds(getattr(row.stats.wait, f"{name}_s")) if row.stats.wait.count else ""
 
     return [Column("MEAN WAIT" if name == "mean" else name.upper(), told(name), right=True) for name in names]
 
 
 def _size_columns(unit: str, many: bool) -> list[Column]:
     def span(row: Any) -> str:
-        least, most = row[1].least, row[1].most
+        least, most = row.stats.least, row.stats.most
         return f"{least}" if least == most else f"{least}-{most}" if most else f"{least}+"
 
-    policy = [Column("POLICY", lambda row: row[0])] if many else []
+    policy = [Column("POLICY", lambda row: row.policy)] if many else []
     return [
         Column(f"GANG {unit.upper()}S", span),
         *policy,
-        Column("SETTLED", lambda row: str(row[1].wait.count), right=True),
+        Column("SETTLED", lambda row: str(row.stats.wait.count), right=True),
         *_wait_columns("mean", "p50", "p90", "p99", "max"),
     ]

@@ -431,7 +431,8 @@ class DaemonEngine:
         found = reign.state.current(attempt)
         if found is None:
             raise _superseded(attempt)
-        saved = found[2].checkpoint
+        _, _, item, _ = found
+        saved = item.checkpoint
         await reign.commits.settled()
         return reign.ephemeral.agree(attempt, restart, saved) if restart else saved
 
@@ -444,7 +445,10 @@ class DaemonEngine:
         reign = self.lead()
         reign.ephemeral.alive(attempt, self._parts.clock.wall_ms())
         found = reign.state.current(attempt)
-        cause = found[3].stop_cause if found else None
+        if found is None:
+            return ""
+        _, _, _, running = found
+        cause = running.stop_cause
         if cause is None:
             return ""
         await reign.commits.settled()
@@ -456,10 +460,11 @@ class DaemonEngine:
         found = reign.state.current(attempt)
         if found is None:
             raise _superseded(attempt)
-        replicas = len(found[3].places)
+        _, _, _, running = found
+        replicas = len(running.places)
         if not 0 <= rank < replicas:
             raise Refusal(f"rank {rank} of {replicas} replicas", field="rank")
-        barrier, is_new = reign.ephemeral.arrive(attempt, rank, name, replicas, found[3].exited)
+        barrier, is_new = reign.ephemeral.arrive(attempt, rank, name, replicas, running.exited)
         if is_new:  # ranks that wait arrive again and again: that is no sign of life
             reign.ephemeral.alive(attempt, self._parts.clock.wall_ms())
         return await barrier.passed()

@@ -194,7 +194,8 @@ class Publisher:
         by_workflow: dict[int, list[Numbered]] = {}
         if any(scope != EVERYTHING for scope in self._subscriptions):
             for numbered in everything:
-                by_workflow.setdefault(ev.subject_of(numbered[1]).workflow, []).append(numbered)
+                _, event = numbered
+                by_workflow.setdefault(ev.subject_of(event).workflow, []).append(numbered)
         for scope, subscriptions in self._subscriptions.items():
             events = everything if scope == EVERYTHING else self._within(scope, by_workflow)
             if events:
@@ -382,7 +383,8 @@ def ended_after(commit: Commit, workflow: int, is_over: bool) -> bool:
 
 
 def token_of(position: Position) -> str:
-    return f"{position[0]}.{position[1]}"
+    commit, index = position
+    return f"{commit}.{index}"
 
 
 def position_of(token: str) -> Position | None:

@@ -11,6 +11,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
 from heapq import heapify, heappop, heappush
+from typing import Final
 
 import msgspec
 
@@ -22,6 +23,8 @@ from ffd.daemon.inbox import Inbox
 
 CLOCK_JUMP_MS = 1_000  # the wall clock moved against the monotonic one by more than this: a jump
 LEAST_CLEARED_COUNT = 1_000  # in the heap before a clean-up is worth it
+_DUE_MS: Final = 0  # indexes into a heap entry: (due_ms, sequence, setting)
+_SETTING: Final = 2
 
 LastSign = Callable[[AttemptId], Awaitable[int]]
 
@@ -63,12 +66,12 @@ class Timers:
         self._count += 1
         self._sequence += 1
         due_ms = now_ms + max(0, effect.at_ms - wall_ms)
-        is_first = not self._heap or due_ms < self._heap[0][0]
+        is_first = not self._heap or due_ms < self._heap[0][_DUE_MS]
         heappush(self._heap, (due_ms, self._sequence, setting))
         if is_first:
             self._woken.set()
         elif len(self._heap) > 2 * self._count + LEAST_CLEARED_COUNT:
-            self._heap = [entry for entry in self._heap if entry[2].is_set]
+            self._heap = [entry for entry in self._heap if entry[_SETTING].is_set]
             heapify(self._heap)
 
     def clear(self, effect: ClearTimers) -> None:
@@ -109,13 +112,13 @@ class Timers:
             await self._inbox.report(self._due())
 
     def _alarm(self) -> Alarm | None:
-        return self._clock.call_at(self._heap[0][0], self._woken.set) if self._heap else None
+        return self._clock.call_at(self._heap[0][_DUE_MS], self._woken.set) if self._heap else None
 
     def _due(self) -> list[TimerFired]:
         """Take what came due out of the heap. Idle timers wait for their signs of life elsewhere."""
         now_ms, fired = self._clock.monotonic_ms(), []
-        while self._heap and (self._heap[0][0] <= now_ms or not self._heap[0][2].is_set):
-            setting = heappop(self._heap)[2]
+        while self._heap and (self._heap[0][_DUE_MS] <= now_ms or not self._heap[0][_SETTING].is_set):
+            setting = heappop(self._heap)[_SETTING]
             if not setting.is_set:
                 continue
             self._drop(setting)

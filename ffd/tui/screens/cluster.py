@@ -104,7 +104,7 @@ class Node(Report):
             ("Labels", formatting.pairs(node.labels)),
             ("Taints", ",".join(node.taints)),
         ]
-        return [*facts([fact for fact in said if fact[1]]), *self._holds(found.holds, now_ms)]
+        return [*facts([(label, value) for label, value in said if value]), *self._holds(found.holds, now_ms)]
 
     def _holds(self, holds: Sequence[HoldPage], now_ms: int) -> Iterator[Text]:
         if holds:
@@ -225,4 +225,4 @@ class Daemon(Report):
             ("Degraded", page.degraded),
             ("Answers in", f"{self.feed.answer_ms} ms"),
         ]
-        return list(facts([fact for fact in said if fact[1]]))
+        return list(facts([(label, value) for label, value in said if value]))
