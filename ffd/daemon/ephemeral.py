@@ -64,15 +64,14 @@ class Barrier:
 class AttemptLiveness:
     """Of one attempt."""
 
-    __slots__ = ("active_at_ms", "barriers", "exit_codes", "progress", "restart", "resume_from")
+    __slots__ = ("active_at_ms", "barriers", "exit_codes", "progress", "resumed")
 
     def __init__(self) -> None:
         self.active_at_ms = 0
         self.progress: dict[int, dict[str, Any]] = {}  # by rank, the latest
         self.barriers: dict[str, Barrier] = {}
         self.exit_codes: dict[int, int] = {}  # by rank, of those that have ended
-        self.restart = 0  # the highest restart count that a process has reported
-        self.resume_from: dict[str, Any] | None = None  # the checkpoint that all processes of that restart load
+        self.resumed: tuple[int, dict[str, Any] | None] = (0, None)  # the latest restart and its checkpoint
 
 
 class Ephemeral:
@@ -144,9 +143,11 @@ class Ephemeral:
         """From what the processes of this restart resume: from what was `saved` when the first of them asked. The
         quickest may have saved again when the slowest asks."""
         signs = self._of(attempt)
-        if restart > signs.restart:
-            signs.restart, signs.resume_from = restart, saved
-        return signs.resume_from
+        latest, checkpoint = signs.resumed
+        if restart > latest:
+            signs.resumed = (restart, saved)
+            return saved
+        return checkpoint
 
     def settle(self, attempt: AttemptId) -> None:
         """The attempt is over."""
