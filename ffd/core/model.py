@@ -43,6 +43,11 @@ RUNTIME_CAUSES: frozenset[str] = frozenset({"error", "oom", "timeout"}) | INFRAS
 DOOMED_CAUSES: frozenset[str] = frozenset({"cancelled", "fail-fast", "workflow-timeout"})
 TERMINAL: frozenset[str] = frozenset({"succeeded", "failed", "skipped", "cancelled"})
 HOLDS_RESERVATION: frozenset[str] = frozenset({"admitted", "launching", "running", "stopping"})
+# An open task is displayed with the first of these states that any of its items has. "running" precedes "stopping"
+# because a fan-out keeps making progress when one of its items is preempted or times out.
+STATE_PRECEDENCE: tuple[ItemState, ...] = (
+    "running", "stopping", "launching", "admitted", "ended", "backoff", "ready", "failed", "cancelled", "succeeded",
+)  # fmt: skip
 
 
 class AttemptId(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True, cache_hash=True):

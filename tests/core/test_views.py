@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 
@@ -10,7 +10,7 @@ from ffd.core import events as ev
 from ffd.core.commands import Cancel, Suspend
 from ffd.core.commands import Retry as RetryWorkflow
 from ffd.core.event_text import WORDS, cause_text
-from ffd.core.model import AttemptId
+from ffd.core.model import STATE_PRECEDENCE, AttemptId, Cause, ItemState
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Gang, Retry, Timeouts
 from ffd.core.state.apply import State
@@ -67,6 +67,20 @@ def test_a_task_in_one_page(busy: Cluster) -> None:
     assert pages["queued"].replicas == 2 and pages["queued"].reason == "waits for room: 2 x (1 slot)"
     assert pages["later"].reason == "waits for runs" and pages["later"].needs == ("runs", "ended")
     assert pages["notify"].finally_ and pages["notify"].reason == "runs after everything else"
+
+
+def test_state_precedence_lists_every_item_state_once() -> None:
+    assert sorted(STATE_PRECEDENCE) == sorted(get_args(ItemState))
+
+
+def test_fanout_is_shown_as_running_while_one_item_stops() -> None:
+    cluster = Cluster(nodes(), {"a": Behaviour(run_ms=60_000)})
+    cluster.send(submit(spec(task("a", foreach=("x", "y")))))
+    cluster.run(1_000)
+    for item, expected in enumerate(("running", "stopping")):
+        cluster.state.apply(ev.AttemptStopping(AttemptId(1, "a", item, 1), Cause("preempted"), grace_ms=1_000), 1_000)
+        (page,) = workflows.task_pages(cluster.state, 1)
+        assert (page.state, page.counts["stopping"]) == (expected, item + 1)
 
 
 def test_how_long_it_took_is_known_after_its_end() -> None:

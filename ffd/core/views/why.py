@@ -14,14 +14,14 @@ from msgspec.structs import replace
 from ffd.core.event_text import any_of
 from ffd.core.explain.checks import Found, examine
 from ffd.core.explain.what_if import MADE_UP, helpful, parse_changes, try_changes
-from ffd.core.model import TERMINAL, Cause, Item, Workflow
+from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Cause, Item, Workflow
 from ffd.core.pages import Check, Explain, HolderPage, WaitPage, WhatIfPage
 from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.pending_item import Subject, Visibility, in_text, label, subject_of
 from ffd.core.spec import Need
 from ffd.core.state.apply import State
 from ffd.core.text import counted, some
-from ffd.core.views.workflows import TELLING, nodes_of, task_word, waits_for
+from ffd.core.views.workflows import nodes_of, task_word, waits_for
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.errors import Refusal
 
@@ -202,7 +202,7 @@ def _need_check(need: Need, parent: LiveTask) -> Check:
 
 def _telling_item(task: LiveTask) -> int:
     """What waits comes first: that is what is asked about."""
-    for word in ("ready", "backoff", "failed", *TELLING):
+    for word in ("ready", "backoff", "failed", *STATE_PRECEDENCE):
         for number, item in enumerate(task.items):
             if item.state == word:
                 return number

@@ -15,7 +15,7 @@ import msgspec
 from ffd.core import events as ev
 from ffd.core.event_text import any_of, event_text, warning_text
 from ffd.core.handlers.preconditions import no_task as no_task  # where others know it
-from ffd.core.model import TERMINAL, Approval, AttemptId, Item, Summary, Workflow
+from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Approval, AttemptId, Item, Summary, Workflow
 from ffd.core.pages import (
     RETRY_TASKS_COUNT,
     ApprovalPage,
@@ -34,9 +34,6 @@ from ffd.core.workflow.fanout import binding
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.retry_plan import not_ended, plan_retry
 from ffd.core.workflow.spec_diff import diff_spec
-
-# The most telling state of a fan-out, first match wins.
-TELLING = ("stopping", "running", "launching", "admitted", "backoff", "ready", "failed", "cancelled", "succeeded")
 
 
 def workflow_page(state: State, workflow: int, number: int = 0) -> WorkflowPage:
@@ -90,7 +87,7 @@ def live_workflow_pages(
 
 def task_word(task: LiveTask, counts: dict[str, int]) -> str:
     """Its state in one word: while it is open, the most telling one among its items."""
-    return task.row.state if task.row.state != "open" else next(state for state in TELLING if state in counts)
+    return task.row.state if task.row.state != "open" else next(state for state in STATE_PRECEDENCE if state in counts)
 
 
 def task_pages(state: State, workflow: int, after: str = "", limit: int = 1000) -> list[TaskPage]:
