@@ -292,7 +292,7 @@ BUGS = [
     Bug(
         "the finder does not know which nodes are closed",
         "test_a_closed_node_takes_no_work",
-        "core/scheduler/fit_index.py",
+        "core/scheduler/capacity_arrays.py",
         "        room[self.closed[at]] = 0\n",
         "",
         core("health"),

@@ -43,7 +43,7 @@ BUGS = [
     Bug(
         "a node takes what comes although it is closed",
         "test_vectors_that_follow",
-        "core/scheduler/fit_index.py",
+        "core/scheduler/capacity_arrays.py",
         "        room[self.closed[at]] = 0\n",
         "",
         f"{FINDER}::test_vectors_that_follow_equal_vectors_made_anew_and_the_plain_reading",

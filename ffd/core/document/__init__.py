@@ -11,8 +11,8 @@ Reading text (YAML, JSON) is not done here: see `ffd/source`. Nothing here does 
 """
 
 from ffd.core.document.cache import files_named, makes_files, tasks_with_files
-from ffd.core.document.compile import Compiled, compile_document, compile_raw, refuse_count
-from ffd.core.document.diagnostics import Fault, Locate, Nowhere, Path, clean, render, show_path
+from ffd.core.document.compile import compile_document, compile_raw, refuse_count
+from ffd.core.document.diagnostics import Compiled, Fault, Locate, Nowhere, Path, clean, render, show_path
 from ffd.core.document.graph import render_graph
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.params import Given, resolve_params

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
 from msgspec import UNSET
 
 from ffd.core.document.cache import check_caches
 from ffd.core.document.cycles import check_cycles
 from ffd.core.document.decoding import read_as, read_document
 from ffd.core.document.defaults import with_defaults
-from ffd.core.document.diagnostics import Fault, Faults, Locate, Nowhere, Path, TooManyErrors, quote
+from ffd.core.document.diagnostics import Compiled, Fault, Faults, Locate, Nowhere, Path, TooManyErrors, quote
 from ffd.core.document.expressions import check_expressions
 from ffd.core.document.interpolation import TextReader
 from ffd.core.document.joins import check_joins
@@ -32,23 +31,13 @@ from ffd.core.document.scalars import (
     duration_ms,
 )
 from ffd.core.document.submit_time_fields import SubmitTimeEvaluator
-from ffd.core.document.subworkflow import Document, Library, Place, Subworkflow, UseReader
-from ffd.core.document.subworkflow_inlining import with_used
+from ffd.core.document.subworkflow import Document, Library, Place, UseReader
+from ffd.core.document.subworkflow_inlining import Subworkflow, with_used
 from ffd.core.document.tasks import TaskReader
 from ffd.core.document.volumes import read_volume
 from ffd.core.spec import RULES, Param, Spec, Task
 
 PROJECT_LEVELS = 8
-
-
-class Compiled(msgspec.Struct, frozen=True):
-    """`spec` is None exactly when there are faults. Faults and warnings are sorted by position. `by_params`: with other
-    params it may be another Spec."""
-
-    spec: Spec | None
-    faults: tuple[Fault, ...] = ()
-    warnings: tuple[Fault, ...] = ()
-    by_params: bool = False
 
 
 def compile_document(

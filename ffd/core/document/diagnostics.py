@@ -15,6 +15,7 @@ import msgspec
 
 from ffd.core.document.typography import is_in_curly_quotes
 from ffd.core.expr import render_string
+from ffd.core.spec import Spec
 
 Path = tuple[str | int, ...]
 _SHOWN_COLUMNS = 120
@@ -77,6 +78,16 @@ class Nowhere:
 
 class TooManyErrors(Exception):
     """So many faults that looking for more is pointless. Caught where the compilation started."""
+
+
+class Compiled(msgspec.Struct, frozen=True):
+    """`spec` is None exactly when there are faults. Faults and warnings are sorted by position. `by_params`: with other
+    params it may be another Spec."""
+
+    spec: Spec | None
+    faults: tuple[Fault, ...] = ()
+    warnings: tuple[Fault, ...] = ()
+    by_params: bool = False
 
 
 class Faults:

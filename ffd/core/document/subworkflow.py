@@ -13,23 +13,20 @@ import itertools
 import posixpath
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ffd.core.document.diagnostics import Fault, Faults, Locate, Path, quote, show_path
+from ffd.core.document.diagnostics import Compiled, Fault, Faults, Locate, Path, quote, show_path
 from ffd.core.document.interpolation import Site
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.params import Given, known_values, value_of
 from ffd.core.document.raw import RawTask
 from ffd.core.document.scalars import InvalidScalar
-from ffd.core.document.subworkflow_inlining import as_cel
+from ffd.core.document.subworkflow_inlining import Child, Subworkflow, as_cel
 from ffd.core.expr import ExprError, Scope, compile_expr, declared_type, evaluate, nearest, references, render_text
 from ffd.core.spec import JOINT, OutputType, Param, Spec, Task, Template
-
-if TYPE_CHECKING:
-    from ffd.core.document.compile import Compiled
 
 ENDINGS = (".yaml", ".yml", ".json")
 _FIELDS = (  # what a task with `use` may have; the last three are refused already
@@ -85,24 +82,6 @@ class Document(NamedTuple):
     text: Readable
     place: Place
     within: Path = ()
-
-
-class Child(NamedTuple):
-    """One use of a workflow. `prefix` begins the names of its tasks and params. `later`: params whose values tasks will
-    make, with the expressions that yield them."""
-
-    prefix: str
-    spec: Spec
-    values: Mapping[str, Any]
-    later: dict[str, str]
-
-
-class Subworkflow(NamedTuple):
-    """What a task with `use` stands for. `outputs`: name -> the tasks of the workflow that declare it."""
-
-    children: tuple[Child, ...]
-    outputs: Mapping[str, list[Task]]
-    is_fanout: bool
 
 
 class _NotYet(Exception):

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -27,11 +27,26 @@ from ffd.core.document.scalars import NAME
 from ffd.core.expr import LIMITS, ExprError, references, renamed
 from ffd.core.spec import Need, NeedOutcome, Param, Spec, Task, Template, Text
 
-if TYPE_CHECKING:
-    from ffd.core.document.subworkflow import Child, Subworkflow
-
 Rename = Callable[[str], str]
 _NAME = re.compile(r"[\w.]+")
+
+
+class Child(NamedTuple):
+    """One use of a workflow. `prefix` begins the names of its tasks and params. `later`: params whose values tasks will
+    make, with the expressions that yield them."""
+
+    prefix: str
+    spec: Spec
+    values: Mapping[str, Any]
+    later: dict[str, str]
+
+
+class Subworkflow(NamedTuple):
+    """What a task with `use` stands for. `outputs`: name -> the tasks of the workflow that declare it."""
+
+    children: tuple[Child, ...]
+    outputs: Mapping[str, list[Task]]
+    is_fanout: bool
 
 
 def with_used(spec: Spec, used: Mapping[str, Subworkflow], faults: Faults, limits: DocumentLimits) -> Spec:

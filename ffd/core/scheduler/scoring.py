@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 import numpy as np
 from numpy.typing import NDArray
@@ -21,11 +21,9 @@ from numpy.typing import NDArray
 from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.gpu_assignment import tightest_shared
 from ffd.core.cluster.node_capacity import NodeSpace
+from ffd.core.scheduler.capacity_arrays import CapacityArrays
 from ffd.core.scheduler.fragmentation import Fragments
 from ffd.core.spec import WHOLE_MILLIS, Resources
-
-if TYPE_CHECKING:
-    from ffd.core.scheduler.fit_index import CapacityArrays
 
 Ints = NDArray[np.int64]
 Floats = NDArray[np.float64]
