@@ -1,7 +1,11 @@
 """The Protocols a plugin implements: Store, Runtime, LogStore, Auth. Small on purpose.
 
-Each Protocol is what a plugin must have. Under "May also have" its docstring lists what it can add; `plugins.optional`
-says what holds for a plugin without it, so plugins that were written earlier go on working.
+These four list the required methods. Each optional feature is a separate Protocol, which a plugin implements by
+defining its members; no inheritance is needed. `plugins.optional` supplies the default for a missing feature, so a
+misspelled method is ignored at run time. To let a type checker catch that, declare what the plugin implements:
+
+    if TYPE_CHECKING:
+        _supports_demand: type[SupportsDemand] = MyRuntime
 
 A plugin has settings of its own when its package names a struct of them in the entry points of the group
 `ffd.settings`, under the name of the plugin: that is the name of its table, too. Its constructor gets them as
@@ -23,6 +27,57 @@ from ffd.core.events import AnyEvent
 from ffd.core.model import AttemptId, Listing, Node, Rows
 from ffd.core.reports import AnyReport
 from ffd.core.storage_format import FORMAT
+
+__all__ = [
+    "FORMAT",
+    "INCLUDED",
+    "TASK_AUDIENCE",
+    "AnyEvent",
+    "AnyReport",
+    "AttemptId",
+    "Auth",
+    "Batch",
+    "Capabilities",
+    "Chunk",
+    "CopiedStore",
+    "Credentials",
+    "DeclaresCapabilities",
+    "DeclaresDurability",
+    "DeclaresPersistentFiles",
+    "DeclaresSeparateLogs",
+    "DeclaresSharing",
+    "Finding",
+    "Found",
+    "Head",
+    "Launch",
+    "Lease",
+    "LeaseInfo",
+    "ListQuery",
+    "Listing",
+    "Loaded",
+    "LogStore",
+    "LogWriter",
+    "Node",
+    "Offer",
+    "Page",
+    "Permission",
+    "Principal",
+    "Reports",
+    "Rows",
+    "Runtime",
+    "Store",
+    "StoryEntry",
+    "SupportsChecks",
+    "SupportsDemand",
+    "SupportsIdentify",
+    "SupportsObstacles",
+    "SupportsProjectChecks",
+    "SupportsProjectStop",
+    "TellDemand",
+    "Verdict",
+    "Waiting",
+    "is_within",
+]
 
 # ---------------------------------------------------------------------------------------------------------- store
 
@@ -136,11 +191,7 @@ class Store(Protocol):
     disk is full: nothing was written and the same batch may be committed later, PluginError (operator must act).
     Cancelling a caller never interrupts a commit half-way: it completes or not, and `head()` tells.
 
-    May also have:
-        is_durable: bool = True    False: what it holds is gone with this process
-        is_shared: bool = False    True: daemons on other machines may lead on it, too
-        pages, has, fill           `ffd store copy` can read and write it (CopiedStore)
-        async checks(settings)     static, as a runtime's: what `ffd doctor` says of it"""
+    Optional features: CopiedStore, DeclaresDurability, DeclaresSharing, SupportsChecks, SupportsProjectChecks."""
 
     async def hold(self, owner: str, address: str, ttl_ms: int, now_ms: int, epoch: int = 0) -> Lease | LeaseInfo:
         """Take the lease if it is free, expired by `ttl_ms` after its last renewal *as this caller measured it*, or
@@ -251,7 +302,7 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
 
 TASK_AUDIENCE = "ffd.task"  # whom tokens of tasks are for
 Credentials = Callable[[], dict[str, str]]  # FFD_ADDRESS and FFD_TOKEN of the attempt; made when called
-TellDemand = Callable[[tuple[Waiting, ...]], Awaitable[None]]  # `Runtime.demand`
+TellDemand = Callable[[tuple[Waiting, ...]], Awaitable[None]]  # `SupportsDemand.demand`
 Reports = list[AnyReport]  # spelled here, because inside the class `list` is a method
 
 
@@ -270,25 +321,8 @@ class Runtime(Protocol):
     `launch` and `stop` are idempotent by (attempt, rank): launching what exists (or existed) starts nothing a second
     time but reports it again; stopping what is gone reports its exit again.
 
-    May also have:
-        capabilities(settings) -> Capabilities
-            Static: asked of the class, before anything is made. `settings`: of its own table, None when it has none.
-        async demand(waiting: tuple[Waiting, ...]) -> None
-            What waits for room now, all of it, first in line first; () = nothing. Called when that changed, at most
-            once a second, and once at the beginning. For clusters that grow, and for batch systems that are asked for
-            nodes. Unavailable: it is told again later.
-        async checks(settings) -> list[Finding]
-            Static, as `capabilities`: what `ffd doctor` says of whatever runs the tasks. It may take
-            `projects`, too: those that the daemon knows.
-        obstacles(workflow: int) -> dict[AttemptId, str]
-            What keeps attempts that were launched from starting, in words that go on `it cannot start yet:`.
-
-        async identify(token: str) -> AttemptId
-            Of a replica that calls the daemon with a token which the runtime gave it, instead of `FFD_TOKEN`: signed
-            claims whose `aud` is [TASK_AUDIENCE]. Refusal (unauthenticated): it is of no replica that it knows.
-
-    `stop` may take `project: str = ""`, too: whose attempt it is, for runtimes that keep tenants apart. "" = nobody
-    knows any more, and then there is no order that may still come.
+    Optional features: DeclaresCapabilities, DeclaresPersistentFiles, SupportsChecks, SupportsProjectChecks,
+    SupportsDemand, SupportsIdentify, SupportsObstacles, SupportsProjectStop.
 
     Its constructor may ask for `logs`, the log store that its capabilities name: to write what it collects.
 
@@ -355,8 +389,7 @@ class Chunk(msgspec.Struct, frozen=True):
 class LogStore(Protocol):
     """Reads what replicas wrote. Offsets count bytes from the replica's first, for ever (also past dropped ranges).
 
-    May also have:
-        is_apart: bool = False    True: other head nodes keep logs of their own; one that is not here may be there"""
+    Optional feature: DeclaresSeparateLogs."""
 
     async def read(self, attempt: AttemptId, rank: int, offset: int, limit_bytes: int) -> Chunk:
         """From `offset`; negative = that many bytes before the end. An unknown log reads as empty with eof."""
@@ -432,3 +465,110 @@ class Auth(Protocol):
     (unauthenticated)."""
 
     async def authenticate(self, token: str, peer: str) -> Principal: ...
+
+
+# ---------------------------------------------------------------------------------------------- optional features
+
+
+class DeclaresCapabilities(Protocol):
+    """A runtime whose capabilities differ from the defaults."""
+
+    @staticmethod
+    def capabilities(settings: Any, /) -> Capabilities:
+        """Return the capabilities before an instance exists. `settings` is the plugin's settings table, or None."""
+        ...
+
+
+class SupportsChecks(Protocol):
+    """A runtime or store that adds checks to `ffd doctor`."""
+
+    @staticmethod
+    async def checks(settings: Any, /) -> list[Finding]:
+        """Check the plugin's backend. `settings` is the plugin's settings table, or None."""
+        ...
+
+
+class SupportsProjectChecks(Protocol):
+    """A runtime or store whose `ffd doctor` checks depend on the projects."""
+
+    @staticmethod
+    async def checks(settings: Any, /, projects: tuple[str, ...] = ()) -> list[Finding]:
+        """Check the plugin's backend for the daemon's projects. `projects` is empty if no daemon is running."""
+        ...
+
+
+class SupportsDemand(Protocol):
+    """A runtime that can request more nodes, e.g. from an autoscaler or a batch system."""
+
+    async def demand(self, waiting: tuple[Waiting, ...], /) -> None:
+        """Receive all work that is waiting for capacity, in queue order.
+
+        The daemon calls this at startup and after each change, at most once a second. Raise Unavailable to be called
+        again later."""
+        ...
+
+
+class SupportsObstacles(Protocol):
+    """A runtime that can explain why a launched attempt has not started."""
+
+    def obstacles(self, workflow: int, /) -> dict[AttemptId, str]:
+        """Return a reason for each blocked attempt of the workflow. `ffd why` shows these reasons."""
+        ...
+
+
+class SupportsIdentify(Protocol):
+    """A runtime that gives replicas its own tokens in place of `FFD_TOKEN`."""
+
+    async def identify(self, token: str, /) -> AttemptId:
+        """Return the attempt that owns the token, which holds signed claims with `aud` set to [TASK_AUDIENCE].
+
+        Raise Refusal with the code `unauthenticated` if the token does not belong to a known replica."""
+        ...
+
+
+class SupportsProjectStop(Protocol):
+    """A runtime that isolates tenants, and therefore needs the project to find an attempt."""
+
+    async def stop(self, attempt: AttemptId, ranks: int, grace_ms: int, reason: str, project: str = "") -> None:
+        """Stop an attempt, like `Runtime.stop`.
+
+        `project` is empty if the daemon no longer knows the attempt. In that case no launch request can follow."""
+        ...
+
+
+class DeclaresPersistentFiles(Protocol):
+    """A runtime that may keep files by workflow ID outside the state directory."""
+
+    @property
+    def outlives_store(self) -> bool:
+        """True if the files outlive the store, so that a new store must not reuse workflow IDs. Default: False."""
+        ...
+
+
+class DeclaresDurability(Protocol):
+    """A store that may keep its data only in memory."""
+
+    @property
+    def is_durable(self) -> bool:
+        """False if the data is lost when this process exits. Default: True."""
+        ...
+
+
+class DeclaresSharing(Protocol):
+    """A store that several machines may use."""
+
+    @property
+    def is_shared(self) -> bool:
+        """True if a daemon on another machine can become the leader. Default: False.
+
+        Define this as a class attribute, because `ffd doctor` reads it without creating the store."""
+        ...
+
+
+class DeclaresSeparateLogs(Protocol):
+    """A log store that may hold only some of the cluster's logs."""
+
+    @property
+    def is_apart(self) -> bool:
+        """True if each head node keeps its own logs, so that a missing log may be on another node. Default: False."""
+        ...

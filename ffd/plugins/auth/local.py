@@ -10,6 +10,7 @@ import os
 import pwd
 import re
 from functools import cache
+from typing import TYPE_CHECKING
 
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal
@@ -48,3 +49,9 @@ def _user_name(uid: int) -> str:
         return pwd.getpwuid(uid).pw_name
     except KeyError:  # a container's user without an entry
         return f"uid-{uid}"
+
+
+if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
+    from ffd.plugins import ports
+
+    _auth: type[ports.Auth] = LocalAuth

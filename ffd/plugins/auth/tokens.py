@@ -24,7 +24,7 @@ import stat
 import tomllib
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -179,3 +179,9 @@ class TokenAuth:
                 groups=entry.groups,
             )
         return principals
+
+
+if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
+    from ffd.plugins import ports
+
+    _auth: type[ports.Auth] = TokenAuth

@@ -19,6 +19,7 @@ import re
 import shutil
 import stat
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import anyio.to_thread
 
@@ -198,3 +199,11 @@ def _dropped(path: str) -> tuple[int, int]:
     except FileNotFoundError:
         return 1 << 62, 1 << 62
     return int(start), int(end)
+
+
+if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
+    from ffd.plugins import ports
+
+    _log_store: type[ports.LogStore] = FileLogs
+    _log_writer: type[ports.LogWriter] = FileLogs
+    _declares_separate_logs: type[ports.DeclaresSeparateLogs] = FileLogs

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from typing import TYPE_CHECKING
 
 from ffd.core.model import AttemptId
 from ffd.plugins.ports import Chunk
@@ -54,3 +55,10 @@ class MemoryLogs:
     async def remove(self, workflow: int) -> None:
         for key in [key for key in self._logs if key[0].workflow == workflow]:
             del self._logs[key], self._times[key]
+
+
+if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
+    from ffd.plugins import ports
+
+    _log_store: type[ports.LogStore] = MemoryLogs
+    _log_writer: type[ports.LogWriter] = MemoryLogs

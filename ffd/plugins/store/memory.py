@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Collection, Sequence
 from operator import attrgetter
 from pathlib import Path
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from msgspec.structs import replace
 
@@ -290,3 +290,10 @@ def _matches(listing: Listing, query: ListQuery) -> bool:
         and query.by in ("", listing.by)
         and (not query.states or listing.state in query.states)
     )
+
+
+if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
+    from ffd.plugins import ports
+
+    _store: type[ports.Store] = MemoryStore
+    _declares_durability: type[ports.DeclaresDurability] = MemoryStore

@@ -19,7 +19,7 @@ import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from pathlib import Path
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
@@ -575,3 +575,15 @@ async def _until_done(call: Callable[[], Awaitable[None]]) -> None:
 
 def _now_ms() -> int:
     return time.time_ns() // 1_000_000
+
+
+if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
+    from ffd.plugins import ports
+
+    _runtime: type[ports.Runtime] = KubernetesRuntime
+    _declares_capabilities: type[ports.DeclaresCapabilities] = KubernetesRuntime
+    _declares_persistent_files: type[ports.DeclaresPersistentFiles] = KubernetesRuntime
+    _supports_identify: type[ports.SupportsIdentify] = KubernetesRuntime
+    _supports_obstacles: type[ports.SupportsObstacles] = KubernetesRuntime
+    _supports_project_checks: type[ports.SupportsProjectChecks] = KubernetesRuntime
+    _supports_project_stop: type[ports.SupportsProjectStop] = KubernetesRuntime

@@ -26,6 +26,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import anyio.lowlevel
 import anyio.to_thread
@@ -419,3 +420,10 @@ def _unavailable(error: OSError) -> Unavailable:
 
 def _now_ms() -> int:
     return time.time_ns() // 1_000_000
+
+
+if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
+    from ffd.plugins import ports
+
+    _runtime: type[ports.Runtime] = LocalRuntime
+    _declares_capabilities: type[ports.DeclaresCapabilities] = LocalRuntime

@@ -14,7 +14,7 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
@@ -288,3 +288,11 @@ class VirtualRuntime:
     async def close(self) -> None:
         if self._hear in self.cluster.listeners:
             self.cluster.listeners.remove(self._hear)
+
+
+if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
+    from ffd.plugins import ports
+
+    _runtime: type[ports.Runtime] = VirtualRuntime
+    _declares_capabilities: type[ports.DeclaresCapabilities] = VirtualRuntime
+    _supports_demand: type[ports.SupportsDemand] = VirtualRuntime

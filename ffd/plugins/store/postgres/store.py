@@ -29,6 +29,8 @@ try:
 except ImportError as error:
     raise ImportError("asyncpg is missing: pip install 'flowforge-daemon[postgres]'") from error
 
+from typing import TYPE_CHECKING
+
 from ffd.core.model import REMOVED, Listing, Rows
 from ffd.core.storage_format import FORMAT
 from ffd.errors import Fenced, PluginError, Unavailable, WrongSettings
@@ -516,3 +518,11 @@ def _audit(audit: Audit, page: list[Commit], entries: list[Entry]) -> None:
     by_number = {number: list(group) for number, group in groupby(entries, attrgetter("number"))}
     for commit in page:
         audit.commit(commit, by_number.get(commit.number, ()))
+
+
+if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
+    from ffd.plugins import ports
+
+    _copied_store: type[ports.CopiedStore] = PostgresStore
+    _declares_sharing: type[ports.DeclaresSharing] = PostgresStore
+    _supports_checks: type[ports.SupportsChecks] = PostgresStore

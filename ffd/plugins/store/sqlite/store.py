@@ -20,7 +20,7 @@ from contextlib import closing, suppress
 from itertools import groupby
 from operator import attrgetter
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 import aiosqlite
 import msgspec
@@ -319,3 +319,9 @@ def _audit_story(db: sqlite3.Connection, audit: Audit) -> None:
         first = page[-1].number + 1
     for row in db.execute(schema.ENTRIES, (first, schema.LAST_NUMBER)):
         audit.stray(Entry(*row))
+
+
+if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
+    from ffd.plugins import ports
+
+    _copied_store: type[ports.CopiedStore] = SqliteStore
