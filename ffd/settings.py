@@ -14,7 +14,6 @@ Units end the names. A `_ms` value may also be written as a text ("30s", "1h30m"
 
 from __future__ import annotations
 
-import difflib
 import tomllib
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
@@ -24,6 +23,7 @@ from ffd import extensions
 from ffd.core.cluster.node_health import FAILURES_COUNT
 from ffd.core.document.scalars import InvalidScalar, duration_ms, size_bytes
 from ffd.core.policy import Policy
+from ffd.core.text import did_you_mean
 from ffd.errors import Refusal, WrongSettings
 from ffd.limits import Limits as Limits
 
@@ -241,8 +241,8 @@ def _value(name: str, hint: Any, value: Any) -> Any:
 
 
 def _unknown(what: str, key: str, known: Any) -> str:
-    near = difflib.get_close_matches(key, list(known), n=1)
-    return f"unknown {what}" + (f"; did you mean {near[0]}?" if near else f"; known: {', '.join(known)}")
+    hint = did_you_mean(key, known) or f"known: {', '.join(known)}"
+    return f"unknown {what}; {hint}"
 
 
 def _shown(value: Any) -> str:

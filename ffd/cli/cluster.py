@@ -13,6 +13,7 @@ import click
 from ffd.cli import output
 from ffd.cli.output import Column
 from ffd.cli.session import KEY, DurationType, Session, Verb, pass_session, read_labels, shared_options
+from ffd.core.text import counted
 from ffd.view import formatting, terminal
 
 if TYPE_CHECKING:
@@ -214,7 +215,7 @@ def _preview(page: DrainPage) -> str:
         Column("ELSEWHERE", lambda stop: formatting.some(stop.elsewhere, 4) if stop.elsewhere else "waits"),
     ]
     count = len(page.stops)
-    head = f"a drain of {formatting.some(page.nodes, 4)} stops {count} attempt{'' if count == 1 else 's'}"
+    head = f"a drain of {formatting.some(page.nodes, 4)} stops {counted(count, 'attempt')}"
     if count:
         head += f" with {page.replica_count} replicas on {formatting.cpus(page.gpu_millis)} GPUs"
         head += f"; {terminal.duration(page.lost_gpu_ms)} of GPU time would be lost, {page.waiting_count} would wait"
@@ -257,7 +258,7 @@ def _largest(page: GpuPage) -> str:
     """`5 nodes x 8 GPUs`."""
     if not page.gang_replicas:
         return "none"
-    return f"{page.gang_replicas} node{'' if page.gang_replicas == 1 else 's'} x {page.gang_gpus_count} GPUs"
+    return f"{counted(page.gang_replicas, 'node')} x {page.gang_gpus_count} GPUs"
 
 
 @click.command(cls=Verb)

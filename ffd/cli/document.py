@@ -14,7 +14,8 @@ import click
 from ffd import __version__
 from ffd.cli import embedded, exit_codes, output
 from ffd.cli.session import Session, Verb, pass_session
-from ffd.cli.source import Source, counted, parse_params, read_source, rendered, say_faults
+from ffd.cli.source import Source, parse_params, read_source, rendered, say_faults
+from ffd.core.text import counted
 from ffd.errors import FfdError
 from ffd.view import terminal
 from ffd.view.document import readable, to_yaml

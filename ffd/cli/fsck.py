@@ -10,7 +10,7 @@ import click
 from ffd.cli import exit_codes, output
 from ffd.cli.daemon import settings_of
 from ffd.cli.session import Session, pass_session, run_async
-from ffd.cli.source import counted
+from ffd.core.text import counted
 from ffd.errors import Refusal
 from ffd.view import terminal
 

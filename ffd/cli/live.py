@@ -137,7 +137,7 @@ class Live:
         left = [need for need in row.page.needs if self.board.rows[need].word not in ("succeeded", "skipped")]
         if not left:
             return "runs at the end" if row.page.finally_ else ""
-        return f"waits for {', '.join(left[:3])}" + (f" and {len(left) - 3} more" if len(left) > 3 else "")
+        return f"waits for {formatting.some(left, 3)}"
 
 
 def bar(row: Row) -> str:

@@ -17,6 +17,7 @@ import click
 from ffd import __version__
 from ffd.cli import exit_codes
 from ffd.cli.session import Session, shared_options
+from ffd.core.text import did_you_mean
 from ffd.errors import FfdError, only_error
 from ffd.view import terminal
 
@@ -112,10 +113,8 @@ class Verbs(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         name = args[0]
         if name not in VERBS and not name.startswith("-") and not ctx.resilient_parsing:
-            import difflib
-
-            near = ELSEWHERE.get(name) or next(iter(difflib.get_close_matches(name, VERBS, n=1)), "")
-            ctx.fail(f'unknown command "{name}"' + (f"; did you mean {near}?" if near else ""))
+            hint = f"did you mean {ELSEWHERE[name]}?" if name in ELSEWHERE else did_you_mean(name, VERBS)
+            ctx.fail(f'unknown command "{name}"' + (f"; {hint}" if hint else ""))
         return super().resolve_command(ctx, args)
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

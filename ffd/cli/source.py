@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from ffd.cli import exit_codes
+from ffd.core import text as core_text
 from ffd.errors import Refusal
 from ffd.subworkflow_files import used_files
 from ffd.view import terminal
@@ -115,5 +116,5 @@ def rendered(source: Source, faults: Iterable[Fault]) -> list[str]:
 
 
 def counted(count: int, what: str) -> str:
-    """`1 fault`, `2 faults`."""
-    return f"{count} {what}" if count == 1 else f"{count} {what}s"
+    """Call `ffd.core.text.counted`. This wrapper preserves the released argument name `what`."""
+    return core_text.counted(count, what)

@@ -10,7 +10,6 @@ within the project that was asked for.
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Sequence
 from itertools import islice
@@ -18,6 +17,7 @@ from typing import NamedTuple
 
 from ffd.core.model import Listing
 from ffd.core.state.apply import State
+from ffd.core.text import did_you_mean
 from ffd.errors import Refusal
 from ffd.plugins.ports import ListQuery, Store, is_within
 
@@ -211,8 +211,7 @@ class Names:
     def _unknown(self, text: str, projects: tuple[str, ...]) -> Refusal:
         stem = text.partition("@")[0].rpartition(".")[0] or text
         names = [name for _, name in self._names(projects)]
-        near = difflib.get_close_matches(stem, list(dict.fromkeys(names[-NEAR_AMONG_COUNT:])), n=3)
-        hint = f"did you mean {' or '.join(near)}?" if near else "`ffd ls` lists them"
+        hint = did_you_mean(stem, dict.fromkeys(names[-NEAR_AMONG_COUNT:]), most=3) or "`ffd ls` lists them"
         return Refusal(f"there is no workflow {text[:200]!r}", code="not_found", field="ref", hint=hint)
 
 

@@ -25,6 +25,7 @@ from ffd.core.pages import (
     WorkflowPage,
 )
 from ffd.core.spec import JOINT
+from ffd.core.text import counted
 from ffd.view import refs, terminal
 
 ENDING = {"cancelled": "cancelling", "failed": "failing"}  # verdict -> what a workflow does until it has ended so
@@ -197,7 +198,7 @@ def ran(page: ItemPage, now_ms: int) -> str:
 def reused(page: TaskPage | ItemPage) -> str:
     """Whose earlier result it has: `etl.3/merge`, of a fan-out `etl.3/prepare[0] and 6 others`; "" = its own."""
     more = page.reused_count - 1 if isinstance(page, TaskPage) else 0
-    return page.reused_from + (f" and {more} other{'s' if more > 1 else ''}" if more > 0 else "")
+    return page.reused_from + (f" and {counted(more, 'other')}" if more > 0 else "")
 
 
 def approved(page: TaskPage) -> str:
@@ -317,7 +318,7 @@ def ranges(numbers: Sequence[int]) -> str:
 
 
 def some(names: Sequence[str], count: int) -> str:
-    """`n1, n2 and 7 more`."""
+    """List the first `count` names, e.g. `n1, n2 and 7 more`. Unlike `ffd.core.text.some`, keep duplicates."""
     more = f" and {len(names) - count} more" if len(names) > count else ""
     return ", ".join(names[:count]) + more
 
@@ -330,7 +331,7 @@ def retry(page: RetryPage) -> str:
     if not names:
         return f"{page.workflow}: no task runs again"
     count = page.again_count + page.kept_count
-    text = f"{page.workflow}: {page.again_count} of {count} task{'' if count == 1 else 's'} run again: {listed}"
+    text = f"{page.workflow}: {page.again_count} of {counted(count, 'task')} run again: {listed}"
     if not page.lost:
         return text
     return f"{text}; what {some(page.lost, SHOWN_COUNT)} had made is lost, because the document was changed"

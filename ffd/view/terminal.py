@@ -13,6 +13,8 @@ import time
 import unicodedata
 from typing import TextIO
 
+from ffd.core.text import short_duration
+
 # C0 (but for newline and tab), DEL, C1, marks that reorder or hide text, lone surrogates.
 _HIDDEN = (
     "\u00ad\u061c\u180e\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb\ud800-\udfff\U000e0000-\U000e007f"
@@ -132,17 +134,7 @@ def _accented(match: re.Match[str]) -> str:
     return f"\x1b[1;{ACCENTS[match[0].strip(' |')]}m{match[0]}\x1b[0m"
 
 
-def duration(ms: int) -> str:
-    """`850ms`, `12s`, `3m05s`, `2h07m`, `4d03h`: at most two units."""
-    if ms < 1_000:
-        return f"{max(ms, 0)}ms"
-    seconds = ms // 1_000
-    if seconds < 60:
-        return f"{seconds}s"
-    for big, small, big_unit, small_unit in ((60, 1, "m", "s"), (3_600, 60, "h", "m"), (86_400, 3_600, "d", "h")):
-        if seconds < big * (60 if big == 60 else 24) or big == 86_400:
-            return f"{seconds // big}{big_unit}{seconds % big // small:02d}{small_unit}"
-    raise AssertionError(seconds)
+duration = short_duration
 
 
 def size(count_bytes: int) -> str:

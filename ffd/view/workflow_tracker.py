@@ -12,8 +12,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ffd.core.event_text import any_of
-from ffd.core.model import TERMINAL, Cause
+from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Cause
 from ffd.core.pages import PublicEvent, TaskPage
+from ffd.core.text import counted
 from ffd.view.formatting import ENDING, stands_for
 
 ITEM_STATES = {
@@ -32,18 +33,6 @@ WORKFLOW_STATES = {
     "workflow.resumed": "running",
     "workflow.retried": "running",
 }
-TELLING = (
-    "running",
-    "stopping",
-    "launching",
-    "admitted",
-    "ended",
-    "backoff",
-    "ready",
-    "failed",
-    "cancelled",
-    "succeeded",
-)
 WARNED, ASKED = "has a warning:", "waits for the approval of"  # words of a Change
 STEPS = 10  # a fan-out is told in so many steps
 
@@ -94,7 +83,7 @@ class Row:
         if not self.origin or not self.fanout:
             return f"with the result of {self.origin}" if self.origin else ""
         more = self.reused_count - 1
-        return f"with results of {self.origin}" + (f" and {more} other{'s' if more > 1 else ''}" if more else "")
+        return f"with results of {self.origin}" + (f" and {counted(more, 'other')}" if more else "")
 
     def move(self, item: int, state: str) -> str:
         """One item is in `state` now; returns where it was."""
@@ -259,7 +248,7 @@ class Board:
 
     def _place(self, row: Row, at_ms: int = 0, word: str = "") -> None:
         """File the row under its most telling state; `word`: it has ended so."""
-        word = word or next((each for each in TELLING if each in row.counts), "waiting")
+        word = word or next((each for each in STATE_PRECEDENCE if each in row.counts), "waiting")
         if word != row.word or row.name not in self.by_word.get(word, {}):
             self.by_word[row.word].pop(row.name, None)
             self.by_word.setdefault(word, {})[row.name] = row

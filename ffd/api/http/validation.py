@@ -5,11 +5,11 @@ Used by the HTTP API. Never here: documents, whose faults have lines and columns
 
 from __future__ import annotations
 
-import difflib
 import re
 
 import msgspec
 
+from ffd.core.text import did_you_mean
 from ffd.errors import Refusal
 
 _NAMED = re.compile(r"Object (contains unknown|missing required) field `(.*)`")
@@ -29,8 +29,7 @@ def misfit(error: msgspec.ValidationError, kind: type[msgspec.Struct], part: str
         if match[1].startswith("missing"):
             return Refusal(f"the {part} lacks `{name}`", field=part)
         known = () if place else kind.__struct_fields__
-        near = difflib.get_close_matches(name, known, n=1)
-        hint = f"did you mean `{near[0]}`?" if near else f"known fields: {', '.join(known)}" if known else ""
+        hint = did_you_mean(name, known, template="`{}`") or (f"known fields: {', '.join(known)}" if known else "")
         return Refusal(f"unknown field `{name}` in the {part}", field=part, hint=hint)
     what = _TYPES.sub(lambda found: " or ".join(_WORDS.get(word, word) for word in found[1].split(" | ")), what)
     return Refusal(f"{place or f'the {part}'}: {what[:1].lower()}{what[1:]}", field=part)
