@@ -6,6 +6,8 @@ Imported by every package; imports nothing of ours.
 
 from __future__ import annotations
 
+__all__ = ["Fenced", "FfdError", "PluginError", "Refusal", "Unanswered", "Unavailable", "WrongSettings"]
+
 
 class FfdError(Exception):
     """Base of the errors below. `code` is a stable word, `message` one sentence, `hint` what to do about it."""

@@ -1,7 +1,6 @@
-"""What packages add to ffd through entry points: a name in a group leads to an object in some module.
+"""Discover plugins and their settings through package entry points.
 
-A source tree that was not installed works too: its pyproject.toml says the same. Called by `plugins.registry` (plugins)
-and `settings` (their tables). Never here: what any of it is for.
+In a source tree that is not installed, the entry points are read from pyproject.toml.
 """
 
 from __future__ import annotations
@@ -16,17 +15,17 @@ DISTRIBUTION = "flowforge-daemon"
 
 
 def places(group: str) -> dict[str, str]:
-    """Name -> "module:attribute". What is installed wins over the source tree."""
-    return {**_in_source_tree(group), **{point.name: point.value for point in entry_points(group=group)}}
+    """Return the entry points of `group` as {name: "module:attribute"}. Installed packages take precedence."""
+    return {**_source_tree_entry_points(group), **{point.name: point.value for point in entry_points(group=group)}}
 
 
 def load(place: str) -> Any:
-    """The object at "module:attribute". Raises ImportError or AttributeError."""
+    """Import and return the object at "module:attribute". Raises ImportError or AttributeError."""
     module, _, attribute = place.partition(":")
     return getattr(importlib.import_module(module), attribute)
 
 
-def _in_source_tree(group: str) -> dict[str, str]:
+def _source_tree_entry_points(group: str) -> dict[str, str]:
     path = Path(__file__).parents[1] / "pyproject.toml"
     try:
         project = tomllib.loads(path.read_text(encoding="utf-8")).get("project", {})
@@ -34,5 +33,5 @@ def _in_source_tree(group: str) -> dict[str, str]:
         return {}
     if project.get("name") != DISTRIBUTION:
         return {}
-    points: dict[str, str] = project.get("entry-points", {}).get(group, {})
-    return points
+    targets: dict[str, str] = project.get("entry-points", {}).get(group, {})
+    return targets

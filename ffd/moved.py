@@ -214,11 +214,47 @@ NOW_PACKAGES = {
 # Current module path -> {old name: current name}. "module:name" is a name that is now in another module.
 # "Class.member" is an old method or attribute; the class has its current name.
 RENAMED: dict[str, dict[str, str]] = {
+    "ffd.api.authz": {
+        "looks_like_task_token": "ffd.compat.removed:looks_like_task_token",
+    },
     "ffd.api.capability_warnings": {
         "lacking": "capability_warnings",
     },
+    "ffd.api.http.routes": {
+        "report_metrics": "ffd.api.http.task_routes:report_metrics",
+    },
     "ffd.api.protocol_sniffer": {
         "Newcomer": "ProtocolSniffer",
+    },
+    "ffd.api.submission": {
+        "NO_IMAGES": "ffd.compat.removed:NO_IMAGES",
+    },
+    "ffd.cli.control": {
+        "retry": "ffd.cli.retry:retry",
+    },
+    "ffd.cli.progress": {
+        "ITEMS_COUNT": "ffd.cli.progress_text:ITEMS_COUNT",
+        "ITEMS_SHOWN": "ffd.cli.progress_text:ITEMS_SHOWN",
+        "REASONS_COUNT": "ffd.cli.progress_text:REASONS_COUNT",
+        "STEPS_COUNT": "ffd.cli.progress_text:STEPS_COUNT",
+        "SWEEPS_COUNT": "ffd.cli.progress_text:SWEEPS_COUNT",
+        "say_cause": "ffd.compat.removed:say_cause",
+        "steps": "ffd.cli.progress_text:steps",
+        "sweeps": "ffd.cli.progress_text:sweeps",
+    },
+    "ffd.cli.show": {
+        "EVENT_FORMATS": "ffd.cli.events:FORMATS",
+        "event_line": "ffd.cli.events:event_line",
+        "events": "ffd.cli.events:events",
+        "find_item": "ffd.cli.refs:find_item",
+        "find_task": "ffd.cli.refs:find_task",
+        "is_of_cluster": "ffd.cli.events:is_of_cluster",
+        "item_columns": "ffd.compat.removed:item_columns",
+        "watch": "ffd.cli.events:watch",
+    },
+    "ffd.cli.tenants": {
+        "FIELDS": "ffd.core.quota.parsing:FIELDS",
+        "UNSET": "ffd.core.quota.parsing:UNBOUNDED",
     },
     "ffd.client.connection": {
         "Patience": "RetryBudget",
@@ -234,8 +270,15 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.core.document.cache": {
         "is_spoilt": "has_uncached_dependency",
     },
+    "ffd.core.document.compile": {
+        "Compiled": "ffd.core.document.diagnostics:Compiled",
+    },
     "ffd.core.document.diagnostics": {
         "Enough": "TooManyErrors",
+    },
+    "ffd.core.document.raw": {
+        "UNSUPPORTED_FIELDS": "ffd.compat.removed:UNSUPPORTED_FIELDS",
+        "UNSUPPORTED_TASK_FIELDS": "ffd.compat.removed:UNSUPPORTED_FIELDS",
     },
     "ffd.core.document.scalars": {
         "Wrong": "InvalidScalar",
@@ -244,17 +287,37 @@ RENAMED: dict[str, dict[str, str]] = {
         "Settler": "SubmitTimeEvaluator",
     },
     "ffd.core.document.subworkflow": {
-        "Used": "Subworkflow",
+        "Child": "ffd.core.document.subworkflow_inlining:Child",
+        "Subworkflow": "ffd.core.document.subworkflow_inlining:Subworkflow",
+        "Used": "ffd.core.document.subworkflow_inlining:Subworkflow",
+    },
+    "ffd.core.event_text": {
+        "duration_text": "ffd.core.text:duration_text",
+    },
+    "ffd.core.explain.admission_checks": {
+        "lane_text": "ffd.compat.removed:lane_text",
     },
     "ffd.core.handlers.completion": {
         "doom": "abort_workflow",
         "go_on": "resume_deferred_work",
+    },
+    "ffd.core.handlers.launch": {
+        "Texts": "ffd.core.cache.cache_key:Texts",
+        "watch_queue": "ffd.core.handlers.queue_timeouts:watch_opened",
+        "watch_queue_again": "ffd.core.handlers.queue_timeouts:watch_ready",
     },
     "ffd.core.handlers.queue_timeouts": {
         "judge_all": "recheck_feasibility",
     },
     "ffd.core.handlers.step_context": {
         "Work": "StepContext",
+    },
+    "ffd.core.handlers.tenants": {
+        "PATH": "ffd.compat.removed:TENANT_PATH",
+        "PATH_CHARACTERS": "ffd.compat.removed:TENANT_PATH_CHARACTERS",
+    },
+    "ffd.core.model": {
+        "CAUSE_KINDS": "ffd.compat.removed:CAUSE_KINDS",
     },
     "ffd.core.queue.deferred_work": {
         "Leaving": "DeferredFrees",
@@ -274,16 +337,19 @@ RENAMED: dict[str, dict[str, str]] = {
     },
     "ffd.core.scheduler.cycle": {
         "Beside": "BackfillPlacement",
+        "NOWHERE": "ffd.core.scheduler.backfill:NOWHERE",
     },
     "ffd.core.scheduler.feasibility": {
         "never_runs": "unschedulable_reason",
     },
     "ffd.core.scheduler.fit_index": {
-        "Mirror": "CapacityArrays",
+        "Mirror": "ffd.core.scheduler.capacity_arrays:CapacityArrays",
         "Rooms": "FitVectors",
     },
     "ffd.core.scheduler.pending_item": {
         "Sight": "Visibility",
+        "counted": "ffd.core.text:counted",
+        "some": "ffd.core.text:some",
     },
     "ffd.core.scheduler.preemption": {
         "Attempted": "SimulatedEviction",
@@ -308,6 +374,16 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.core.state.persistence": {
         "Recorded": "PersistentState",
     },
+    "ffd.core.views.workflows": {
+        "TELLING": "ffd.core.model:STATE_PRECEDENCE",
+        "task_counts": "ffd.compat.removed:task_counts",
+    },
+    "ffd.core.workflow.duration_estimates": {
+        "NOTHING": "ffd.compat.removed:NO_ESTIMATES",
+    },
+    "ffd.core.workflow.outputs": {
+        "typed_outputs": "ffd.compat.removed:typed_outputs",
+    },
     "ffd.core.workflow.retry_plan": {
         "Again": "RetryPlan",
         "what_runs_again": "plan_retry",
@@ -316,6 +392,10 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.core.workflow.spec_diff": {
         "Mended": "SpecDiff",
         "mend": "diff_spec",
+    },
+    "ffd.daemon.bootstrap": {
+        "CHECK_TTL_MS": "ffd.compat.removed:CHECK_TTL_MS",
+        "KEY_FILE": "ffd.daemon.token_keys:KEY_FILE",
     },
     "ffd.daemon.dependencies": {
         "Parts": "Dependencies",
@@ -332,8 +412,14 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.daemon.offline_lease": {
         "Alone": "OfflineLease",
     },
+    "ffd.daemon.publisher": {
+        "Subscription.close": "end",
+    },
     "ffd.daemon.telemetry": {
         "Hearsay": "LibraryLogHandler",
+    },
+    "ffd.plugins.runtime.exit_report": {
+        "exit_of": "ffd.plugins.runtime.local.records:exit_of",
     },
     "ffd.plugins.runtime.kubernetes.pod_status": {
         "Fate": "PodOutcome",
@@ -343,7 +429,13 @@ RENAMED: dict[str, dict[str, str]] = {
         "Hunter": "OrphanKiller",
     },
     "ffd.plugins.runtime.local.prepare": {
+        "CALL_MODULE": "ffd.compat.removed:CALL_MODULE",
         "Here": "HostContext",
+        "PACKAGE_HOME": "ffd.compat.removed:PACKAGE_HOME",
+        "TORCHRUN_GRACE_MS": "ffd.plugins.runtime.launch:TORCHRUN_GRACE_MS",
+    },
+    "ffd.plugins.runtime.local.processes": {
+        "punch_hole": "ffd.plugins.runtime.sparse_files:punch_hole",
     },
     "ffd.plugins.runtime.local.records": {
         "Sight": "RecordSnapshot",
@@ -358,15 +450,66 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.plugins.runtime.log_truncation": {
         "Keeper": "LogTruncator",
     },
+    "ffd.plugins.store.event_log": {
+        "REPLACED": "ffd.compat.removed:SELF_REPLACING_EVENTS",
+    },
     "ffd.plugins.store.postgres.high_water": {
         "Seen": "HighWaterTracker",
+    },
+    "ffd.plugins.store.sqlite.schema": {
+        "VERSION": "ffd.core.storage_format:FORMAT",
+    },
+    "ffd.plugins.store.sqlite.store": {
+        "NEWEST_PART": "ffd.plugins.file_io:NEWEST_PART",
+        "QUICK_S": "ffd.plugins.file_io:QUICK_S",
     },
     "ffd.plugins.tenant_policy": {
         "Asked": "RequestedResources",
     },
+    "ffd.simulate.live": {
+        "quota_of": "ffd.compat.removed:quota_of",
+    },
+    "ffd.simulate.trace": {
+        "ALIASES": "ffd.simulate.trace.native:ALIASES",
+        "COLUMNS": "ffd.simulate.trace.native:COLUMNS",
+        "Cell": "ffd.simulate.trace.cells:Cell",
+        "NAMES_COUNT": "ffd.simulate.trace.reader:NAMES_COUNT",
+        "PER_ROW": "ffd.simulate.trace.native:PER_ROW",
+        "PLACES": "ffd.simulate.trace.native:PLACES",
+        "WHOSE": "ffd.simulate.trace.native:WHOSE",
+        "WORDS": "ffd.compat.removed:TOPOLOGY_KEYWORDS",
+    },
     "ffd.source": {
         "Enough": "TooManyErrors",
     },
+    "ffd.view.workflow_tracker": {
+        "TELLING": "ffd.core.model:STATE_PRECEDENCE",
+    },
+}
+
+# Signatures that changed after release 2f07827: its module path -> {its name: adapter in `ffd.compat.old_calls`}.
+OLD_CALLS = {
+    "ffd.api.grpc_server": {"GrpcServer.__init__": "grpc_server"},
+    "ffd.api.route": {"Route.__new__": "route"},
+    "ffd.api.server": {"ApiServer.__init__": "api_server"},
+    "ffd.api.serving": {"Serving.__init__": "api_server"},
+    "ffd.api.submission": {"Submitter.__init__": "api_server"},
+    "ffd.api.traffic": {"Traffic.stream": "stream"},
+    "ffd.cli.embedded": {"settings_of": "embedded_settings"},
+    "ffd.cli.live": {"Live.ended": "workflow_ended"},
+    "ffd.cli.progress": {"Plain.ended": "workflow_ended", "Quiet.ended": "workflow_ended"},
+    "ffd.core.dag": {"Dag.handled": "is_failure_handled", "is_met": "is_met"},
+    "ffd.core.document.faults": {"Faults.written": "source_text"},
+    "ffd.core.forecast": {"Forecast.learn": "learn"},
+    "ffd.core.spec": {"share_parts": "share_parts"},
+    "ffd.daemon.publisher": {
+        "Publisher.story": "read_events",
+        "Publisher.watch": "read_events",
+        "Subscription.__init__": "subscription",
+    },
+    "ffd.daemon.watcher": {"Watcher.__init__": "watcher"},
+    "ffd.plugins.runtime.machine": {"gpus": "gpus"},
+    "ffd.plugins.store.memory": {"MemoryDatabase.remove": "remove_workflows"},
 }
 
 
@@ -374,4 +517,4 @@ def install() -> None:
     """Make the old names importable. Every package that has entries above calls this when it is imported."""
     from ffd.compat.importer import install_finder
 
-    install_finder(MOVED, NOW_PACKAGES, RENAMED)
+    install_finder(MOVED, NOW_PACKAGES, RENAMED, OLD_CALLS)

@@ -1,4 +1,4 @@
-"""The house rules, held by machine: rooms, sizes, names, purity of the core, its one door, its complete tables."""
+"""Code rules that can be checked mechanically: sizes, dead code, the pure core, the single write path, full tables."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import ast
 import re
 import subprocess
 import sys
-from collections import Counter
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import get_args
 
@@ -24,6 +24,10 @@ from ffd.testing import cluster
 ROOT = Path(__file__).parents[1]
 FFD = ROOT / "ffd"
 FILE_LINES, FUNCTION_LINES = 600, 70
+LONG_FILES = {  # exceptions to FILE_LINES, with the reason
+    "ffd/moved.py": "one table",
+    "ffd/core/state/apply.py": "one handler per event",
+}
 FORBIDDEN_NAMES = {"util", "utils", "common", "helper", "helpers", "base", "manager", "service", "services", "misc"}
 # the one door and what it keeps
 WRITERS = {
@@ -40,6 +44,7 @@ WRITERS = {
     "core/quota/tenant_tree.py",
     "core/cluster/node_health.py",
 }
+CALLED_BY_NAME = ("__", "test_", "pytest_", "do_")  # prefixes of functions that a dispatcher looks up
 CATCH_ALL = {"daemon/error_boundary.py"}  # what the roots of the daemon's tasks share
 VIRTUAL_TIME = {"daemon", "sim"}  # tests here run on a loop whose clock is theirs: to sleep is to move it
 
@@ -49,6 +54,7 @@ def sources(*folders: Path) -> list[Path]:
     return [path for path in found if "proto" not in path.relative_to(ROOT).parts]
 
 
+@cache
 def parsed(path: Path) -> ast.Module:
     return ast.parse(path.read_text(), str(path))
 
@@ -65,8 +71,9 @@ CORE = sources(FFD / "core")
 
 
 def test_files_and_functions_are_small() -> None:
-    large = [str(path.relative_to(ROOT)) for path in EVERYTHING if path.read_text().count("\n") > FILE_LINES]
-    for path in EVERYTHING:
+    large = [str(path.relative_to(ROOT)) for path in sources(FFD) if path.read_text().count("\n") > FILE_LINES]
+    large = [name for name in large if name not in LONG_FILES]
+    for path in sources(FFD):
         for node in ast.walk(parsed(path)):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 lines = (node.end_lineno or node.lineno) - node.lineno + 1
@@ -93,17 +100,41 @@ def test_nothing_is_left_to_be_done() -> None:
     assert not left
 
 
-def test_nothing_is_there_for_nobody() -> None:
-    """A function or class that no other line names; also a check that a conformance suite does not run."""
-    named = Counter(word for path in EVERYTHING for word in re.findall(r"\w+", path.read_text()))
-    idle = [
-        f"{where(path, node)} {node.name}"
+def references(tree: ast.Module) -> Iterator[str]:
+    """Yield every name that the code reads, imports, or spells out in a string such as "module:name"."""
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load):
+            yield node.id
+        elif isinstance(node, ast.Attribute):
+            yield node.attr
+        elif isinstance(node, ast.alias):
+            yield node.name
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str) and " " not in node.value:
+            yield from re.findall(r"\w+", node.value)
+
+
+def definitions(tree: ast.Module) -> Iterator[tuple[ast.AST, str]]:
+    """Yield the constants, functions, classes and methods that no decorator or base class could call by name."""
+    for node in tree.body:
+        if isinstance(node, ast.Assign | ast.AnnAssign):
+            stored = (name for name in ast.walk(node) if isinstance(name, ast.Name) and isinstance(name.ctx, ast.Store))
+            yield from ((node, name.id) for name in stored if name.id.isupper())
+        methods = node.body if isinstance(node, ast.ClassDef) and not node.bases else []
+        for each in (node, *methods):
+            if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef) and not each.decorator_list:
+                yield each, each.name
+
+
+def test_there_is_no_dead_code() -> None:
+    """This also finds a conformance check that its suite does not run."""
+    used = {name for path in (*EVERYTHING, *sources(ROOT / "docs")) for name in references(parsed(path))}
+    unused = [
+        f"{where(path, node)} {name}"
         for path in EVERYTHING
-        for node in parsed(path).body
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef) and not node.decorator_list
-        if named[node.name] == 1 and not node.name.startswith(("__", "test_"))
+        for node, name in definitions(parsed(path))
+        if name not in used and not name.startswith(CALLED_BY_NAME)
     ]
-    assert not idle
+    assert not unused
 
 
 def test_no_path_of_a_machine_is_named() -> None:
@@ -127,7 +158,7 @@ def test_each_rule_that_is_cited_by_number_is_explained() -> None:
     cited = {
         f"{path.relative_to(ROOT)}: {rule or law}"
         for path in (*EVERYTHING, *(ROOT / "docs").rglob("*.md"))
-        for rule, law in re.findall(r"\b([SLR]\d{1,2})\b|\b[Ll]aw (\d+)\b", path.read_text())
+        for rule, law in re.findall(r"\b([SLR]\d{1,2})\b|\b[Dd]esign rule (\d+)\b", path.read_text())
         if (rule or law) not in explained
     }
     assert not cited

@@ -1,11 +1,12 @@
-"""The client of the API over gRPC: `client.Client`, used by the command line and the dashboard. It gives pages of the
-core; for scripts and notebooks there is `ffd.submit` (`ffd.sdk.runs`).
+"""The typed, asynchronous gRPC client that the CLI and the dashboard use.
 
-`link` is one connection with its retries; `client`, `cluster_client`, `tenant_client` and
-`live_client` are the calls.
-Never here: how anything is drawn, or what the server does with a call.
+For scripts and notebooks, `ffd.submit` and `ffd.connect` are simpler and have no dependencies.
 """
 
 from ffd import moved
 
 moved.install()
+
+from ffd.client.client import Client  # noqa: E402 (the import hook must come first)
+
+__all__ = ["Client"]

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from functools import wraps
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
@@ -29,34 +30,48 @@ else:
 Table = Mapping[str, str]
 
 
-def install_finder(moved: Table, now_packages: Table, renamed: Mapping[str, Table]) -> None:
+def install_finder(
+    moved: Table, now_packages: Table, renamed: Mapping[str, Table], old_calls: Mapping[str, Table]
+) -> None:
     """Install the import hook, unless it is already installed."""
     if not any(isinstance(finder, _Finder) for finder in sys.meta_path):
-        sys.meta_path.insert(0, _Finder(moved, now_packages, renamed))
+        finder = _Finder(moved, now_packages, renamed, old_calls)
+        sys.meta_path.insert(0, finder)
+        for name in renamed.keys() & sys.modules.keys():  # the package whose import got us here
+            finder.patch(sys.modules[name], name)
 
 
 class _Finder:
     """A meta path finder for old module paths and for modules that contain renamed symbols."""
 
-    def __init__(self, moved: Table, now_packages: Table, renamed: Mapping[str, Table]) -> None:
+    def __init__(
+        self, moved: Table, now_packages: Table, renamed: Mapping[str, Table], old_calls: Mapping[str, Table]
+    ) -> None:
         self._moved, self._now_packages, self._renamed = moved, now_packages, renamed
+        self._old_calls = dict(old_calls)  # entries are removed as they are applied
         self._patched: set[ModuleType] = set()
-        self._patch_on_import = {*now_packages, *renamed}
+        self._patch_on_import = {*now_packages, *renamed, *old_calls}
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         package, _, submodule = name.rpartition(".")
         if name in self._moved or package in self._moved:
             current = self._moved.get(name) or f"{self._moved[package]}.{submodule}"
-            return ModuleSpec(name, _AliasLoader(current, self._patch)) if find_spec(current) else None
+            return ModuleSpec(name, _AliasLoader(current, self.patch)) if find_spec(current) else None
         if name in self._patch_on_import:
             for finder in sys.meta_path:
                 if finder is not self and (spec := finder.find_spec(name, path, target)):
-                    spec.loader = _PatchingLoader(spec, self._patch)
+                    spec.loader = _PatchingLoader(spec, self.patch)
                     return spec
         return None
 
-    def _patch(self, module: ModuleType) -> None:
-        """Add the module's old names to it and to its classes."""
+    def patch(self, module: ModuleType, imported_as: str) -> None:
+        """Add the module's old names, and the adapters for the path by which it was imported."""
+        self._add_old_names(module)
+        for name, adapter in self._old_calls.pop(imported_as, {}).items():
+            class_name, _, member = name.rpartition(".")
+            _adapt(getattr(module, class_name) if class_name else module, member, adapter)
+
+    def _add_old_names(self, module: ModuleType) -> None:
         if module in self._patched or module.__name__ not in self._patch_on_import:
             return
         self._patched.add(module)
@@ -83,7 +98,7 @@ class _Finder:
 
     def _load(self, name: str) -> ModuleType:
         module = import_module(name)
-        self._patch(module)  # compiled modules can import each other without consulting the finder
+        self._add_old_names(module)  # compiled modules can import each other without consulting the finder
         return module
 
 
@@ -95,10 +110,20 @@ def _alias_member(owner: type, old: str, current: str) -> None:
         setattr(owner, old, property(attrgetter(current), lambda self, value: setattr(self, current, value)))
 
 
+def _adapt(owner: object, name: str, adapter_name: str) -> None:
+    """Route the calls of a function or method through an adapter in `ffd.compat.old_calls`."""
+    current, adapter = getattr(owner, name, None), getattr(import_module("ffd.compat.old_calls"), adapter_name)
+
+    def adapted(*args: Any, **kwargs: Any) -> Any:
+        return adapter(current, *args, **kwargs)
+
+    setattr(owner, name, wraps(current)(adapted) if current else adapted)
+
+
 class _AliasLoader(Loader):
     """A loader that registers a module under its old path as well."""
 
-    def __init__(self, current: str, patch: Callable[[ModuleType], None]) -> None:
+    def __init__(self, current: str, patch: Callable[[ModuleType, str], None]) -> None:
         self._current, self._patch = current, patch
 
     def create_module(self, spec: ModuleSpec) -> ModuleType | None:
@@ -106,7 +131,7 @@ class _AliasLoader(Loader):
 
     def exec_module(self, module: ModuleType) -> None:
         current = sys.modules[module.__name__] = import_module(self._current)
-        self._patch(current)
+        self._patch(current, module.__name__)
 
     def get_code(self, name: str) -> CodeType:
         """Return the current module's code, for `python -m OLD_PATH`."""
@@ -118,7 +143,7 @@ class _AliasLoader(Loader):
 class _PatchingLoader(Loader):
     """A wrapper around a module's regular loader that adds the old names after the module is executed."""
 
-    def __init__(self, spec: ModuleSpec, patch: Callable[[ModuleType], None]) -> None:
+    def __init__(self, spec: ModuleSpec, patch: Callable[[ModuleType, str], None]) -> None:
         assert spec.loader is not None
         self._spec, self._loader, self._patch = spec, spec.loader, patch
 
@@ -128,4 +153,4 @@ class _PatchingLoader(Loader):
     def exec_module(self, module: ModuleType) -> None:
         module.__loader__ = self._spec.loader = self._loader
         self._loader.exec_module(module)
-        self._patch(module)
+        self._patch(module, self._spec.name)

@@ -1,0 +1,92 @@
+"""Functions and constants that ffd no longer uses, kept for programs that import them from an earlier release.
+
+`ffd.moved.RENAMED` points their old names here. This module is loaded only when one of them is requested.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any, get_args
+
+from ffd.cli import items
+from ffd.cli.output import Column
+from ffd.core.commands import SetQuota
+from ffd.core.limits import Limits
+from ffd.core.model import CauseKind, Learnt
+from ffd.core.pages import WorkflowPage
+from ffd.core.queue.groups import Lane
+from ffd.core.quota.admission import check_gang, closed_by
+from ffd.core.scheduler.feasibility import unschedulable_reason
+from ffd.core.spec import Task
+from ffd.core.state.apply import State
+from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.core.workflow.outputs import read_outputs
+from ffd.plugins.store.event_log import OUTDATED
+from ffd.simulate.live import quotas_of
+from ffd.view import formatting, refs, terminal
+from ffd.view.workflow_tracker import Board
+
+CALL_MODULE = "ffd.sdk.call"
+CAUSE_KINDS: frozenset[str] = frozenset(get_args(CauseKind))
+CHECK_TTL_MS = 60_000
+NO_ESTIMATES: dict[str, Learnt] = {}
+NO_IMAGES = "`image` is ignored: this daemon runs tasks as local processes"
+PACKAGE_HOME = str(Path(__file__).parents[2])
+SELF_REPLACING_EVENTS = tuple(prefix for prefix, replaced_by in OUTDATED if prefix == replaced_by)
+TENANT_PATH = re.compile(r"[A-Za-z0-9][\w.-]*(/[A-Za-z0-9][\w.-]*)*", re.ASCII)
+TENANT_PATH_CHARACTERS = 256
+TOPOLOGY_KEYWORDS = ("any", "same-node", "nvlink", "same-rack")
+UNSUPPORTED_FIELDS: tuple[str, ...] = ()  # the workflow file no longer has reserved fields
+
+
+def looks_like_task_token(token: str) -> bool:
+    """Return whether the token has the three dot-separated parts of a JWT."""
+    return token.count(".") == 2
+
+
+def say_cause(board: Board, page: WorkflowPage) -> None:
+    """Print why a workflow failed. Print nothing if it succeeded."""
+    if page.cause is not None and page.state != "succeeded":
+        row = board.rows.get(page.cause.task)
+        for line in formatting.cause_block(refs.Target(page.handle), page.cause, row.page if row else None):
+            terminal.say(line)
+
+
+def item_columns() -> list[Column]:
+    """Return the columns of an item table, without those for fan-out values and outputs."""
+    return items.columns(())
+
+
+def typed_outputs(
+    task: Task, pairs: Iterable[tuple[str, Any]], before: Mapping[str, Any], limits: Limits, *, is_text: bool = False
+) -> dict[str, Any]:
+    """Convert outputs to their declared types. Raise the error of the first output that is undeclared or invalid."""
+    values, errors = read_outputs(task, pairs, before, limits, is_text=is_text)
+    if errors:
+        raise next(iter(errors.values()))
+    return values
+
+
+def lane_text(state: State, lane: Lane, live: LiveWorkflow, name: str) -> str:
+    """Explain briefly why task `name`, which is first in its lane of the ready queue, is not starting."""
+    task = live.dag.tasks[name]
+    if disabled := closed_by(live.tenant):
+        return f"tenant {disabled.label} is disabled"
+    if reason := unschedulable_reason(state, live.tenant, task):
+        return f"will never run here: {reason}"
+    if block := check_gang(state.tenancy, live.tenant, task.resources, task.gang.min_replicas or task.gang.replicas):
+        return block.text()
+    return "no room now" if state.space.version in (lane.kind.shape.blocked_at, lane.blocked_at) else "next cycle"
+
+
+def task_counts(task: LiveTask) -> dict[str, int]:
+    """Count a task's items by state. A task without items counts once, in its own state."""
+    return dict(Counter(item.state for item in task.items)) or {task.row.state: 1}
+
+
+def quota_of(state: State, text: str) -> SetQuota:
+    """Parse one `TENANT:RESOURCE=AMOUNT` argument into a command."""
+    return quotas_of(state, [text])[0]

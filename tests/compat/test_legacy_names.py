@@ -1,0 +1,148 @@
+"""Everything that an earlier release let a program import still works under its old name."""
+
+from __future__ import annotations
+
+import ast
+import importlib
+import inspect
+import subprocess
+import sys
+from operator import attrgetter
+from pathlib import Path
+
+import pytest
+
+from ffd.moved import MOVED, NOW_PACKAGES, RENAMED
+
+ROOT = Path(__file__).parents[2]
+
+
+def released(release):
+    """Yield (module, name, parameters) for each name of a release. `parameters` is None for non-callables."""
+    for line in (ROOT / "tests" / "stored" / f"names-{release}.txt").read_text().splitlines():
+        if not line.startswith("#"):
+            module, *entries = line.split()
+            for entry in ("__name__", *entries):
+                name, is_callable, parameters = entry.rstrip(")").partition("(")
+                yield module, name, parameters.replace(",", " ").split() if is_callable else None
+
+
+def accepts(target, parameters):
+    """Return whether every call that matched `parameters` still binds its arguments to the same names."""
+    names = [name.rstrip("=") for name in parameters if not name.startswith("*")]
+    positional = names[: next((index for index, name in enumerate(parameters) if name.startswith("*")), None)]
+    if fields := getattr(target, "__struct_fields__", None):  # the order of fields is part of the stored format
+        required = fields[: len(fields) - len(target.__struct_defaults__)]
+        return list(fields[: len(positional)]) == positional and set(required) <= set(names) <= set(fields)
+    signature = inspect.signature(target)
+    signature = signature.replace(parameters=[p for p in signature.parameters.values() if p.name != "self"])
+    try:
+        signature.bind(*(name for name in positional if name in parameters), **{
+            name: name for name in names[len(positional) :] if name in parameters
+        })  # fmt: skip
+        bound = signature.bind(*positional, **{name: name for name in names[len(positional) :]})
+    except TypeError:
+        return False
+    return all(name == value for name, value in bound.arguments.items())
+
+
+def python(*arguments):
+    result = subprocess.run([sys.executable, *arguments], cwd=ROOT, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
+    return result.stdout
+
+
+@pytest.mark.parametrize("release", ["2f07827", "d9722ce"])
+def test_released_names_and_signatures_still_work(release):
+    """The signatures that changed after 2f07827 are covered by test_old_calls.py."""
+    broken = []
+    for module, name, parameters in released(release):
+        try:
+            target = attrgetter(name)(importlib.import_module(module))
+        except AttributeError:
+            broken.append(f"{module}:{name} is missing")
+            continue
+        if release != "2f07827" and parameters is not None and not accepts(target, parameters):
+            broken.append(f"{module}:{name} no longer accepts {parameters}")
+    assert not broken
+
+
+@pytest.mark.parametrize(
+    ("function", "expected"),
+    [
+        (lambda a, b=0, c=0: None, True),
+        (lambda a, b: None, False),
+        (lambda a, c=0, b=0: None, False),
+        (lambda renamed, b=0: None, False),
+        (lambda a, b=0, *, c: None, False),
+    ],
+)
+def test_the_signature_check_detects_breaking_changes(function, expected):
+    assert accepts(function, ["a", "b="]) is expected
+
+
+def test_stored_and_wire_class_names_are_unchanged():
+    """These class names are event tags, parts of idempotency keys, or schema names. An alias would not be enough."""
+    frozen = {f"ffd.core.{name}" for name in ("commands", "reports", "events", "effects", "pages", "document.raw")}
+    frozen |= {"ffd.api.http_shapes", "ffd.protocol.shapes", "ffd.core.model", "ffd.core.spec"}
+    for module, name, _ in released("d9722ce"):
+        target = attrgetter(name)(importlib.import_module(module))
+        if module in frozen and isinstance(target, type) and hasattr(target, "__struct_fields__"):
+            assert target.__name__ == name
+            assert target.__struct_config__.tag in (None, name)
+
+
+def test_an_old_path_imports_the_same_module():
+    for old, current in {**MOVED, "ffd.api.source.tree": "ffd.source.tree"}.items():
+        assert importlib.import_module(old) is importlib.import_module(current)
+
+
+def test_old_names_are_not_reused():
+    for old in MOVED:
+        path = ROOT / old.replace(".", "/")
+        assert not path.with_suffix(".py").exists() and not (path / "__init__.py").exists()
+    for module, names in RENAMED.items():
+        namespace = vars(importlib.import_module(module))
+        for name in names.keys() & namespace.keys():
+            assert inspect.unwrap(namespace[name]) is namespace["__getattr__"](name), f"{module}:{name}"
+
+
+@pytest.mark.parametrize("package", sorted({name.split(".")[1] for name in (*MOVED, *RENAMED)}))
+def test_old_names_work_as_the_first_import_of_a_program(package):
+    lines = [f"import {old}" for old in MOVED if old.split(".")[1] == package]
+    for module, names in RENAMED.items():
+        if module.split(".")[1] == package:
+            lines += [f"import {module} as module; module.{name}" for name in names]
+    python("-c", "\n".join(lines))
+
+
+def test_star_imports_include_old_names():
+    python("-c", "from ffd.core.lanes import *; from ffd.core.state import *; assert Lanes is ReadyQueue and State")
+
+
+def test_an_old_path_runs_as_a_script():
+    code = "import runpy; print(runpy.run_module('ffd.source.apart')['COMMAND'][-1])"
+    assert python("-c", code) == "ffd.source.compile_worker\n"
+
+
+def test_reading_postgres_settings_does_not_load_the_driver():
+    python("-c", "import sys; from ffd.plugins.store.postgres import settings; assert 'asyncpg' not in sys.modules")
+
+
+@pytest.mark.parametrize("package", ["ffd.api", "ffd.core.schedule", "ffd.core.state"])
+def test_unknown_names_are_not_found(package):
+    with pytest.raises(ModuleNotFoundError, match=f"{package}.nothing"):
+        importlib.import_module(f"{package}.nothing")
+    assert not hasattr(importlib.import_module(package), "nothing")
+
+
+def test_ffd_itself_imports_no_old_names():
+    uses = []
+    for path in (path for directory in ("ffd", "bench", "tests") for path in (ROOT / directory).rglob("*.py")):
+        for node in ast.walk(ast.parse(path.read_text())) if path.parent.name != "compat" else ():
+            for alias in node.names if isinstance(node, ast.ImportFrom) else ():
+                full = f"{node.module}.{alias.name}"
+                is_forwarded = node.module in NOW_PACKAGES and not importlib.util.find_spec(full)
+                if is_forwarded or {node.module, full} & set(MOVED) or alias.name in RENAMED.get(node.module, ()):
+                    uses.append(f"{path.relative_to(ROOT)}: {full}")
+    assert not uses
