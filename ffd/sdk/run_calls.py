@@ -129,11 +129,11 @@ class RunCalls:
         """Watches from the commit that the first page reflects: no change falls between the two."""
         page = await self.get()
         while page["state"] not in ENDED:
-            stream = self._calls.events(f"{self._path}/events", token=f"{page.get('number', 0)}.0")
+            stream = self._calls.events(f"{self._path}/events", token=f"{page.get('number', 0)}.0", version=1)
             try:
                 async for event in stream:
                     told = json.loads(event.data)["events"]
-                    if event.kind == "gap" or any(not one.get("task") for one in told):
+                    if event.kind == "gap" or any(one["type"] == "workflow.ended" for one in told):
                         page = await self.get()
                         if page["state"] in ENDED:
                             return page
