@@ -6,12 +6,12 @@ A plugin is a class; its constructor says by parameter name what it wants of wha
 
 from __future__ import annotations
 
-import difflib
 import inspect
 from collections.abc import Mapping
 from typing import Any
 
 from ffd import extensions
+from ffd.core.text import did_you_mean
 from ffd.errors import WrongSettings
 
 KINDS = ("store", "runtime", "logs", "auth")
@@ -29,8 +29,7 @@ def find(kind: str, name: str) -> Any:
         hint = f"known: {', '.join(sorted(found))}; the address of a database goes into postgres.dsn"
         raise WrongSettings(f"expected the name of a {kind}, got an address", hint=hint, field=f"daemon.{kind}")
     if name not in found:
-        near = difflib.get_close_matches(name, found, n=1)
-        hint = f"did you mean {near[0]}?" if near else f"known: {', '.join(sorted(found))}"
+        hint = did_you_mean(name, found) or f"known: {', '.join(sorted(found))}"
         raise WrongSettings(f"there is no {kind} plugin {name!r}", hint=hint, field=f"daemon.{kind}")
     try:
         return extensions.load(found[name])
