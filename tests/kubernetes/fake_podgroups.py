@@ -35,11 +35,6 @@ class FakePodGroups:
             name = item["spec"]["schedulingGroup"]["podGroupName"]
             self._schedule(f"/apis/{GROUP}/v1beta1/namespaces/{namespace}/podgroups/{name}")
 
-    def schedule_all(self) -> None:
-        """Something has changed, as when others have ended."""
-        for path in [path for path in self._api.objects if "/podgroups/" in path]:
-            self._schedule(path)
-
     def _schedule(self, path: str) -> None:
         group = self._api.objects.get(path)
         if group is None:
