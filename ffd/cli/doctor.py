@@ -64,7 +64,7 @@ def doctor(session: Session, config: str | None, form: str) -> int:
     """Check whether this machine has what a daemon needs. Exit code 1 if not."""
     settings = settings_of(session, config, {}) if config else None
     there = _place(session.config, settings) if settings else session.config
-    findings = [check(there) for check in CHECKS]
+    findings = [check(there) for check in CHECKS] + _conflicting_packages()
     if settings:
         findings += [_addresses(settings), *_named(settings), *_plugins(settings, _projects(session, there))]
         findings += _store(settings)
@@ -157,6 +157,21 @@ def _plugins(settings: Settings, projects: tuple[str, ...]) -> list[Finding]:
             continue
         findings += run_async(partial(optional.checks_of, plugin, settings.of_plugin(name), projects))
     return findings
+
+
+def _conflicting_packages() -> list[Finding]:
+    """Warn if ffd is installed under both its old and its current distribution name."""
+    from importlib import metadata
+
+    from ffd.extensions import DISTRIBUTION
+
+    try:
+        old, current = metadata.version("ffd"), metadata.version(DISTRIBUTION)
+    except metadata.PackageNotFoundError:
+        return []
+    detail = f"ffd {old} and {DISTRIBUTION} {current} are both installed and share files"
+    hint = f"run `pip uninstall ffd`, then install {DISTRIBUTION} again with `pip install --force-reinstall`"
+    return [Finding("packages", WARN, detail, hint)]
 
 
 def _python(config: Config) -> Finding:
