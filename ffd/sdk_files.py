@@ -1,6 +1,6 @@
 """The files of the standalone SDK, which needs Python 3.9 and no other package.
 
-`ffd sdk --copy` writes them into a folder; the Kubernetes runtime mounts them into pods.
+`ffd sdk --copy` and the local runtime write them to a directory. The Kubernetes runtime mounts them into pods.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ calls (how) -> http1.
 """
 
 from ffd.sdk.errors import Superseded
+from ffd.sdk.snapshot import pin_modules
 from ffd.sdk.task import (
     Context,
     barrier,
@@ -52,3 +53,5 @@ __all__ = [
     "should_stop",
     "stop_reason",
 ]
+
+pin_modules()

@@ -21,8 +21,9 @@ from ffd.plugins.runtime import exit_report
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.local import supervisor
 from ffd.plugins.runtime.local.directory_pool import LEAST_COUNT, MOST_COUNT, Folders
-from ffd.plugins.runtime.local.prepare import INHERITED, HostContext, prepare
+from ffd.plugins.runtime.local.prepare import INHERITED, PACKAGE, HostContext, link_sdk, prepare
 from ffd.plugins.runtime.local.records import Facts, exit_of, parse
+from ffd.plugins.runtime.local.sdk_copy import SdkCopy
 from ffd.testing.conformance.runtime import CREDENTIALS, attempt_of, exits_of, opened
 
 A = attempt_of("a")
@@ -246,7 +247,7 @@ def test_a_function_is_run_by_the_tasks_own_python(tmp_path: Path) -> None:
     python = f'exec {sys.executable} -S "$@"'  # without site-packages: as in an environment that has none of ours
     order = launch_of(A, function="mine:where", base_dir=str(tmp_path), env=tool(tmp_path, "python3", python))
     (log,) = run_well(tmp_path, order)
-    folder = f"{tmp_path}/state/runs/sdk"
+    (folder,) = tmp_path.glob("state/runs/sdk-*")
     assert log == f"{folder}/ffd/sdk/start.py {folder}\n"
     assert os.listdir(folder) == ["ffd"]
 
@@ -361,10 +362,11 @@ def tool(folder: Path, name: str, script: str) -> dict[str, str]:
 
 def test_torchrun_gets_script_command_and_function(tmp_path: Path) -> None:
     env = tool(tmp_path, "torchrun", 'echo "$PET_NODE_RANK of $PET_NNODES:" "$@"')
+    package = SdkCopy().install(f"{tmp_path}/state/runs")
     kinds: list[tuple[dict[str, object], str]] = [
         ({"script": "train.py --lr '0.1 0.2'\n"}, "train.py --lr 0.1 0.2"),
         ({"argv": ("train.py", "--lr", "0.1 0.2")}, "train.py --lr 0.1 0.2"),
-        ({"function": "mine:train"}, f"{tmp_path}/state/runs/sdk/ffd/sdk/start.py mine:train"),
+        ({"function": "mine:train"}, f"{package}/sdk/start.py mine:train"),
     ]
     for number, (fields, words) in enumerate(kinds, start=1):
         order = launch_of(attempt_of("a", number), 2, env=env, launcher="torchrun", **fields)
@@ -531,3 +533,24 @@ def test_as_many_directories_are_made_in_advance_as_were_asked_for(
     again.open()
     again.make(str(tmp_path / "again"))
     assert len(os.listdir(spare)) == MOST_COUNT - 1
+
+
+def test_an_incomplete_sdk_copy_is_repaired(tmp_path: Path) -> None:
+    module = Path(SdkCopy().install(str(tmp_path)), "errors.py")
+    module.unlink()
+    module.touch()
+    SdkCopy().install(str(tmp_path))
+    assert module.read_bytes() == Path(PACKAGE, "errors.py").read_bytes()
+
+
+def test_the_legacy_sdk_link_changes_only_when_its_target_is_uninstalled(tmp_path: Path) -> None:
+    old, link = tmp_path / "old", tmp_path / "sdk/ffd"
+    old.mkdir()
+    (old / "__init__.py").touch()
+    link.parent.mkdir()
+    link.symlink_to(old)
+    link_sdk(str(tmp_path))
+    assert link.readlink() == old
+    (old / "__init__.py").unlink()
+    link_sdk(str(tmp_path))
+    assert link.readlink() == Path(PACKAGE)

@@ -34,6 +34,7 @@ from ffd.plugins.runtime.local import gang_env
 from ffd.plugins.runtime.local.directory_pool import Folders
 from ffd.plugins.runtime.local.machine import Devices
 from ffd.plugins.runtime.local.processes import MARK
+from ffd.plugins.runtime.local.sdk_copy import SdkCopy
 
 # What a task inherits from the daemon's own environment. Everything else is kept from it: secrets do not leak.
 INHERITED = (
@@ -45,7 +46,7 @@ SHELL_COMMAND = (BASH, "-euo", "pipefail") if BASH else ("/bin/sh", "-eu")
 RUN = "run"  # no task's file is called so: those have dots
 STOP = ".stop"  # file where the notice to stop will stand; its path is the replica's mark (processes.MARK)
 PACKAGE = str(Path(__file__).parents[3])  # `ffd` itself
-SDK_FOLDER = "sdk"  # holds a link to it and nothing else: who has that on the path gets no other package of ours
+SDK_FOLDER = "sdk"  # the directory of the symlink that `link_sdk` maintains
 
 
 class Prepared(msgspec.Struct, frozen=True):
@@ -73,6 +74,7 @@ class HostContext(msgspec.Struct):
     inherited: dict[str, str] = {}
     devices: Devices = Devices()
     secrets_dir: Path | None = None
+    sdk: SdkCopy = msgspec.field(default_factory=SdkCopy)
 
 
 def inherited() -> dict[str, str]:
@@ -99,7 +101,7 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     cwd = _working_directory(folders, order, own)
     if order.files:
         _write_files(order.files, cwd)
-    command = _command(order, rank, folders, own, variables, leader_record)
+    command = _command(order, rank, here, own, variables, leader_record)
     if not command or any("\0" in word for word in command):
         raise Unstartable("the command holds a NUL" if command else "there is no command to run")
     program = _program(command[0], cwd, variables)
@@ -191,12 +193,12 @@ def _write(path: str, content: str | bytes) -> None:
 
 
 def _command(
-    order: Launch, rank: int, folders: Folders, own: str, env: dict[str, str], leader_record: str
+    order: Launch, rank: int, here: HostContext, own: str, env: dict[str, str], leader_record: str
 ) -> tuple[str, ...]:
     if order.script:
         command = _script(order, own)
     elif order.function:
-        command = _call(order, folders, own, env)
+        command = _call(order, here, own, env)
     else:
         command = ("torchrun", *order.argv) if order.launcher == "torchrun" else order.argv
     if order.launcher == "mpi":
@@ -214,22 +216,24 @@ def _script(order: Launch, own: str) -> tuple[str, ...]:
 
 
 def link_sdk(root: str) -> None:
-    """Make the folder from which `call:` tasks import `ffd`, whatever their Python is."""
+    """Maintain the symlink through which `call` tasks started by ffd 0.1 import the SDK. New tasks use `SdkCopy`.
+
+    A working link is left unchanged, because it may point to the environment that those tasks started with."""
     link = f"{root}/{SDK_FOLDER}/ffd"
     os.makedirs(os.path.dirname(link), mode=0o700, exist_ok=True)
-    if not os.path.islink(link) or os.readlink(link) != PACKAGE:
+    if not os.path.exists(f"{link}/__init__.py"):
         draft = f"{link}.{os.getpid()}"
         os.symlink(PACKAGE, draft)
         os.replace(draft, link)
 
 
-def _call(order: Launch, folders: Folders, own: str, env: dict[str, str]) -> tuple[str, ...]:
+def _call(order: Launch, here: HostContext, own: str, env: dict[str, str]) -> tuple[str, ...]:
     """The first python3 on the task's PATH runs it, as it would run a script."""
     env["FFD_WITH_FILE"] = f"{own}.with.json"
     env["FFD_OUTPUT_NAMES"] = ",".join(order.outputs)
     _write(env["FFD_WITH_FILE"], msgspec.json.encode(order.with_))
     python = "torchrun" if order.launcher == "torchrun" else "python3"
-    return (python, f"{folders.root}/{SDK_FOLDER}/ffd/sdk/start.py", order.function)
+    return (python, f"{here.sdk.install(here.folders.root)}/sdk/start.py", order.function)
 
 
 def _program(name: str, cwd: str, env: dict[str, str]) -> str:

@@ -1,0 +1,41 @@
+"""The copy of the standalone SDK that `call` tasks import if their Python does not have ffd installed.
+
+Each version has its own directory, `<root>/sdk-<content digest>/ffd`, so upgrading ffd does not affect running tasks.
+Copies are small and are never deleted, because a task may outlive several upgrades.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from pathlib import Path
+
+import msgspec
+
+from ffd.sdk_files import sdk_files
+
+
+class SdkCopy:
+    """The SDK's files, read when the runtime starts and written when the first `call` task needs them."""
+
+    def __init__(self) -> None:
+        self._files = sdk_files()
+        self._digest = hashlib.sha256(msgspec.msgpack.encode(self._files)).hexdigest()[:12]
+        self._verified = ""
+
+    def install(self, root: str) -> str:
+        """Return the path of the copied package under `root`, writing it if necessary. May raise OSError."""
+        package = f"{root}/sdk-{self._digest}/ffd"
+        if package == self._verified and os.path.isdir(package):
+            return package
+        for name, content in self._files.items():
+            path = Path(package, name)
+            if path.exists() and path.read_bytes() == content:  # A crash may have left a file incomplete.
+                continue
+            path.parent.mkdir(parents=True, exist_ok=True)
+            temporary = path.with_suffix(f".{os.getpid()}.new")
+            temporary.write_bytes(content)
+            temporary.replace(path)
+            path.chmod(0o444)
+        self._verified = package
+        return package

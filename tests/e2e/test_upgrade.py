@@ -1,0 +1,182 @@
+"""Running tasks survive an in-place upgrade of ffd."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+
+import anyio
+import pytest
+from harness import RealDaemon
+
+import ffd
+
+ROOT = Path(__file__).parents[2]
+PREVIOUS_RELEASE = "d9722ce"
+TIMEOUT_S = 60
+TASKS = ("script", "installed", "standalone")
+
+# The program uses the SDK before the upgrade, but needs the lazily imported modules only afterwards.
+PROGRAM = """
+import os, time, ffd
+
+def main(name):
+    ffd.log("waiting for the gate")
+    with open(f"{name}.started", "a") as file:
+        print(os.getpid(), file=file)
+    while not os.path.exists("gate"):
+        time.sleep(0.02)
+    assert ffd.submit and ffd.aio.submit
+    ffd.set_output("answer", ffd.params()["answer"])
+    ffd.set_output("pid", os.getpid())
+    ffd.set_output("package", os.path.realpath(ffd.__path__[0]))
+
+if __name__ == "__main__":
+    main("script")
+"""
+
+
+@pytest.fixture
+def daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RealDaemon]:
+    """Provide a daemon that imports ffd from `site` in the working directory, as do its tasks."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "site"))
+    for name in ("XDG_STATE_HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR"):
+        monkeypatch.setenv(name, str(tmp_path))
+    daemon = RealDaemon(tmp_path / "state", "--pretend", "1x8:H100")
+    yield daemon
+    (tmp_path / "gate").touch()
+    if daemon.process is not None and daemon.process.poll() is None:
+        daemon.stop()
+
+
+def install(source: Path) -> None:
+    """Replace the package and its entry points in `site`, as pip would."""
+    shutil.rmtree("site", ignore_errors=True)
+    shutil.copytree(source / "ffd", "site/ffd", ignore=shutil.ignore_patterns("__pycache__"))
+    metadata = Path("site/flowforge_daemon-0.dist-info")
+    metadata.mkdir()
+    (metadata / "METADATA").write_text("Name: flowforge-daemon\nVersion: 0\n")
+    lines = []
+    for group, points in tomllib.loads((source / "pyproject.toml").read_text())["project"]["entry-points"].items():
+        lines += [f"[{group}]", *(f"{name} = {target}" for name, target in points.items())]
+    (metadata / "entry_points.txt").write_text("\n".join(lines))
+
+
+def python_env(name: str, flags: str = "") -> dict[str, str]:
+    """Return a task environment in which `python3` is this interpreter with the given flags."""
+    wrapper = Path(name, "python3").absolute()
+    wrapper.parent.mkdir(exist_ok=True)
+    wrapper.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} {flags} "$@"\n')
+    wrapper.chmod(0o755)
+    return {"PATH": f"{wrapper.parent}:{os.environ['PATH']}"}
+
+
+def submit(daemon: RealDaemon) -> ffd.Run:
+    """Submit a script task and two `call` tasks, one of which uses a Python without ffd."""
+    Path("program.py").write_text(PROGRAM)
+    common = {"env": python_env("full"), "outputs": {"answer": "int", "pid": "int", "package": "string"}}
+    call = {**common, "call": "program:main"}
+    tasks = {
+        "script": {**common, "run": "python3 program.py"},
+        "installed": {**call, "with": {"name": "installed"}},
+        "standalone": {**call, "with": {"name": "standalone"}, "env": python_env("bare", "-E -S")},
+    }
+    return ffd.connect(daemon.address).submit({"name": "upgrade", "params": {"answer": 42}, "tasks": tasks})
+
+
+def wait_until_started(run: ffd.Run) -> None:
+    for name in TASKS:
+        assert any("waiting for the gate" in line for line in run[name].follow()), run.why()
+
+
+def finish(run: ffd.Run) -> None:
+    """Release the tasks, and check that each one ran exactly once and delivered its outputs."""
+    Path("gate").touch()
+    run.wait(TIMEOUT_S, check=True)
+    for name in TASKS:
+        outputs = run[name].outputs
+        assert outputs["answer"] == 42
+        assert Path(f"{name}.started").read_text() == f"{outputs['pid']}\n"
+        assert Path(outputs["package"]).is_relative_to(Path.cwd())
+
+
+def test_tasks_of_the_previous_release_are_adopted_and_finish(daemon: RealDaemon, tmp_path: Path) -> None:
+    archive = [
+        "git",
+        "-C",
+        str(ROOT),
+        "archive",
+        "-o",
+        f"{tmp_path}/old.tar",
+        PREVIOUS_RELEASE,
+        "ffd",
+        "pyproject.toml",
+    ]
+    if not shutil.which("git") or subprocess.run(archive, check=False).returncode:
+        pytest.skip(f"needs git and a checkout that contains commit {PREVIOUS_RELEASE}")
+    Path("old").mkdir()
+    subprocess.run(["tar", "-xf", "old.tar", "-C", "old"], check=True)
+    install(Path("old"))
+    anyio.run(daemon.start)
+    run = submit(daemon)
+    wait_until_started(run)
+    assert daemon.stop() == 0
+
+    install(ROOT)
+    anyio.run(daemon.start)
+    finish(run)
+    assert run["standalone"].outputs["package"] == str(tmp_path / "site/ffd")  # through the old release's symlink
+
+    later = submit(daemon)
+    later.wait(TIMEOUT_S, check=True)
+    assert Path(later["standalone"].outputs["package"]).is_relative_to(daemon.state)
+
+
+def test_running_tasks_do_not_load_an_incompatible_sdk(daemon: RealDaemon) -> None:
+    install(ROOT)
+    anyio.run(daemon.start)
+    run = submit(daemon)
+    wait_until_started(run)
+    assert daemon.stop() == 0
+
+    for path in Path("site/ffd/sdk").glob("*.py"):
+        path.write_text("raise RuntimeError('incompatible SDK')\n")
+    anyio.run(daemon.start)
+    later = ffd.connect(daemon.address).submit({"name": "later", "tasks": {"a": {"call": "os:getpid"}}})
+    with pytest.raises(ffd.RunFailed, match="incompatible SDK"):
+        later.wait(TIMEOUT_S, check=True)
+    assert len(list(daemon.state.glob("runs/sdk-*"))) == 2
+    finish(run)
+
+
+@pytest.mark.usefixtures("daemon")
+def test_the_whole_sdk_remains_importable_after_an_uninstall() -> None:
+    """Fail if the SDK imports a module of ffd that `ffd.sdk.snapshot` does not list."""
+    install(ROOT)
+    modules = [f"ffd.sdk.{path.stem}" for path in ROOT.glob("ffd/sdk/*.py") if path.stem not in ("__init__", "start")]
+    program = f"import shutil, ffd.sdk; shutil.rmtree('site'); import ffd.aio, {', '.join(modules)}"
+    subprocess.run([sys.executable, "-W", "error", "-c", program], check=True, timeout=TIMEOUT_S)
+
+
+@pytest.mark.parametrize("has_old_distribution", [False, True])
+def test_doctor_warns_if_both_distributions_are_installed(daemon: RealDaemon, has_old_distribution: bool) -> None:
+    install(ROOT)
+    if has_old_distribution:
+        Path("site/ffd-0.1.0.dist-info").mkdir()
+        Path("site/ffd-0.1.0.dist-info/METADATA").write_text("Name: ffd\nVersion: 0.1.0\n")
+    command = [sys.executable, "-m", "ffd.cli.main", "doctor", "--address", daemon.address, "-o", "jsonl"]
+    output = subprocess.run(command, capture_output=True, check=False, timeout=TIMEOUT_S).stdout
+    findings = {finding["check"]: finding for finding in map(json.loads, output.splitlines())}
+    assert "python" in findings
+    assert ("packages" in findings) == has_old_distribution
+    if has_old_distribution:
+        assert findings["packages"]["verdict"] == "warn"
+        assert "--force-reinstall" in findings["packages"]["hint"]
