@@ -134,7 +134,8 @@ class World:
     def _pull(self, order: int, rest: Iterator[Fed]) -> None:
         found = next(rest, None)
         if found is not None:
-            heappush(self._feeds, (found[0], order, found[1], found[2], rest))
+            at_ms, message, tag = found
+            heappush(self._feeds, (at_ms, order, message, tag, rest))
 
     def on(self, kind: type, hook: Hook) -> None:
         """Call `hook(at_ms, event)` for each event of this kind, after the step that decided it."""
@@ -245,7 +246,9 @@ class World:
             return
         if order.report_only:  # it ran before the snapshot
             found = self.state.current(attempt)
-            began_at_ms = min(now_ms, found[3].running_at_ms or found[3].admitted_at_ms) if found else now_ms
+            if found is not None:
+                _, _, _, running = found
+                began_at_ms = min(now_ms, running.running_at_ms or running.admitted_at_ms)
         for rank in range(len(order.places)):
             self._soon.append(ReplicaStarted(attempt, rank, now_ms))
         duration_ms = round(behaviour.duration_ms)

@@ -37,7 +37,8 @@ class Lengths(msgspec.Struct, gc=False):
         slot = self.slots.get(attempt.task)
         if slot is None:
             return told_by_environment(order, 0)
-        length_ms = self.lengths_ms[slot[0] + min(attempt.item, slot[1] - 1)]
+        start, count = slot
+        length_ms = self.lengths_ms[start + min(attempt.item, count - 1)]
         return Behaviour(length_ms, self.exit_codes.get(attempt.task, 0))
 
     def longest_ms(self, task: str) -> int | None:

@@ -8,6 +8,7 @@ begins with the name of its invariant. Never here: what must hold of one state (
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -22,6 +23,16 @@ from ffd.core.spec import Need, Spec, Task
 from ffd.core.state.apply import State
 
 Item = tuple[int, str, int]
+
+
+@dataclass
+class _AttemptCounts:
+    """Attempt counts for one item in one retry round."""
+
+    admitted: int = 0
+    failed: int = 0
+    lost: int = 0  # infrastructure failures
+    requeued: int = 0
 
 
 class Ledger:
@@ -40,7 +51,7 @@ class Ledger:
         self._verdict: dict[int, str] = {}  # of workflows that are doomed
         self._round: dict[int, int] = {}
         self._last: dict[Item, int] = {}  # the last attempt that was admitted
-        self._tries: dict[tuple[Item, int], list[int]] = {}  # in a round: attempts; failed, lost, requeued ones
+        self._tries: dict[tuple[Item, int], _AttemptCounts] = {}  # by item and retry round
         self._settled: dict[tuple[int, str], str] = {}  # tasks that ended, and how
         self._judged: dict[tuple[int, str, int], str] = {}  # task and round -> how it left `waiting`
         self._launched: dict[AttemptId, Launch] = {}
@@ -290,13 +301,13 @@ class Ledger:
             yield f"S28 {a.label()} was admitted, and nobody has approved it in this round"
         if not self._may_start(a.workflow, a.task):
             yield f"S16 {a.label()} was admitted, the workflow is to be {self._verdict[a.workflow]}"
-        tries = self._tries.setdefault((item, self._round[a.workflow]), [0, 0, 0, 0])
-        tries[0] += 1
+        tries = self._tries.setdefault((item, self._round[a.workflow]), _AttemptCounts())
+        tries.admitted += 1
         retries = self._tasks(a.workflow)[a.task].retry.max_count
-        if tries[0] > 1 + min(tries[1], retries) + tries[2] + tries[3]:
-            yield f"S26 {a.label()} is try {tries[0]} of its round, failed {tries[1]} times, machines {tries[2:]}"
-        if tries[2] > self.limits.infrastructure_retries_count:
-            yield f"S26 {a.label()} was lost to infrastructure {tries[2]} times"
+        if tries.admitted > 1 + min(tries.failed, retries) + tries.lost + tries.requeued:
+            yield f"S26 {a.label()} exceeds the attempts allowed in its retry round: {tries}"
+        if tries.lost > self.limits.infrastructure_retries_count:
+            yield f"S26 {a.label()} was lost to infrastructure {tries.lost} times"
         yield from self._allowed(e)
 
     def _allowed(self, e: ev.ItemAdmitted) -> Iterator[str]:
@@ -319,17 +330,23 @@ class Ledger:
         if e.outcome == "failed":
             tries = self._tries[(a.workflow, a.task, a.item), self._round[a.workflow]]
             kind = e.cause.kind if e.cause is not None else ""
-            tries[3 if kind in REQUEUED_CAUSES else 2 if kind in INFRASTRUCTURE_CAUSES else 1] += 1
+            if kind in REQUEUED_CAUSES:
+                tries.requeued += 1
+            elif kind in INFRASTRUCTURE_CAUSES:
+                tries.lost += 1
+            else:
+                tries.failed += 1
 
     def _result_kept(self, e: ev.ResultKept) -> Iterator[str]:
         a = e.attempt
         found = self.fold.find(a)
-        if found is None or found[2].state != "succeeded" or found[2].number != a.attempt:
+        live, _, item = found or (None, None, None)
+        if live is None or item is None or item.state != "succeeded" or item.number != a.attempt:
             yield f"S27 the result of {a.label()} is kept, which has not succeeded"
-        elif found[0].is_finally(a.task):
+        elif live.is_finally(a.task):
             yield f"S27 the result of {a.label()} is kept, which runs after all others"
         else:
-            self._results[a] = found[0].row.project, found[2].outputs
+            self._results[a] = live.row.project, item.outputs
 
     def _item_ended(self, e: ev.ItemEnded) -> Iterator[str]:
         if e.result is None:
@@ -352,8 +369,11 @@ class Ledger:
                     yield f"S4 {effect.attempt.label()} was launched with two different orders"
             elif isinstance(effect, Stop):
                 found = self.fold.current(effect.attempt)
-                if found is not None and effect.ranks != len(found[3].places):
-                    yield f"S8 {effect.attempt.label()} is stopped in part: {effect.ranks} of {len(found[3].places)}"
+                if found is None:
+                    continue
+                _, _, _, running = found
+                if effect.ranks != len(running.places):
+                    yield f"S8 {effect.attempt.label()} is stopped in part: {effect.ranks} of {len(running.places)}"
 
 
 _CHECKS: dict[type, Callable[[Ledger, Any], Iterator[str]]] = {

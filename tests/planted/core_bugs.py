@@ -19,8 +19,8 @@ BUGS = [
         "a report of any attempt counts",
         "KeyError",
         "core/state/indexes.py",
-        "if found is None or found[2].number != attempt.attempt:\n            return None\n        live, task",
-        "if found is None:\n            return None\n        live, task",
+        "if item.number != attempt.attempt:\n            return None\n        running =",
+        "running =",
         golden("stale_reports"),
     ),
     Bug(
@@ -277,8 +277,8 @@ BUGS = [
         "rows of an item are not stored when its outputs change",
         "S22",
         "core/state/apply.py",
-        "self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = found[2]\n        return",
-        "return",
+        "self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item\n        return running",
+        "return running",
         core("machine", "test_core_under_random_histories"),
     ),
     Bug(

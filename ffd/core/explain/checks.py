@@ -1,8 +1,9 @@
 """Why a ready item is not running: the checks of admission and placement in their order, with numbers, computed on
 demand by the functions that decide. Nothing is stored for it, and its cost does not grow with what waits.
 
-Called by `views` (ffd why) and `whatif`. What others have is told to those only who may see it (`Visibility`). Never here:
-whether it may start at all (admissible), how far a gang is from fitting (nearest), what would help (whatif).
+Called by `views` (ffd why) and `whatif`. What others have is told to those only who may see it (`Visibility`).
+Never here: whether it may start at all (admissible), how far a gang is from fitting (nearest), what would help
+(whatif).
 """
 
 from __future__ import annotations
@@ -21,7 +22,15 @@ from ffd.core.explain.shortfall import (
 )
 from ffd.core.model import Place
 from ffd.core.pages import Check, HolderPage
-from ffd.core.queue.groups import Entry, Lane, Shape
+from ffd.core.queue.groups import (
+    ENTRY_RANK,
+    ENTRY_TASK,
+    ENTRY_WORKFLOW,
+    Entry,
+    Lane,
+    Shape,
+    item_key,
+)
 from ffd.core.quota.admission import QuotaBlock, allowed_models
 from ffd.core.resources import MODEL_PREFIX
 from ffd.core.scheduler.backfill import (
@@ -225,7 +234,7 @@ class _Examination:
             return Check(name="reservation", verdict="wait" if self._is_held() else "pass", detail="")
         held = self.state.reservations.get(self.shape)
         first = reserved_for(self.state, held, self.shape) if held is not None else None
-        self.is_own = first is not None and _is_same(first, self.entry)
+        self.is_own = first is not None and item_key(first) == item_key(self.entry)
         if held is not None and self.is_own and (held.victims or is_kept(self.state, held, self.now_ms)):
             self.reservation = held
             self.holders = holders_for(self.state, held, self.sight, self.now_ms) or self.holders
@@ -327,17 +336,20 @@ class _Examination:
         state = self.state
         if not binds(state, found):
             return False
-        live = state.workflows.get(found.entry[1])
+        live = state.workflows.get(found.entry[ENTRY_WORKFLOW])
         if live is None:
             return False
-        lane = state.lane_of(live, live.dag.names[found.entry[3]], False)
-        return not _is_same(found.entry, mine.entry) and candidate_of(state, lane, found.entry).urgency < mine.urgency
+        lane = state.lane_of(live, live.dag.names[found.entry[ENTRY_TASK]], False)
+        return (
+            item_key(found.entry) != item_key(mine.entry)
+            and candidate_of(state, lane, found.entry).urgency < mine.urgency
+        )
 
     def _preemption(self) -> Check:
         """Is anything due to it that others must give back; and if so, why does nobody?"""
         detail = "" if self.is_brief else self._why_no_preemption()
         own = self.state.reservations.get(self.shape)
-        if own is not None and own.victims and _is_same(own.entry, self.entry):
+        if own is not None and own.victims and item_key(own.entry) == item_key(self.entry):
             going = [self.sight.attempt(self.state, who) for who in own.victims if self.state.is_live(who)]
             when = in_text(own.start_at_ms, self.now_ms)
             verb = "is" if len(going) == 1 else "are"
@@ -389,7 +401,7 @@ def _of_many(why: str) -> str:
 
 def candidate_of(state: State, lane: Lane, entry: Entry) -> Candidate:
     """An entry as the order compares it; what waiting earned it is left out."""
-    return Candidate(path_of(state, lane.branch), entry[0], entry, 0, lane)
+    return Candidate(path_of(state, lane.branch), entry[ENTRY_RANK], entry, 0, lane)
 
 
 def reserved_for(state: State, found: Reservation, shape: Shape) -> Entry | None:
@@ -403,11 +415,6 @@ def reserved_for(state: State, found: Reservation, shape: Shape) -> Entry | None
         (candidate_of(state, head.lane, head.entry) for head in heads), key=lambda one: one.urgency, default=None
     )
     return ahead.entry if ahead is not None else None
-
-
-def _is_same(one: Entry, other: Entry) -> bool:
-    """Are these two of the same item?"""
-    return (one[1], one[3], one[4]) == (other[1], other[3], other[4])
 
 
 def _known(at_ms: int) -> int:

@@ -167,8 +167,8 @@ def holders_on(state: State, nodes: Ints, sight: Visibility, now_ms: int) -> tup
     """Who holds room on these nodes (by index), the first to end first; some of them."""
     wanted = {state.space.order[index].node.name for index in nodes.tolist()}  # only asked
     looked = islice(state.reserved(), HOLDERS_LOOKED_COUNT)
-    there = [found for found in looked if any(place.node in wanted for place in found[1].places)]
-    return holder_pages(state, [attempt for attempt, _, _ in there], sight, now_ms)
+    there = [attempt for attempt, running, _ in looked if any(place.node in wanted for place in running.places)]
+    return holder_pages(state, there, sight, now_ms)
 
 
 def is_kept(state: State, reservation: Reservation, now_ms: int) -> bool:

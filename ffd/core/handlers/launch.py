@@ -57,7 +57,8 @@ def _if_timed(work: StepContext, attempt: AttemptId) -> Task | None:
     """The task of this attempt; None when no timer of it can be set: of most tasks none can."""
     found = work.state.find(attempt)
     assert found is not None, attempt.label()
-    vertex = found[1].vertex
+    _, task, _ = found
+    vertex = task.vertex
     return vertex.spec if vertex.is_timed else None
 
 

@@ -114,10 +114,11 @@ def launch_failed(work: StepContext, report: reports.LaunchFailed) -> None:
     if found is None:
         _stale(work, report.attempt)
         return
-    if not _is_news(found[3], report.rank):
+    _, _, _, running = found
+    if not _is_news(running, report.rank):
         return
     _correct_place(work, report.attempt, found, report.rank, report.place)
-    message, node = report.message[: work.state.limits.tail_bytes], found[3].places[report.rank].node
+    message, node = report.message[: work.state.limits.tail_bytes], running.places[report.rank].node
     cause = Cause(_kind(report.kind), message, rank=report.rank, node=node)
     _replica_gone(work, report.attempt, found, report.rank, -1, cause, {}, {}, {})
 
@@ -274,7 +275,8 @@ def inputs_read(work: StepContext, report: reports.InputsRead) -> None:
     if found is None:
         _refuse_stale(work)
         return
-    if not found[2].has_inputs:
+    _, _, item, _ = found
+    if not item.has_inputs:
         work.emit(ev.InputsRead(report.attempt))
     work.answer(None)
 
@@ -294,9 +296,11 @@ def timer_fired(work: StepContext, report: reports.TimerFired) -> None:
 def _queue_timer(work: StepContext, report: reports.TimerFired) -> None:
     attempt = report.timer.attempt
     found = work.state.find(attempt)
-    if found is None or found[2].state != "ready" or found[2].number != attempt.attempt:
+    if found is None:
         return
-    live = found[0]
+    live, _, item = found
+    if item.state != "ready" or item.number != attempt.attempt:
+        return
     queue_ms, since_ms = live.dag.tasks[attempt.task].timeouts.queue_ms, live.waits_since_ms(attempt.task, attempt.item)
     if since_ms is not None and _is_due(work, report.timer, since_ms + queue_ms):
         cause = Cause("queue-timeout", f"not admitted within {duration_text(queue_ms)}")
@@ -314,9 +318,11 @@ def _wait_timer(work: StepContext, report: reports.TimerFired) -> None:
     """A gang waited as long as it wanted for its full size: fewer replicas will do."""
     attempt = report.timer.attempt
     found = work.state.find(attempt)
-    if found is None or found[2].state != "ready" or found[2].number != attempt.attempt:
+    if found is None:
         return
-    live = found[0]
+    live, _, item = found
+    if item.state != "ready" or item.number != attempt.attempt:
+        return
     wait_ms, since_ms = live.dag.tasks[attempt.task].gang.wait_ms, live.waits_since_ms(attempt.task, attempt.item)
     if since_ms is not None and _is_due(work, report.timer, since_ms + wait_ms):
         work.state.accept_less(live, attempt.task, attempt.item)
@@ -324,27 +330,34 @@ def _wait_timer(work: StepContext, report: reports.TimerFired) -> None:
 
 def _run_timer(work: StepContext, report: reports.TimerFired) -> None:
     found = work.state.current(report.timer.attempt)
-    if found and found[2].state == "running":
-        timeout_ms = found[0].dag.tasks[report.timer.attempt.task].timeouts.run_ms
-        _time_out(
-            work, report.timer.attempt, found[0], Cause("timeout", f"ran longer than {duration_text(timeout_ms)}")
-        )
+    if found is None:
+        return
+    live, _, item, _ = found
+    if item.state == "running":
+        timeout_ms = live.dag.tasks[report.timer.attempt.task].timeouts.run_ms
+        _time_out(work, report.timer.attempt, live, Cause("timeout", f"ran longer than {duration_text(timeout_ms)}"))
 
 
 def _start_timer(work: StepContext, report: reports.TimerFired) -> None:
     found = work.state.current(report.timer.attempt)
-    if found and found[2].state == "launching":
-        _time_out(work, report.timer.attempt, found[0], Cause("launch", "not all replicas started in time"))
+    if found is None:
+        return
+    live, _, item, _ = found
+    if item.state == "launching":
+        _time_out(work, report.timer.attempt, live, Cause("launch", "not all replicas started in time"))
 
 
 def _idle_timer(work: StepContext, report: reports.TimerFired) -> None:
     found = work.state.current(report.timer.attempt)
-    if not found or found[2].state != "running":
+    if found is None:
         return
-    idle_ms = found[0].dag.tasks[report.timer.attempt.task].timeouts.idle_ms
-    if _is_due(work, report.timer, max(report.active_at_ms, found[3].running_at_ms) + idle_ms):
+    live, _, item, running = found
+    if item.state != "running":
+        return
+    idle_ms = live.dag.tasks[report.timer.attempt.task].timeouts.idle_ms
+    if _is_due(work, report.timer, max(report.active_at_ms, running.running_at_ms) + idle_ms):
         cause = Cause("timeout", f"no log line, progress or heartbeat for {duration_text(idle_ms)}")
-        _time_out(work, report.timer.attempt, found[0], cause)
+        _time_out(work, report.timer.attempt, live, cause)
 
 
 def _time_out(work: StepContext, attempt: AttemptId, live: LiveWorkflow, cause: Cause) -> None:
@@ -364,7 +377,10 @@ def _workflow_timer(work: StepContext, report: reports.TimerFired) -> None:
 
 def _backoff_timer(work: StepContext, report: reports.TimerFired) -> None:
     found = work.state.find(report.timer.attempt)
-    if found and found[2].state == "backoff" and found[2].number == report.timer.attempt.attempt:
+    if found is None:
+        return
+    _, _, item = found
+    if item.state == "backoff" and item.number == report.timer.attempt.attempt:
         work.emit(ev.ItemReady(report.timer.attempt))
 
 

@@ -85,7 +85,7 @@ def _answer_again(state: State, command: Submit, scope: str) -> Accepted | Refus
     conflict = refuse_reuse(state, command, scope)
     if conflict is not None:
         return conflict
-    workflow = state.keys[scope][1]
+    _, workflow = state.keys[scope]
     live = state.workflows.get(workflow)
     handle = live.row.handle if live else ""  # ended meanwhile: the shell looks the handle up by its number
     return Accepted(workflow, handle, command.project, duplicate=True)

@@ -26,15 +26,22 @@ from ffd.core.resources import amounts
 from ffd.core.spec import Gang, Resources
 
 NOWHERE: Final = 1 << 62  # behind every task
-WORKFLOW: Final = itemgetter(1)  # of an entry
 MANY_COUNT: Final = 64  # entries in a row that did not hold: there may be a million more of that workflow
 EXACT_COUNT: Final = 10_000  # entries of a lane that are looked at one by one; of more, whole workflows are dropped
 COMPACT_COUNT: Final = 1024  # a heap below this is never searched for entries that do not hold
 
-# rank (-priority, or what the policy orders by), workflow, -remaining critical path, order of the task, item, born,
-# attempt: the smallest goes first. `born`: admissions of the project when it became ready. `attempt`: its number of
-# attempts then. These two never decide between two items.
+# A queue entry describes one ready item, and the smallest entry is scheduled first. Entries are plain tuples for speed.
+# Fields after ENTRY_ITEM never affect the order of two different items.
 Entry = tuple[int, ...]
+ENTRY_RANK: Final = 0  # negated priority, or the sort key of the queue policy
+ENTRY_WORKFLOW: Final = 1  # workflow ID
+ENTRY_CRITICAL_PATH: Final = 2  # negated length of the remaining critical path, in milliseconds
+ENTRY_TASK: Final = 3  # index of the task in `Dag.names`
+ENTRY_ITEM: Final = 4  # index of the item in its task
+ENTRY_READY_SINCE: Final = 5  # the project's admission count when the item became ready; used for aging
+ENTRY_ATTEMPT: Final = 6  # the item's attempt count when it became ready
+WORKFLOW: Final = itemgetter(ENTRY_WORKFLOW)
+
 NEVER: Final = -1
 ANY_STAMP: Final = -2
 
@@ -53,6 +60,11 @@ class EligibilitySource(ABC):
         NOWHERE: of none."""
 
 
+def item_key(entry: Entry) -> tuple[int, int, int]:
+    """Return the workflow ID, task index and item index that identify the entry's item."""
+    return entry[ENTRY_WORKFLOW], entry[ENTRY_TASK], entry[ENTRY_ITEM]
+
+
 class AgingBonus:
     """What waiting earned an entry: a point for each `every_count` later admissions of its project, of which there were
     `so_far_count` by now. Counted in admissions, not in time: no clock orders anything (S18)."""
@@ -65,7 +77,7 @@ class AgingBonus:
         self.most = most
 
     def of(self, entry: Entry) -> int:
-        return min(self.most, (self.so_far_count - entry[5]) // self.every_count)
+        return min(self.most, (self.so_far_count - entry[ENTRY_READY_SINCE]) // self.every_count)
 
 
 class UndoLog:
@@ -183,7 +195,7 @@ class Lane:
     def push(self, entries: list[Entry], truth: EligibilitySource) -> None:
         """All of one level. A lane that doubled is rid of the entries that do not hold, so that dropped work
         does not pile up behind a blocked head."""
-        heap = self.levels.setdefault(entries[0][0], [])
+        heap = self.levels.setdefault(entries[0][ENTRY_RANK], [])
         if len(entries) * 8 < len(heap):
             for entry in entries:
                 heappush(heap, entry)
@@ -208,7 +220,7 @@ class Lane:
             truth.leaving.add(heap)
         if min(first.values()) == NOWHERE:
             self.levels.clear()
-        self.keep(lambda entry: entry[3] >= first[entry[1]])
+        self.keep(lambda entry: entry[ENTRY_TASK] >= first[entry[ENTRY_WORKFLOW]])
 
     def keep(self, is_wanted: Callable[[Entry], bool]) -> None:
         """Drop every entry that is not wanted, wherever it lies."""
@@ -227,13 +239,13 @@ class Lane:
         """Take out all entries, true or not, of these (workflow, order of the task)."""
         taken: dict[tuple[int, int], list[Entry]] = {}
         for entry in self.entries():
-            key = entry[1], entry[3]
+            key = entry[ENTRY_WORKFLOW], entry[ENTRY_TASK]
             if key in taken:
                 taken[key].append(entry)
             elif key in tasks:
                 taken[key] = [entry]
         if taken:
-            self.keep(lambda entry: (entry[1], entry[3]) not in taken)
+            self.keep(lambda entry: (entry[ENTRY_WORKFLOW], entry[ENTRY_TASK]) not in taken)
         return taken
 
     def head(self, truth: EligibilitySource, bonus: AgingBonus | None) -> tuple[int, Entry] | None:
@@ -249,7 +261,7 @@ class Lane:
                 dropped_count += 1
                 if self.journal.is_open:
                     self.journal.dropped(self, entry)
-                elif dropped_count % MANY_COUNT == 0 and entry[3] < truth.runs_from(entry[1]):
+                elif dropped_count % MANY_COUNT == 0 and entry[ENTRY_TASK] < truth.runs_from(entry[ENTRY_WORKFLOW]):
                     self.drop_stopped(truth)
                     heap = levels.get(level, [])
             if heap:
@@ -264,7 +276,7 @@ class Lane:
 
     def put_back(self, entry: Entry) -> None:
         """It had been dropped."""
-        heappush(self.levels.setdefault(entry[0], []), entry)
+        heappush(self.levels.setdefault(entry[ENTRY_RANK], []), entry)
         self.count += 1
         self.branch.offer()
 
@@ -288,6 +300,8 @@ class Lane:
 
 # borrows, share, admissions before its last one (of equals the one goes first that was served longest ago), path
 Key = tuple[Any, ...]  # not of fixed length: compiled code would take it apart whenever it is handed on (decision 14)
+KEY_BORROWS: Final = 0
+KEY_SHARE: Final = 1
 
 
 class Branch:

@@ -10,6 +10,8 @@ from collections.abc import Container, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 
 from ffd.core.queue.groups import (
+    ENTRY_RANK,
+    ENTRY_WORKFLOW,
     NEVER,
     AgingBonus,
     Branch,
@@ -75,7 +77,7 @@ class ReadyQueue:
 
     def push(self, lane: Lane, entries: list[Entry], truth: EligibilitySource) -> None:
         """Ascending entries of one level."""
-        self._keep_level(lane, entries[0][0])
+        self._keep_level(lane, entries[0][ENTRY_RANK])
         lane.push(entries, truth)
         lane.kind.held_at = (NEVER, NEVER)  # there may be another head
         self.news[lane] = None
@@ -181,7 +183,7 @@ class ReadyQueue:
 
     def discard(self, workflow: int, lane: Lane) -> None:
         """Drop all entries of one workflow from this lane."""
-        lane.keep(lambda entry: entry[1] != workflow)
+        lane.keep(lambda entry: entry[ENTRY_WORKFLOW] != workflow)
 
     def drop_empty(self) -> None:
         """Forget lanes without entries, and what only they needed."""

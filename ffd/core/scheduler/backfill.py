@@ -191,7 +191,7 @@ def promised_block(
             for attempt in dict.fromkeys(attempt for found in together for attempt in found.counts_on):
                 current = state.current(attempt)
                 if current is not None:
-                    live, running = current[0], current[3]
+                    live, _, _, running = current
                     amounts = amounts_on(state.ask_of(attempt, live), len(running.places), running.models)
                     state.tenancy.discharge(live.tenant, amounts)
             for found in together:

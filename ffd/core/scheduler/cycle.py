@@ -19,7 +19,14 @@ from contextlib import contextmanager, nullcontext
 from typing import Final
 
 from ffd.core.model import AttemptId, Place
-from ffd.core.queue.groups import Kind, Lane, Shape
+from ffd.core.queue.groups import (
+    ENTRY_ITEM,
+    ENTRY_TASK,
+    ENTRY_WORKFLOW,
+    Kind,
+    Lane,
+    Shape,
+)
 from ffd.core.quota.admission import QuotaBlock, allowed_models, check_gang, check_quota
 from ffd.core.resources import MODEL_PREFIX, amounts_on
 from ffd.core.scheduler.backfill import (
@@ -301,8 +308,8 @@ class Cycle:
         return None, block
 
     def _task_of(self, candidate: Candidate) -> tuple[LiveWorkflow, str]:
-        live = self._state.workflows[candidate.entry[1]]
-        return live, live.dag.names[candidate.entry[3]]
+        live = self._state.workflows[candidate.entry[ENTRY_WORKFLOW]]
+        return live, live.dag.names[candidate.entry[ENTRY_TASK]]
 
     def _find(self, candidate: Candidate, size: int, models: tuple[str, ...] | None) -> BackfillPlacement | None:
         """Where it fits now; None = nowhere."""
@@ -437,7 +444,7 @@ class Cycle:
 
 
 def _attempt(live: LiveWorkflow, name: str, candidate: Candidate) -> AttemptId:
-    number = candidate.entry[4]
+    number = candidate.entry[ENTRY_ITEM]
     return AttemptId(live.row.id, name, number, live.tasks[name].items[number].number + 1)
 
 

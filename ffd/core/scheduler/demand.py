@@ -11,7 +11,10 @@ from __future__ import annotations
 from itertools import islice
 
 from ffd.core.effects import Waiting
-from ffd.core.queue.groups import Shape
+from ffd.core.queue.groups import (
+    ENTRY_WORKFLOW,
+    Shape,
+)
 from ffd.core.quota.admission import check_gang
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.scheduler.queue_order import head_of, in_order
@@ -30,7 +33,7 @@ def demand(state: State) -> tuple[Waiting, ...]:
             heads = (head_of(state, lane) for lane in lanes)
             for candidate in sorted((head for head in heads if head is not None), key=lambda one: one.urgency):
                 lane, shape = candidate.lane, candidate.lane.kind.shape
-                tenant = state.workflows[candidate.entry[1]].tenant
+                tenant = state.workflows[candidate.entry[ENTRY_WORKFLOW]].tenant
                 count = _allowed_count(state, tenant, shape, lane.count)
                 if count:
                     found.append(Waiting(shape.ask, shape.gang, count, lane.kind.duration_ms))

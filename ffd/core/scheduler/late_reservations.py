@@ -19,7 +19,11 @@ from __future__ import annotations
 from collections import Counter
 
 from ffd.core.model import AttemptId
-from ffd.core.queue.groups import Shape
+from ffd.core.queue.groups import (
+    ENTRY_TASK,
+    ENTRY_WORKFLOW,
+    Shape,
+)
 from ffd.core.quota.admission import allowed_models
 from ffd.core.scheduler.backfill import Reservation, followed_domains, reserve
 from ffd.core.scheduler.end_times import ends_of
@@ -72,10 +76,10 @@ def _elsewhere(
     state: State, shape: Shape, found: Reservation, late_nodes: tuple[str, ...], now_ms: int
 ) -> Reservation | None:
     """The earliest start without the nodes that were late."""
-    live = state.workflows.get(found.entry[1])
+    live = state.workflows.get(found.entry[ENTRY_WORKFLOW])
     if live is None:
         return None
-    domains = followed_domains(state, live, live.dag.tasks[live.dag.names[found.entry[3]]])
+    domains = followed_domains(state, live, live.dag.tasks[live.dag.names[found.entry[ENTRY_TASK]]])
     models = allowed_models(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1])
     with state.space.trial() as trial:
         for node in late_nodes:

@@ -15,7 +15,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ffd.core.queue.groups import Entry, Shape
+from ffd.core.queue.groups import (
+    ENTRY_TASK,
+    ENTRY_WORKFLOW,
+    Entry,
+    Shape,
+)
 from ffd.core.scheduler.backfill import Reservation, reserve
 from ffd.core.scheduler.pending_item import in_text
 from ffd.core.spec import Task
@@ -48,8 +53,8 @@ def reserve_lasting(
     """The earliest start (`reserve`) after which it can finish where it starts."""
     if not state.space.ending:
         return reserve(state, entry, shape, domains, models, now_ms)
-    live = state.workflows[entry[1]]
-    takes_ms = state.forecast.duration_ms(live.series, live.dag.tasks[live.dag.names[entry[3]]])
+    live = state.workflows[entry[ENTRY_WORKFLOW]]
+    takes_ms = state.forecast.duration_ms(live.series, live.dag.tasks[live.dag.names[entry[ENTRY_TASK]]])
     with state.space.trial() as trial:
         for _ in range(TRIES_COUNT):
             found = reserve(state, entry, shape, domains, models, now_ms)

@@ -8,7 +8,14 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ffd.core.model import AttemptId
-from ffd.core.queue.groups import Entry, Lane, Shape
+from ffd.core.queue.groups import (
+    ENTRY_ITEM,
+    ENTRY_TASK,
+    ENTRY_WORKFLOW,
+    Entry,
+    Lane,
+    Shape,
+)
 from ffd.core.spec import Resources, Task
 from ffd.core.state.apply import State
 from ffd.core.text import duration_text
@@ -85,8 +92,8 @@ class Visibility:
 
     def entry(self, state: State, entry: Entry) -> str:
         """The same of one that waits."""
-        live = state.workflows[entry[1]]
-        return self.gang(live, live.dag.names[entry[3]], entry[4])
+        live = state.workflows[entry[ENTRY_WORKFLOW]]
+        return self.gang(live, live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM])
 
     def gang(self, live: LiveWorkflow, name: str, number: int) -> str:
         project = live.row.project

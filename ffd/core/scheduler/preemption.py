@@ -173,10 +173,12 @@ def _by_node(state: State, shape: Shape, victims: list[Victim]) -> list[Victim]:
     cost = {name: work for name, work in lost.items() if freed[name] >= nodes[name].node.gpu_count}
 
     def rank(victim: Victim) -> tuple[int, int, str, Victim] | None:
-        there = [(cost[place.node], place.node) for place in held(state, victim[4])[0] if place.node in cost]
-        return (victim[0], *min(there), victim) if there else None
+        why, _lost, _priority, _sequence, attempt = victim
+        places, _ = held(state, attempt)
+        there = [(cost[place.node], place.node) for place in places if place.node in cost]
+        return (why, *min(there), victim) if there else None
 
-    return [ranked[3] for ranked in sorted(filter(None, map(rank, victims)))]
+    return [victim for _why, _cost, _node, victim in sorted(filter(None, map(rank, victims)))]
 
 
 def _borrowers(
@@ -377,7 +379,8 @@ class SimulatedEviction:
             for why, _, _, _, attempt in victims:
                 tenant = state.workflows[attempt.workflow].tenant
                 if why == LOWER_PRIORITY or holds_lent(due, self._shape, tenant):
-                    state.tenancy.discharge(tenant, self._holding(attempt)[3])
+                    _, _, _, charged = self._holding(attempt)
+                    state.tenancy.discharge(tenant, charged)
                     found.append(attempt)
         return found
 
@@ -388,7 +391,8 @@ def _fewest(state: State, attempted: SimulatedEviction, victims: list[Victim]) -
     found = fewest(iter(attempted.fair(victims)), attempted.end, attempted.trial, attempted.fits)
     if found is None:
         return []
-    chosen, nodes = found[0], {place.node for place in found[1]}  # only asked
+    chosen, places = found
+    nodes = {place.node for place in places}  # only asked
     there = [who for who in chosen if any(place.node in nodes for place in held(state, who)[0])]
     if attempted.fits_without(there) is not None:
         chosen = there

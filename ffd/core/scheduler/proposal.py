@@ -32,14 +32,16 @@ def verify(state: State, proposal: Proposal) -> bool:
     victims alive and not yet told to stop?"""
     attempt = proposal.attempt
     found = state.find(attempt)
-    if found is None or found[2].state != "ready" or found[2].number + 1 != attempt.attempt:
+    if found is None:
         return False
-    live = found[0]
+    live, task, item = found
+    if item.state != "ready" or item.number + 1 != attempt.attempt:
+        return False
     if live.row.state != "running" or live.is_doomed(attempt.task) or not live.tenant.is_open:
         return False
     if proposal.victims:
         return all(_can_be_stopped(state, victim) for victim in proposal.victims)
-    vertex = found[1].vertex
+    vertex = task.vertex
     ask = vertex.spec.resources
     if live.tenant.has_quota:
         held = vertex.held(len(proposal.places), state.models_of(proposal.places, ask))
@@ -50,4 +52,7 @@ def verify(state: State, proposal: Proposal) -> bool:
 
 def _can_be_stopped(state: State, victim: AttemptId) -> bool:
     found = state.current(victim)
-    return found is not None and found[2].state in ("launching", "running")
+    if found is None:
+        return False
+    _, _, item, _ = found
+    return item.state in ("launching", "running")

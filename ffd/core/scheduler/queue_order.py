@@ -12,7 +12,16 @@ from collections.abc import Iterator
 from heapq import heapify, heappop, heappush, heapreplace
 from typing import Final
 
-from ffd.core.queue.groups import AgingBonus, Branch, Entry, Key, Kind, Lane, Shape
+from ffd.core.queue.groups import (
+    KEY_BORROWS,
+    AgingBonus,
+    Branch,
+    Entry,
+    Key,
+    Kind,
+    Lane,
+    Shape,
+)
 from ffd.core.quota.admission import QuotaBlock
 from ffd.core.quota.fair_share import own_share_billionths, share_billionths
 from ffd.core.quota.tenant_tree import UNKNOWN, Tenant
@@ -73,7 +82,7 @@ def _best(state: State, branch: Branch, path: tuple[Key, ...], order: int) -> Ca
         if key != child.key or not child.is_queued:
             heappop(heap)
             continue
-        if (own is not None and own < key) or (key[0] and branch.closed_pool):
+        if (own is not None and own < key) or (key[KEY_BORROWS] and branch.closed_pool):
             break  # the others would borrow as well
         found = _best(state, child, (*path, key), order)
         if found is not None:
@@ -111,7 +120,7 @@ def _sort_in(state: State, branch: Branch) -> None:
             continue
         child.key = key
         heappush(branch.heap, (key, child))
-        if branch.closed_pool and key[0] and child.tenant.has_own(branch.closed_pool):
+        if branch.closed_pool and key[KEY_BORROWS] and child.tenant.has_own(branch.closed_pool):
             branch.closed_pool = ""  # it need not borrow this
     branch.fresh = []
     if len(branch.heap) > SPARE_COUNT + 2 * len(branch.children):
@@ -186,8 +195,9 @@ def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
     else:
         below.is_closed = below.is_known = True
         branch.refused.append(below)
-        if below.key and below.key[0]:  # then those behind it borrow as well; this very resource, if they own none
-            behind = (child for child in branch.children.values() if child.key and child.key[0])
+        if below.key and below.key[KEY_BORROWS]:
+            # Later siblings borrow too. A sibling with no nominal quota for this resource must borrow that resource.
+            behind = (child for child in branch.children.values() if child.key and child.key[KEY_BORROWS])
             if not any(child.tenant.has_own(block.resource) for child in behind):
                 branch.closed_pool = block.resource
     return True

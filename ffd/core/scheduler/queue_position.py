@@ -9,7 +9,17 @@ from __future__ import annotations
 from itertools import islice
 from typing import NamedTuple
 
-from ffd.core.queue.groups import Branch, Entry, Key, Lane
+from ffd.core.queue.groups import (
+    ENTRY_RANK,
+    ENTRY_READY_SINCE,
+    KEY_BORROWS,
+    KEY_SHARE,
+    Branch,
+    Entry,
+    Key,
+    Lane,
+    item_key,
+)
 from ffd.core.quota.fair_share import BILLION
 from ffd.core.scheduler.pending_item import Subject, Visibility, entry_of
 from ffd.core.scheduler.queue_order import bonus_of, key_of
@@ -94,7 +104,8 @@ def _tenants(state: State, lane: Lane, sight: Visibility) -> tuple[list[Before],
 
 
 def _before(tenant: str, own: str, key: Key, mine: Key) -> Before:
-    return Before(tenant, own, key[1] < mine[1], mine[0] and not key[0], key[1], mine[1])
+    share, own_share = key[KEY_SHARE], mine[KEY_SHARE]
+    return Before(tenant, own, share < own_share, mine[KEY_BORROWS] and not key[KEY_BORROWS], share, own_share)
 
 
 def has_work(state: State, branch: Branch) -> bool:
@@ -111,26 +122,29 @@ def _own(state: State, lane: Lane, it: Subject) -> tuple[int, int, int, bool]:
     stands = _stands(lane, entry, it.key)
     if stands is None:
         return 0, GANGS_LOOKED_COUNT, 0, False
-    mine = (stands[0] - bonus.of(stands) if bonus else stands[0], stands)
-    counts = [0, 0, 0]
+    rank = stands[ENTRY_RANK]
+    mine = (rank - bonus.of(stands) if bonus else rank, stands)
+    by_priority = by_order = by_aging = 0
     left = GANGS_LOOKED_COUNT
     for branch in state.lanes.branches.get(lane.branch.tenant.path, {}).values():
         own = branch.lane
         for other in own.ahead(mine, bonus, left) if own is not None and left else ():
             left -= 1
             if own is not None and state.is_eligible(other, own):
-                counts[0 if other[0] < mine[1][0] else 1 if other[0] == mine[1][0] else 2] += 1
-    return counts[0], counts[1], counts[2], left > 0
+                by_priority += other[ENTRY_RANK] < rank
+                by_order += other[ENTRY_RANK] == rank
+                by_aging += other[ENTRY_RANK] > rank
+    return by_priority, by_order, by_aging, left > 0
 
 
 def _stands(lane: Lane, entry: Entry, key: tuple[int, int, int]) -> Entry | None:
     """Its entry as it is in the lane, found among the first; None = too far behind. One that is not there yet stands
     as it would."""
-    behind = (entry[0], (*entry[:5], 1 << 62, 0))
+    behind = (entry[ENTRY_RANK], (*entry[:ENTRY_READY_SINCE], 1 << 62, 0))
     count = 0
     for other in lane.ahead(behind, None, GANGS_LOOKED_COUNT):
         count += 1
-        if (other[1], other[3], other[4]) == key and other[0] == entry[0]:
+        if item_key(other) == key and other[ENTRY_RANK] == entry[ENTRY_RANK]:
             return other
     return entry if count < GANGS_LOOKED_COUNT else None
 

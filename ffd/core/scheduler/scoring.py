@@ -122,7 +122,8 @@ class Gradient:
         if not space.gpu_millis or not (ask.gpu_count or ask.cpu_millis) or not self._space.mix.typical:
             return 0.0
         state = self._state(space, ask)
-        if not ask.gpu_count and state[1] == state[2]:
+        _kind, bounds_before, bounds_after = state
+        if not ask.gpu_count and bounds_before == bounds_after:
             return 0.0  # no typical request asks just these cpus
         key = (*state, ask.gpu_count, ask.gpu_millis, tuple(sorted(space.gpu_millis)))
         self._asked_count += 1

@@ -102,7 +102,8 @@ class Allocations:
 
     def remove(self, attempt: AttemptId) -> None:
         """Raises KeyError for one that holds nothing (our bug)."""
-        tenant = self._live.pop(attempt)[2].tenant.path
+        _sequence, _, live = self._live.pop(attempt)
+        tenant = live.tenant.path
         if self.stopping:
             self.stopping.pop(attempt, None)
         self.stamp += 1

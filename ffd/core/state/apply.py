@@ -264,7 +264,8 @@ class State(PersistentState):
         return live, task
 
     def _approval_asked(self, e: ev.ApprovalAsked, at_ms: Instant) -> None:
-        row = self._move_task(e.workflow, e.task, "ApprovalAsked")[1].row
+        _, task = self._move_task(e.workflow, e.task, "ApprovalAsked")
+        row = task.row
         row.asked_at_ms, row.approval = at_ms, None
 
     def _task_approved(self, e: ev.TaskApproved, at_ms: Instant) -> None:
@@ -298,7 +299,7 @@ class State(PersistentState):
     def _move_item(self, attempt: AttemptId, trigger: str, at_ms: Instant) -> Found:
         found = self.find(attempt)
         assert found is not None, attempt.label()
-        item = found[2]
+        _, _, item = found
         item.state = ITEM.get((item.state, trigger)) or advance(ITEM, item.state, trigger, attempt.label())
         item.since_at_ms = at_ms
         if self.keeps_rows:
@@ -329,8 +330,9 @@ class State(PersistentState):
     def _live_attempt(self, attempt: AttemptId) -> Attempt:
         found = self.current(attempt)
         assert found is not None, attempt.label()
-        self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = found[2]
-        return found[3]
+        _, _, item, running = found
+        self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
+        return running
 
     def _replica_started(self, e: ev.ReplicaStarted, at_ms: Instant) -> None:
         live = self._live_attempt(e.attempt)
@@ -351,7 +353,7 @@ class State(PersistentState):
         self.holders.changed(e.attempt)
 
     def _attempt_running(self, e: ev.AttemptRunning, at_ms: Instant) -> None:
-        item = self._move_item(e.attempt, "AttemptRunning", at_ms)[2]
+        _, _, item = self._move_item(e.attempt, "AttemptRunning", at_ms)
         assert item.live is not None
         item.live.running_at_ms = at_ms
         item.live.started = ()
@@ -362,7 +364,7 @@ class State(PersistentState):
         live.exited[e.rank] = e.exit_code
 
     def _attempt_stopping(self, e: ev.AttemptStopping, at_ms: Instant) -> None:
-        item = self._move_item(e.attempt, "AttemptStopping", at_ms)[2]
+        _, _, item = self._move_item(e.attempt, "AttemptStopping", at_ms)
         assert item.live is not None
         item.live.stop_cause = e.cause
         item.live.stop_grace_ms = e.grace_ms
@@ -408,14 +410,15 @@ class State(PersistentState):
         if found is None:
             return
         slot, learnt = found
+        _sequence, name, sample_count, _mean = learnt
         if self.keeps_rows:
             self._dirty_meta[f"learnt/{slot}"] = _encode(learnt)
-        if self.forecast.is_news(live.series, learnt[1].rpartition("/")[2]):
+        if self.forecast.is_news(live.series, name.rpartition("/")[2]):
             self._sort_anew(live, task.name)
-            self._forecast_anew(live, task.name, is_first=learnt[2] == 1)
+            self._forecast_anew(live, task.name, is_first=sample_count == 1)
 
     def _item_backed_off(self, e: ev.ItemBackedOff, at_ms: Instant) -> None:
-        item = self._move_item(e.attempt, "ItemBackedOff", at_ms)[2]
+        _, _, item = self._move_item(e.attempt, "ItemBackedOff", at_ms)
         item.retry_at_ms = e.retry_at_ms
         if e.infra:
             item.infra_failures += 1

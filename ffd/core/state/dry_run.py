@@ -17,7 +17,10 @@ from typing import Self
 
 from ffd.core import events as ev
 from ffd.core.model import AttemptId, Node, Place
-from ffd.core.queue.groups import Lane
+from ffd.core.queue.groups import (
+    Lane,
+    item_key,
+)
 from ffd.core.spec import Task
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
@@ -85,7 +88,7 @@ class DryRun:
             state.moved[live.row.id, order, number] = lane
         state._push_to(live, task.name, numbers, lane)
         for shape, found in list(state.reservations.items()):
-            if (found.entry[1], found.entry[3], found.entry[4]) in state.moved:
+            if item_key(found.entry) in state.moved:
                 del state.reservations[shape]
         return lane
 

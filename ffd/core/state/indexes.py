@@ -25,7 +25,19 @@ from ffd.core.model import (
 )
 from ffd.core.policy import Policy
 from ffd.core.queue.deferred_work import DeferredFrees, DeferredWork
-from ffd.core.queue.groups import NOWHERE, EligibilitySource, Entry, Lane, Shape
+from ffd.core.queue.groups import (
+    ENTRY_ATTEMPT,
+    ENTRY_ITEM,
+    ENTRY_RANK,
+    ENTRY_TASK,
+    ENTRY_WORKFLOW,
+    NOWHERE,
+    EligibilitySource,
+    Entry,
+    Lane,
+    Shape,
+    item_key,
+)
 from ffd.core.queue.ready_queue import ReadyQueue
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW, Tenancy
 from ffd.core.spec import Resources
@@ -106,9 +118,11 @@ class IndexedState(EligibilitySource):
     def current(self, attempt: AttemptId) -> Current | None:
         """The same, only if `attempt` is its item's live attempt (S11)."""
         found = self.find(attempt)
-        if found is None or found[2].number != attempt.attempt:
+        if found is None:
             return None
         live, task, item = found
+        if item.number != attempt.attempt:
+            return None
         running = item.live
         return (live, task, item, running) if running is not None else None
 
@@ -123,21 +137,22 @@ class IndexedState(EligibilitySource):
     def is_eligible(self, entry: Entry, lane: Lane) -> bool:
         """Is this entry of a lane still true: item ready and nowhere else in the queue, workflow neither suspended nor
         doomed, priority as it is now?"""
-        live = self.workflows.get(entry[1])
+        live = self.workflows.get(entry[ENTRY_WORKFLOW])
         if live is None or live.row.state != "running" or not live.tenant.is_open:
             return False
-        name = live.dag.names[entry[3]]
+        order, number = entry[ENTRY_TASK], entry[ENTRY_ITEM]
+        name = live.dag.names[order]
         items = live.tasks[name].items
-        if entry[4] >= len(items) or items[entry[4]].state != "ready" or live.is_doomed(name):
+        if number >= len(items) or items[number].state != "ready" or live.is_doomed(name):
             return False
-        if items[entry[4]].number != entry[6]:  # it was admitted since, and is back with an entry of its own
+        if items[number].number != entry[ENTRY_ATTEMPT]:  # it was admitted since, and is back with an entry of its own
             return False
-        if self.is_fair and live.row.priority != -entry[0]:
+        if self.is_fair and live.row.priority != -entry[ENTRY_RANK]:
             return False
-        if self.moved and (entry[1], entry[3], entry[4]) in self.moved:
-            return self.moved[entry[1], entry[3], entry[4]] is lane
+        if self.moved and item_key(entry) in self.moved:
+            return self.moved[item_key(entry)] is lane
         is_elastic = lane.kind.shape.gang.min_replicas
-        return not is_elastic or self._is_small(entry[1], entry[3], entry[4]) == lane.kind.shape.is_small
+        return not is_elastic or self._is_small(live.row.id, order, number) == lane.kind.shape.is_small
 
     def _is_small(self, workflow: int, order: int, number: int) -> bool:
         return (workflow, order, number) in self.lanes.small
@@ -383,7 +398,7 @@ class IndexedState(EligibilitySource):
             return
         key = live.row.id, live.dag.vertices[name].order
         for lane in live.lanes:
-            lane.keep(lambda entry: (entry[1], entry[3]) != key)
+            lane.keep(lambda entry: (entry[ENTRY_WORKFLOW], entry[ENTRY_TASK]) != key)
         self.lanes.leave()
         left = self.unfinished.get(live.row.id)
         if left is not None:

@@ -18,6 +18,11 @@ from ffd.core.explain.shortfall import is_kept
 from ffd.core.handlers.nodes import Victim, select, victims
 from ffd.core.model import Node
 from ffd.core.pages import DrainPage, GpuPage, HoldPage, NodeDetail, NodePage, QueuePage, StopPage
+from ffd.core.queue.groups import (
+    ENTRY_ITEM,
+    ENTRY_TASK,
+    ENTRY_WORKFLOW,
+)
 from ffd.core.scheduler.backfill import Reservation, is_for
 from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.pending_item import gang_text, subject_of
@@ -219,15 +224,15 @@ def _behind(state: State, project: str, position: int, shown_count: int) -> list
 
 def _queue_page(state: State, candidate: Candidate, position: int, own: Reservation | None) -> QueuePage:
     lane, entry = candidate.lane, candidate.entry
-    live = state.workflows[entry[1]]
-    name = live.dag.names[entry[3]]
+    live = state.workflows[entry[ENTRY_WORKFLOW]]
+    name = live.dag.names[entry[ENTRY_TASK]]
     return QueuePage(
         position=position,
         project=live.row.project,
         gang=gang_text(live.dag.tasks[name]),
         waiting_count=lane.count,
-        head=f"{live.row.handle}/{name}[{entry[4]}]",
-        reason=in_brief(state, subject_of(state, live, name, entry[4]), state.now_ms),
+        head=f"{live.row.handle}/{name}[{entry[ENTRY_ITEM]}]",
+        reason=in_brief(state, subject_of(state, live, name, entry[ENTRY_ITEM]), state.now_ms),
         expected_at_ms=_expected_at_ms(state, own) if own is not None else 0,
     )
 

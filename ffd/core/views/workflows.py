@@ -290,7 +290,10 @@ def _fields(event: ev.AnyEvent) -> dict[str, Any]:
 def has_cache(state: State, attempt: AttemptId) -> bool:
     """May others have the result of this attempt?"""
     found = state.current(attempt)
-    return found is not None and found[1].vertex.spec.cache is not None and not found[2].has_inputs
+    if found is None:
+        return False
+    _, task, item, _ = found
+    return task.vertex.spec.cache is not None and not item.has_inputs
 
 
 def _workflows_around(live: LiveWorkflow, name: str) -> list[str]:

@@ -81,7 +81,8 @@ class Forecast:
 
     def keep(self, learnt: Learnt) -> None:
         """Take in a row as stored; the name that had its slot is forgotten."""
-        series, _, task = learnt[1].rpartition("/")
+        _sequence, name, _count, _mean = learnt
+        series, _, task = name.rpartition("/")
         self._take(series, task, learnt)
         self.is_news(series, task)  # nothing waits yet that was sorted otherwise
 
@@ -117,7 +118,10 @@ class Forecast:
         """How long an attempt of this task takes, about; 0 = nobody knows."""
         declared_ms = task.timeouts.run_ms
         found = self.learnt(series, name_of(task.name, declared_ms))
-        return length_ms(declared_ms, found[3] if found is not None else 0)
+        if found is None:
+            return length_ms(declared_ms, 0)
+        _sequence, _name, _count, mean = found
+        return length_ms(declared_ms, mean)
 
     def basis(self, series: str, task: Task) -> Literal["", "declared", "learnt"]:
         """Where that comes from; "" = nobody knows."""
@@ -134,7 +138,8 @@ class Forecast:
 
     def is_news(self, series: str, name: str) -> bool:
         """Did what was learnt under this name move so far that the queue should be sorted by it? It is, from now on."""
-        mean, unlearnt = self._found[series][name][3], WHOLE if name.endswith(OF_TIMEOUT) else 0
+        _sequence, _name, _count, mean = self._found[series][name]
+        unlearnt = WHOLE if name.endswith(OF_TIMEOUT) else 0
         plan = self.plans(series).get(name, unlearnt)
         if abs(mean - plan) * MOVED_PART <= plan:
             return False
