@@ -1,4 +1,5 @@
-"""Named experiments on the real daemon. Each prints a table: figure, floor measured in the same run, ratio, bar.
+"""Performance benchmarks for ffd.
 
-`python -m bench` runs all, `python -m bench NAME...` some. Nothing here is a test: timing is measured, never asserted.
+Run `python -m bench` for all benchmarks, or `python -m bench NAME...` for a selection. Each benchmark prints its
+results next to the targets and any baseline measured in the same run. A missed target does not fail the run.
 """

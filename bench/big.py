@@ -1,4 +1,4 @@
-"""One workflow of 100,000 tasks: time to accept, the daemon's memory per live task, time to finish."""
+"""Measure the submission time, memory per task and total run time of a workflow with 100,000 tasks."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from typing import Any
 import anyio
 import msgspec
 
+from bench.baseline import transitions_per_s
 from bench.daemon import daemon, document, until_idle
-from bench.floor import transitions_per_s
 from bench.table import show, verdict
 
 COUNT = 100_000
@@ -19,7 +19,7 @@ WIDTH = 1000
 
 
 def layered(count: int, width: int) -> bytes:
-    """`count` plain tasks in layers of `width`; each needs the one above it."""
+    """Build a workflow of `count` tasks in layers of `width`. Each task depends on one task in the previous layer."""
     tasks: dict[str, Any] = {}
     for k in range(count):
         tasks[f"t{k}"] = {"command": ["true"], "needs": [f"t{k - width}"]} if k >= width else {"command": ["true"]}
@@ -27,15 +27,15 @@ def layered(count: int, width: int) -> bytes:
 
 
 async def measure(source: bytes) -> tuple[float, float, float]:
-    """(seconds to accept, bytes per live task, seconds to finish)."""
+    """Run the workflow and return (seconds until accepted, bytes per live task, seconds until finished)."""
     args = ("--runtime", "virtual", "--pretend", "64x8:H100")
-    async with daemon(*args) as found, found.client() as client:
+    async with daemon(*args) as server, server.client() as client:
         number = (await client.status()).commit_number
-        before = found.rss_bytes()
+        before = server.rss_bytes()
         start = time.perf_counter()
         await client.submit(source, params={}, priority=0)
         accepted = time.perf_counter() - start
-        per_task = (found.rss_bytes() - before) / COUNT
+        per_task = (server.rss_bytes() - before) / COUNT
         await until_idle(client, f"{number}.999999")
         return accepted, per_task, time.perf_counter() - start
 
@@ -45,15 +45,15 @@ def main() -> None:
     start = time.perf_counter()
     msgspec.json.decode(source)
     decode = time.perf_counter() - start
-    with tempfile.TemporaryDirectory(prefix="ffd-bench-") as folder:
-        floor = 5 * COUNT / transitions_per_s(Path(folder), 5 * COUNT, 500)
+    with tempfile.TemporaryDirectory(prefix="ffd-bench-") as directory:
+        baseline = 5 * COUNT / transitions_per_s(Path(directory), 5 * COUNT, 500)
     accepted, per_task, finished = anyio.run(measure, source)
     show(
         [
-            ("floor: decode the JSON", f"{decode:.2f} s", ""),
-            ("accepted: 100,000 plain tasks, in layers", f"{accepted:.2f} s", verdict(accepted, 5, 1.5, less=True)),
+            ("baseline: decode the JSON", f"{decode:.2f} s", ""),
+            ("time to accept 100,000 tasks", f"{accepted:.2f} s", verdict(accepted, 5, 1.5, less=True)),
             ("memory per live task when accepted", f"{per_task:,.0f} bytes", verdict(per_task, 2048, 1024, less=True)),
-            ("floor: bare SQLite, 5 transitions a task", f"{floor:.1f} s", ""),
-            ("finished", f"{finished:.1f} s", f"{COUNT / finished:,.0f} tasks/s"),
+            ("baseline: plain SQLite, 5 transitions per task", f"{baseline:.1f} s", ""),
+            ("time to finish", f"{finished:.1f} s", f"{COUNT / finished:,.0f} tasks/s"),
         ]
     )

@@ -1,6 +1,6 @@
-"""A chain of 200 real /bin/true: what one durable transition after the other costs, and how fast a met need starts.
+"""Measure throughput and task start latency for a chain of 200 /bin/true tasks.
 
-Of a daemon that ran one such chain before, and then rested: it has made as many files in advance as that needed.
+The daemon first runs a warm-up chain and then idles briefly, which lets it preallocate the files for the measured run.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from tempfile import mkdtemp
 
 import anyio
 
-from bench.daemon import REST_S, daemon, document, follow, scratch
-from bench.floor import chain_per_s
+from bench.baseline import chain_per_s
+from bench.comparison import compare
+from bench.daemon import WARMUP_PAUSE_S, daemon, document, follow, scratch
 from bench.table import show, verdict
-from bench.turns import in_turns
 from ffd.client.client import Client
 from ffd.core.pages import EventPage
 
@@ -29,47 +29,47 @@ def source(name: str, count: int) -> bytes:
     return document(name, tasks)
 
 
-async def measure(folder: str) -> tuple[float, list[EventPage]]:
-    """(tasks per second from submit to last event, the events)."""
-    async with daemon("--runtime", "local", inside=folder) as found, found.client() as client:
+async def measure(directory: str) -> tuple[float, list[EventPage]]:
+    """Run the chain on a warmed-up daemon and return (tasks per second, workflow events)."""
+    async with daemon("--runtime", "local", inside=directory) as server, server.client() as client:
         await _run(client, "warm")
-        await anyio.sleep(REST_S)
+        await anyio.sleep(WARMUP_PAUSE_S)
         start = time.perf_counter()
         events = await _run(client, "chain")
         return COUNT / (time.perf_counter() - start), events
 
 
 async def _run(client: Client, name: str) -> list[EventPage]:
-    """Its events, once it has ended."""
+    """Submit a chain, wait for it to finish and return its events."""
     number = (await client.status()).commit_number
     await client.submit(source(name, COUNT))
     return await follow(client, f"{number}.999999", 1)
 
 
 def start_latencies_ms(events: list[EventPage]) -> list[float]:
-    """From the commit that settled a need to the instant the process was seen running."""
+    """Return the delay between the commit that ends each task and the reported start of the next task."""
     ended = {event.task: event.at_ms for event in events if event.kind == "TaskEnded"}
     running = {event.task: event.at_ms for event in events if event.kind == "AttemptRunning"}
     return [running[f"t{k}"] - ended[f"t{k - 1}"] for k in range(1, COUNT)]
 
 
 def main() -> None:
-    waits: list[float] = []
+    latencies_ms: list[float] = []
 
-    def chain(folder: str) -> float:
-        found, events = anyio.run(measure, folder)
-        waits.extend(start_latencies_ms(events))
-        return found
+    def chain(directory: str) -> float:
+        rate, events = anyio.run(measure, directory)
+        latencies_ms.extend(start_latencies_ms(events))
+        return rate
 
-    with scratch() as folder:
-        found = in_turns(lambda: chain_per_s(Path(mkdtemp(dir=folder)), COUNT), lambda: chain(folder))
-    p50, p99 = statistics.median(waits), sorted(waits)[int(len(waits) * 0.99)]
+    with scratch() as directory:
+        comparison = compare(lambda: chain_per_s(Path(mkdtemp(dir=directory)), COUNT), lambda: chain(directory))
+    p50, p99 = statistics.median(latencies_ms), sorted(latencies_ms)[int(len(latencies_ms) * 0.99)]
     show(
         [
-            ("floor: bare loop, each transition committed", f"{found.floor:,.0f} tasks/s", ""),
-            ("chain of 200 /bin/true", f"{found.figure:,.0f} tasks/s", ""),
-            ("ratio", f"{found.ratio:.2f}", f"{verdict(found.ratio, 0.7, 0.95)}; {found.spread}"),
-            ("need met -> process started, p50", f"{p50:.1f} ms", verdict(p50, 5, 2, less=True)),
-            ("need met -> process started, p99", f"{p99:.1f} ms", verdict(p99, 25, 10, less=True)),
+            ("baseline: minimal loop, each transition committed", f"{comparison.baseline:,.0f} tasks/s", ""),
+            ("chain of 200 /bin/true", f"{comparison.measured:,.0f} tasks/s", ""),
+            ("ratio", f"{comparison.ratio:.2f}", f"{verdict(comparison.ratio, 0.7, 0.95)}; {comparison.spread}"),
+            ("dependency met -> process started, p50", f"{p50:.1f} ms", verdict(p50, 5, 2, less=True)),
+            ("dependency met -> process started, p99", f"{p99:.1f} ms", verdict(p99, 25, 10, less=True)),
         ]
     )

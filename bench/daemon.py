@@ -1,4 +1,4 @@
-"""A real daemon for a bench: its own process, state directory and socket; asked through the public client."""
+"""Run a daemon subprocess with its own state directory and socket, for benchmarks that use the public client."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from ffd.client.client import Client
 from ffd.core.pages import EventPage
 from ffd.errors import FfdError
 
-REST_S = 1.0  # in which a daemon makes files in advance, as many as it needed
+WARMUP_PAUSE_S = 1.0  # Idle time after a warm-up run, during which the daemon preallocates files.
 
 
 class Daemon:
-    """One daemon process on `state`. `start` returns when it answers; `kill` is SIGKILL; both can be repeated."""
+    """A daemon process that uses the directory `state`. It can be started and killed repeatedly."""
 
     def __init__(self, state: Path, *args: str) -> None:
         self.state = state
@@ -41,7 +41,7 @@ class Daemon:
         await self.ready()
 
     async def ready(self) -> None:
-        """Wait until it leads and answers."""
+        """Wait until the daemon responds and has become the leader."""
         with anyio.fail_after(120):
             while True:
                 if self.process is not None and self.process.poll() is not None:
@@ -50,7 +50,7 @@ class Daemon:
                     async with self.client() as client:
                         if (await client.status()).role == "leader":
                             return
-                except FfdError:  # whatever it says while it starts
+                except FfdError:  # Errors are expected during startup.
                     pass
                 await anyio.sleep(0.01)
 
@@ -81,20 +81,27 @@ class Daemon:
 
 
 def scratch() -> tempfile.TemporaryDirectory[str]:
-    """For all rounds of a bench: making files is slow for minutes after many were removed (ext4 without a journal)."""
+    """Create a temporary directory to share between all rounds of a benchmark.
+
+    Avoid cleaning up between rounds. On ext4 without a journal, deleting many files slows file creation for minutes.
+    """
     return tempfile.TemporaryDirectory(prefix="ffd-bench-", ignore_cleanup_errors=True)
 
 
 @asynccontextmanager
 async def daemon(*args: str, inside: str | None = None) -> AsyncIterator[Daemon]:
-    """A fresh daemon in a fresh directory; stopped at the end, and removed unless it was made `inside` another."""
-    with scratch() if inside is None else nullcontext(tempfile.mkdtemp(dir=inside)) as folder:
-        found = Daemon(Path(folder), *args)
+    """Run a daemon in a new state directory for the duration of the context.
+
+    If `inside` is given, the state directory is created there and the caller must delete it. Otherwise it is deleted on
+    exit.
+    """
+    with scratch() if inside is None else nullcontext(tempfile.mkdtemp(dir=inside)) as directory:
+        server = Daemon(Path(directory), *args)
         try:
-            await found.start()
-            yield found
+            await server.start()
+            yield server
         finally:
-            found.stop()
+            server.stop()
 
 
 def document(name: str, tasks: dict[str, Any], **fields: Any) -> bytes:
@@ -102,11 +109,11 @@ def document(name: str, tasks: dict[str, Any], **fields: Any) -> bytes:
 
 
 async def follow(client: Client, token: str, until: int) -> list[EventPage]:
-    """All events from `token` on, until `until` workflows have ended."""
+    """Collect the events after `token` until the number of finished workflows reaches `until`."""
     events: list[EventPage] = []
     async for page in client.watch("", token=token):
         if page.gap:
-            raise RuntimeError("the watch fell behind: raise limits.watch_backlog_count for this bench")
+            raise RuntimeError("the watch fell behind: raise limits.watch_backlog_count for this benchmark")
         events.extend(page.events)
         until -= sum(event.kind == "WorkflowEnded" for event in page.events)
         if until <= 0:
@@ -115,7 +122,10 @@ async def follow(client: Client, token: str, until: int) -> list[EventPage]:
 
 
 async def until_idle(client: Client, token: str) -> None:
-    """Until no workflow is live. Watches only to hear when to look: who fell behind is told so, and goes on."""
+    """Wait until all workflows have finished.
+
+    Events only trigger a new status check, so gaps in the event stream are harmless.
+    """
     while (await client.status()).workflow_count:
         async for page in client.watch("", token=token):
             if page.gap or any(event.kind == "WorkflowEnded" for event in page.events):

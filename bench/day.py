@@ -1,19 +1,20 @@
-"""A day of 30,000 workflows on 1,000 nodes x 8 GPUs: the default policy against FIFO and backfill alone.
+"""Compare scheduling policies on a simulated day of 30,000 workflows on 1,000 nodes with 8 GPUs each.
 
-    ./dev bench day          all three policies, one after the other
-    ./dev bench day 10       the same day, a tenth of it: 3,000 workflows on 100 nodes
-    ./dev bench day 10 1     that by the first policy only
+    ./dev bench day          run the default, backfill-only and FIFO policies
+    ./dev bench day 10       run a tenth of the workload: 3,000 workflows on 100 nodes
+    ./dev bench day 10 1     run a tenth of the workload with only the first policy
 
-How the day is made, with a fixed seed:
-* Shapes: each workflow is one of the 87 WfInstances executions, drawn alike; every task of it is a task, with its own
-  runtime and one core.
-* Gangs: the four longest tasks of a shape are GPU gangs. Size, duration and tenant are those of a Philly job drawn at
-  random, once for each of eight documents of a shape: people submit the same documents again and again. Durations are
-  cut at six hours, which makes the load about 90 % of the GPUs; so is the declared limit: the next of 15 min, 1 h, 3 h,
-  6 h (people declare round limits, not durations).
-* Instants: the times of day at which Philly's jobs were submitted. All durations are in whole seconds, as Philly's are:
-  a second is one step, and a cycle of the scheduler decides on all that happened in it.
-* Tenants: Philly's, with their shares of its cluster as weight and nominal quota.
+The workload is generated with a fixed seed:
+
+* Each workflow uses one of the 87 WfInstances graphs, chosen uniformly. Tasks keep their recorded durations and request
+  one core.
+* The four longest tasks of each graph become GPU gangs, with the size, duration and tenant of a random job from the
+  Philly trace. Each graph has only eight such variants, because users submit the same files repeatedly.
+* Gang durations are capped at six hours, which gives a GPU load of about 90%. Users declare round timeouts, so a gang's
+  timeout is its duration rounded up to 15 minutes, 1 hour, 3 hours or 6 hours.
+* Submission times of day are sampled from the Philly trace. All times are in whole seconds, as in that trace, so one
+  scheduling cycle handles all events of a second.
+* Each tenant's weight and nominal quota match its share of the Philly cluster.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from msgspec.structs import replace
 from bench.scheduling.dag import executions
 from bench.scheduling.philly import GPUS, MS, jobs, reference
 from bench.scheduling.reference import Job
-from bench.scheduling.rows import Row, at_most, none_of, show, told
+from bench.scheduling.rows import Row, at_most, expect_zero, info_row, show
 from bench.wfinstances import FILE
 from ffd.core import effects as ef
 from ffd.core import events as ev
@@ -47,14 +48,14 @@ from ffd.simulate.heap import Heap
 
 WORKFLOWS_COUNT, NODES_COUNT = 30_000, 1_000
 DAY_S = 86_400
-GANGS_COUNT = 4  # of each workflow
-DOCUMENTS_COUNT = 8  # of each shape
-LONGEST_S = 6 * 3_600
-DECLARED_S = (900, 3_600, 3 * 3_600, LONGEST_S)
-CORES = 96  # of each node
-BAR_S = 600
-STEPS_COUNT = 2_000  # between two looks at the heap
-CHECKS_COUNT = 20  # times in a run at which every invariant is checked
+GANGS_COUNT = 4  # Per workflow.
+VARIANTS_COUNT = 8  # Workflow variants per graph.
+MAX_DURATION_S = 6 * 3_600
+DECLARED_S = (900, 3_600, 3 * 3_600, MAX_DURATION_S)
+CORES = 96  # Per node.
+TARGET_S = 600
+STEPS_COUNT = 2_000  # Steps between checks of the heap size.
+CHECKS_COUNT = 20  # Full invariant checks per run.
 POLICIES = {
     "default": Policy(),
     "backfill": Policy(order="fifo", preempt="off"),
@@ -62,47 +63,47 @@ POLICIES = {
 }
 
 
-class Drawn(NamedTuple):
-    """One workflow: which shape, when, and its gangs by task name."""
+class Submission(NamedTuple):
+    """A generated workflow submission."""
 
     at_ms: int
-    shape: int
-    gangs: dict[str, Job]
+    shape: int  # Index of the WfInstances graph.
+    gangs: dict[str, Job]  # Keyed by task name.
     tenant: str
 
 
 @cache
-def heavy(shape: int) -> tuple[str, ...]:
-    """The longest tasks of an execution."""
+def longest_tasks(shape: int) -> tuple[str, ...]:
+    """Return the names of the longest tasks in a WfInstances graph."""
     tasks = executions()[shape]["tasks"]
     longest = sorted(range(len(tasks)), key=lambda k: (-tasks[k]["runtime_s"], k))
     return tuple(f"t{k}" for k in longest[:GANGS_COUNT])
 
 
-def draw(count: int) -> list[Drawn]:
-    """The workflows of the day, in order of submission."""
-    chance, trace = random.Random(42), jobs()
-    instants = sorted(chance.choice(trace).at_s % DAY_S * MS for _ in range(count))
-    documents = [
-        (shape, [chance.choice(trace) for _ in heavy(shape)])
+def generate_day(count: int) -> list[Submission]:
+    """Generate `count` random submissions, sorted by time."""
+    rng, trace = random.Random(42), jobs()
+    timestamps = sorted(rng.choice(trace).at_s % DAY_S * MS for _ in range(count))
+    variants = [
+        (shape, [rng.choice(trace) for _ in longest_tasks(shape)])
         for shape in range(len(executions()))
-        for _ in range(DOCUMENTS_COUNT)
+        for _ in range(VARIANTS_COUNT)
     ]
-    found = []
-    for at_ms in instants:
-        shape, gangs = chance.choice(documents)
-        found.append(Drawn(at_ms, shape, dict(zip(heavy(shape), gangs, strict=True)), gangs[0].tenant))
-    return found
+    workflows = []
+    for at_ms in timestamps:
+        shape, gangs = rng.choice(variants)
+        workflows.append(Submission(at_ms, shape, dict(zip(longest_tasks(shape), gangs, strict=True)), gangs[0].tenant))
+    return workflows
 
 
 @cache
 def declared_s(duration_s: int) -> int:
-    return next(limit for limit in DECLARED_S if limit >= min(duration_s, LONGEST_S))
+    return next(limit for limit in DECLARED_S if limit >= min(duration_s, MAX_DURATION_S))
 
 
 @cache
-def plain(shape: int) -> dict[str, Task]:
-    """The tasks of a shape, none of them a gang yet."""
+def cpu_tasks(shape: int) -> dict[str, Task]:
+    """Build the tasks of a WfInstances graph as single-core tasks."""
     return {
         f"t{k}": Task(
             f"t{k}",
@@ -117,8 +118,8 @@ def plain(shape: int) -> dict[str, Task]:
 
 @cache
 def document(shape: int, gangs: tuple[tuple[str, int, int], ...]) -> Spec:
-    """`gangs`: (task, GPUs, declared seconds)."""
-    tasks = dict(plain(shape))
+    """Build a workflow from a WfInstances graph. Each entry in `gangs` is (task name, GPUs, timeout in seconds)."""
+    tasks = dict(cpu_tasks(shape))
     for name, gpus, limit_s in gangs:
         topology = "any" if gpus == 1 else "same-node" if gpus <= GPUS else "compact"
         tasks[name] = Task(
@@ -134,11 +135,11 @@ def document(shape: int, gangs: tuple[tuple[str, int, int], ...]) -> Spec:
     return Spec(name, tuple(tasks.values()))
 
 
-def submits(day: list[Drawn]) -> Iterator[tuple[int, Submit, Drawn]]:
-    for one in day:
-        gangs = tuple((name, job.gpus, declared_s(job.duration_s)) for name, job in one.gangs.items())
-        spec = document(one.shape, gangs)
-        yield one.at_ms, Submit(spec=spec, spec_digest=spec.name, project=one.tenant), one
+def submit_commands(day: list[Submission]) -> Iterator[tuple[int, Submit, Submission]]:
+    for submission in day:
+        gangs = tuple((name, job.gpus, declared_s(job.duration_s)) for name, job in submission.gangs.items())
+        spec = document(submission.shape, gangs)
+        yield submission.at_ms, Submit(spec=spec, spec_digest=spec.name, project=submission.tenant), submission
 
 
 @cache
@@ -147,55 +148,55 @@ def runtimes_ms(shape: int) -> list[int]:
 
 
 @cache
-def behaviours(shape: int) -> dict[str, Behaviour]:
-    """Of the tasks that are no gangs."""
-    return {f"t{k}": Behaviour(duration_ms=found) for k, found in enumerate(runtimes_ms(shape))}
+def behaviors(shape: int) -> dict[str, Behaviour]:
+    """Return the simulated behavior of each CPU-only task, keyed by task name."""
+    return {f"t{k}": Behaviour(duration_ms=duration_ms) for k, duration_ms in enumerate(runtimes_ms(shape))}
 
 
-def behave(order: ef.Launch, one: Drawn) -> Behaviour:
-    name = order.attempt.task
-    job = one.gangs.get(name)
+def behave(launch: ef.Launch, submission: Submission) -> Behaviour:
+    name = launch.attempt.task
+    job = submission.gangs.get(name)
     if job is None:
-        return behaviours(one.shape)[name]
-    return Behaviour(duration_ms=min(job.duration_s, LONGEST_S) * MS)
+        return behaviors(submission.shape)[name]
+    return Behaviour(duration_ms=min(job.duration_s, MAX_DURATION_S) * MS)
 
 
-def rules(nodes_count: int) -> Iterator[SetTenant | SetQuota]:
-    """Philly's guaranteed shares, for a cluster of another size."""
+def tenant_commands(nodes_count: int) -> Iterator[SetTenant | SetQuota]:
+    """Yield commands that set the Philly tenants' weights and quotas, scaled to `nodes_count` nodes."""
     total = reference()["nodes"]
-    for tenant, found in reference()["private"].items():
-        yield SetTenant(tenant=tenant, weight_millis=found["nodes"] * MS)
-        nominal = found["nodes"] * nodes_count * GPUS * 1_000 // total
+    for tenant, partition in reference()["private"].items():
+        yield SetTenant(tenant=tenant, weight_millis=partition["nodes"] * MS)
+        nominal = partition["nodes"] * nodes_count * GPUS * 1_000 // total
         yield SetQuota(tenant=tenant, changes={"gpus": {"nominal": nominal}})
 
 
-class Told:
-    """What is kept of a run: GPU time within the day, waits of gangs by size, how long workflows took."""
+class Stats:
+    """The statistics of a simulation run: GPU time, queue waits and workflow completion times."""
 
     def __init__(self, world: World) -> None:
-        self.gpu_ms = 0  # held within the day
-        self.waits: list[tuple[int, str, int]] = []  # GPUs, tenant, ms from ready to admitted
-        self.flow_ms = 0  # sum, from submit to end
+        self.gpu_ms = 0  # GPU time allocated during the first 24 hours.
+        self.waits: list[tuple[int, str, int]] = []  # (GPUs, tenant, queue wait in ms) for each gang.
+        self.flow_ms = 0  # Sum of all workflow completion times.
         self.ended_count = self.task_count = self.preempted_count = 0
         self.cpu_wait_ms = self.cpu_count = 0
         self._world = world
-        self._ready: dict[AttemptId, int] = {}  # when it became ready again, of those to be tried again
+        self._ready: dict[AttemptId, int] = {}  # The time at which each retry entered the queue.
         self._accepted: dict[int, int] = {}
-        self._held: dict[AttemptId, tuple[int, int]] = {}  # GPUs, since
+        self._held: dict[AttemptId, tuple[int, int]] = {}  # (GPUs, admission time) for each running gang.
         for kind, hook in (
-            (ev.ItemAdmitted, self._admitted),
-            (ev.AttemptEnded, self._gone),
-            (ev.ItemReady, self._again),
-            (ev.WorkflowEnded, self._ended),
-            (ev.WorkflowAccepted, self._began),
+            (ev.ItemAdmitted, self._on_admitted),
+            (ev.AttemptEnded, self._on_attempt_ended),
+            (ev.ItemReady, self._on_requeued),
+            (ev.WorkflowEnded, self._on_workflow_ended),
+            (ev.WorkflowAccepted, self._on_accepted),
         ):
             world.on(kind, hook)
 
-    def _again(self, at_ms: int, event: ev.ItemReady) -> None:
+    def _on_requeued(self, at_ms: int, event: ev.ItemReady) -> None:
         attempt = event.attempt
         self._ready[replace(attempt, attempt=attempt.attempt + 1)] = at_ms
 
-    def _admitted(self, at_ms: int, event: ev.ItemAdmitted) -> None:
+    def _on_admitted(self, at_ms: int, event: ev.ItemAdmitted) -> None:
         attempt = event.attempt
         live = self._world.state.workflows[attempt.workflow]
         if attempt.attempt == 1:
@@ -210,7 +211,7 @@ class Told:
             self.cpu_count += 1
             self.cpu_wait_ms += waited_ms
 
-    def _gone(self, at_ms: int, event: ev.AttemptEnded) -> None:
+    def _on_attempt_ended(self, at_ms: int, event: ev.AttemptEnded) -> None:
         if event.outcome == "succeeded":
             self.task_count += 1
         else:
@@ -219,74 +220,87 @@ class Told:
         if held is not None:
             self.gpu_ms += held[0] * max(0, min(at_ms, DAY_S * MS) - held[1])
 
-    def _ended(self, at_ms: int, event: ev.WorkflowEnded) -> None:
+    def _on_workflow_ended(self, at_ms: int, event: ev.WorkflowEnded) -> None:
         self.ended_count += event.state == "succeeded"
         self.flow_ms += at_ms - self._accepted.pop(event.workflow)
 
-    def _began(self, at_ms: int, event: ev.WorkflowAccepted) -> None:
+    def _on_accepted(self, at_ms: int, event: ev.WorkflowAccepted) -> None:
         self._accepted[event.workflow] = at_ms
 
 
-def play(policy: Policy, day: list[Drawn], nodes_count: int, heap: Heap) -> tuple[Told, float, list[str], World]:
-    """What came of it, the seconds it took (checks apart), and broken invariants."""
+def simulate(
+    policy: Policy, day: list[Submission], nodes_count: int, heap: Heap
+) -> tuple[Stats, float, list[str], World]:
+    """Simulate the day and return (statistics, CPU seconds excluding checks, invariant violations, world)."""
     world = World(State(UNBOUNDED, policy), behave)
-    told = Told(world)
+    stats = Stats(world)
     inventory = (Node(f"n{k:04}", gpu_type="GPU", gpu_count=GPUS, cpu_millis=CORES * 1_000) for k in range(nodes_count))
-    world.send(InventoryReported(tuple(inventory)), *rules(nodes_count))
-    world.feed(submits(day))
-    took_s, faults = 0.0, list[str]()
+    world.send(InventoryReported(tuple(inventory)), *tenant_commands(nodes_count))
+    world.feed(submit_commands(day))
+    took_s, violations = 0.0, list[str]()
     until_ms = [k * DAY_S * MS // CHECKS_COUNT for k in range(1, CHECKS_COUNT + 1)]
-    for instant in (*until_ms, None):
+    for deadline_ms in (*until_ms, None):
         start_s = time.process_time()
-        while world.run(instant, STEPS_COUNT):
+        while world.run(deadline_ms, STEPS_COUNT):
             heap.follow()
         took_s += time.process_time() - start_s
-        faults += check(world.state)
-    return told, took_s, faults, world
+        violations += check(world.state)
+    return stats, took_s, violations, world
 
 
-def quantile_s(waits: list[int], part: float) -> float:
-    return sorted(waits)[min(len(waits) - 1, int(part * len(waits)))] / MS if waits else 0.0
+def quantile_s(waits: list[int], quantile: float) -> float:
+    return sorted(waits)[min(len(waits) - 1, int(quantile * len(waits)))] / MS if waits else 0.0
 
 
-def rows(name: str, policy: Policy, day: list[Drawn], nodes_count: int, heap: Heap) -> Iterator[Row]:
-    found, took_s, faults, world = play(policy, day, nodes_count, heap)
+def rows(name: str, policy: Policy, day: list[Submission], nodes_count: int, heap: Heap) -> Iterator[Row]:
+    stats, took_s, violations, world = simulate(policy, day, nodes_count, heap)
     if nodes_count == NODES_COUNT:
         yield at_most(
-            f"day {name}: simulated in", took_s, BAR_S, note=f"{found.task_count:,} tasks, {world.step_count:,} steps"
+            f"day {name}: simulation time",
+            took_s,
+            TARGET_S,
+            note=f"{stats.task_count:,} tasks, {world.step_count:,} steps",
         )
     else:
-        yield told(f"day {name}: simulated in", f"{took_s:.0f} s", f"{found.task_count:,} tasks")
-    lost = len(day) - found.ended_count + world.refused_count
-    yield none_of(f"day {name}: workflows lost, invariants broken (sampled)", lost + len(faults), "; ".join(faults[:2]))
-    yield told(f"day {name}: GPU utilisation within the day", f"{found.gpu_ms / (nodes_count * GPUS * DAY_S * MS):.1%}")
-    yield told(f"day {name}: mean time of a workflow", f"{found.flow_ms / MS / len(day):,.0f} s")
-    for what, low, high in (("1", 1, 1), ("2-8", 2, 8), ("above 8", 9, 1 << 30)):
-        waits = [wait for gpus, _, wait in found.waits if low <= gpus <= high]
+        yield info_row(f"day {name}: simulation time", f"{took_s:.0f} s", f"{stats.task_count:,} tasks")
+    lost = len(day) - stats.ended_count + world.refused_count
+    yield expect_zero(
+        f"day {name}: lost workflows or invariant violations (sampled)",
+        lost + len(violations),
+        "; ".join(violations[:2]),
+    )
+    yield info_row(
+        f"day {name}: GPU utilization during the day", f"{stats.gpu_ms / (nodes_count * GPUS * DAY_S * MS):.1%}"
+    )
+    yield info_row(f"day {name}: mean workflow completion time", f"{stats.flow_ms / MS / len(day):,.0f} s")
+    for label, low, high in (("1", 1, 1), ("2-8", 2, 8), ("more than 8", 9, 1 << 30)):
+        waits = [wait for gpus, _, wait in stats.waits if low <= gpus <= high]
         mean_s, tail_s = sum(waits) / MS / max(1, len(waits)), quantile_s(waits, 0.99)
-        yield told(
-            f"day {name}: wait of gangs of {what} GPUs",
+        yield info_row(
+            f"day {name}: mean wait, gangs with {label} GPUs",
             f"{mean_s:,.0f} s",
             f"p99 {tail_s:,.0f} s, {len(waits):,} gangs",
         )
     by_tenant: dict[str, list[int]] = {}
-    for _, tenant, wait in found.waits:
+    for _, tenant, wait in stats.waits:
         by_tenant.setdefault(tenant, []).append(wait)
     worst_s, worst = max((sum(waits) / MS / len(waits), tenant) for tenant, waits in by_tenant.items())
-    yield told(f"day {name}: tenant that waits longest", f"{worst_s:,.0f} s", worst)
-    cpu = f"{found.cpu_wait_ms / MS / max(1, found.cpu_count):,.1f} s"
-    yield told(f"day {name}: wait of CPU tasks", cpu, f"{found.preempted_count:,} gangs preempted")
+    yield info_row(f"day {name}: mean wait, worst-served tenant", f"{worst_s:,.0f} s", worst)
+    cpu = f"{stats.cpu_wait_ms / MS / max(1, stats.cpu_count):,.1f} s"
+    yield info_row(f"day {name}: mean wait, CPU-only tasks", cpu, f"{stats.preempted_count:,} gangs preempted")
     memory = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
-    yield told(f"day {name}: makespan", f"{world.now_ms / MS / 3600:,.1f} h", f"{memory:,.0f} MB at most so far")
+    yield info_row(
+        f"day {name}: makespan", f"{world.now_ms / MS / 3600:,.1f} h", f"{memory:,.0f} MB peak memory so far"
+    )
 
 
-def main(*parts: str) -> None:
+def main(*args: str) -> None:
     if not FILE.exists():
-        print(f"skipped: {FILE} is not there (set FFD_BENCH_DATA to the folder of the open workload data)")
+        print(f"skipped: {FILE} does not exist (set FFD_BENCH_DATA to the trace directory)")
         return
-    part = int(parts[0]) if parts else 1
-    day = draw(WORKFLOWS_COUNT // part)
+    divisor = int(args[0]) if args else 1
+    day = generate_day(WORKFLOWS_COUNT // divisor)
     names = list(POLICIES)
     with Heap() as heap:  # as `ffd simulate` does
-        for name in [names[int(number) - 1] for number in parts[1:]] or names:
-            show(rows(name, POLICIES[name], day, NODES_COUNT // part, heap))
+        for name in [names[int(number) - 1] for number in args[1:]] or names:
+            show(rows(name, POLICIES[name], day, NODES_COUNT // divisor, heap))

@@ -1,5 +1,8 @@
-"""1 -> 1000 -> 1 real processes, 4 at once. Of a daemon that ran the same once before, and then rested: it has made as
-many files in advance as that needed."""
+"""Measure throughput for a 1 -> 1000 -> 1 fan-out of real processes, running 4 at a time.
+
+The daemon first runs a warm-up workflow and then idles briefly, which lets it preallocate the files for the measured
+run.
+"""
 
 from __future__ import annotations
 
@@ -9,29 +12,29 @@ from tempfile import mkdtemp
 
 import anyio
 
-from bench.daemon import REST_S, daemon, document, follow, scratch
-from bench.floor import fanout_per_s
+from bench.baseline import fanout_per_s
+from bench.comparison import compare
+from bench.daemon import WARMUP_PAUSE_S, daemon, document, follow, scratch
 from bench.table import show, verdict
-from bench.turns import in_turns
 from ffd.client.client import Client
 
-COUNT, AT_ONCE = 1000, 4
+COUNT, CONCURRENCY = 1000, 4
 TRUE = {"command": ["/bin/true"]}
 
 
-async def measure(folder: str) -> float:
-    async with daemon("--runtime", "local", inside=folder) as found, found.client() as client:
+async def measure(directory: str) -> float:
+    async with daemon("--runtime", "local", inside=directory) as server, server.client() as client:
         await _run(client, "warm")
-        await anyio.sleep(REST_S)
+        await anyio.sleep(WARMUP_PAUSE_S)
         return await _run(client, "fanout")
 
 
 async def _run(client: Client, name: str) -> float:
-    """Tasks per second from submit to last event."""
+    """Run the fan-out and return the tasks per second, timed from submission to the last event."""
     number = (await client.status()).commit_number
     tasks = {
         "first": TRUE,
-        "work": {**TRUE, "needs": ["first"], "foreach": list(range(COUNT)), "max_parallel": AT_ONCE},
+        "work": {**TRUE, "needs": ["first"], "foreach": list(range(COUNT)), "max_parallel": CONCURRENCY},
         "last": {**TRUE, "needs": ["work"]},
     }
     start = time.perf_counter()
@@ -41,14 +44,19 @@ async def _run(client: Client, name: str) -> float:
 
 
 def main() -> None:
-    with scratch() as folder:
-        found = in_turns(
-            lambda: fanout_per_s(Path(mkdtemp(dir=folder)), COUNT, AT_ONCE), lambda: anyio.run(measure, folder)
+    with scratch() as directory:
+        comparison = compare(
+            lambda: fanout_per_s(Path(mkdtemp(dir=directory)), COUNT, CONCURRENCY),
+            lambda: anyio.run(measure, directory),
         )
     show(
         [
-            ("floor: bare loop, 4 at once, each start and end committed", f"{found.floor:,.0f} tasks/s", ""),
-            ("1 -> 1000 -> 1 /bin/true, 4 at once", f"{found.figure:,.0f} tasks/s", ""),
-            ("ratio", f"{found.ratio:.2f}", f"{verdict(found.ratio, 0.6, 0.9)}; {found.spread}"),
+            (
+                "baseline: minimal loop, 4 at once, each start and end committed",
+                f"{comparison.baseline:,.0f} tasks/s",
+                "",
+            ),
+            ("1 -> 1000 -> 1 /bin/true, 4 at once", f"{comparison.measured:,.0f} tasks/s", ""),
+            ("ratio", f"{comparison.ratio:.2f}", f"{verdict(comparison.ratio, 0.6, 0.9)}; {comparison.spread}"),
         ]
     )

@@ -1,6 +1,7 @@
-"""A task that writes 200 MB/s to its log for some seconds: does the daemon's loop notice?
+"""Check whether a task that logs 200 MB/s slows the daemon's event loop.
 
-The lag is seen from outside: how late a round trip on an idle connection is, beside the same without the flood."""
+The benchmark compares the latency of status calls with and without that task.
+"""
 
 from __future__ import annotations
 
@@ -26,10 +27,10 @@ while time.monotonic() < end:
 """
 
 
-async def lags_ms(found: Daemon, seconds: float) -> list[float]:
-    """Round trips of a status call, ten a second."""
+async def lags_ms(server: Daemon, seconds: float) -> list[float]:
+    """Call `status` at 20 ms intervals for `seconds` and return the sorted latencies."""
     lags = []
-    async with found.client() as client:
+    async with server.client() as client:
         end = time.perf_counter() + seconds
         while time.perf_counter() < end:
             start = time.perf_counter()
@@ -40,10 +41,10 @@ async def lags_ms(found: Daemon, seconds: float) -> list[float]:
 
 
 async def measure() -> tuple[list[float], list[float]]:
-    async with daemon("--runtime", "local") as found, found.client() as client:
-        quiet = await lags_ms(found, 3)
+    async with daemon("--runtime", "local") as server, server.client() as client:
+        quiet = await lags_ms(server, 3)
         await client.submit(document("flood", {"write": {"command": ["python3", "-c", WRITER]}}))
-        return quiet, await lags_ms(found, SECONDS - 1)
+        return quiet, await lags_ms(server, SECONDS - 1)
 
 
 def p99(values: list[float]) -> float:
@@ -55,7 +56,7 @@ def main() -> None:
     lag = p99(flooded)
     show(
         [
-            ("floor: status round trip, quiet daemon, p99", f"{p99(quiet):.1f} ms", ""),
-            ("the same while a task writes 200 MB/s, p99", f"{lag:.1f} ms", verdict(lag, 50, 10, less=True)),
+            ("baseline: status latency, idle daemon, p99", f"{p99(quiet):.1f} ms", ""),
+            ("status latency while a task logs 200 MB/s, p99", f"{lag:.1f} ms", verdict(lag, 50, 10, less=True)),
         ]
     )

@@ -1,4 +1,4 @@
-"""A daemon with nothing to do: cpu and memory."""
+"""Measure the CPU and memory use of an idle daemon."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ SECONDS = 20
 
 
 async def measure() -> tuple[float, float]:
-    """(percent of one core, MB resident)."""
-    async with daemon("--runtime", "local") as found:
+    """Return the idle daemon's CPU use in percent of a core, and its resident memory in MB."""
+    async with daemon("--runtime", "local") as server:
         await anyio.sleep(3)
-        before, start = found.cpu_s(), time.perf_counter()
+        before, start = server.cpu_s(), time.perf_counter()
         await anyio.sleep(SECONDS)
-        return 100 * (found.cpu_s() - before) / (time.perf_counter() - start), found.rss_bytes() / 1e6
+        return 100 * (server.cpu_s() - before) / (time.perf_counter() - start), server.rss_bytes() / 1e6
 
 
 def main() -> None:
     cpu, memory = anyio.run(measure)
     show(
         [
-            ("idle daemon, cpu", f"{cpu:.2f} % of a core", verdict(cpu, 1, 0.1, less=True)),
+            ("idle daemon, CPU", f"{cpu:.2f} % of a core", verdict(cpu, 1, 0.1, less=True)),
             ("idle daemon, memory", f"{memory:.0f} MB", verdict(memory, 120, 80, less=True)),
         ]
     )

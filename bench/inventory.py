@@ -1,4 +1,4 @@
-"""What a changed node of 10,000 costs: a step of the core, and what the store must write. Bars: 5 ms, 2 KB."""
+"""Measure the step time and the bytes written when one of 10,000 nodes changes. The targets are 5 ms and 2 KB."""
 
 from __future__ import annotations
 
@@ -9,39 +9,39 @@ from statistics import median
 import msgspec
 from msgspec.structs import replace
 
-from bench.scheduling.rows import Row, at_most, show, told
+from bench.scheduling.rows import Row, at_most, info_row, show
 from ffd.core.model import Node, Use
 from ffd.core.reports import InventoryReported
 from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.plugins.pretend import parse_pretend
 
-NODES, TURNS_COUNT = "10000x8:H100", 25
-STEP_MS, STORED_BYTES = 5, 2_048
+NODES, REPETITIONS = "10000x8:H100", 25
+TARGET_STEP_MS, TARGET_BYTES = 5, 2_048
 
 Change = Callable[[tuple[Node, ...], int], tuple[Node, ...]]
 
 
-def used(nodes: tuple[Node, ...], turn: int) -> tuple[Node, ...]:
-    return (*nodes[:turn], replace(nodes[turn], others=Use(cpu_millis=turn + 1)), *nodes[turn + 1 :])
+def change_usage(nodes: tuple[Node, ...], index: int) -> tuple[Node, ...]:
+    return (*nodes[:index], replace(nodes[index], others=Use(cpu_millis=index + 1)), *nodes[index + 1 :])
 
 
-def labelled(nodes: tuple[Node, ...], turn: int) -> tuple[Node, ...]:
-    labels = {**nodes[turn].labels, "turn": str(turn)}
-    return (*nodes[:turn], replace(nodes[turn], labels=labels), *nodes[turn + 1 :])
+def change_label(nodes: tuple[Node, ...], index: int) -> tuple[Node, ...]:
+    labels = {**nodes[index].labels, "turn": str(index)}
+    return (*nodes[:index], replace(nodes[index], labels=labels), *nodes[index + 1 :])
 
 
-def gone(nodes: tuple[Node, ...], turn: int) -> tuple[Node, ...]:
-    return (*nodes[:turn], *nodes[turn + 1 :])
+def remove_node(nodes: tuple[Node, ...], index: int) -> tuple[Node, ...]:
+    return (*nodes[:index], *nodes[index + 1 :])
 
 
 def measure(state: State, change: Change) -> tuple[float, int]:
-    """(ms of a step, bytes of events and rows), each the median."""
+    """Apply `change` repeatedly and return the median step time in ms and the median number of bytes to store."""
     took_ms, stored_bytes = [], []
-    for turn in range(TURNS_COUNT):
-        report = InventoryReported(change(state.nodes, turn))
+    for index in range(REPETITIONS):
+        report = InventoryReported(change(state.nodes, index))
         start_s = time.process_time()
-        decision = step(state, [report], turn)
+        decision = step(state, [report], index)
         took_ms.append((time.process_time() - start_s) * 1_000)
         rows = sum(len(name) + len(row) for name, row in decision.rows.meta.items())
         stored_bytes.append(rows + len(msgspec.msgpack.encode(decision.events)))
@@ -54,12 +54,16 @@ def rows() -> list[Row]:
     first = step(state, [InventoryReported(parse_pretend(NODES))], 0)
     took_ms = (time.process_time() - start_s) * 1_000
     size = sum(map(len, first.rows.meta.values()))
-    found = [told("all 10,000 nodes, once", f"{took_ms:,.0f} ms", f"{size / 1e6:.1f} MB of rows")]
-    for what, change in (("others use more of one", used), ("one has another label", labelled), ("one is gone", gone)):
+    results = [info_row("initial report of 10,000 nodes", f"{took_ms:,.0f} ms", f"{size / 1e6:.1f} MB of rows")]
+    for label, change in (
+        ("external usage changed", change_usage),
+        ("label changed", change_label),
+        ("node removed", remove_node),
+    ):
         step_ms, stored = measure(state, change)
-        found.append(at_most(f"{what}: the step", step_ms, STEP_MS, "ms"))
-        found.append(at_most(f"{what}: events and rows", stored, STORED_BYTES, "bytes"))
-    return found
+        results.append(at_most(f"{label}: step time", step_ms, TARGET_STEP_MS, "ms"))
+        results.append(at_most(f"{label}: events and rows", stored, TARGET_BYTES, "bytes"))
+    return results
 
 
 def main() -> None:

@@ -1,7 +1,9 @@
-"""The runtime `kubernetes` on a real control plane, whose 1,000 nodes run nothing: pods end at once, or never.
+"""Benchmark the Kubernetes runtime on a real control plane with 1,000 fake nodes.
 
-Floor: a bare client, in turns with the daemon, that makes the same calls for the same pods. It makes a pod, watches it,
-follows its log and lets go of it; it decides and stores nothing.
+The nodes run no containers, so pods either succeed immediately or run forever.
+
+The daemon's runs alternate with those of a baseline client that makes the same API calls. That client creates each pod,
+watches it, streams its log and deletes it, without scheduling or storing anything.
 """
 
 from __future__ import annotations
@@ -38,15 +40,15 @@ sys.path.append(str(Path(__file__).parents[1] / "tests" / "kubernetes"))
 from control_plane import TOKEN, ControlPlane, NotInstalled
 from fake_nodes import FakeNodes, Json, Life
 
-NODES_COUNT, PODS_COUNT, TURNS_COUNT = 1000, 1000, 3
+NODES_COUNT, PODS_COUNT, REPETITIONS = 1000, 1000, 3
 CHAIN_COUNT, SUBMITS_COUNT = 200, 200
 RUNNING_COUNT, KILLS_COUNT = 5000, 3
-CALLS_COUNT = 32  # of the bare client at once, as many as the daemon's
+MAX_CONCURRENT_CALLS = 32  # The baseline client uses the same concurrency limit as the daemon.
 PODS = "/api/v1/namespaces/default/pods"
 SETTINGS = KubernetesSettings(name="bare", image="any")
 GPU = {"resources": {"gpus": 1}}
 END, WAIT = {"command": ["true"], **GPU}, {"command": ["wait"], **GPU}
-LOOK_S = 0.01
+POLL_INTERVAL_S = 0.01
 
 
 class Meta(msgspec.Struct, rename="camel"):
@@ -68,51 +70,57 @@ class Event(msgspec.Struct):
     object: Pod
 
 
-class Turn(NamedTuple):
-    """A thousand pods, made all at once. `cpu_s`: until nothing is left of them."""
+class BatchTiming(NamedTuple):
+    """The timings for one batch of 1,000 pods."""
 
-    elapsed_s: float
-    cpu_s: float
-
-
-class Waits(NamedTuple):
-    """Until a pod was made: since it was asked for, and since the one before it had ended."""
-
-    asked_s: list[float]
-    ended_s: list[float]
+    elapsed_s: float  # Time until all pods have succeeded.
+    cpu_s: float  # CPU time until all pods have been deleted.
 
 
-class BareClient:
-    """`at_s`: when a phase of a pod was first heard of, also of pods of a daemon. They stand in the order in which they
-    were made."""
+class Latencies(NamedTuple):
+    """Pod creation latencies, measured from submission and from the exit of the upstream pod."""
+
+    after_submit_s: list[float]
+    after_upstream_s: list[float]
+
+
+class BaselineClient:
+    """A minimal Kubernetes client that serves as the baseline and also observes the daemon's pods.
+
+    Attributes:
+        at_s: The time at which each pod was first seen in each phase. Pods are in creation order.
+    """
 
     def __init__(self, http: aiohttp.ClientSession) -> None:
         self.at_s: dict[str, dict[str, float]] = {}
-        self.counts: Counter[str] = Counter()  # pods that have reached a phase
+        self.counts: Counter[str] = Counter()  # The number of pods that have reached each phase.
         self._http = http
         self._waiting: dict[tuple[str, str], asyncio.Future[None]] = {}
-        self._turns = asyncio.Semaphore(CALLS_COUNT)
+        self._semaphore = asyncio.Semaphore(MAX_CONCURRENT_CALLS)
 
-    async def _call(self, method: str, path: str, body: Any = None, kind: str = "application/json") -> bytes:
+    async def _call(self, method: str, path: str, body: Any = None, content_type: str = "application/json") -> bytes:
         data = None if body is None else msgspec.json.encode(body)
-        async with self._turns, self._http.request(method, path, data=data, headers={"Content-Type": kind}) as answer:
-            answer.raise_for_status()
-            return await answer.read()
+        async with (
+            self._semaphore,
+            self._http.request(method, path, data=data, headers={"Content-Type": content_type}) as response,
+        ):
+            response.raise_for_status()
+            return await response.read()
 
     async def watch(self) -> None:
-        """The server ends watches as it likes."""
+        """Record pod phase changes, reconnecting whenever the API server closes the watch."""
         version = msgspec.json.decode(await self._call("GET", f"{PODS}?limit=1"), type=Pod).metadata.resource_version
-        event_of = msgspec.json.Decoder(Event).decode
+        decode_event = msgspec.json.Decoder(Event).decode
         while True:
             async with self._http.get(f"{PODS}?watch=1&resourceVersion={version}") as stream:
                 rest = b""
-                async for piece in stream.content.iter_any():
-                    *lines, rest = (rest + piece).split(b"\n")
-                    for event in map(event_of, lines):
+                async for chunk in stream.content.iter_any():
+                    *lines, rest = (rest + chunk).split(b"\n")
+                    for event in map(decode_event, lines):
                         version = event.object.metadata.resource_version
-                        self._see(event.object.metadata.name, event.type, event.object.status.phase)
+                        self._record_phase(event.object.metadata.name, event.type, event.object.status.phase)
 
-    def _see(self, name: str, change: str, phase: str) -> None:
+    def _record_phase(self, name: str, change: str, phase: str) -> None:
         phase, known = "gone" if change == "DELETED" else phase, self.at_s.setdefault(name, {})
         if phase not in known:
             known[phase] = time.perf_counter()
@@ -122,7 +130,7 @@ class BareClient:
                 waiting.set_result(None)
 
     async def reached(self, name: str, phase: str) -> float:
-        """When."""
+        """Wait for a pod to reach `phase`, and return the time at which it did."""
         if phase not in self.at_s.get(name, {}):
             self._waiting[name, phase] = asyncio.get_running_loop().create_future()
             await self._waiting[name, phase]
@@ -130,11 +138,11 @@ class BareClient:
 
     async def all_reached(self, phase: str, count: int) -> None:
         while self.counts[phase] < count:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def live(self, number: int) -> str:
-        """The whole life of a pod, until it has succeeded and its log was read."""
-        order = Launch(
+    async def run_pod(self, number: int) -> str:
+        """Create a pod, read its log, wait for it to succeed and return its name."""
+        launch = Launch(
             AttemptId(number, "bare", 0, 1),
             "bare.1",
             "bench",
@@ -142,8 +150,8 @@ class BareClient:
             argv=("true",),
             resources=Resources(gpu_count=1),
         )
-        pod = pod_of(SETTINGS, order, 0, {})
-        field = {"key": "metadata.name", "operator": "In", "values": [order.places[0].node]}
+        pod = pod_of(SETTINGS, launch, 0, {})
+        field = {"key": "metadata.name", "operator": "In", "values": [launch.places[0].node]}
         terms = {"nodeSelectorTerms": [{"matchFields": [field]}]}
         pod["spec"]["affinity"] = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}
         name: str = pod["metadata"]["name"]
@@ -154,73 +162,73 @@ class BareClient:
         await self.reached(name, "Succeeded")
         return name
 
-    async def let_go(self, name: str) -> None:
+    async def delete_pod(self, name: str) -> None:
         await self._call("DELETE", f"{PODS}/{name}", {"gracePeriodSeconds": 0})
-        kind = "application/merge-patch+json"
-        await self._call("PATCH", f"{PODS}/{name}", {"metadata": {"finalizers": None}}, kind)
+        content_type = "application/merge-patch+json"
+        await self._call("PATCH", f"{PODS}/{name}", {"metadata": {"finalizers": None}}, content_type)
 
-    async def turn(self, first: int) -> Turn:
+    async def run_batch(self, first: int) -> BatchTiming:
         ended_s = []
 
-        async def whole(number: int) -> None:
-            name = await self.live(number)
+        async def run_and_delete(number: int) -> None:
+            name = await self.run_pod(number)
             ended_s.append(time.perf_counter())
-            await self.let_go(name)
+            await self.delete_pod(name)
 
-        gone, cpu_s, start = self.counts["gone"], time.process_time(), time.perf_counter()
-        await asyncio.gather(*[whole(number) for number in range(first, first + PODS_COUNT)])
-        await self.all_reached("gone", gone + PODS_COUNT)
-        return Turn(max(ended_s) - start, time.process_time() - cpu_s)
+        deleted, cpu_s, start = self.counts["gone"], time.process_time(), time.perf_counter()
+        await asyncio.gather(*[run_and_delete(number) for number in range(first, first + PODS_COUNT)])
+        await self.all_reached("gone", deleted + PODS_COUNT)
+        return BatchTiming(max(ended_s) - start, time.process_time() - cpu_s)
 
-    async def waits(self, first: int) -> Waits:
-        """One pod after the other."""
-        asked_s, names = [], []
+    async def latencies(self, first: int) -> Latencies:
+        """Run pods in sequence and measure their creation latencies."""
+        after_submit_s, names = [], []
         for number in range(first, first + CHAIN_COUNT):
             start = time.perf_counter()
-            names.append(await self.live(number))
-            asked_s.append(self.at_s[names[-1]]["Pending"] - start)
+            names.append(await self.run_pod(number))
+            after_submit_s.append(self.at_s[names[-1]]["Pending"] - start)
         for name in names:
-            await self.let_go(name)
-        return Waits(asked_s, self.between(names))
+            await self.delete_pod(name)
+        return Latencies(after_submit_s, self.between(names))
 
     def between(self, names: list[str]) -> list[float]:
-        """From the end of each pod until the next was made."""
-        found = [self.at_s[name] for name in names]
-        return [after["Pending"] - before["Succeeded"] for before, after in pairwise(found)]
+        """Return the delays between each pod's success and the creation of the next pod."""
+        phase_times = [self.at_s[name] for name in names]
+        return [after["Pending"] - before["Succeeded"] for before, after in pairwise(phase_times)]
 
 
-async def turn_of(daemon: Daemon, client: Client, pods: BareClient) -> Turn:
-    gone, number = pods.counts["gone"], (await client.status()).commit_number
+async def run_daemon_batch(daemon: Daemon, client: Client, pods: BaselineClient) -> BatchTiming:
+    deleted, number = pods.counts["gone"], (await client.status()).commit_number
     cpu_s, start = daemon.cpu_s(), time.perf_counter()
     await client.submit(document("pods", {"work": {**END, "foreach": list(range(PODS_COUNT))}}))
     await follow(client, f"{number}.999999", 1)
     elapsed_s = time.perf_counter() - start
-    await pods.all_reached("gone", gone + PODS_COUNT)
-    return Turn(elapsed_s, daemon.cpu_s() - cpu_s)
+    await pods.all_reached("gone", deleted + PODS_COUNT)
+    return BatchTiming(elapsed_s, daemon.cpu_s() - cpu_s)
 
 
-async def waits_of(client: Client, pods: BareClient) -> Waits:
-    asked_s = []
+async def daemon_latencies(client: Client, pods: BaselineClient) -> Latencies:
+    after_submit_s = []
     for _ in range(SUBMITS_COUNT):
         start = time.perf_counter()
-        asked_s.append(await next_pod(client, pods) - start)
+        after_submit_s.append(await next_pod(client, pods) - start)
     tasks = {f"t{k}": {**END, "needs": [f"t{k - 1}"] if k else []} for k in range(CHAIN_COUNT)}
     workflow = (await client.submit(document("chain", tasks))).workflow
     names = [f"ffd-{workflow}-t{k}-0-1-0" for k in range(CHAIN_COUNT)]
     await pods.reached(names[-1], "gone")
-    return Waits(asked_s, pods.between(names))
+    return Latencies(after_submit_s, pods.between(names))
 
 
-async def next_pod(client: Client, pods: BareClient) -> float:
-    """Submit one task: when was its pod made? Returns when nothing is left of it."""
+async def next_pod(client: Client, pods: BaselineClient) -> float:
+    """Submit one task, wait until its pod is deleted, and return the pod's creation time."""
     workflow = (await client.submit(document("one", {"t": END}))).workflow
     name = f"ffd-{workflow}-t-0-1-0"
     await pods.reached(name, "gone")
     return pods.at_s[name]["Pending"]
 
 
-async def restart_s(daemon: Daemon, pods: BareClient) -> float:
-    """From `kill -9` to the first new pod: it is made when all that run were taken over."""
+async def restart_s(daemon: Daemon, pods: BaselineClient) -> float:
+    """Measure the time from `kill -9` to the next new pod, which includes adopting all running pods."""
     start = time.perf_counter()
     daemon.kill()
     await daemon.start()
@@ -228,7 +236,7 @@ async def restart_s(daemon: Daemon, pods: BareClient) -> float:
         return await next_pod(client, pods) - start
 
 
-# ------------------------------------------------------------------------------------------------------ the cluster
+# -------------------------------------------------------------------------------------------------------- cluster setup
 
 
 def behave(pod: Json) -> Life:
@@ -236,7 +244,10 @@ def behave(pod: Json) -> Life:
 
 
 def run_nodes(server: str, certificate: Path, are_ready: Any) -> None:
-    """A process of its own, until it is killed. Whoever reads a log may go away."""
+    """Serve the fake nodes until this subprocess is killed.
+
+    Logging is disabled to hide the errors caused by log readers that disconnect.
+    """
     logging.disable()
 
     async def run() -> None:
@@ -249,78 +260,92 @@ def run_nodes(server: str, certificate: Path, are_ready: Any) -> None:
 
 
 @asynccontextmanager
-async def bare_client(plane: ControlPlane) -> AsyncIterator[BareClient]:
+async def baseline_client(plane: ControlPlane) -> AsyncIterator[BaselineClient]:
     tls = aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=plane.certificate), limit=0)
     timeout = aiohttp.ClientTimeout(total=None)
     headers = {"Authorization": f"Bearer {TOKEN}"}
     async with aiohttp.ClientSession(plane.server, headers=headers, connector=tls, timeout=timeout) as http:
-        found = BareClient(http)
-        watching = asyncio.create_task(found.watch())
-        yield found
+        client = BaselineClient(http)
+        watching = asyncio.create_task(client.watch())
+        yield client
         watching.cancel()
 
 
-async def measure(plane: ControlPlane, folder: str) -> None:
-    config = Path(folder) / "ffd.toml"
+async def measure(plane: ControlPlane, directory: str) -> None:
+    config = Path(directory) / "ffd.toml"
     config.write_text(
         '[daemon]\nruntime = "kubernetes"\n[telemetry]\nlog_level = "error"\n'
         f'[kubernetes]\nkubeconfig = "{plane.kubeconfig}"\nimage = "any"\n'
     )
-    found = Daemon(Path(mkdtemp(dir=folder)), "--config", str(config))
-    await found.start()
+    daemon = Daemon(Path(mkdtemp(dir=directory)), "--config", str(config))
+    await daemon.start()
     try:
-        async with bare_client(plane) as pods:
-            await measure_all(found, pods)
+        async with baseline_client(plane) as pods:
+            await measure_all(daemon, pods)
     finally:
-        found.kill()
+        daemon.kill()
 
 
-async def measure_all(daemon: Daemon, pods: BareClient) -> None:
+async def measure_all(daemon: Daemon, pods: BaselineClient) -> None:
     async with daemon.client() as client:
-        turns = [(await pods.turn(1 + k * PODS_COUNT), await turn_of(daemon, client, pods)) for k in range(TURNS_COUNT)]
-        show(rows_of_turns(turns))
-        show(rows_of_waits(await pods.waits(1_000_000), await waits_of(client, pods)))
+        timings = [
+            (await pods.run_batch(1 + k * PODS_COUNT), await run_daemon_batch(daemon, client, pods))
+            for k in range(REPETITIONS)
+        ]
+        show(throughput_rows(timings))
+        show(latency_rows(await pods.latencies(1_000_000), await daemon_latencies(client, pods)))
     empty_s = max([await restart_s(daemon, pods) for _ in range(KILLS_COUNT)])
     async with daemon.client() as client:
         running = pods.counts["Running"]
         await client.submit(document("long", {"work": {**WAIT, "foreach": list(range(RUNNING_COUNT))}}))
         await pods.all_reached("Running", running + RUNNING_COUNT)
     full_s = max([await restart_s(daemon, pods) for _ in range(KILLS_COUNT)])
-    what = f"kill -9 with {RUNNING_COUNT:,} running pods to the next new pod"
-    show([(what, f"{full_s:.1f} s", verdict(full_s, 10, 4, less=True)), ("the same with none", f"{empty_s:.1f} s", "")])
+    label = f"kill -9 with {RUNNING_COUNT:,} running pods to the next new pod"
+    show(
+        [
+            (label, f"{full_s:.1f} s", verdict(full_s, 10, 4, less=True)),
+            ("kill -9 with no running pods to the next new pod", f"{empty_s:.1f} s", ""),
+        ]
+    )
 
 
-def rows_of_turns(turns: list[tuple[Turn, Turn]]) -> list[tuple[str, str, str]]:
-    ratio = statistics.median(bare.elapsed_s / own.elapsed_s for bare, own in turns)
-    bare_s, own_s = [statistics.median(turn.elapsed_s for turn in side) for side in zip(*turns, strict=True)]
-    bare_ms, own_ms = [
-        statistics.median(turn.cpu_s for turn in side) * 1000 / PODS_COUNT for side in zip(*turns, strict=True)
+def throughput_rows(timings: list[tuple[BatchTiming, BatchTiming]]) -> list[tuple[str, str, str]]:
+    ratio = statistics.median(baseline.elapsed_s / measured.elapsed_s for baseline, measured in timings)
+    baseline_s, daemon_s = [
+        statistics.median(timing.elapsed_s for timing in side) for side in zip(*timings, strict=True)
+    ]
+    baseline_ms, daemon_ms = [
+        statistics.median(timing.cpu_s for timing in side) * 1000 / PODS_COUNT for side in zip(*timings, strict=True)
     ]
     return [
-        (f"{PODS_COUNT:,} pods from submit to succeeded, bare client", f"{PODS_COUNT / bare_s:.0f} pods/s", ""),
-        ("the same by the daemon", f"{PODS_COUNT / own_s:.0f} pods/s", ""),
+        (f"baseline: {PODS_COUNT:,} pods from submission to success", f"{PODS_COUNT / baseline_s:.0f} pods/s", ""),
+        (f"daemon: {PODS_COUNT:,} pods from submission to success", f"{PODS_COUNT / daemon_s:.0f} pods/s", ""),
         ("ratio", f"{ratio:.2f}", verdict(ratio, 0.8, 0.95)),
-        ("processor time a pod, bare client", f"{bare_ms:.2f} ms", ""),
-        ("the same of the daemon", f"{own_ms:.2f} ms", verdict(own_ms, 2.5, 1.5, less=True)),
+        ("baseline: CPU time per pod", f"{baseline_ms:.2f} ms", ""),
+        ("daemon: CPU time per pod", f"{daemon_ms:.2f} ms", verdict(daemon_ms, 2.5, 1.5, less=True)),
     ]
 
 
-def rows_of_waits(bare: Waits, own: Waits) -> list[tuple[str, str, str]]:
-    found = []
-    for what, floor, figure in zip(("submit", "end of the one before"), bare, own, strict=True):
-        for name, share in (("p50", 0.5), ("p99", 0.99)):
-            least, value = [sorted(waits)[int(len(waits) * share)] * 1000 for waits in (floor, figure)]
-            bar = verdict(value, 50, 15, less=True) if name == "p99" else ""
-            found.append((f"{what} -> pod made, {name}", f"{value:.1f} ms", f"bare client: {least:.1f} ms  {bar}"))
-    return found
+def latency_rows(baseline: Latencies, measured: Latencies) -> list[tuple[str, str, str]]:
+    rows = []
+    for label, baseline_samples, samples in zip(("submit", "upstream exit"), baseline, measured, strict=True):
+        for name, quantile in (("p50", 0.5), ("p99", 0.99)):
+            baseline_ms, value = [
+                sorted(waits)[int(len(waits) * quantile)] * 1000 for waits in (baseline_samples, samples)
+            ]
+            outcome = verdict(value, 50, 15, less=True) if name == "p99" else ""
+            rows.append(
+                (f"{label} -> pod created, {name}", f"{value:.1f} ms", f"baseline: {baseline_ms:.1f} ms  {outcome}")
+            )
+    return rows
 
 
 def main() -> None:
-    with scratch() as folder:
+    with scratch() as directory:
         try:
-            started = ControlPlane(Path(mkdtemp(dir=folder)))
-        except NotInstalled as why:
-            print(f"left out: {why}")
+            started = ControlPlane(Path(mkdtemp(dir=directory)))
+        except NotInstalled as error:
+            print(f"skipped: {error}")
             return
         with started as plane:
             plane.kubectl("wait", "--for=create", "--timeout=60s", "serviceaccount/default")
@@ -329,5 +354,5 @@ def main() -> None:
             nodes = process.Process(target=run_nodes, args=(plane.server, plane.certificate, are_ready), daemon=True)
             nodes.start()
             are_ready.wait()
-            asyncio.run(measure(plane, folder))
+            asyncio.run(measure(plane, directory))
             nodes.kill()

@@ -1,4 +1,7 @@
-"""1 -> 5000 -> 1 no-op tasks on the virtual runtime, SQLite FULL, from submit to the last event at the client."""
+"""Measure throughput for 1 -> 5000 -> 1 no-op tasks on the virtual runtime.
+
+SQLite uses synchronous=FULL. Timing starts at submission and ends when the client receives the last event.
+"""
 
 from __future__ import annotations
 
@@ -8,8 +11,8 @@ from pathlib import Path
 
 import anyio
 
+from bench.baseline import transitions_per_s
 from bench.daemon import daemon, document, follow
-from bench.floor import transitions_per_s
 from bench.table import show, verdict
 
 COUNT = 5000
@@ -17,7 +20,7 @@ NOOP = {"command": ["true"]}
 
 
 async def measure() -> float:
-    async with daemon("--runtime", "virtual", "--pretend", "64x8:H100") as found, found.client() as client:
+    async with daemon("--runtime", "virtual", "--pretend", "64x8:H100") as server, server.client() as client:
         tasks = {
             "first": NOOP,
             "work": {**NOOP, "needs": ["first"], "foreach": list(range(COUNT))},
@@ -31,13 +34,13 @@ async def measure() -> float:
 
 
 def main() -> None:
-    with tempfile.TemporaryDirectory(prefix="ffd-bench-") as folder:
-        floor = transitions_per_s(Path(folder), 5 * COUNT, 500)
-    figure = max(anyio.run(measure) for _ in range(3))
+    with tempfile.TemporaryDirectory(prefix="ffd-bench-") as directory:
+        baseline = transitions_per_s(Path(directory), 5 * COUNT, 500)
+    measured = max(anyio.run(measure) for _ in range(3))
     show(
         [
-            ("floor: bare SQLite, 5 transitions a task, 500 a commit", f"{floor / 5:,.0f} tasks/s", ""),
-            ("1 -> 5000 -> 1 no-op tasks", f"{figure:,.0f} tasks/s", verdict(figure, 5000, 12000)),
-            ("ratio", f"{figure / (floor / 5):.2f}", ""),
+            ("baseline: plain SQLite, 5 transitions per task, 500 per commit", f"{baseline / 5:,.0f} tasks/s", ""),
+            ("1 -> 5000 -> 1 no-op tasks", f"{measured:,.0f} tasks/s", verdict(measured, 5000, 12000)),
+            ("ratio", f"{measured / (baseline / 5):.2f}", ""),
         ]
     )

@@ -1,7 +1,8 @@
-"""Postgres as the store, on this machine and with every commit synced: tasks a second, one step, and two head nodes.
+"""Measure throughput, step latency and failover time with a local Postgres server that syncs every commit.
 
-Floors: a bare client that makes the commits of the same run again, one after the other, and one that commits a row.
-`postgres 10000000`: instead, what so many ended tasks in the database cost, against an empty one.
+One baseline replays the daemon's commits in sequence. The other commits a single row at a time.
+
+`./dev bench postgres 10000000` instead compares a database that holds that many finished tasks with an empty one.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import anyio
 import asyncpg
 import msgspec
 
-from bench import ended
+from bench import postgres_history
 from bench.daemon import Daemon, document, scratch
 from bench.table import show, verdict
 from ffd import settings
@@ -29,14 +30,14 @@ from ffd.plugins.store.postgres.store import PostgresStore
 from ffd.testing.postgres import PostgresServer
 
 NOOP = {"command": ["true"]}
-COUNT, CHAIN_COUNT, TURNS_COUNT, ROWS_COUNT = 5000, 300, 9, 300
+COUNT, CHAIN_COUNT, REPETITIONS, ROWS_COUNT = 5000, 300, 9, 300
 NODES = ("--runtime", "virtual", "--pretend", "64x8:H100")
-LOOK_S = 0.005
+POLL_INTERVAL_S = 0.005
 QUIET = '[telemetry]\nlog_level = "error"\n'
 
 
 class Recorder:
-    """A store that remembers what it was given, and when it was durable."""
+    """A store wrapper that records each committed batch and the time at which it became durable."""
 
     def __init__(self, store: Any, batches: list[Batch], durable_at_s: list[float]) -> None:
         self._store = store
@@ -53,30 +54,30 @@ class Recorder:
         return head
 
 
-class Played(NamedTuple):
-    """A workflow from its submission to its end. `before`: commits of the daemon's start."""
+class Recording(NamedTuple):
+    """The timings and commits of a workflow run, from submission to completion."""
 
     elapsed_s: float
-    step_s: float  # from one commit to the next, once it was accepted
+    step_s: float  # Mean time between commits after the workflow was accepted.
     batches: list[Batch]
-    before: int
+    before: int  # The number of leading batches that belong to the daemon's startup.
 
 
-class Turn(NamedTuple):
-    """The same, and the same commits by a bare client."""
+class Timing(NamedTuple):
+    """The timings of a workflow run and of a baseline that replays its commits."""
 
     elapsed_s: float
     step_s: float
-    replay_s: float  # what the same commits take alone
+    replay_s: float  # Time to replay the commits without the daemon.
     replay_step_s: float
 
 
 class Bench:
-    """One server; each daemon gets an empty database."""
+    """A benchmark harness that runs daemons against one Postgres server."""
 
-    def __init__(self, server: PostgresServer, folder: str) -> None:
-        self.server, self.folder = server, folder
-        self.config = Path(folder) / "ffd.toml"
+    def __init__(self, server: PostgresServer, directory: str) -> None:
+        self.server, self.directory = server, directory
+        self.config = Path(directory) / "ffd.toml"
 
     async def new_database(self) -> None:
         self.use(await self.server.new_database("bench"))
@@ -87,25 +88,28 @@ class Bench:
     def settings(self) -> settings.Settings:
         return settings.load(self.config.read_text(), str(self.config))
 
-    async def run(self, tasks: dict[str, object]) -> Turn:
+    async def run(self, tasks: dict[str, object]) -> Timing:
         await self.new_database()
-        played = await self.play(tasks)
+        recording = await self.run_workflows(tasks)
         await self.new_database()
-        async with PostgresStore(self.settings().of_plugin("postgres"), mkdtemp(dir=self.folder)) as store:
+        async with PostgresStore(self.settings().of_plugin("postgres"), mkdtemp(dir=self.directory)) as store:
             await store.hold("bench", "", 3_600_000, 0)
-            for batch in played.batches[: played.before]:
+            for batch in recording.batches[: recording.before]:
                 await store.commit(batch)
-            alone = Recorder(store, [], replayed_at_s := [time.perf_counter()])
-            for batch in played.batches[played.before :]:
-                await alone.commit(batch)
+            recorder = Recorder(store, [], replayed_at_s := [time.perf_counter()])
+            for batch in recording.batches[recording.before :]:
+                await recorder.commit(batch)
             replay_s, replay_step_s = replayed_at_s[-1] - replayed_at_s[0], _step_s(replayed_at_s[1:])
-            return Turn(played.elapsed_s, played.step_s, replay_s, replay_step_s)
+            return Timing(recording.elapsed_s, recording.step_s, replay_s, replay_step_s)
 
-    async def play(self, *workflows: dict[str, object]) -> Played:
-        """On the database as it is. Its daemon takes numbers that no workflow had before (`accept_loss`)."""
-        state, given = mkdtemp(dir=self.folder), self.settings()
+    async def run_workflows(self, *workflows: dict[str, object]) -> Recording:
+        """Run workflows against the current database and record their commits.
+
+        The daemon uses `accept_loss`, which makes it skip to workflow IDs that have never been used.
+        """
+        state, configured = mkdtemp(dir=self.directory), self.settings()
         daemon = msgspec.structs.replace(
-            given.daemon,
+            configured.daemon,
             state_dir=state,
             runtime="virtual",
             pretend="64x8:H100",
@@ -115,20 +119,20 @@ class Bench:
         batches: list[Batch] = []
         durable_at_s: list[float] = []
 
-        async def record(parts: Dependencies) -> Dependencies:
-            return msgspec.structs.replace(parts, store=Recorder(parts.store, batches, durable_at_s))
+        async def record(dependencies: Dependencies) -> Dependencies:
+            return msgspec.structs.replace(dependencies, store=Recorder(dependencies.store, batches, durable_at_s))
 
-        async with bootstrap.running(msgspec.structs.replace(given, daemon=daemon), record) as found:
-            await found.daemon.entered.wait()
-            async with await Client.connect(found.address) as client:
+        async with bootstrap.running(msgspec.structs.replace(configured, daemon=daemon), record) as running:
+            await running.daemon.entered.wait()
+            async with await Client.connect(running.address) as client:
                 before = len(batches)
                 start = time.perf_counter()
                 for tasks in workflows:
                     await client.submit(document("bench", tasks))
-                while (await found.engine.status()).workflow_count:
-                    await anyio.sleep(LOOK_S)
+                while (await running.engine.status()).workflow_count:
+                    await anyio.sleep(POLL_INTERVAL_S)
                 elapsed_s = time.perf_counter() - start
-        return Played(elapsed_s, _step_s(durable_at_s[before:]), batches, before)
+        return Recording(elapsed_s, _step_s(durable_at_s[before:]), batches, before)
 
     async def bare_commit_s(self) -> float:
         db = await asyncpg.connect(self.server.dsn("bench"))
@@ -142,14 +146,14 @@ class Bench:
         return elapsed_s / ROWS_COUNT
 
     async def takeover_s(self, *, clean: bool) -> float:
-        """From the end of the leader until the other has accepted a workflow."""
+        """Stop or kill the leader and return the seconds until the standby accepts a workflow."""
         await self.new_database()
         leader, standby = [
-            Daemon(Path(mkdtemp(dir=self.folder)), "--config", str(self.config), *NODES) for _ in range(2)
+            Daemon(Path(mkdtemp(dir=self.directory)), "--config", str(self.config), *NODES) for _ in range(2)
         ]
         await leader.start()
         standby.spawn()
-        while not await _stands_by(standby):
+        while not await _is_standby(standby):
             await anyio.sleep(0.05)
         async with standby.client() as client:
             start = time.perf_counter()
@@ -174,25 +178,25 @@ def _step_s(durable_at_s: list[float]) -> float:
     return (durable_at_s[-1] - durable_at_s[0]) / (len(durable_at_s) - 1)
 
 
-async def _stands_by(standby: Daemon) -> bool:
+async def _is_standby(standby: Daemon) -> bool:
     try:
         async with standby.client() as client:
             return (await client.status()).role == "standby"
-    except FfdError:  # it starts
+    except FfdError:  # The daemon is still starting.
         return False
 
 
 def main(ended_count: str = "") -> None:
-    """`ended_count`: tasks that have ended before."""
+    """Run the standard benchmark, or the large-history benchmark with `ended_count` finished tasks."""
     server = PostgresServer()
     server.start()
     bootstrap.tune()
     try:
-        with scratch() as folder:
+        with scratch() as directory:
             if ended_count:
-                anyio.run(_beside_ended, Bench(server, folder), int(ended_count))
+                anyio.run(_measure_large_history, Bench(server, directory), int(ended_count))
             else:
-                anyio.run(_main, Bench(server, folder))
+                anyio.run(_main, Bench(server, directory))
     finally:
         server.remove()
 
@@ -205,55 +209,58 @@ FAN: dict[str, object] = {
 CHAIN: dict[str, object] = {f"t{k}": {**NOOP, "needs": [f"t{k - 1}"] if k else []} for k in range(CHAIN_COUNT)}
 
 
-async def _beside_ended(bench: Bench, count: int) -> None:
-    """Half of them in fan-outs, half in chains. An empty database and this one take turns."""
+async def _measure_large_history(bench: Bench, count: int) -> None:
+    """Compare an empty database with one that holds `count` finished tasks, alternating between the two.
+
+    Half of the finished tasks belong to fan-outs and half to chains.
+    """
     full = await bench.server.new_database("full")
     bench.use(full)
-    await bench.play(FAN, *[CHAIN] * (COUNT // CHAIN_COUNT))
+    await bench.run_workflows(FAN, *[CHAIN] * (COUNT // CHAIN_COUNT))
     start = time.perf_counter()
-    found = await ended.multiply(full, count)
-    print(f"{found:,} ended tasks stored in {time.perf_counter() - start:.0f} s", flush=True)
+    stored_count = await postgres_history.populate(full, count)
+    print(f"{stored_count:,} finished tasks stored in {time.perf_counter() - start:.0f} s", flush=True)
     fans: list[tuple[float, float]] = []
     steps: list[tuple[float, float]] = []
-    for turn in range(TURNS_COUNT):
+    for repetition in range(REPETITIONS):
         took: dict[bool, tuple[float, float]] = {}
-        for is_full in (turn % 2 == 0, turn % 2 == 1):
+        for is_full in (repetition % 2 == 0, repetition % 2 == 1):
             if is_full:
                 bench.use(full)
             else:
                 await bench.new_database()
-            took[is_full] = ((await bench.play(FAN)).elapsed_s, (await bench.play(CHAIN)).step_s)
+            took[is_full] = ((await bench.run_workflows(FAN)).elapsed_s, (await bench.run_workflows(CHAIN)).step_s)
         fans.append((took[False][0], took[True][0]))
         steps.append((took[False][1], took[True][1]))
     rows = []
-    for what, pairs in (("1 -> 5000 -> 1 no-op tasks", fans), ("one step of a chain", steps)):
-        times = statistics.median(beside / empty for empty, beside in pairs)
-        empty_ms, beside_ms = [statistics.median(column) * 1000 for column in zip(*pairs, strict=True)]
-        figure = f"x {times:.2f} ({empty_ms:.2f} -> {beside_ms:.2f} ms)"
-        rows.append((f"{what}, beside them", figure, verdict(times, 1.2, 1.05, less=True)))
+    for label, pairs in (("1 -> 5000 -> 1 no-op tasks", fans), ("one step of a chain", steps)):
+        ratio = statistics.median(with_history / empty for empty, with_history in pairs)
+        empty_ms, history_ms = [statistics.median(column) * 1000 for column in zip(*pairs, strict=True)]
+        measured = f"x {ratio:.2f} ({empty_ms:.2f} -> {history_ms:.2f} ms)"
+        rows.append((f"{label}, relative to an empty database", measured, verdict(ratio, 1.2, 1.05, less=True)))
     show(rows)
 
 
 async def _main(bench: Bench) -> None:
-    fans = [await bench.run(FAN) for _ in range(TURNS_COUNT)]
-    speeds = [((COUNT + 2) / turn.elapsed_s, turn.replay_s / turn.elapsed_s) for turn in fans]
+    fans = [await bench.run(FAN) for _ in range(REPETITIONS)]
+    speeds = [((COUNT + 2) / timing.elapsed_s, timing.replay_s / timing.elapsed_s) for timing in fans]
     steps = []
-    for _ in range(TURNS_COUNT):
-        turn = await bench.run(CHAIN)
+    for _ in range(REPETITIONS):
+        timing = await bench.run(CHAIN)
         bare_s = await bench.bare_commit_s()
-        steps.append((turn.step_s, turn.step_s / bare_s, turn.replay_step_s / bare_s))
-    speed, share = map(statistics.median, zip(*speeds, strict=True))
-    step_s, times, replay_times = map(statistics.median, zip(*steps, strict=True))
+        steps.append((timing.step_s, timing.step_s / bare_s, timing.replay_step_s / bare_s))
+    speed, throughput_ratio = map(statistics.median, zip(*speeds, strict=True))
+    step_s, ratio, replay_ratio = map(statistics.median, zip(*steps, strict=True))
     killed_s = max([await bench.takeover_s(clean=False) for _ in range(3)])
     stopped_s = max([await bench.takeover_s(clean=True) for _ in range(3)])
     show(
         [
             ("1 -> 5000 -> 1 no-op tasks", f"{speed:,.0f} tasks/s", ""),
-            ("against a bare client with the same commits", f"{share:.2f}", verdict(share, 0.4, 0.6)),
+            ("throughput relative to baseline", f"{throughput_ratio:.2f}", verdict(throughput_ratio, 0.4, 0.6)),
             ("one step of a chain", f"{step_s * 1000:.2f} ms", ""),
-            ("against a bare commit", f"x {times:.2f}", verdict(times, 1.6, 1.3, less=True)),
-            ("of it the same commit by a bare client", f"x {replay_times:.2f}", ""),
-            ("kill -9 of the leader to the next decision", f"{killed_s:.1f} s", verdict(killed_s, 12, 5, less=True)),
-            ("the same after a clean stop", f"{stopped_s:.2f} s", verdict(stopped_s, 1, 0.3, less=True)),
+            ("step time relative to a single-row commit", f"x {ratio:.2f}", verdict(ratio, 1.6, 1.3, less=True)),
+            ("baseline step time relative to a single-row commit", f"x {replay_ratio:.2f}", ""),
+            ("failover after kill -9", f"{killed_s:.1f} s", verdict(killed_s, 12, 5, less=True)),
+            ("failover after a clean stop", f"{stopped_s:.2f} s", verdict(stopped_s, 1, 0.3, less=True)),
         ]
     )

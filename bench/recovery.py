@@ -1,5 +1,4 @@
-"""kill -9 with 100,000 live tasks, to the first new decision of the next daemon; again with 1,000,000 finished tasks in
-the same database."""
+"""Measure recovery time after `kill -9` with 100,000 live tasks, with and without 1,000,000 finished tasks."""
 
 from __future__ import annotations
 
@@ -22,35 +21,35 @@ HISTORY_WORKFLOWS, HISTORY_ITEMS = 1000, 1000
 
 
 async def live_tasks(state: Path) -> Daemon:
-    """A daemon that holds 100,000 live tasks, most of them waiting."""
-    found = Daemon(state, *ARGS)
-    await found.start()
-    async with found.client() as client:
+    """Start a daemon and submit 100,000 long-running tasks, most of which stay waiting."""
+    server = Daemon(state, *ARGS)
+    await server.start()
+    async with server.client() as client:
         await client.submit(
             layered(COUNT, WIDTH).replace(
                 b'"command": ["true"]', b'"command": ["true"], "env": {"VIRTUAL_DURATION": "1h"}'
             )
         )
-    return found
+    return server
 
 
-async def restart_s(found: Daemon) -> float:
-    """SIGKILL, start again; until a commit that was not there before."""
-    async with found.client() as client:
+async def restart_s(server: Daemon) -> float:
+    """Kill and restart the daemon, and return the seconds until its first new commit."""
+    async with server.client() as client:
         before = (await client.status()).commit_number
-    found.kill()
+    server.kill()
     start = time.perf_counter()
-    found.spawn()
-    await found.ready()
+    server.spawn()
+    await server.ready()
     while True:
-        async with found.client() as client:
+        async with server.client() as client:
             if (await client.status()).commit_number > before:
                 return time.perf_counter() - start
         await anyio.sleep(0.005)
 
 
 async def add_history(state: Path) -> None:
-    """1,000,000 finished items in 1,000 ended workflows, written through the store as the daemon writes them."""
+    """Write 1,000 finished workflows of 1,000 items each directly to the store."""
     store = await SqliteStore.open(state)
     lease = await store.hold("bench", "", 10_000, 0)
     assert isinstance(lease, Lease)
@@ -72,43 +71,43 @@ async def add_history(state: Path) -> None:
 
 
 async def measure(state: Path) -> tuple[float, float]:
-    found = await live_tasks(state)
-    without = min([await restart_s(found) for _ in range(3)])
-    found.stop()
+    server = await live_tasks(state)
+    without_history = min([await restart_s(server) for _ in range(3)])
+    server.stop()
     await add_history(state)
-    await found.start()
-    with_history = min([await restart_s(found) for _ in range(3)])
-    found.stop()
-    return without, with_history
+    await server.start()
+    with_history = min([await restart_s(server) for _ in range(3)])
+    server.stop()
+    return without_history, with_history
 
 
 async def empty_s(state: Path) -> float:
-    """Floor: the same restart with nothing live."""
-    found = Daemon(state, *ARGS)
-    await found.start()
-    found.kill()
+    """Measure the restart time of a daemon with no workflows, as the baseline."""
+    server = Daemon(state, *ARGS)
+    await server.start()
+    server.kill()
     start = time.perf_counter()
-    await found.start()
+    await server.start()
     elapsed = time.perf_counter() - start
-    found.stop()
+    server.stop()
     return elapsed
 
 
 def main() -> None:
-    with tempfile.TemporaryDirectory(prefix="ffd-bench-") as folder:
-        floor = anyio.run(empty_s, Path(folder))
-    with tempfile.TemporaryDirectory(prefix="ffd-bench-") as folder:
-        without, with_history = anyio.run(measure, Path(folder))
-    ratio = with_history / without
+    with tempfile.TemporaryDirectory(prefix="ffd-bench-") as directory:
+        baseline = anyio.run(empty_s, Path(directory))
+    with tempfile.TemporaryDirectory(prefix="ffd-bench-") as directory:
+        without_history, with_history = anyio.run(measure, Path(directory))
+    ratio = with_history / without_history
     show(
         [
-            ("floor: kill -9 and start of an empty daemon", f"{floor:.2f} s", ""),
+            ("baseline: kill -9 and start of an empty daemon", f"{baseline:.2f} s", ""),
             (
                 "kill -9 with 100,000 live tasks -> first new commit",
-                f"{without:.2f} s",
-                verdict(without, 3, 1, less=True),
+                f"{without_history:.2f} s",
+                verdict(without_history, 3, 1, less=True),
             ),
-            ("the same with 1,000,000 finished tasks in history", f"{with_history:.2f} s", ""),
+            ("recovery with 1,000,000 finished tasks in history", f"{with_history:.2f} s", ""),
             ("ratio", f"{ratio:.2f}", verdict(ratio, 1.2, 1.0, less=True)),
         ]
     )

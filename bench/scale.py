@@ -1,4 +1,4 @@
-"""The scheduler at 10,000 nodes and 1,000 projects: yardstick 8, see `bench.scheduling.scale`."""
+"""Measure scheduler speed with 10,000 nodes and 1,000 projects. See `bench.scheduling.scale`."""
 
 from __future__ import annotations
 

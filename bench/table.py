@@ -1,20 +1,20 @@
-"""How a bench prints what it found."""
+"""Format and print benchmark results."""
 
 from __future__ import annotations
 
 
 def show(rows: list[tuple[str, str, str]]) -> None:
-    """(what, figure, remark) lines, aligned."""
-    width = max(len(row[0]) for row in rows)
-    figure = max(len(row[1]) for row in rows)
-    for what, value, remark in rows:
-        print(f"{what:<{width}}  {value:>{figure}}  {remark}".rstrip(), flush=True)
+    """Print (label, value, remark) rows in aligned columns."""
+    label_width = max(len(row[0]) for row in rows)
+    value_width = max(len(row[1]) for row in rows)
+    for label, value, remark in rows:
+        print(f"{label:<{label_width}}  {value:>{value_width}}  {remark}".rstrip(), flush=True)
 
 
-def verdict(value: float, must: float, aim: float, *, less: bool = False) -> str:
-    """`meets aim`, `meets must` or `MISSED`, with the bars; `less`: smaller is better."""
-    met_aim = value <= aim if less else value >= aim
-    met_must = value <= must if less else value >= must
-    word = "meets aim" if met_aim else "meets must" if met_must else "MISSED"
+def verdict(value: float, target: float, stretch: float, *, less: bool = False) -> str:
+    """Describe whether `value` meets the target and the stretch goal. Set `less` if lower values are better."""
+    met_stretch = value <= stretch if less else value >= stretch
+    met_target = value <= target if less else value >= target
+    outcome = "meets stretch goal" if met_stretch else "meets target" if met_target else "MISSED"
     sign = "<=" if less else ">="
-    return f"{word} (must {sign} {must:g}, aim {aim:g})"
+    return f"{outcome} (target {sign} {target:g}, stretch goal {stretch:g})"

@@ -1,8 +1,7 @@
-"""The dashboard in a pseudo-terminal of 180x50: how soon it shows something, how long a change and a key press take
-until they are written, and what that costs.
+"""Measure the dashboard's startup time, update latency, key press latency and CPU use in a 180x50 pseudo-terminal.
 
-The floor of the first frame is a program that only imports the dashboard. Changes come 20 times a second, each 10 rows
-of 100,000, half of them on the screen; 10 keys a second move the cursor.
+The startup baseline only imports the dashboard. The other measurements use a list of 100,000 rows with 20 updates per
+second. Each update changes 10 rows, half of them visible. Meanwhile, 10 key presses per second move the cursor.
 """
 
 from __future__ import annotations
@@ -36,35 +35,39 @@ ROUNDS = 3
 
 
 def in_terminal(command: list[str], until: bytes = b"") -> float:
-    """Run a program in a terminal of its own; the seconds until it writes `until`, else until it ends."""
+    """Run a command in a pseudo-terminal and return the seconds until it prints `until` or exits."""
     master, slave = pty.openpty()
     fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("HHHH", 50, 180, 0, 0))
     start_s = time.perf_counter()
     environment = {**os.environ, "TERM": "xterm-256color", "LC_ALL": "C.UTF-8"}
     process = subprocess.Popen(command, stdin=slave, stdout=slave, stderr=slave, env=environment)
     os.close(slave)
-    seen = b""
+    output = b""
     while True:
         try:
-            seen += os.read(master, 1 << 16)
-        except OSError:  # it has ended
+            output += os.read(master, 1 << 16)
+        except OSError:  # The process has exited.
             break
-        if until and until in seen:
+        if until and until in output:
             break
     took_s = time.perf_counter() - start_s
     if until:
         process.kill()
     if process.wait() and not until:
-        raise RuntimeError(seen.decode(errors="replace")[-2000:])
+        raise RuntimeError(output.decode(errors="replace")[-2000:])
     os.close(master)
     return took_s
 
 
-# --------------------------------------------------------------------------------------- inside of the pseudo-terminal
+# ---------------------------------------------------------------------------------------------------- dashboard process
 
 
 class BusyClient:
-    """A list of 100,000 workflows that changes all the time. `at_s`: when the change that is not shown yet came."""
+    """A fake client that serves a constantly changing list of 100,000 workflows.
+
+    Attributes:
+        at_s: The time of the update that is waiting to be displayed, or 0 if there is none.
+    """
 
     def __init__(self) -> None:
         from ffd.core.pages import WorkflowPage
@@ -92,22 +95,22 @@ class BusyClient:
         from ffd.client.live_client import LivePage
         from ffd.core.pages import WorkflowPage
 
-        if kind is not WorkflowPage:  # the pulse behind the list
+        if kind is not WorkflowPage:  # The overview screen's subscriptions get one empty page.
             yield LivePage((), (), 0, 0)
             await asyncio.Event().wait()
-        chance = random.Random(7)
+        rng = random.Random(7)
         while True:
             yield LivePage(tuple(self._rows), (), 1, 0)
             await asyncio.sleep(1 / BURSTS_PER_S)
             for number in range(ROWS_PER_BURST if self.is_busy else 0):
-                place = chance.randrange(40 if number % 2 else ROWS_COUNT)
-                state = chance.choice(("running", "failed", "suspended", "accepted"))
-                self._rows[place] = msgspec.structs.replace(self._rows[place], state=state)
+                index = rng.randrange(40 if number % 2 else ROWS_COUNT)
+                state = rng.choice(("running", "failed", "suspended", "accepted"))
+                self._rows[index] = msgspec.structs.replace(self._rows[index], state=state)
             self.at_s = time.perf_counter() if self.is_busy else 0.0
 
 
-def inside(report: str) -> None:
-    """Run the dashboard, and write down what was measured."""
+def run_dashboard(report: str) -> None:
+    """Run the dashboard under load and write the measurements to the JSON file `report`."""
     from ffd.tui.app import Dashboard
 
     client = BusyClient()
@@ -153,37 +156,43 @@ def inside(report: str) -> None:
     asyncio.run(work())
 
 
-# ------------------------------------------------------------------------------------------------------------ outside
+# ---------------------------------------------------------------------------------------------------- benchmark process
 
 
-def part(values: list[float], share: float) -> float:
-    """Milliseconds that this share of them are below."""
-    return sorted(values)[min(len(values) - 1, int(len(values) * share))] * 1_000
+def quantile_ms(values: list[float], quantile: float) -> float:
+    """Return a quantile in milliseconds, given `values` in seconds."""
+    return sorted(values)[min(len(values) - 1, int(len(values) * quantile))] * 1_000
 
 
 async def first_frames() -> tuple[float, float]:
-    """(the floor, with data from a daemon) in milliseconds, the best of some rounds: others use the machine too."""
-    async with daemon() as found, found.client() as client:
+    """Return the import time and the time to the first frame with data, in milliseconds.
+
+    Each is the best of several rounds, to reduce noise from other processes.
+    """
+    async with daemon() as server, server.client() as client:
         await client.submit(b"name: first\ntasks: {a: {run: 'true'}}")
         python = sys.executable
-        opened = [python, "-m", "ffd.cli.main", "tui", "workflows", "--address", found.address]
-        floors = [
+        command = [python, "-m", "ffd.cli.main", "tui", "workflows", "--address", server.address]
+        baselines = [
             in_terminal([python, "-c", "import ffd.cli.main, ffd.client.client, ffd.tui.app"]) for _ in range(ROUNDS)
         ]
-        took = [await anyio.to_thread.run_sync(in_terminal, opened, b"first.1") for _ in range(ROUNDS)]
-    return min(floors) * 1_000, min(took) * 1_000
+        took = [await anyio.to_thread.run_sync(in_terminal, command, b"first.1") for _ in range(ROUNDS)]
+    return min(baselines) * 1_000, min(took) * 1_000
 
 
 def layout_ms() -> float:
-    """To arrange 500 tasks in layers of 8, each with up to three needs in the layer before; the best of some rounds."""
+    """Return the best time to lay out a graph of 500 tasks.
+
+    The tasks form layers of 8, and each depends on up to three tasks in the previous layer.
+    """
     from ffd.core.pages import TaskPage
     from ffd.tui.widgets.graph import edges
 
-    chance, width = random.Random(7), 8
+    rng, width = random.Random(7), 8
     pages = []
     for number in range(500):
         before = range(number - number % width - width, number - number % width) if number >= width else ()
-        needs = tuple(f"t{parent}" for parent in sorted(chance.sample(before, chance.randint(1, 3)))) if before else ()
+        needs = tuple(f"t{parent}" for parent in sorted(rng.sample(before, rng.randint(1, 3)))) if before else ()
         pages.append(TaskPage(workflow="1", name=f"t{number}", state="waiting", needs=needs))
     took = []
     for _ in range(ROUNDS):
@@ -194,25 +203,25 @@ def layout_ms() -> float:
 
 
 def main() -> None:
-    floor_ms, first_ms = anyio.run(first_frames)
-    with TemporaryDirectory() as folder:
-        report = f"{folder}/report.json"
-        in_terminal([sys.executable, "-c", f"from bench.tui import inside; inside({report!r})"])
-        found = json.loads(Path(report).read_text())
-    figures = [
-        ("a change among 100,000 rows is shown, p50", part(found["shown"], 0.5), "ms", 10, 3),
-        ("  p99", part(found["shown"], 0.99), "ms", 80, 40),
-        ("a key press is shown, p50", part(found["keys"], 0.5), "ms", 25, 15),
-        ("processor", 100 * found["cpu"], "% of a core", 20, 10),
-        ("a graph of 500 tasks is laid out", layout_ms(), "ms", 150, 70),
+    baseline_ms, first_ms = anyio.run(first_frames)
+    with TemporaryDirectory() as directory:
+        report = f"{directory}/report.json"
+        in_terminal([sys.executable, "-c", f"from bench.tui import run_dashboard; run_dashboard({report!r})"])
+        samples = json.loads(Path(report).read_text())
+    measurements = [
+        ("update latency with 100,000 rows, p50", quantile_ms(samples["shown"], 0.5), "ms", 10, 3),
+        ("  p99", quantile_ms(samples["shown"], 0.99), "ms", 80, 40),
+        ("key press latency, p50", quantile_ms(samples["keys"], 0.5), "ms", 25, 15),
+        ("CPU use", 100 * samples["cpu"], "% of a core", 20, 10),
+        ("layout of a graph with 500 tasks", layout_ms(), "ms", 150, 70),
     ]
     show(
         [
             ("first frame with data", f"{first_ms:.0f} ms", verdict(first_ms, 700, 450, less=True)),
-            ("  floor: to import it", f"{floor_ms:.0f} ms", ""),
+            ("  baseline: imports only", f"{baseline_ms:.0f} ms", ""),
             *(
-                (what, f"{value:.1f} {unit}", verdict(value, must, aim, less=True))
-                for what, value, unit, must, aim in figures
+                (label, f"{value:.1f} {unit}", verdict(value, target, stretch, less=True))
+                for label, value, unit, target, stretch in measurements
             ),
         ]
     )

@@ -1,6 +1,7 @@
-"""87 real workflow graphs (WfInstances, 29,438 tasks) submitted at once as no-op tasks; order checked edge by edge.
+"""Run 87 real workflow graphs (WfInstances, 29,438 tasks) concurrently as no-op tasks and verify every dependency.
 
-Reads the data from a folder beside the project; says so when it is absent."""
+The benchmark is skipped if the data is missing. Set FFD_BENCH_DATA to the directory that contains the traces.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +15,8 @@ from typing import Any
 
 import anyio
 
+from bench.baseline import transitions_per_s
 from bench.daemon import daemon, document, follow
-from bench.floor import transitions_per_s
 from bench.table import show, verdict
 from ffd.core.pages import EventPage
 
@@ -26,7 +27,7 @@ Graph = dict[str, list[str]]  # task -> parents
 
 
 def graphs() -> list[Graph]:
-    """One graph per execution; tasks are renamed t0, t1, ... (their names are not identifiers)."""
+    """Load the graphs. Tasks are renamed to t0, t1 and so on, because their original names are not identifiers."""
     with gzip.open(FILE, "rt") as lines:
         executions = [json.loads(line) for line in lines]
     return [
@@ -43,13 +44,13 @@ def source(k: int, graph: Graph) -> bytes:
     return document(f"wf{k}", tasks)
 
 
-async def measure(found: list[Graph]) -> tuple[float, list[EventPage], dict[int, int]]:
+async def measure(dags: list[Graph]) -> tuple[float, list[EventPage], dict[int, int]]:
     async with daemon("--runtime", "virtual", "--pretend", "64x8:H100") as server, server.client() as client:
-        sources = [source(k, graph) for k, graph in enumerate(found)]
-        numbers: dict[int, int] = {}
+        sources = [source(k, graph) for k, graph in enumerate(dags)]
+        graph_indexes: dict[int, int] = {}
 
         async def submit(k: int) -> None:
-            numbers[(await client.submit(sources[k])).workflow] = k
+            graph_indexes[(await client.submit(sources[k])).workflow] = k
 
         commit = (await client.status()).commit_number
         start = time.perf_counter()
@@ -57,11 +58,14 @@ async def measure(found: list[Graph]) -> tuple[float, list[EventPage], dict[int,
             for k in range(len(sources)):
                 group.start_soon(submit, k)
         events = await follow(client, f"{commit}.999999", len(sources))
-        return time.perf_counter() - start, events, numbers
+        return time.perf_counter() - start, events, graph_indexes
 
 
-def wrong_edges(found: list[Graph], events: list[EventPage], numbers: dict[int, int]) -> tuple[int, int]:
-    """(edges checked, edges whose child was admitted before its parent had ended, or tasks that never ran)."""
+def check_dependencies(dags: list[Graph], events: list[EventPage], graph_indexes: dict[int, int]) -> tuple[int, int]:
+    """Verify the execution order and return (dependencies checked, violations).
+
+    A violation is a task that never ran, or one that was admitted before its dependency finished.
+    """
     position = {(e.number, e.index): k for k, e in enumerate(events)}
     ended: dict[tuple[int, str], int] = {}
     admitted: dict[tuple[int, str], int] = {}
@@ -71,34 +75,34 @@ def wrong_edges(found: list[Graph], events: list[EventPage], numbers: dict[int, 
             ended[key] = position[(event.number, event.index)]
         elif event.kind == "ItemAdmitted":
             admitted[key] = position[(event.number, event.index)]
-    checked = wrong = 0
-    for workflow, k in numbers.items():
-        for name, parents in found[k].items():
-            wrong += (workflow, name) not in ended
+    checked = violations = 0
+    for workflow, k in graph_indexes.items():
+        for name, parents in dags[k].items():
+            violations += (workflow, name) not in ended
             for parent in parents:
                 checked += 1
-                wrong += not ended.get((workflow, parent), 1 << 60) < admitted.get((workflow, name), -1)
-    return checked, wrong
+                violations += not ended.get((workflow, parent), 1 << 60) < admitted.get((workflow, name), -1)
+    return checked, violations
 
 
 def main() -> None:
     if not FILE.exists():
-        print(f"skipped: {FILE} is not there (set FFD_BENCH_DATA to the folder of the open workload data)")
+        print(f"skipped: {FILE} does not exist (set FFD_BENCH_DATA to the trace directory)")
         return
-    found = graphs()
-    count = sum(map(len, found))
-    with tempfile.TemporaryDirectory(prefix="ffd-bench-") as folder:
-        floor = transitions_per_s(Path(folder), 5 * count, 500) / 5
-    elapsed, events, numbers = anyio.run(measure, found)
-    checked, wrong = wrong_edges(found, events, numbers)
+    dags = graphs()
+    count = sum(map(len, dags))
+    with tempfile.TemporaryDirectory(prefix="ffd-bench-") as directory:
+        baseline = transitions_per_s(Path(directory), 5 * count, 500) / 5
+    elapsed, events, graph_indexes = anyio.run(measure, dags)
+    checked, violations = check_dependencies(dags, events, graph_indexes)
     show(
         [
-            ("floor: bare SQLite, 5 transitions a task, 500 a commit", f"{floor:,.0f} tasks/s", ""),
+            ("baseline: plain SQLite, 5 transitions per task, 500 per commit", f"{baseline:,.0f} tasks/s", ""),
             (
-                f"{len(found)} graphs, {count:,} tasks at once",
+                f"{len(dags)} graphs, {count:,} tasks at once",
                 f"{count / elapsed:,.0f} tasks/s",
                 verdict(count / elapsed, 3000, 10000),
             ),
-            ("edges checked", f"{checked:,}", "exact" if not wrong else f"{wrong} WRONG"),
+            ("dependencies checked", f"{checked:,}", "all respected" if not violations else f"{violations} VIOLATED"),
         ]
     )

@@ -1,9 +1,9 @@
-"""The eight yardsticks of the scheduler, each by ffd's own core on a virtual clock: yardstick, bar, figure, verdict.
+"""Eight scheduler benchmarks that run ffd's core on a virtual clock.
 
-    ./dev bench scheduling          all of them
-    ./dev bench scheduling 3 4      some
+    ./dev bench scheduling          run all eight
+    ./dev bench scheduling 3 4      run only benchmarks 3 and 4
 
-Each file says its protocol. Open workload data is read from beside the project.
+Each module describes its method. Set FFD_BENCH_DATA to the directory that contains the public workload traces.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import sys
 from bench.scheduling.rows import show
 from bench.wfinstances import DATA
 
-YARDSTICKS = {
+BENCHMARKS = {
     "1": "openb",
     "2": "openb",
     "3": "gangs",
@@ -26,14 +26,14 @@ YARDSTICKS = {
 }
 
 
-def main(*wanted: str) -> None:
-    """Print the rows of these yardsticks (default: of all)."""
-    unknown = [number for number in wanted if number not in YARDSTICKS]
+def main(*selected: str) -> None:
+    """Run the benchmarks with the given numbers, or all of them by default, and print the results."""
+    unknown = [number for number in selected if number not in BENCHMARKS]
     if unknown:
-        print(f"no yardstick {', '.join(unknown)}; there are: {', '.join(YARDSTICKS)}", file=sys.stderr)
+        print(f"unknown benchmark {', '.join(unknown)}; choose from: {', '.join(BENCHMARKS)}", file=sys.stderr)
     if not DATA.exists():
-        print(f"skipped: {DATA} is not there (set FFD_BENCH_DATA to the folder of the open workload data)")
+        print(f"skipped: {DATA} does not exist (set FFD_BENCH_DATA to the trace directory)")
         return
-    show([("yardstick", "bar", "figure", "verdict")])
-    for name in dict.fromkeys(YARDSTICKS[number] for number in wanted or YARDSTICKS if number in YARDSTICKS):
+    show([("benchmark", "target", "measured", "result")])
+    for name in dict.fromkeys(BENCHMARKS[number] for number in selected or BENCHMARKS if number in BENCHMARKS):
         show(importlib.import_module(f"bench.scheduling.{name}").run())

@@ -1,7 +1,8 @@
-"""Yardstick 4: backfill without starvation. The default policy on the Philly trace; the mean alone is never the bar.
+"""Scheduler benchmark 4: check that backfill reduces the mean wait without starving large gangs.
 
-With the trace's virtual clusters as tenants (as it was submitted), and with everything in one project, where fair order
-has nothing to say."""
+The default policy runs the Philly trace twice. The first run treats the trace's virtual clusters as tenants. The second
+puts all jobs in one project, so that fair share has no effect.
+"""
 
 from __future__ import annotations
 
@@ -9,27 +10,27 @@ from collections.abc import Iterator
 from typing import Any
 
 from bench.scheduling.philly import Replay, jobs, reference, replay
-from bench.scheduling.rows import Row, at_most, none_of, told
+from bench.scheduling.rows import Row, at_most, expect_zero, info_row
 from ffd.core.policy import Policy
 
-LARGE = 8  # GPUs; a larger gang needs more than one node
+LARGE = 8  # A gang with more GPUs than this needs several nodes.
 
 
 def run() -> Iterator[Row]:
     published = reference()["pooled"]["backfill"]
-    for what, found in (("tenants", replay(Policy(), shares=True)), ("one project", replay(Policy()))):
-        yield from _rows(what, found, published)
+    for label, result in (("tenants", replay(Policy(), shares=True)), ("one project", replay(Policy()))):
+        yield from _rows(label, result, published)
 
 
-def _rows(what: str, found: Replay, published: dict[str, Any]) -> Iterator[Row]:
+def _rows(label: str, result: Replay, published: dict[str, Any]) -> Iterator[Row]:
     trace = jobs()
     mean_s, large_s = published["queue_mean_s"], published["by_gpus"]["9+"]["queue_mean_s"]
-    yield at_most(f"4 {what}: mean queue", found.mean_s(), 1.05 * mean_s, note=f"reference backfill {mean_s:,.1f} s")
-    large = found.mean_s([job.gpus > LARGE for job in trace])
-    yield at_most(f"4 {what}: mean queue above 8 GPUs", large, 1.10 * large_s, note=f"reference {large_s:,.1f} s")
-    yield none_of(f"4 {what}: gangs not whole, or elsewhere", found.partial_count)
-    yield told(
-        f"4 {what}: preempted", f"{found.preempted_count:,}", f"{found.lost_gpu_s / 3600:,.0f} GPU hours in vain"
+    yield at_most(f"4 {label}: mean wait", result.mean_s(), 1.05 * mean_s, note=f"reference backfill {mean_s:,.1f} s")
+    large = result.mean_s([job.gpus > LARGE for job in trace])
+    yield at_most(f"4 {label}: mean wait, more than 8 GPUs", large, 1.10 * large_s, note=f"reference {large_s:,.1f} s")
+    yield expect_zero(f"4 {label}: incomplete or misplaced gangs", result.partial_count)
+    yield info_row(
+        f"4 {label}: preempted", f"{result.preempted_count:,}", f"{result.lost_gpu_s / 3600:,.0f} GPU hours lost"
     )
-    first_s = sum(found.first_s) / len(trace)
-    yield told(f"4 {what}: mean until the first start", f"{first_s:,.1f} s", f"simulated in {found.took_s:.0f} s")
+    first_s = sum(result.first_s) / len(trace)
+    yield info_row(f"4 {label}: mean time to first start", f"{first_s:,.1f} s", f"simulated in {result.took_s:.0f} s")

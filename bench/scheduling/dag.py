@@ -1,4 +1,7 @@
-"""Yardstick 6: the order within a workflow. 87 real graphs (WfInstances) on 8 and 64 slots, longest path first."""
+"""Scheduler benchmark 6: compare ffd's task ordering within a workflow with longest-path-first scheduling.
+
+The benchmark measures the makespans of 87 real graphs (WfInstances) on 8 and on 64 slots.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Any
 
-from bench.scheduling.rows import Row, at_most, none_of, told
+from bench.scheduling.rows import Row, at_most, expect_zero, info_row
 from bench.wfinstances import DATA, FILE
 from ffd.core import effects as ef
 from ffd.core import events as ev
@@ -24,7 +27,7 @@ from ffd.simulate.engine import UNBOUNDED, World
 
 REFERENCE = DATA / "dag" / "wfinstances_reference.json"
 MS = 1_000
-ROUNDING_S = 0.01  # of sums of floats: durations and bounds are whole milliseconds
+ROUNDING_S = 0.01  # Tolerance for floating-point sums. Durations and bounds are whole milliseconds.
 
 
 @cache
@@ -34,7 +37,10 @@ def executions() -> list[Any]:
 
 
 def document(execution: Any) -> tuple[Spec, dict[str, int]]:
-    """The workflow, and how long each task takes (ms), which it declares as `timeout.run`. Tasks are t0, t1, ..."""
+    """Convert a WfInstances execution to a workflow and a map of task durations in milliseconds.
+
+    The tasks are named t0, t1 and so on. Each declares its duration as `timeout.run`.
+    """
     durations = {f"t{k}": round(task["runtime_s"] * MS) for k, task in enumerate(execution["tasks"])}
     tasks = tuple(
         Task(
@@ -50,42 +56,46 @@ def document(execution: Any) -> tuple[Spec, dict[str, int]]:
 
 
 def makespan(execution: Any, slot_count: int) -> tuple[float, int]:
-    """Seconds that one workflow takes alone on so many slots; and edges whose child began before its parent ended."""
+    """Simulate one workflow on `slot_count` slots and return (makespan in seconds, dependency violations)."""
     spec, durations = document(execution)
-    world = World(State(UNBOUNDED, Policy()), lambda order, tag: _behaviour(order, durations))
+    world = World(State(UNBOUNDED, Policy()), lambda launch, tag: _behavior(launch, durations))
     ended: dict[str, int] = {}
-    wrong = 0
+    violations = 0
     needs = {task.name: task.needs for task in spec.tasks}
 
-    def began(at_ms: int, event: ev.ItemAdmitted) -> None:
-        nonlocal wrong
-        wrong += sum(ended.get(need.task, 1 << 60) > at_ms for need in needs[event.attempt.task])
+    def task_admitted(at_ms: int, event: ev.ItemAdmitted) -> None:
+        nonlocal violations
+        violations += sum(ended.get(need.task, 1 << 60) > at_ms for need in needs[event.attempt.task])
 
     def task_ended(at_ms: int, event: ev.TaskEnded) -> None:
         ended[event.task] = at_ms
 
-    world.on(ev.TaskEnded, task_ended)  # asked of the events of one step in their order
-    world.on(ev.ItemAdmitted, began)
+    world.on(ev.TaskEnded, task_ended)  # Within a step, hooks are called in event order.
+    world.on(ev.ItemAdmitted, task_admitted)
     world.send(InventoryReported((Node("n1", slot_count=slot_count),)), Submit(spec=spec, spec_digest="graph"))
     world.run()
-    return max(ended.values()) / MS, wrong + len(spec.tasks) - len(ended)
+    return max(ended.values()) / MS, violations + len(spec.tasks) - len(ended)
 
 
-def _behaviour(order: ef.Launch, durations: dict[str, int]) -> Behaviour:
-    return Behaviour(duration_ms=durations[order.attempt.task])
+def _behavior(launch: ef.Launch, durations: dict[str, int]) -> Behaviour:
+    return Behaviour(duration_ms=durations[launch.attempt.task])
 
 
 def run() -> Iterator[Row]:
     bounds = json.loads(REFERENCE.read_text())
     for slot_count in (8, 64):
-        start_s, total_s, wrong, below = time.process_time(), 0.0, 0, 0
+        start_s, total_s, violations, below = time.process_time(), 0.0, 0, 0
         for execution in executions():
-            found_s, wrong_here = makespan(execution, slot_count)
-            total_s, wrong = total_s + found_s, wrong + wrong_here
-            below += found_s < bounds[execution["id"]][f"p{slot_count}"]["lb"] - ROUNDING_S
-        best_s, fifo_s = (sum(found[f"p{slot_count}"][rule] for found in bounds.values()) for rule in ("hlf", "fifo"))
+            makespan_s, graph_violations = makespan(execution, slot_count)
+            total_s, violations = total_s + makespan_s, violations + graph_violations
+            below += makespan_s < bounds[execution["id"]][f"p{slot_count}"]["lb"] - ROUNDING_S
+        best_s, fifo_s = (sum(bound[f"p{slot_count}"][rule] for bound in bounds.values()) for rule in ("hlf", "fifo"))
         note = f"longest path first {best_s:,.0f} s, FIFO {fifo_s:,.0f} s"
         yield at_most(f"6 {slot_count} slots: sum of makespans", total_s, 1.01 * best_s, note=note)
-        yield none_of(f"6 {slot_count} slots: edges out of order, tasks that never ran", wrong, "61,833 edges")
-        yield none_of(f"6 {slot_count} slots: graphs faster than their bound", below)
-        yield told(f"6 {slot_count} slots: simulated in", f"{time.process_time() - start_s:.0f} s", "29,438 tasks")
+        yield expect_zero(
+            f"6 {slot_count} slots: violated dependencies or unfinished tasks", violations, "61,833 edges"
+        )
+        yield expect_zero(f"6 {slot_count} slots: graphs faster than their lower bound", below)
+        yield info_row(
+            f"6 {slot_count} slots: simulation time", f"{time.process_time() - start_s:.0f} s", "29,438 tasks"
+        )

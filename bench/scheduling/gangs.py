@@ -1,4 +1,7 @@
-"""Yardstick 3: gangs are exact. FIFO and SJF without backfill on the Philly trace, against published figures."""
+"""Scheduler benchmark 3: check gang scheduling against published results for the Philly trace.
+
+The benchmark uses the FIFO and shortest-job-first (SJF) policies, without backfill.
+"""
 
 from __future__ import annotations
 
@@ -6,20 +9,22 @@ from collections.abc import Iterator
 
 from bench.scheduling.philly import NODES_COUNT, jobs, reference, replay
 from bench.scheduling.reference import queue_times
-from bench.scheduling.rows import Row, none_of, told, within
+from bench.scheduling.rows import Row, expect_zero, info_row, within
 from ffd.core.policy import Policy
 
 
 def run() -> Iterator[Row]:
     trace, published = list(jobs()), reference()["pooled"]
     for order in ("fifo", "sjf"):
-        found = replay(Policy(order=order, placement="bestfit", backfill=False, preempt="off"))
+        result = replay(Policy(order=order, placement="bestfit", backfill=False, preempt="off"))
         independent = queue_times(trace, NODES_COUNT, order)
-        differ = sum(wait != own for wait, own in zip(independent, found.queue_s, strict=True))
-        yield within(f"3 {order}: mean queue", found.mean_s(), published[order]["queue_mean_s"], 0.005)
-        yield none_of(f"3 {order}: gangs not whole, or elsewhere", found.partial_count)
+        mismatches = sum(wait != ffd_wait for wait, ffd_wait in zip(independent, result.queue_s, strict=True))
+        yield within(f"3 {order}: mean wait", result.mean_s(), published[order]["queue_mean_s"], 0.005)
+        yield expect_zero(f"3 {order}: incomplete or misplaced gangs", result.partial_count)
         reference_s = sum(independent) / len(independent)
-        yield told(
-            f"3 {order}: independent reference", f"{reference_s:,.1f} s", f"{differ:,} of {len(trace):,} jobs differ"
+        yield info_row(
+            f"3 {order}: independent reference",
+            f"{reference_s:,.1f} s",
+            f"{mismatches:,} of {len(trace):,} jobs differ",
         )
-        yield told(f"3 {order}: simulated in", f"{found.took_s:.0f} s", f"{found.step_count:,} steps")
+        yield info_row(f"3 {order}: simulation time", f"{result.took_s:.0f} s", f"{result.step_count:,} steps")

@@ -1,8 +1,10 @@
-"""Yardstick 7: the generators of Kueue's own performance tests, replayed: cohorts are tenants, queues their projects.
+"""Scheduler benchmark 7: replay the scenarios from Kueue's performance tests.
 
-A quota unit is one GPU; where a pod asks for part of one, it is one core. Their `balanced` placement is not ours: those
-classes prefer a rack. Their figures pay for writes to an API server and for a real clock; ours are the loop alone
-(core.step with all its reports, on a virtual clock; CPU time): the ratio says what deciding costs, not who is faster.
+Cohorts become tenants, and queues become their projects. A quota unit is one GPU, or one core if pods request
+fractional units. ffd has no `balanced` placement, so workloads that use it prefer a single rack instead.
+
+The results do not show which system is faster. Kueue's numbers include API server writes and use a real clock. This
+benchmark counts only the CPU time of the scheduling loop, including runtime reports, on a virtual clock.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from bench.scheduling.rows import Row, none_of, told
+from bench.scheduling.rows import Row, expect_zero, info_row
 from bench.wfinstances import DATA
 from ffd.core import effects as ef
 from ffd.core import events as ev
@@ -27,19 +29,28 @@ from ffd.plugins.simulated_task import Behaviour
 from ffd.simulate.engine import UNBOUNDED, World
 
 FILE = DATA / "gang" / "kueue_perf.json"
-UNIT = 1_000  # GPUs and cores are counted in thousandths
+UNIT = 1_000  # GPUs and cores are counted in thousandths.
 
 
-def document(kind: Any) -> Spec:
-    """One workload of a class."""
-    if "pods" in kind:
-        ask = Resources(cpu_millis=round(kind["request_per_pod"] * UNIT))
-        gang = Gang(kind["pods"], topology="same-rack", topology_required=kind["topology"] == "required")
+def document(workload_class: Any) -> Spec:
+    """Build the workflow for one Kueue workload class."""
+    if "pods" in workload_class:
+        request = Resources(cpu_millis=round(workload_class["request_per_pod"] * UNIT))
+        gang = Gang(
+            workload_class["pods"], topology="same-rack", topology_required=workload_class["topology"] == "required"
+        )
     else:
-        ask, gang = Resources(gpu_count=1), Gang(kind["request"])
-    name = kind["class"].replace("-", "_")
-    task = Task(name, "command", argv=("true",), resources=ask, gang=gang, timeouts=Timeouts(run_ms=kind["runtime_ms"]))
-    return Spec(name, (task,), priority=kind["priority"])
+        request, gang = Resources(gpu_count=1), Gang(workload_class["request"])
+    name = workload_class["class"].replace("-", "_")
+    task = Task(
+        name,
+        "command",
+        argv=("true",),
+        resources=request,
+        gang=gang,
+        timeouts=Timeouts(run_ms=workload_class["runtime_ms"]),
+    )
+    return Spec(name, (task,), priority=workload_class["priority"])
 
 
 def queues(scenario: Any) -> list[str]:
@@ -47,43 +58,48 @@ def queues(scenario: Any) -> list[str]:
 
 
 def quotas(scenario: Any, resource: str) -> Iterator[SetQuota]:
-    """Each queue its nominal and what it may borrow; the cohort is the pool of its queues' nominals."""
+    """Yield commands that set each queue's nominal quota and borrowing limit.
+
+    A cohort's quota is the sum of its queues' nominal quotas.
+    """
     nominal = scenario["nominal_quota"] * UNIT
     for c in range(scenario["cohorts"]):
         pool = {"nominal": nominal * scenario["queues_per_cohort"], "borrow_max": 0}
         yield SetQuota(tenant=f"cohort{c}", changes={resource: pool})
-    own = {"nominal": nominal, "borrow_max": scenario["borrowing_limit"] * UNIT}
+    queue_quota = {"nominal": nominal, "borrow_max": scenario["borrowing_limit"] * UNIT}
     for queue in queues(scenario):
-        yield SetQuota(tenant=queue, changes={resource: own})
+        yield SetQuota(tenant=queue, changes={resource: queue_quota})
 
 
 def inventory(scenario: Any) -> tuple[Node, ...]:
-    """Their racks of nodes, or GPU nodes for just what the quotas guarantee."""
-    shape = scenario.get("topology")
-    if shape is None:
+    """Build the scenario's racks or, if it has no topology, just enough GPU nodes to cover the nominal quotas."""
+    topology = scenario.get("topology")
+    if topology is None:
         total = scenario["nominal_quota"] * len(queues(scenario))
         return tuple(Node(f"n{k:05}", gpu_type="GPU", gpu_count=8) for k in range(-(-total // 8)))
     return tuple(
-        Node(f"r{rack:02}n{k:03}", cpu_millis=shape["cpu_per_node"] * UNIT, labels={"rack": f"r{rack:02}"})
-        for rack in range(shape["racks_per_block"] * shape["blocks"])
-        for k in range(shape["nodes_per_rack"])
+        Node(f"r{rack:02}n{k:03}", cpu_millis=topology["cpu_per_node"] * UNIT, labels={"rack": f"r{rack:02}"})
+        for rack in range(topology["racks_per_block"] * topology["blocks"])
+        for k in range(topology["nodes_per_rack"])
     )
 
 
 def generate(scenario: Any) -> Iterator[tuple[int, Submit, int]]:
-    """Every queue makes `count` workloads of each class, one every interval."""
-    found = []
-    for kind in scenario["per_queue"]:
-        spec = document(kind)
+    """Yield the scenario's submissions in time order. Each queue submits each workload class at a fixed interval."""
+    submissions = []
+    for workload_class in scenario["per_queue"]:
+        spec = document(workload_class)
         for queue in queues(scenario):
             command = Submit(spec=spec, spec_digest=spec.name, project=queue)
-            found += [(k * kind["creation_interval_ms"], command) for k in range(kind["count"])]
-    found.sort(key=lambda pair: pair[0])
-    for at_ms, command in found:
+            submissions += [
+                (k * workload_class["creation_interval_ms"], command) for k in range(workload_class["count"])
+            ]
+    submissions.sort(key=lambda pair: pair[0])
+    for at_ms, command in submissions:
         yield at_ms, command, command.spec.tasks[0].timeouts.run_ms
 
 
-def _behaviour(order: ef.Launch, run_ms: int) -> Behaviour:
+def _behavior(launch: ef.Launch, run_ms: int) -> Behaviour:
     return Behaviour(duration_ms=run_ms)
 
 
@@ -94,7 +110,7 @@ def run() -> Iterator[Row]:
 
 def _rows(scenario: Any) -> Iterator[Row]:
     name, published = scenario["name"], scenario["published"]
-    world = World(State(UNBOUNDED, Policy()), _behaviour)
+    world = World(State(UNBOUNDED, Policy()), _behavior)
     began: dict[int, int] = {}
     counts = {"admitted": 0, "ended": 0}
 
@@ -110,17 +126,19 @@ def _rows(scenario: Any) -> Iterator[Row]:
     resource = "cpus" if "topology" in scenario else "gpus"
     world.send(InventoryReported(inventory(scenario)), *quotas(scenario, resource))
     world.feed(generate(scenario))
-    start_s, faults = time.process_time(), list[str]()
+    start_s, violations = time.process_time(), list[str]()
     while world.run(steps_count=2_000):
         paused_s = time.process_time()
-        faults += check(world.state)
+        violations += check(world.state)
         start_s += time.process_time() - paused_s
     took_s = time.process_time() - start_s
-    theirs = scenario["workloads"] / published["wall_ms_mean"] * 1_000
+    kueue_rate = scenario["workloads"] / published["wall_ms_mean"] * 1_000
     rate = counts["admitted"] / took_s
-    note = f"theirs {theirs:.1f}/s, with writes to an API server: {rate / theirs:,.0f} times"
-    yield told(f"7 {name}: admissions per second of the loop alone", f"{rate:,.0f}/s", note)
+    note = f"{rate / kueue_rate:,.0f}x Kueue's {kueue_rate:.1f}/s, which includes API server writes"
+    yield info_row(f"7 {name}: admissions/s, scheduling loop only", f"{rate:,.0f}/s", note)
     restarts = counts["admitted"] - counts["ended"]
-    yield told(f"7 {name}: virtual time to the end", f"{world.now_ms / 1000:,.1f} s", f"{restarts:,} preempted")
+    yield info_row(f"7 {name}: simulated makespan", f"{world.now_ms / 1000:,.1f} s", f"{restarts:,} preempted")
     lost = scenario["workloads"] - counts["ended"] + world.refused_count
-    yield none_of(f"7 {name}: workloads lost, invariants broken (sampled)", lost + len(faults), "; ".join(faults[:2]))
+    yield expect_zero(
+        f"7 {name}: lost workloads or invariant violations (sampled)", lost + len(violations), "; ".join(violations[:2])
+    )

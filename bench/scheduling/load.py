@@ -1,7 +1,8 @@
-"""A loop for yardstick 8 and `./dev bench scale`: `core.step` alone, driven by hand, each step timed.
+"""A harness that calls and times `core.step` directly, for the `scale` benchmark.
 
-10,000 nodes of 8 GPUs, 1,000 projects of 10 tenants, gangs of whole nodes. No store, no runtime: a launched gang is
-told to run at the next step, and ends when the bench says so. Times are CPU time: what a core of its own would take.
+The cluster has 10,000 nodes with 8 GPUs each, and 1,000 projects in 10 tenants. Gangs use whole nodes. There is no
+store or runtime: a launched gang starts in the next step and runs until the benchmark ends it. All measurements are CPU
+time, which approximates the elapsed time on a dedicated core.
 """
 
 from __future__ import annotations
@@ -24,15 +25,15 @@ from ffd.simulate.engine import UNBOUNDED
 
 GPUS = 8
 NODES_COUNT = 10_000
-TENANTS_COUNT, PROJECTS_COUNT = 10, 100  # of each tenant
+TENANTS_COUNT, PROJECTS_COUNT = 10, 100  # The project count is per tenant.
 SECOND = 1_000
 DAY = 86_400 * SECOND
-SIZES = (2, 4, 8, 16)  # nodes of a gang
+SIZES = (2, 4, 8, 16)  # Gang sizes, in nodes.
 TASK = "train"
 
 
 def inventory(count: int) -> tuple[Node, ...]:
-    """Racks of 16 nodes."""
+    """Build `count` nodes in racks of 16."""
     return tuple(
         Node(f"n{k:05}", gpu_type="H100", gpu_count=GPUS, labels={"rack": f"r{k // 16:04}"}) for k in range(count)
     )
@@ -43,7 +44,7 @@ def projects() -> list[str]:
 
 
 def document(node_count: int, run_ms: int, items_count: int = 1) -> Spec:
-    """A gang of whole nodes; `items_count` of them as a fan-out."""
+    """Build a workflow of `items_count` gangs that each use `node_count` whole nodes."""
     task = Task(
         TASK,
         "command",
@@ -61,30 +62,36 @@ def submit(spec: Spec, project: str) -> Submit:
 
 
 class Loop:
-    """A state, its clock, and the gangs that run: attempt -> replicas. Each project may hold `shares` times its even
-    share of the cluster, and borrow from nobody; with `shares` 1 it may borrow, and reclaims what it lent."""
+    """A scheduling loop with its own state and virtual clock.
+
+    Each project's nominal quota is `shares` times an equal share of the cluster. Projects can borrow and reclaim quota
+    only if `shares` is 1.
+
+    Attributes:
+        running: The replica count of each running attempt.
+    """
 
     def __init__(self, node_count: int = NODES_COUNT, shares: int = 16) -> None:
         self.state = State(UNBOUNDED, Policy())
         self.now_ms = 0
         self.running: dict[AttemptId, int] = {}
-        self.draw = random.Random(42)
+        self.rng = random.Random(42)
         self.admitted_count = 0
-        self._soon: list[Any] = []
+        self._queued_reports: list[Any] = []
         nominal = shares * node_count * GPUS * 1_000 // (TENANTS_COUNT * PROJECTS_COUNT)
         quota: dict[str, int | None] = {"nominal": nominal, "borrow_max": None if shares == 1 else 0}
-        rules: list[Any] = []
+        commands: list[Any] = []
         for project in projects():
-            rules += [SetTenant(tenant=project), SetQuota(tenant=project, changes={"gpus": quota})]
-        self.step([InventoryReported(inventory(node_count)), *rules])
+            commands += [SetTenant(tenant=project), SetQuota(tenant=project, changes={"gpus": quota})]
+        self.step([InventoryReported(inventory(node_count)), *commands])
 
     def step(self, inputs: Iterable[Any]) -> float:
-        """One step with what is due; its seconds."""
-        given = [*self._soon, *inputs] or [Poke()]
-        self._soon = []
+        """Run one step with the queued reports and `inputs`, and return its CPU time in seconds."""
+        batch = [*self._queued_reports, *inputs] or [Poke()]
+        self._queued_reports = []
         self.now_ms += 1
         start_s = time.process_time()
-        decision = step(self.state, given, self.now_ms)
+        decision = step(self.state, batch, self.now_ms)
         took_s = time.process_time() - start_s
         self._perform(decision)
         return took_s
@@ -95,41 +102,41 @@ class Loop:
                 ranks = len(effect.places)
                 self.running[effect.attempt] = ranks
                 self.admitted_count += 1
-                self._soon += [ReplicaStarted(effect.attempt, rank) for rank in range(ranks)]
+                self._queued_reports += [ReplicaStarted(effect.attempt, rank) for rank in range(ranks)]
             elif isinstance(effect, ef.Stop):
-                self._soon += self.ends(effect.attempt)
+                self._queued_reports += self.finish(effect.attempt)
             elif isinstance(effect, ef.Again):
-                self._soon.append(Poke())
+                self._queued_reports.append(Poke())
 
-    def settle(self) -> float:
-        """Until nothing is due; the seconds of these steps."""
+    def run_until_idle(self) -> float:
+        """Run steps until no reports are queued, and return their total CPU time in seconds."""
         took_s = 0.0
-        while self._soon:
+        while self._queued_reports:
             took_s += self.step([])
         return took_s
 
-    def ends(self, attempt: AttemptId) -> list[Any]:
-        """What is heard when this gang ends now."""
+    def finish(self, attempt: AttemptId) -> list[Any]:
+        """Remove a gang from `running` and return the exit reports of its replicas."""
         ranks = self.running.pop(attempt, 0)
         return [ReplicaExited(attempt, rank, 0) for rank in range(ranks)]
 
     def any_running(self) -> AttemptId:
-        """One of them, at random; costs what there is."""
-        return self.draw.choice(list(self.running))
+        """Pick a random running attempt. This takes linear time."""
+        return self.rng.choice(list(self.running))
 
     def fill(self, run_ms: int = DAY, leave_nodes: int = 0) -> None:
-        """Gangs of all sizes until the cluster is full up to `leave_nodes`."""
+        """Submit gangs of random sizes until only `leave_nodes` nodes are free."""
         left, names = len(self.state.nodes) - leave_nodes, projects()
         while left > 0:
             batch: list[Any] = []
             while left > 0 and len(batch) < 200:
-                size = min(self.draw.choice(SIZES), left)
-                batch.append(submit(document(size, run_ms), self.draw.choice(names)))
+                size = min(self.rng.choice(SIZES), left)
+                batch.append(submit(document(size, run_ms), self.rng.choice(names)))
                 left -= size
             self.step(batch)
-            self.settle()
+            self.run_until_idle()
 
 
-def quantile_ms(samples: list[float], part: float) -> float:
-    """Of seconds, in milliseconds."""
-    return 1_000 * sorted(samples)[min(len(samples) - 1, int(part * len(samples)))]
+def quantile_ms(samples: list[float], quantile: float) -> float:
+    """Return a quantile in milliseconds, given `samples` in seconds."""
+    return 1_000 * sorted(samples)[min(len(samples) - 1, int(quantile * len(samples)))]

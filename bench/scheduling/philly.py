@@ -1,7 +1,9 @@
-"""The Philly trace (October 2017; Jeon et al., USENIX ATC'19) as documents: each job is one workflow of one gang.
+"""Replay the Philly trace (October 2017; Jeon et al., USENIX ATC '19), with one single-gang workflow per job.
 
-Up to 8 GPUs a gang lies on one node, above that on whole empty nodes and the tightest other node for the rest
-(`compact`). The duration is known: each declares it as `timeout.run`. Read from beside the project, never copied here.
+A gang with up to 8 GPUs runs on one node. A larger gang uses the `compact` topology: it fills whole empty nodes and
+puts the remainder on the best-fitting other node. Each job declares its exact duration as `timeout.run`.
+
+The trace is not in the repository. Set FFD_BENCH_DATA to the directory that contains the traces.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ MS = 1_000
 
 @cache
 def jobs() -> tuple[Job, ...]:
-    """In order of submission."""
+    """Load the trace's jobs in submission order."""
     with gzip.open(FILE, "rt") as lines:
         return tuple(
             Job(int(row["submit_s"]), int(row["duration_s"]), int(row["gpus"]), row["vc"])
@@ -47,7 +49,7 @@ def jobs() -> tuple[Job, ...]:
 
 @cache
 def reference() -> Any:
-    """Published results, and the guaranteed nodes of each tenant."""
+    """Load the published results and each tenant's guaranteed node count."""
     return json.loads(REFERENCE.read_text())
 
 
@@ -57,8 +59,11 @@ def nodes(count: int) -> tuple[Node, ...]:
 
 @cache
 def document(gpus: int, duration_s: int, checkpoint: bool) -> Spec:
-    """One task, named by what it is, so that nothing is learnt from others. Preempted, it starts over, or goes on from
-    its checkpoint."""
+    """Build the single-task workflow for a job.
+
+    The name includes the job's size and duration, so that different jobs do not share a duration estimate. After a
+    preemption, the task resumes if `checkpoint` is true and starts over otherwise.
+    """
     level = "same-node" if gpus <= GPUS else "compact"
     name = f"gang{gpus}_{duration_s}"
     task = Task(
@@ -74,29 +79,29 @@ def document(gpus: int, duration_s: int, checkpoint: bool) -> Spec:
 
 
 class Replay(msgspec.Struct):
-    """What came of a trace. By job: seconds until it ended that it did not run for, and until it first began."""
+    """The results of replaying a trace."""
 
-    queue_s: list[float]
-    first_s: list[float]
-    partial_count: int = 0  # admitted gangs that were not whole, or not where they had to be
+    queue_s: list[float]  # Each job's total wait: end time - submission time - duration.
+    first_s: list[float]  # Each job's wait until its first start.
+    partial_count: int = 0  # Admitted gangs that were incomplete or violated their topology.
     preempted_count: int = 0
-    lost_gpu_s: float = 0.0  # work of preempted gangs that was done in vain
+    lost_gpu_s: float = 0.0  # GPU time used by attempts that were preempted.
     step_count: int = 0
     took_s: float = 0.0
 
-    def mean_s(self, wanted: list[bool] | None = None) -> float:
-        found = [wait for k, wait in enumerate(self.queue_s) if wanted is None or wanted[k]]
-        return sum(found) / len(found)
+    def mean_s(self, mask: list[bool] | None = None) -> float:
+        waits = [wait for k, wait in enumerate(self.queue_s) if mask is None or mask[k]]
+        return sum(waits) / len(waits)
 
 
-class Player:
-    """Feeds jobs to a world and keeps what became of each."""
+class Recorder:
+    """An event listener that records each job's waits and preemptions during a simulation."""
 
     def __init__(self, trace: tuple[Job, ...], world: World) -> None:
         self._trace = trace
-        self._began: dict[AttemptId, tuple[int, float]] = {}  # job, second
+        self._began: dict[AttemptId, tuple[int, float]] = {}  # (job index, start time in seconds)
         self.replay = Replay([-1.0] * len(trace), [-1.0] * len(trace))
-        self._job = world.tags  # by workflow: the tag is the number of the job
+        self._job = world.tags  # Maps workflow IDs to job indexes.
         world.on(ev.ItemAdmitted, self._admitted)
         world.on(ev.AttemptEnded, self._ended)
 
@@ -105,7 +110,7 @@ class Player:
         if self.replay.first_s[k] < 0:
             self.replay.first_s[k] = at_ms / MS - self._trace[k].at_s
         self._began[event.attempt] = k, at_ms / MS
-        self.replay.partial_count += not is_whole(event, self._trace[k].gpus)
+        self.replay.partial_count += not is_valid_placement(event, self._trace[k].gpus)
 
     def _ended(self, at_ms: int, event: ev.AttemptEnded) -> None:
         k, began_s = self._began.pop(event.attempt)
@@ -117,14 +122,14 @@ class Player:
             self.replay.lost_gpu_s += (at_ms / MS - began_s) * job.gpus
 
 
-def is_whole(event: ev.ItemAdmitted, gpus: int) -> bool:
-    """Every GPU asked for, each once; on one node, or on whole nodes and one more."""
+def is_valid_placement(event: ev.ItemAdmitted, gpus: int) -> bool:
+    """Check that a gang received exactly `gpus` distinct GPUs and fills all of its nodes, except at most one."""
     taken = {(place.node, gpu) for place in event.places for gpu in place.gpus}
     by_node: dict[str, int] = {}
     for node, _ in taken:
         by_node[node] = by_node.get(node, 0) + 1
-    least = [GPUS] * (gpus // GPUS) + ([gpus % GPUS] if gpus % GPUS else [])
-    return len(taken) == gpus and sorted(by_node.values(), reverse=True) == least
+    expected = [GPUS] * (gpus // GPUS) + ([gpus % GPUS] if gpus % GPUS else [])
+    return len(taken) == gpus and sorted(by_node.values(), reverse=True) == expected
 
 
 def replay(
@@ -136,30 +141,34 @@ def replay(
     checkpoint: bool = False,
     check_every_count: int = 5_000,
 ) -> Replay:
-    """Play a trace with ffd's scheduler. `shares`: the trace's tenants are tenants, with their guaranteed nodes as
-    nominal quota and weight, lending and borrowing without bound; else all is one project. Raises on a job that did not
-    end, or was refused."""
+    """Replay a trace with ffd's scheduler.
+
+    If `shares` is true, each tenant's guaranteed nodes determine its weight and nominal quota, with unlimited lending
+    and borrowing. Otherwise all jobs belong to one project.
+
+    Raises AssertionError if a job is rejected or does not finish.
+    """
     trace = jobs() if trace is None else trace
     world = World(
-        State(UNBOUNDED, policy), lambda order, k: _behaviour(order, trace[k]), check_every_count=check_every_count
+        State(UNBOUNDED, policy), lambda launch, k: _behavior(launch, trace[k]), check_every_count=check_every_count
     )
-    player = Player(trace, world)
+    recorder = Recorder(trace, world)
     world.send(InventoryReported(nodes(node_count)), *(tenants() if shares else ()))
-    world.feed(_submits(trace, shares, checkpoint))
+    world.feed(_submissions(trace, shares, checkpoint))
     start_s = time.process_time()
     world.run()
-    found = player.replay
-    found.took_s, found.step_count = time.process_time() - start_s, world.step_count
-    if world.refused_count or min(found.queue_s) < 0:
-        raise AssertionError(f"{world.refusals[:3]}, {sum(wait < 0 for wait in found.queue_s)} jobs did not end")
-    return found
+    result = recorder.replay
+    result.took_s, result.step_count = time.process_time() - start_s, world.step_count
+    if world.refused_count or min(result.queue_s) < 0:
+        raise AssertionError(f"{world.refusals[:3]}, {sum(wait < 0 for wait in result.queue_s)} jobs did not finish")
+    return result
 
 
-def _behaviour(order: ef.Launch, job: Job) -> Behaviour:
+def _behavior(launch: ef.Launch, job: Job) -> Behaviour:
     return Behaviour(duration_ms=job.duration_s * MS)
 
 
-def _submits(trace: tuple[Job, ...], shares: bool, checkpoint: bool) -> Iterator[tuple[int, Submit, int]]:
+def _submissions(trace: tuple[Job, ...], shares: bool, checkpoint: bool) -> Iterator[tuple[int, Submit, int]]:
     for k, job in enumerate(trace):
         spec = document(job.gpus, job.duration_s, checkpoint)
         command = Submit(spec=spec, spec_digest=spec.name, project=job.tenant if shares else "default")
@@ -167,7 +176,7 @@ def _submits(trace: tuple[Job, ...], shares: bool, checkpoint: bool) -> Iterator
 
 
 def tenants() -> Iterator[SetTenant | SetQuota]:
-    """The guaranteed shares: weights, and nominal quotas."""
-    for tenant, found in reference()["private"].items():
-        yield SetTenant(tenant=tenant, weight_millis=found["nodes"] * 1_000)
-        yield SetQuota(tenant=tenant, changes={"gpus": {"nominal": found["nodes"] * GPUS * 1_000}})
+    """Yield commands that set each tenant's weight and nominal quota from its guaranteed node count."""
+    for tenant, partition in reference()["private"].items():
+        yield SetTenant(tenant=tenant, weight_millis=partition["nodes"] * 1_000)
+        yield SetQuota(tenant=tenant, changes={"gpus": {"nominal": partition["nodes"] * GPUS * 1_000}})

@@ -1,7 +1,7 @@
-"""An independent reference for yardsticks 3 and 4: gangs on equal nodes, by brute force, without a line of ffd.
+"""A brute-force gang scheduler for identical nodes, used to cross-check scheduler benchmarks 3 and 4.
 
-When ffd's figure is off, it says which side deviates. It reproduces the published FIFO, SJF and backfill results of
-`philly_2017_10_reference.json` exactly. Never here: anything of ffd.
+It exactly reproduces the published FIFO, SJF and backfill results in `philly_2017_10_reference.json`, which helps
+locate the error when ffd's results differ. To stay independent, this module must not use any ffd code.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ from bisect import insort
 from heapq import heappop, heappush
 from typing import NamedTuple
 
-GPUS = 8  # of each node
-WINDOW_COUNT = 256  # how far behind a blocked head the published backfill looks
+GPUS = 8  # Per node.
+WINDOW_COUNT = 256  # The published backfill policy considers this many jobs after the first blocked job.
 
 
 class Job(NamedTuple):
-    """One gang of the trace."""
+    """A job from the trace, which runs as one gang."""
 
     at_s: int
     duration_s: int
@@ -24,32 +24,35 @@ class Job(NamedTuple):
 
 
 def queue_times(jobs: list[Job], node_count: int, policy: str) -> list[int]:
-    """Seconds that each job waited, under `fifo`, `sjf` (both stop at the first that does not fit) or `backfill` (EASY:
-    those behind a blocked head start when they fit now and end before its start)."""
+    """Simulate a scheduling policy and return each job's wait in seconds.
+
+    The policies `fifo` and `sjf` stop at the first job that does not fit. With `backfill` (EASY backfilling), later
+    jobs may start if they fit now and will finish before the blocked job starts.
+    """
     free, ends = [GPUS] * node_count, list[tuple[int, int]]()
     places: dict[int, dict[int, int]] = {}
-    waits, queue, coming = [0] * len(jobs), list[tuple[int, int]](), list(range(len(jobs)))[::-1]
+    waits, queue, arrivals = [0] * len(jobs), list[tuple[int, int]](), list(range(len(jobs)))[::-1]
 
-    def shift(places_of_job: dict[int, int], sign: int) -> None:
-        for node, count in places_of_job.items():
+    def shift(placement: dict[int, int], sign: int) -> None:
+        for node, count in placement.items():
             free[node] += sign * count
 
-    while coming or ends:
-        instants = [ends[0][0]] if ends else []
-        now_s = min([*instants, jobs[coming[-1]].at_s] if coming else instants)
+    while arrivals or ends:
+        event_times = [ends[0][0]] if ends else []
+        now_s = min([*event_times, jobs[arrivals[-1]].at_s] if arrivals else event_times)
         while ends and ends[0][0] == now_s:
             shift(places.pop(heappop(ends)[1]), 1)
-        while coming and jobs[coming[-1]].at_s == now_s:
-            k = coming.pop()
+        while arrivals and jobs[arrivals[-1]].at_s == now_s:
+            k = arrivals.pop()
             insort(queue, (jobs[k].duration_s if policy == "sjf" else 0, k))
-        for k in _starts(jobs, [k for _, k in queue], free, ends, places, now_s, policy):
+        for k in _schedule(jobs, [k for _, k in queue], free, ends, places, now_s, policy):
             queue.remove((jobs[k].duration_s if policy == "sjf" else 0, k))
             waits[k] = now_s - jobs[k].at_s
             heappush(ends, (now_s + jobs[k].duration_s, k))
     return waits
 
 
-def _starts(
+def _schedule(
     jobs: list[Job],
     queue: list[int],
     free: list[int],
@@ -58,10 +61,10 @@ def _starts(
     now_s: int,
     policy: str,
 ) -> list[int]:
-    """One pass: who starts now; `free` and `places` are changed for them."""
+    """Run one scheduling pass and return the indexes of the started jobs. Updates `free` and `places` in place."""
     started: list[int] = []
-    head_s: int | None = None  # when the blocked head will start
-    too_large = GPUS * len(free) + 1  # the smallest gang that was seen not to fit in this pass
+    head_s: int | None = None  # The start time of the first blocked job.
+    too_large = GPUS * len(free) + 1  # The smallest gang size known not to fit in this pass.
     seen_count = 0
     for k in queue:
         job = jobs[k]
@@ -88,8 +91,11 @@ def _starts(
 
 
 def place_gang(free: list[int], gpus: int) -> dict[int, int] | None:
-    """Up to 8 GPUs: the node with the fewest free that fits. More: whole empty nodes, and the tightest other node for
-    the rest. Lowest number on ties. {node: GPUs}, or None: all or nothing."""
+    """Place a gang and return its GPU count on each node, or None if the whole gang does not fit.
+
+    A gang with up to 8 GPUs goes on the node with the fewest free GPUs that fits it. A larger gang fills whole empty
+    nodes, and its remainder is placed by the same best-fit rule. Ties go to the lowest node index.
+    """
     empty = [node for node, count in enumerate(free) if count == GPUS][: gpus // GPUS]
     whole, rest = (dict.fromkeys(empty, GPUS), gpus % GPUS) if gpus >= GPUS else ({}, gpus)
     if len(whole) < gpus // GPUS:
@@ -103,12 +109,12 @@ def place_gang(free: list[int], gpus: int) -> dict[int, int] | None:
 
 
 def _earliest_s(free: list[int], ends: list[tuple[int, int]], places: dict[int, dict[int, int]], gpus: int) -> int:
-    """When enough of what runs will have ended."""
-    then = list(free)
+    """Return the earliest time at which enough running jobs will have finished to fit a gang with `gpus` GPUs."""
+    future_free = list(free)
     for k, (end_s, job) in enumerate(ends):
         for node, count in places[job].items():
-            then[node] += count
+            future_free[node] += count
         is_last = k + 1 == len(ends) or ends[k + 1][0] > end_s
-        if is_last and place_gang(then, gpus) is not None:
+        if is_last and place_gang(future_free, gpus) is not None:
             return end_s
-    raise ValueError(f"a gang of {gpus} does not fit the empty cluster")
+    raise ValueError(f"a gang with {gpus} GPUs does not fit in the empty cluster")

@@ -1,7 +1,7 @@
-"""A Postgres database with millions of ended tasks: a few workflows that really ran, stored again and again.
+"""Fill a Postgres database with millions of finished tasks by copying the rows of a few real runs.
 
-All rows are those of the product, byte for byte; only workflows, commits and weeks are counted on. History covers four
-weeks, as retention would leave it.
+The copies differ only in workflow IDs, run and commit numbers, and timestamps. They are spread over four weeks, like
+the history that retention would keep.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ import asyncpg
 from ffd.plugins.store.postgres import schema
 
 WEEKS_COUNT = 4
-TURN_COUNT = 20  # copies of one statement
-# $1 and $2: the first copy and the last. Of each: the table, what is read of it, and in which order.
+BATCH_SIZE = 20  # Copies inserted per statement.
+# _COPIED maps each table to the SELECT list and ORDER BY columns used to copy its rows.
 _AGO = f"({WEEKS_COUNT - 1} - $COPY * {WEEKS_COUNT} / $COPIES)"
 _COPIED = {
     "commits": (
@@ -36,17 +36,17 @@ _COPIED = {
 }
 
 
-async def multiply(dsn: str, tasks_count: int) -> int:
-    """Store what is there again, until there are so many ended tasks. How many there are then."""
+async def populate(dsn: str, tasks_count: int) -> int:
+    """Copy the stored workflows until there are at least `tasks_count` finished tasks, and return the total."""
     db = await asyncpg.connect(dsn)
     try:
         await db.execute("SET synchronous_commit = off; SET work_mem = '256MB'")
         for setting in ("autovacuum = off", "max_wal_size = '16GB'"):
             await db.execute(f"ALTER SYSTEM SET {setting}")
         await db.execute("SELECT pg_reload_conf()")
-        known = await db.fetchval("SELECT count(*) FROM ffd.items")
-        copies = -(-tasks_count // known) - 1
-        numbers = {
+        existing = await db.fetchval("SELECT count(*) FROM ffd.items")
+        copies = -(-tasks_count // existing) - 1
+        substitutions = {
             "$COPIES": copies,
             "$COPY": "copy",
             "$COMMITS": await db.fetchval("SELECT max(number) FROM ffd.commits"),
@@ -55,28 +55,29 @@ async def multiply(dsn: str, tasks_count: int) -> int:
         for table in _COPIED:
             where = "WHERE workflow > 0" if table == "story" else ""
             await db.execute(f"CREATE TEMP TABLE {table} AS SELECT * FROM ffd.{table} {where}")
-        for table in schema.HISTORY:  # what ran last stays the last
-            await db.execute(f"UPDATE ffd.{table} SET number = number + {copies} * {numbers['$COMMITS']}")
+        for table in schema.HISTORY:  # Renumber the original commits so that they come after the copies.
+            await db.execute(f"UPDATE ffd.{table} SET number = number + {copies} * {substitutions['$COMMITS']}")
             (week,) = {week for (week,) in await db.fetch(schema.WEEKS, f"ffd.{table}")}
             for earlier in range(week - WEEKS_COUNT + 1, week):
                 await db.execute(schema.ADD_WEEK.format(table=table, week=earlier))
-        for statement in _statements(numbers):
-            for first in range(0, copies, TURN_COUNT):
-                await db.execute(statement, first, min(first + TURN_COUNT, copies) - 1, timeout=600)
+        for statement in _statements(substitutions):
+            for first in range(0, copies, BATCH_SIZE):
+                await db.execute(statement, first, min(first + BATCH_SIZE, copies) - 1, timeout=600)
         for table in _COPIED:
             await db.execute(f"VACUUM (ANALYZE) ffd.{table}", timeout=1800)
         await db.execute("ALTER SYSTEM RESET ALL")
         await db.execute("SELECT pg_reload_conf()")
         await db.execute("CHECKPOINT", timeout=600)
-        found: int = await db.fetchval("SELECT count(*) FROM ffd.items", timeout=600)
-        return found
+        total: int = await db.fetchval("SELECT count(*) FROM ffd.items", timeout=600)
+        return total
     finally:
         await db.close()
 
 
-def _statements(numbers: dict[str, object]) -> Iterator[str]:
+def _statements(substitutions: dict[str, object]) -> Iterator[str]:
+    """Yield an INSERT statement for each table. Parameters $1 and $2 are the indexes of the first and last copy."""
     for table, (columns, order) in _COPIED.items():
-        for name, number in numbers.items():
+        for name, number in substitutions.items():
             columns = columns.replace(name, str(number))
         copies = "generate_series($1::bigint, $2::bigint) AS copy"
         ordered = ", ".join(f"{table}.{column.strip()}" for column in order.split(","))

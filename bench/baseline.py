@@ -1,6 +1,6 @@
-"""Floors: the least that any durable engine must do on this machine, measured in the same run as the figure.
+"""Baseline programs that do the minimum work required of a durable workflow engine.
 
-Each commits every transition to SQLite (WAL, synchronous=FULL) before it acts, and does nothing else.
+Each baseline commits every state transition to SQLite (WAL, synchronous=FULL) before acting on it.
 """
 
 from __future__ import annotations
@@ -10,15 +10,15 @@ import sqlite3
 import time
 from pathlib import Path
 
-# What one task goes through: ready, admitted, launching, running, succeeded.
+# The states that each task passes through.
 TRANSITIONS = ("ready", "admitted", "launching", "running", "succeeded")
 
 
 class Journal:
-    """One durable row per task; `commit` writes its state."""
+    """A SQLite table that durably stores the state of each task."""
 
-    def __init__(self, folder: Path) -> None:
-        self.db = sqlite3.connect(folder / "floor.db", isolation_level=None)
+    def __init__(self, directory: Path) -> None:
+        self.db = sqlite3.connect(directory / "baseline.db", isolation_level=None)
         self.db.execute("pragma journal_mode=wal")
         self.db.execute("pragma synchronous=full")
         self.db.execute("create table task (id integer primary key, state text)")
@@ -36,9 +36,9 @@ def spawn_true() -> int:
     return os.posix_spawn("/bin/true", ["/bin/true"], {})
 
 
-def chain_per_s(folder: Path, count: int) -> float:
-    """Tasks one after the other: each of the five transitions committed on its own, the process between."""
-    journal = Journal(folder)
+def chain_per_s(directory: Path, count: int) -> float:
+    """Run processes in sequence, with five commits for each, and return the tasks per second."""
+    journal = Journal(directory)
     start = time.perf_counter()
     for task in range(count):
         for state in TRANSITIONS[:3]:
@@ -52,32 +52,35 @@ def chain_per_s(folder: Path, count: int) -> float:
     return count / elapsed
 
 
-def fanout_per_s(folder: Path, count: int, at_once: int) -> float:
-    """`at_once` processes at any time; an exit, and the start it allows, are one commit before the start."""
-    journal = Journal(folder)
+def fanout_per_s(directory: Path, count: int, concurrency: int) -> float:
+    """Run `concurrency` processes at a time and return the tasks per second.
+
+    One commit records both a process's exit and the next launch, before the next process starts.
+    """
+    journal = Journal(directory)
     running: dict[int, int] = {}
     start = time.perf_counter()
-    journal.commit([(task, "launching") for task in range(at_once)])
-    for task in range(at_once):
+    journal.commit([(task, "launching") for task in range(concurrency)])
+    for task in range(concurrency):
         running[spawn_true()] = task
-    following = at_once
+    next_task = concurrency
     while running:
         pid, _ = os.waitpid(-1, 0)
         changes = [(running.pop(pid), "succeeded")]
-        if following < count:
-            changes.append((following, "launching"))
+        if next_task < count:
+            changes.append((next_task, "launching"))
         journal.commit(changes)
-        if following < count:
-            running[spawn_true()] = following
-            following += 1
+        if next_task < count:
+            running[spawn_true()] = next_task
+            next_task += 1
     elapsed = time.perf_counter() - start
     journal.close()
     return count / elapsed
 
 
-def transitions_per_s(folder: Path, count: int, batch_count: int) -> float:
-    """Transitions per second when committed in batches: what the disk and SQLite allow without any engine."""
-    journal = Journal(folder)
+def transitions_per_s(directory: Path, count: int, batch_count: int) -> float:
+    """Return the number of state transitions per second that SQLite can commit in batches of `batch_count`."""
+    journal = Journal(directory)
     start = time.perf_counter()
     for first in range(0, count, batch_count):
         journal.commit([(task, "succeeded") for task in range(first, min(count, first + batch_count))])
