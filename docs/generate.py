@@ -1,8 +1,7 @@
-"""Writes docs/reference/*.md from the product itself: lifecycles, settings, limits, the command line, HTTP, gRPC, and
-the fields of the document. Two pages also have a part written by hand, in docs/reference/parts.
+"""Generate the reference pages listed in `PAGES` from the source code and the text in docs/reference/parts.
 
-`python docs/generate.py` writes; `python docs/generate.py --check` says what is out of date (`tests/test_docs.py` asks
-the same).
+Run `python docs/generate.py` to update the pages. With `--check`, the script only reports outdated pages.
+`tests/test_docs.py` runs that check.
 """
 
 from __future__ import annotations
@@ -27,11 +26,15 @@ def lifecycles() -> str:
         "Task": ("waiting", lifecycle.TASK),
         "Item": ("ready", lifecycle.ITEM),
     }
-    parts = ["# Lifecycles\n\nDrawn from the tables of `ffd/core/lifecycle.py`; what is not drawn cannot happen.\n"]
+    parts = [
+        "# Lifecycles\n\n"
+        "This page shows every possible state transition of a workflow, task or item. It is generated from the\n"
+        "transition tables in `ffd/core/lifecycle.py`.\n"
+    ]
     for name, (first, table) in tables.items():
         lines = [f"## {name}", "", "```mermaid", "stateDiagram-v2", f"    [*] --> {first}"]
         lines += [f"    {state} --> {after}: {trigger}" for (state, trigger), after in table.items()]
-        lines += ["```", "", "| from | trigger | to |", "|---|---|---|"]
+        lines += ["```", "", "| From | Trigger | To |", "|---|---|---|"]
         lines += [f"| {state} | `{trigger}` | {after} |" for (state, trigger), after in table.items()]
         parts.append("\n".join(lines) + "\n")
     return "\n".join(parts)
@@ -40,8 +43,9 @@ def lifecycles() -> str:
 def settings() -> str:
     return (
         "# Settings\n\n"
-        "Every setting with its default and unit, as a file that `ffd daemon run --config` reads. A refusal names the\n"
-        "limit that was hit; an unknown key is refused with the nearest known one.\n\n"
+        "The file below lists every daemon setting with its default value and unit. Pass your own settings file to\n"
+        "`ffd daemon run --config`. The daemon rejects unknown keys and suggests the closest valid key. When a\n"
+        "request exceeds a limit, the error message names the setting.\n\n"
         f"```toml\n{(ROOT / 'config' / 'ffd.toml').read_text()}```\n"
     )
 
@@ -51,7 +55,7 @@ def command_line() -> str:
 
     from ffd.cli.main import main as root
 
-    parts = ["# The command line\n\nWhat each verb prints for `--help`.\n"]
+    parts = ["# Command-line reference\n\nThis page shows the `--help` output of every command.\n"]
 
     def walk(command: click.Command, path: list[str]) -> None:
         context = click.Context(command, info_name=" ".join(path), terminal_width=100, max_content_width=100)
@@ -71,24 +75,33 @@ def routes() -> str:
     from ffd.api.http.server import IDLE_S
 
     lines = [
-        "# HTTP",
+        "# HTTP API",
         "",
-        "The one table from which routing, authorization and `/openapi.json` come. Errors are RFC 9457 problem JSON:",
-        "see [errors](errors.md). A stream is given for `Accept: text/event-stream`, as Server-Sent Events: `id`",
-        "resumes (as `Last-Event-ID`). `event: end` means that nothing will follow: resuming there gets 204,",
-        "which stops a browser. `event: error` with data carries a problem; without data it is the browser's own.",
+        "The daemon serves HTTP/1.1 on all of its addresses, including those used for gRPC. For example, you can run",
+        "`curl --unix-socket PATH http://localhost/healthz`. The OpenAPI description is at `/openapi.json`.",
         "",
-        "Every address of the daemon answers HTTP/1.1, those for gRPC too: `curl --unix-socket PATH http://localhost/healthz`.",
-        "A client without a token must call it by IP address, as `localhost`, or by a name in `daemon.allowed_hosts`.",
+        "## Conventions",
         "",
-        "In answers a field is left out while it has its default: 0, an empty text or list, `enabled: true`. Defaults",
-        "stand in `/openapi.json`.",
+        "* A client without a token must use an IP address, `localhost` or a host name in `daemon.allowed_hosts`.",
+        "* [Errors](errors.md) are returned as JSON problem details (RFC 9457).",
+        "* Responses omit fields that have their default value, such as 0, an empty string, an empty list or",
+        "  `enabled: true`. The OpenAPI description lists the defaults.",
+        f"* The daemon closes a connection after {IDLE_S:.0f} seconds without a complete request. If you use a reverse",
+        "  proxy, give it a shorter idle timeout.",
+        "* Every `GET` route also supports `HEAD`, except for routes that only stream.",
         "",
-        f"A connection that sends no whole request for {IDLE_S:.0f} seconds is closed: a proxy in front should close",
-        "its own before that. `HEAD` is answered where `GET` is, but for what is a stream only.",
+        "## Streaming",
+        "",
+        "To receive Server-Sent Events from a streaming route, send `Accept: text/event-stream`. To resume a stream,",
+        "send the last `id` that you received in the `Last-Event-ID` header.",
+        "",
+        "* `event: end` marks the end of the stream. Resuming from that point returns status 204, which stops a",
+        "  browser from reconnecting.",
+        "* `event: error` carries problem details in its data. An error event without data comes from the browser",
+        "  and not from the daemon.",
         "",
         *(PARTS / "http.md").read_text().splitlines(),
-        "| method | path | permission | what it does |",
+        "| Method | Path | Permission | Description |",
         "|---|---|---|---|",
     ]
     lines += [
@@ -99,14 +112,14 @@ def routes() -> str:
 
 
 def events() -> str:
-    """The form of public events by hand, then their types and fields from the tables that make them."""
+    """Render the event reference: the introduction, followed by tables of event types and their fields."""
     from ffd.core.views.public_events import FIELDS, FORMS
 
-    lines = [(PARTS / "events.md").read_text(), "## Types", "", "| type | | `data` |", "|---|---|---|"]
+    lines = [(PARTS / "events.md").read_text(), "## Types", "", "| Type | Description | `data` |", "|---|---|---|"]
     forms = [form for form in FORMS.values() if form is not None]
-    lines += [f"| `{one.type}` | {one.meaning} | {', '.join(f'`{name}`' for name in one.data)} |" for one in forms]
-    assert set(FIELDS) == {name for form in forms for name in form.data}, "each field of data needs a meaning"
-    lines += ["", "## Fields of `data`", "", "| field | |", "|---|---|"]
+    lines += [f"| `{form.type}` | {form.meaning} | {', '.join(f'`{name}`' for name in form.data)} |" for form in forms]
+    assert set(FIELDS) == {name for form in forms for name in form.data}, "FIELDS must match the event data fields"
+    lines += ["", "## Fields of `data`", "", "| Field | Description |", "|---|---|"]
     return "\n".join(lines + [f"| `{name}` | {meaning} |" for name, meaning in FIELDS.items()]) + "\n"
 
 
@@ -114,11 +127,11 @@ def events() -> str:
 
 
 def grpc() -> str:
-    """Services and messages, with the comments of the .proto files. One table per service; messages below."""
+    """Render the gRPC reference from the services, messages and comments in the .proto files."""
     parts = [(PARTS / "grpc.md").read_text()]
-    folder = ROOT / "ffd" / "proto" / "ffd" / "v1"
+    directory = ROOT / "ffd" / "proto" / "ffd" / "v1"
     for name in ("workflows", "tasks", "logs", "cluster", "live", "errors", "pages"):
-        text = (folder / f"{name}.proto").read_text()
+        text = (directory / f"{name}.proto").read_text()
         parts.append("\n".join(_proto_page(name, text)) + "\n")
     return "\n".join(parts)
 
@@ -131,10 +144,10 @@ def _proto_page(name: str, text: str) -> Iterator[str]:
     yield ""
     calls = re.findall(r"((?:^ +// .*\n)*)^  rpc (\w+)\((.*?)\) returns \((.*?)\);", body, re.MULTILINE)
     if calls:
-        yield "| call | asks | answers | |"
+        yield "| Method | Request | Response | Description |"
         yield "|---|---|---|---|"
-        for comment, call, asked, answered in calls:
-            yield f"| **{call}** | {asked} | {answered.removeprefix('.ffd.v1.')} | {_comment(comment)} |"
+        for comment, call, request, response in calls:
+            yield f"| **{call}** | {request} | {response.removeprefix('.ffd.v1.')} | {_comment(comment)} |"
         yield ""
     messages = re.findall(r"^message \w+ \{\n.*?^\}", body, re.MULTILINE | re.DOTALL)
     yield "```proto"
@@ -146,20 +159,23 @@ def _comment(lines: str) -> str:
     return " ".join(line.strip().removeprefix("// ") for line in lines.splitlines()).replace("|", "\\|")
 
 
-# --------------------------------------------------------------------------------------------------------- document
+# -------------------------------------------------------------------------------------------------------- workflow file
 
 
 def document() -> str:
-    """Fields from the JSON Schema, then what is written by hand. Each field of the schema gets its default and, where
-    the schema has no description, its meaning from `parts/fields.toml`; a field without a meaning is an error."""
+    """Render the workflow file reference.
+
+    Field names and types come from the JSON Schema. Defaults and descriptions come from `parts/fields.toml`, which must
+    have an entry for every field.
+    """
     import tomllib
 
     from ffd.core.document import json_schema
 
-    words = tomllib.loads((PARTS / "fields.toml").read_text())
+    field_docs = tomllib.loads((PARTS / "fields.toml").read_text())
     schema = json_schema()
     parts = [(PARTS / "document.md").read_text(), "## Fields\n"]
-    parts.append(_field_table("document", schema, words))
+    parts.append(_field_table("document", schema, field_docs))
     order = (
         "task",
         "resources",
@@ -175,29 +191,32 @@ def document() -> str:
         "ttl",
         "param",
     )
-    assert sorted(order) == sorted(schema["definitions"]), "a definition of the schema is not in the reference"
+    assert sorted(order) == sorted(schema["definitions"]), "update `order` to match the schema's definitions"
     for name in order:
         parts.append(f"### {name}\n\n{schema['definitions'][name].get('description', '')}\n")
-        parts.append(_field_table(name, schema["definitions"][name], words))
+        parts.append(_field_table(name, schema["definitions"][name], field_docs))
     parts.append((PARTS / "semantics.md").read_text())
     return re.sub(r"\n{3,}", "\n\n", "\n".join(parts))
 
 
-def _field_table(name: str, schema: dict[str, Any], words: dict[str, dict[str, list[str]]]) -> str:
-    own = words.get(name, {})
-    unknown = set(own) - set(schema["properties"])
-    assert not unknown, f"fields.toml: [{name}] has {unknown}, the schema does not"
-    lines = ["| field | type | default | meaning |", "|---|---|---|---|"]
+def _field_table(name: str, schema: dict[str, Any], field_docs: dict[str, dict[str, list[str]]]) -> str:
+    entries = field_docs.get(name, {})
+    unknown = set(entries) - set(schema["properties"])
+    assert not unknown, f"fields.toml: [{name}] has fields that are not in the schema: {unknown}"
+    lines = ["| Field | Type | Default | Description |", "|---|---|---|---|"]
     for field, kind in schema["properties"].items():
-        assert field in own, f"fields.toml: [{name}] says nothing of {field}"
-        default, meaning = own[field]
-        must = "**required**" if field in schema.get("required", ()) else default
-        lines.append(f"| `{field}` | {_kind(kind)} | {must} | {meaning} |".replace("|  |", "| |"))
+        assert field in entries, f"fields.toml: [{name}] is missing an entry for {field}"
+        default, meaning = entries[field]
+        default_cell = "**required**" if field in schema.get("required", ()) else default
+        lines.append(f"| `{field}` | {_type_name(kind)} | {default_cell} | {meaning} |".replace("|  |", "| |"))
     return "\n".join(lines) + "\n"
 
 
-def _kind(schema: dict[str, Any]) -> str:
-    """A type in a few words, for people. Where expressions may stand is a list of its own (`parts/document.md`)."""
+def _type_name(schema: dict[str, Any]) -> str:
+    """Return a short, human-readable type name for a JSON Schema.
+
+    Expression alternatives are omitted, because `parts/document.md` lists the fields that accept expressions.
+    """
     from ffd.core.document.schema import EXPRESSION
 
     if "$ref" in schema:
@@ -205,7 +224,7 @@ def _kind(schema: dict[str, Any]) -> str:
         return f"[{name}](#{name})"
     for key in ("allOf", "anyOf"):
         if key in schema:
-            return " or ".join(dict.fromkeys(_kind(one) for one in schema[key] if one != EXPRESSION))
+            return " or ".join(dict.fromkeys(_type_name(variant) for variant in schema[key] if variant != EXPRESSION))
     if "enum" in schema:
         return " or ".join(f"`{value}`" for value in schema["enum"])
     if "pattern" in schema and schema.get("description", "").startswith("a "):
@@ -214,9 +233,9 @@ def _kind(schema: dict[str, Any]) -> str:
     if isinstance(kind, list):
         return " or ".join(kind)
     if kind == "array":
-        return f"list of {_kind(schema['items'])}" if schema.get("items") else "list"
+        return f"list of {_type_name(schema['items'])}" if schema.get("items") else "list"
     if kind == "object" and isinstance(schema.get("additionalProperties"), dict):
-        return f"map of {_kind(schema['additionalProperties'])}"
+        return f"map of {_type_name(schema['additionalProperties'])}"
     return {"object": "map", "integer": "int", "boolean": "bool"}.get(kind, str(kind))
 
 
@@ -229,15 +248,21 @@ def limits() -> str:
     from ffd.core.document.limits import DocumentLimits
     from ffd.core.expr import LIMITS
 
-    lines = [(PARTS / "limits.md").read_text(), "## Documents", "", "| limit | value | of what |", "|---|---|---|"]
+    lines = [
+        (PARTS / "limits.md").read_text(),
+        "## Workflow files",
+        "",
+        "| Limit | Value | Description |",
+        "|---|---|---|",
+    ]
     lines += _limit_rows(ROOT / "ffd/core/document/limits.py", msgspec.structs.asdict(DocumentLimits()))
-    lines += ["", "## Expressions", "", "| limit | value | of what |", "|---|---|---|"]
+    lines += ["", "## Expressions", "", "| Limit | Value | Description |", "|---|---|---|"]
     lines += _limit_rows(ROOT / "ffd/core/expr/limits.py", msgspec.structs.asdict(LIMITS))
     return "\n".join(lines) + "\n"
 
 
 def _limit_rows(source: Path, values: dict[str, Any]) -> Iterator[str]:
-    """The value from the struct, the meaning from the comment beside it."""
+    """Yield a table row for each limit, using the field's trailing comment in `source` as its description."""
     comments = dict(re.findall(r"^    (\w+): int = [^#\n]*(?:# (.*))?$", source.read_text(), re.MULTILINE))
     for name, value in values.items():
         if isinstance(value, int):
@@ -257,21 +282,21 @@ PAGES: dict[str, Callable[[], str]] = {
 
 
 def stale(write: bool = False) -> list[str]:
-    """Names of the pages that are not what they should be; `write` makes them so."""
-    found = []
-    for name, make in PAGES.items():
-        path, text = REFERENCE / name, HEADER + make()
+    """Return the names of the outdated pages, and regenerate them if `write` is true."""
+    outdated = []
+    for name, render in PAGES.items():
+        path, text = REFERENCE / name, HEADER + render()
         if not path.exists() or path.read_text() != text:
-            found.append(name)
+            outdated.append(name)
             if write:
                 path.write_text(text)
-    return found
+    return outdated
 
 
 def main(check: bool) -> int:
-    found = stale(write=not check)
-    if check and found:
-        print(f"out of date: {', '.join(found)}; run python docs/generate.py", file=sys.stderr)
+    outdated = stale(write=not check)
+    if check and outdated:
+        print(f"out of date: {', '.join(outdated)}; run python docs/generate.py", file=sys.stderr)
         return 1
     return 0
 

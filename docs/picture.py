@@ -1,6 +1,6 @@
-"""Writes docs/dashboard.svg, the picture in the README: the dashboard of `ffd demo`, as it draws itself.
+"""Save a screenshot of the `ffd demo` dashboard to docs/dashboard.svg, for the README.
 
-`python docs/picture.py` takes two minutes.
+Run `python docs/picture.py`. It takes about two minutes.
 """
 
 from __future__ import annotations
@@ -16,17 +16,18 @@ from ffd.demo.serve import Asked, cluster
 from ffd.tui.app import Dashboard
 
 PICTURE = Path(__file__).with_name("dashboard.svg")
-SIZE = (176, 36)  # wide enough for all parts of the first screen
-BEFORE_S = 90  # until then much of what is shown would be the simulated past, which came in waves
-FONTS = re.compile(r"@font-face \{.*?\}\s*", re.DOTALL)  # of another host: no reader of the README is sent there
+SIZE = (176, 36)  # Wide enough to show every panel of the first screen.
+WARMUP_S = 90  # Wait for live activity to replace the simulated history, whose tasks start in bursts.
+# Remove web fonts so that viewing the README does not contact a third-party host.
+FONTS = re.compile(r"@font-face \{.*?\}\s*", re.DOTALL)
 
 
 async def draw() -> str:
-    with TemporaryDirectory(prefix="ffd-demo-") as folder:
-        async with cluster(Path(folder), Asked()) as running, await Client.connect(running.address) as client:
+    with TemporaryDirectory(prefix="ffd-demo-") as directory:
+        async with cluster(Path(directory), Asked()) as running, await Client.connect(running.address) as client:
             app = Dashboard(client, name=running.address, is_demo=True)
             async with app.run_test(size=SIZE) as pilot:
-                await anyio.sleep(BEFORE_S)
+                await anyio.sleep(WARMUP_S)
                 await pilot.pause()
                 return FONTS.sub("", app.export_screenshot(title="ffd demo", simplify=True))
 

@@ -1,5 +1,5 @@
-"""The wire: `ffd/v1/*.proto` and the Python code generated from them (`generate.py`). Imports nothing of ours.
+"""The gRPC API definitions (`ffd/v1/*.proto`) and the Python code that `generate.py` produces from them.
 
-Who converts between these messages and the core's structs: `ffd.api.codec`; nobody else outside `ffd.api` and `ffd.sdk`
-touches a message.
+This package imports no other ffd package. `ffd.protocol.codec` converts between protobuf messages and the core's
+structs. Only `ffd.api`, `ffd.client`, `ffd.protocol` and `ffd.sdk` use the messages directly.
 """

@@ -1,8 +1,10 @@
-"""Generates the Python code of `ffd/v1/*.proto`, in place: messages, their types, and grpclib stubs.
+"""Generate message classes, type stubs and grpclib stubs from `ffd/v1/*.proto`.
 
-Run it after changing a .proto and commit the result: `python -m ffd.proto.generate`. Needs grpcio-tools at exactly the
-pinned version (an old protoc on purpose: its code loads on newer protobuf runtimes, not the reverse). A test holds that
-the committed code is what this generates.
+After changing a .proto file, run `python -m ffd.proto.generate` and commit the result. A test checks that the committed
+code is up to date.
+
+Use exactly the pinned version of grpcio-tools. It is deliberately old, because generated code works with newer protobuf
+runtimes but not with older ones.
 """
 
 from __future__ import annotations
@@ -18,30 +20,33 @@ SUFFIXES = ("_pb2.py", "_pb2.pyi", "_grpc.py")
 
 
 def generate(into: Path) -> None:
-    """Write the generated code of all protos below `into`, at the same relative paths. RuntimeError: protoc failed."""
+    """Compile all .proto files into the directory `into`, preserving their relative paths.
+
+    Raises RuntimeError if protoc fails.
+    """
     from grpc_tools import protoc
 
     protos = sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("ffd/v1/*.proto"))
-    plugin = Path(sys.executable).parent / "protoc-gen-grpclib_python"  # of this environment, also when not on PATH
+    plugin = Path(sys.executable).parent / "protoc-gen-grpclib_python"  # The virtual environment may not be on PATH.
     arguments = ["protoc", f"--plugin={plugin}", f"-I{ROOT}", f"-I{files('grpc_tools') / '_proto'}"]
     arguments += [f"--python_out={into}", f"--pyi_out={into}", f"--grpclib_python_out={into}", *protos]
     if protoc.main(arguments) != 0:
-        raise RuntimeError("protoc failed; its messages are above")
+        raise RuntimeError("protoc failed; see its output above")
     for path in generated(into):
         code = relocate(path.read_text())
         if path.name.endswith("_grpc.py") and "class " not in code:
-            path.unlink()  # a proto without services
+            path.unlink()  # The .proto file defines no services.
         else:
             path.write_text(code)
 
 
 def generated(root: Path) -> list[Path]:
-    """The generated files below `root`, sorted."""
+    """Return the sorted paths of the generated files under `root`."""
     return sorted(path for path in (root / "ffd/v1").iterdir() if path.name.endswith(SUFFIXES))
 
 
 def relocate(code: str) -> str:
-    """The protos live in the package path `ffd/v1`, their Python code in the package `ffd.proto.ffd.v1`."""
+    """Rewrite module references in generated code from `ffd.v1` to `ffd.proto.ffd.v1`."""
     code = re.sub(r"^from ffd\.v1 import", "from ffd.proto.ffd.v1 import", code, flags=re.MULTILINE)
     return re.sub(r"(?<![\w./'])ffd\.v1\.(\w+_pb2)\b", r"ffd.proto.ffd.v1.\1", code)
 
