@@ -1,11 +1,15 @@
-"""The cluster of `ffd demo`: the real daemon over simulated nodes, busy from the first moment.
+"""The simulated cluster behind `ffd demo`.
 
-Read: `serve` (put together, and kept going) -> `work` (what the teams submit, and how it behaves) -> `past` (what
-happened before one looks) -> `cluster` (nodes on a coarse clock) -> `logs` (what the tasks print). `workload.yaml` is
-the workload. Everything is the daemon's own but for what runs on the nodes: any client may look, and act.
+The demo runs the real daemon, so any client can inspect and control it. Only the nodes, tasks and users are simulated.
 
-Time is real: at 60 times speed a task that takes an hour takes a minute, and is said to. Never here: decisions of the
-scheduler, a second API, the dashboard.
+* `serve` assembles and runs the demo.
+* `work` generates submissions and task behavior from `workload.yaml`.
+* `history` simulates the previous day, so that the cluster is already busy at startup.
+* `cluster` provides the clock and runtime for the virtual nodes.
+* `logs` generates task output.
+
+The demo uses the real clock and shortens all durations. At 60x speed, a one-hour task runs for one minute, and its
+reported duration is also one minute.
 """
 
 from ffd import moved

@@ -1,7 +1,9 @@
-"""The demo's cluster as a process of its own: `python -m ffd.demo FOLDER FLAGS`, FLAGS being `serve.Asked` as JSON.
+"""Run the demo cluster as a subprocess of `ffd demo`.
 
-It prints its address once it runs. It ends with whoever holds the other end of its stdin, however that one ends, and
-removes FOLDER. Started by `ffd demo`.
+Usage: `python -m ffd.demo DIRECTORY OPTIONS`, where OPTIONS is a JSON-encoded `serve.DemoOptions`.
+
+The process prints the daemon's address when it is ready. When stdin closes, it deletes DIRECTORY and exits, so it
+cleans up even if its parent is killed.
 """
 
 from __future__ import annotations

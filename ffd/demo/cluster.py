@@ -1,7 +1,7 @@
-"""The nodes of the demo: the virtual cluster on a coarse clock, and the runtime above it.
+"""The clock and runtime for the demo's virtual nodes.
 
-What is due within one tick happens together, so that one cycle of the scheduler decides on all of it: a hundred ends a
-second cost ten cycles. Called by `serve`. Never here: what a task does (`work`).
+The clock fires timers in batches, once per tick, so that one scheduling cycle handles the whole batch. For example, 100
+task exits per second need only 10 cycles.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ TICK_MS = 100
 
 
 class Call:
-    """Something to be called later."""
+    """A scheduled callback that can be cancelled."""
 
     __slots__ = ("call",)
 
@@ -31,7 +31,7 @@ class Call:
 
 
 class Ticks:
-    """The clock of a `VirtualCluster`, for as long as `run` does. Its instants are those of the wall clock."""
+    """A wall clock for `VirtualCluster` that fires timers once per tick while `run` is active."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -43,12 +43,12 @@ class Ticks:
 
     def call_later(self, delay_ms: float, call: Callable[[], None]) -> Call:
         self._count += 1
-        found = Call(call)
-        heappush(self._calls, (self._clock.monotonic_ms() + delay_ms, self._count, found))
-        return found
+        timer = Call(call)
+        heappush(self._calls, (self._clock.monotonic_ms() + delay_ms, self._count, timer))
+        return timer
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Run the due callbacks on every tick until cancelled."""
         while True:
             now_ms = self._clock.monotonic_ms()
             while self._calls and self._calls[0][0] <= now_ms:
@@ -59,7 +59,7 @@ class Ticks:
 
 
 class Runtime(VirtualRuntime):
-    """As the virtual one, but a start takes its time."""
+    """A virtual runtime that delays each launch by `start_ms` to simulate startup time."""
 
     def __init__(self, cluster: VirtualCluster, start_ms: float) -> None:
         super().__init__(cluster)
@@ -68,6 +68,6 @@ class Runtime(VirtualRuntime):
     async def launch(self, order: Launch, credentials: Credentials) -> None:
         self.cluster.clock.call_later(self._start_ms, partial(self._start, order))
 
-    def _start(self, order: Launch) -> None:
-        for rank in range(len(order.places)):
-            self.cluster.start(order, rank)
+    def _start(self, launch: Launch) -> None:
+        for rank in range(len(launch.places)):
+            self.cluster.start(launch, rank)

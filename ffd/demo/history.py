@@ -1,10 +1,10 @@
-"""What happened before one looks: a day of the workload, simulated in a moment and stored as a daemon would have.
+"""Simulate the day before the demo starts, so that the cluster is already busy.
 
-    submits of the day before ── only those that matter now ──► simulate.World ── each decision ──► store
-                                                                      └── what still runs ──► the virtual cluster
+    previous day's submissions ──► simulate.World ── decisions ──► store
+                                         └── running attempts ──► virtual cluster
 
-The daemon then starts on this store, finds its rows and the running tasks, and goes on as after a restart. Of what
-ended long ago nothing would be left to see, so it is not simulated. Called by `serve`.
+The daemon then recovers from this store and adopts the running attempts, as it would after a restart. Workflows that
+would have finished long ago are skipped, because they would no longer be visible.
 """
 
 from __future__ import annotations
@@ -31,28 +31,29 @@ from ffd.plugins.simulated_task import Behaviour
 from ffd.settings import Settings
 from ffd.simulate.engine import World
 
-HOURS = 24  # of the past
-RECENT_MS = 600_000  # what ended (in the workload's time) before this is left out
-LONE_RECENT_MS = 2 * HOUR_MS  # the same of workflows of one task: these cost little
-# What was submitted and what ended comes together, so that there are fewer steps. The longer ago, the more of it:
+HOURS = 24  # Length of the simulated history.
+RECENT_MS = 600_000  # Skip workflows that finished longer ago than this, in workload time.
+LONE_RECENT_MS = 2 * HOUR_MS  # The cutoff for single-task workflows, which are cheap to simulate.
+# Submissions and exits are batched into steps to speed up the simulation. Older steps are longer: a step's length is
+# its age divided by STEP_AGE_DIVISOR, but at least MIN_STEP_MS.
 LEAST_STEP_MS, STEP_PART = 240_000, 4
 OWNER, LEASE_MS = "the past of the demo", 60_000
 
 
 class Living(msgspec.Struct, frozen=True):
-    """An attempt that was started, and what it does from then on."""
+    """A running attempt with its launch request (`order`), simulated behavior and start time."""
 
     order: Launch
     behaviour: Behaviour
     began_at_ms: int
 
     def rest(self, now_ms: int) -> Behaviour:
-        """What it will still do."""
+        """Return the attempt's behavior with the duration reduced to the time remaining at `now_ms`."""
         return replace(self.behaviour, duration_ms=max(1, self.began_at_ms + self.behaviour.duration_ms - now_ms))
 
 
 class Past:
-    """Simulates on `run`; `store` then writes it down."""
+    """A simulation of the day before the demo starts. Call `run`, then `store` to save the result."""
 
     def __init__(self, work: Work, nodes: tuple[Node, ...], settings: Settings, logs: Logs, now_ms: int) -> None:
         self._work = work
@@ -60,65 +61,66 @@ class Past:
         self._now_ms = now_ms
         self._launched: dict[AttemptId, Living] = {}
         self._decisions: list[tuple[int, Decision]] = []
-        # nobody was preempted: they would have started again long ago, and to choose them takes as long as all the rest
+        # Disable preemption. Selecting victims would double the simulation time, and they would have restarted by now
+        # anyway.
         state = State(settings.limits, replace(settings.scheduling, preempt="off"))
-        self._steps_ms = self._instants()
+        self._steps_ms = self._step_times()
         self._world = World(
-            state, self._behave, now_ms=self._steps_ms[0], keep=lambda *made: self._decisions.append(made)
+            state, self._behave, now_ms=self._steps_ms[0], keep=lambda *entry: self._decisions.append(entry)
         )
-        self._world.on(ev.AttemptEnded, self._ended)
-        submits = self._submits()
-        first = next(submits)  # the day is read: now the tenants are known
+        self._world.on(ev.AttemptEnded, self._on_attempt_ended)
+        submissions = self._submissions()
+        first = next(submissions)  # This loads the workload, which `work.setup` needs for the tenants.
         self._world.send(InventoryReported(nodes), *work.setup())
-        self._world.send(Cordon(nodes=(nodes[len(nodes) // 3].name,), why="a fan is to be replaced", by="ops"))
-        self._world.feed(submits)
+        self._world.send(Cordon(nodes=(nodes[len(nodes) // 3].name,), why="fan replacement", by="ops"))
+        self._world.feed(submissions)
         self._world.feed([first])
 
-    def _submits(self) -> Iterator[tuple[int, Any, Any]]:
-        """Of the day before, those of which something would still be seen."""
-        for drawn in self._work.submits(-1, HOURS):
-            recent_ms = (LONE_RECENT_MS if isinstance(drawn.tag, int) else RECENT_MS) / self._work.speed
-            if drawn.at_ms + self._work.least_ms(drawn) >= -recent_ms:
-                yield self._coarse(self._now_ms + drawn.at_ms), drawn.command, drawn.tag
+    def _submissions(self) -> Iterator[tuple[int, Any, Any]]:
+        """Yield the previous day's submissions whose workflows are still running or finished recently."""
+        for submission in self._work.submits(-1, HOURS):
+            recent_ms = (LONE_RECENT_MS if isinstance(submission.tag, int) else RECENT_MS) / self._work.speed
+            if submission.at_ms + self._work.least_ms(submission) >= -recent_ms:
+                yield self._round_to_step(self._now_ms + submission.at_ms), submission.command, submission.tag
 
-    def _instants(self) -> list[int]:
-        """When something happened, up to now."""
-        instants, age_ms = [self._now_ms], 0.0
+    def _step_times(self) -> list[int]:
+        """Return the timestamps of the simulation steps in ascending order, ending at the current time."""
+        timestamps, age_ms = [self._now_ms], 0.0
         while age_ms < HOURS * HOUR_MS:
             age_ms += max(LEAST_STEP_MS, age_ms / STEP_PART)
-            instants.append(self._now_ms - round(age_ms / self._work.speed))
-        return instants[::-1]
+            timestamps.append(self._now_ms - round(age_ms / self._work.speed))
+        return timestamps[::-1]
 
-    def _coarse(self, at_ms: float) -> int:
-        """The next of those instants; what is still to come is not moved."""
+    def _round_to_step(self, at_ms: float) -> int:
+        """Round a past timestamp up to the next simulation step, or a future one to the next millisecond."""
         return math.ceil(at_ms) if at_ms > self._now_ms else self._steps_ms[bisect_left(self._steps_ms, at_ms)]
 
-    def _behave(self, order: Launch, tag: Any) -> Behaviour:
-        found = self._work.behave_as(order, tag)
+    def _behave(self, launch: Launch, tag: Any) -> Behaviour:
+        behavior = self._work.behave_as(launch, tag)
         now_ms = self._world.now_ms
-        self._launched[order.attempt] = Living(order, found, now_ms)
-        self._logs.began(order, found, now_ms)
-        return replace(found, duration_ms=self._coarse(now_ms + found.duration_ms) - now_ms)
+        self._launched[launch.attempt] = Living(launch, behavior, now_ms)
+        self._logs.began(launch, behavior, now_ms)
+        return replace(behavior, duration_ms=self._round_to_step(now_ms + behavior.duration_ms) - now_ms)
 
-    def _ended(self, at_ms: int, event: ev.AttemptEnded) -> None:
+    def _on_attempt_ended(self, at_ms: int, event: ev.AttemptEnded) -> None:
         self._launched.pop(event.attempt, None)
         self._logs.ended(event.attempt, at_ms)
 
     def run(self) -> list[Living]:
-        """Up to now. Returns what still runs."""
+        """Simulate up to the current time and return the attempts that are still running."""
         world = self._world
         world.run(self._now_ms)
         self._work.tags.update(world.tags)
         return [self._launched[attempt] for attempt in world.living()]
 
     async def store(self, store: Store) -> None:
-        """As the commits of a daemon that led until now."""
+        """Commit the simulated decisions to `store`, as if a previous leader had written them."""
         lease = await store.hold(OWNER, "", LEASE_MS, 0)
         assert isinstance(lease, Lease)
         number = 0
-        for at_ms, made in self._decisions:
-            if made.events:
+        for at_ms, decision in self._decisions:
+            if decision.events:
                 number += 1
-                await store.commit(Batch(lease.epoch, number, at_ms, made.events, made.rows, made.listings))
+                await store.commit(Batch(lease.epoch, number, at_ms, decision.events, decision.rows, decision.listings))
         self._decisions.clear()
         await store.release(lease)

@@ -1,9 +1,9 @@
-"""What the tasks of the demo print. Nothing is kept but when each began and ended: a line of a log follows from its
-number, and all have the same length, so that any piece of any log can be made when somebody asks for it.
+"""Generate the logs of demo tasks on demand.
 
-    offset 12_345 of a log ──► line 192 ──► "step    192  loss 2.4127 ..."
+The log lines are not stored. Every line has the same length and is computed from its line number, so any byte range can
+be generated from an attempt's start and end times:
 
-Called by the daemon as its log store.
+    offset 12_345 ──► line 171 ──► "step 3420  loss 2.0127 ..."
 """
 
 from __future__ import annotations
@@ -20,64 +20,64 @@ from ffd.plugins.ports import Chunk
 from ffd.plugins.simulated_task import Behaviour
 
 LINE_MS = 500
-WIDTH, RATE_WIDTH = 72, 18  # of a line, with its end; of its last column
-LINES_MOST = 100_000  # of one log
+WIDTH, RATE_WIDTH = 72, 18  # Width of a line including its newline, and width of the last column.
+LINES_MOST = 100_000  # Per log.
 POLL_MS = 100
 
 
 class Ran(msgspec.Struct):
-    """What is kept of an attempt. `ended_at_ms` 0: it runs."""
+    """The information needed to generate an attempt's logs."""
 
     began_at_ms: int
     replicas: int
     is_training: bool
-    tail: bytes  # its last words, when it has ended
-    ended_at_ms: int = 0
+    tail: bytes  # Appended to the log of rank 0 when the attempt ends.
+    ended_at_ms: int = 0  # 0 while the attempt is running.
 
 
 class Logs:
-    """`ports.LogStore`. `wall_ms` tells the time."""
+    """A `ports.LogStore` that generates fake task output. `wall_ms` returns the current time."""
 
     def __init__(self, wall_ms: Callable[[], int], drop: Callable[[int], object]) -> None:
         self._wall_ms = wall_ms
-        self._drop = drop  # told of each workflow that retention removes
-        self._ran: dict[int, dict[AttemptId, Ran]] = {}
+        self._on_remove = drop  # Called with the ID of each workflow that retention deletes.
+        self._logs: dict[int, dict[AttemptId, Ran]] = {}
 
     def began(self, order: Launch, behaviour: Behaviour, at_ms: int) -> None:
-        ran = Ran(at_ms, len(order.places), order.resources.gpu_count > 1, behaviour.tail.encode())
-        self._ran.setdefault(order.attempt.workflow, {})[order.attempt] = ran
+        log = Ran(at_ms, len(order.places), order.resources.gpu_count > 1, behaviour.tail.encode())
+        self._logs.setdefault(order.attempt.workflow, {})[order.attempt] = log
 
     def ended(self, attempt: AttemptId, at_ms: int) -> None:
-        ran = self._find(attempt)
-        if ran is not None and not ran.ended_at_ms:
-            ran.ended_at_ms = at_ms
+        log = self._find(attempt)
+        if log is not None and not log.ended_at_ms:
+            log.ended_at_ms = at_ms
 
     def _find(self, attempt: AttemptId) -> Ran | None:
-        return self._ran.get(attempt.workflow, {}).get(attempt)
+        return self._logs.get(attempt.workflow, {}).get(attempt)
 
-    def _lines_count(self, ran: Ran) -> int:
-        until_ms = ran.ended_at_ms or self._wall_ms()
-        return min(1 + max(0, until_ms - ran.began_at_ms) // LINE_MS, LINES_MOST)
+    def _lines_count(self, log: Ran) -> int:
+        until_ms = log.ended_at_ms or self._wall_ms()
+        return min(1 + max(0, until_ms - log.began_at_ms) // LINE_MS, LINES_MOST)
 
     def _size(self, attempt: AttemptId, rank: int) -> int:
-        ran = self._find(attempt)
-        if ran is None or not 0 <= rank < ran.replicas:
+        log = self._find(attempt)
+        if log is None or not 0 <= rank < log.replicas:
             return 0
-        return self._lines_count(ran) * WIDTH + (len(ran.tail) if ran.ended_at_ms and not rank else 0)
+        return self._lines_count(log) * WIDTH + (len(log.tail) if log.ended_at_ms and not rank else 0)
 
     async def read(self, attempt: AttemptId, rank: int, offset: int, limit_bytes: int) -> Chunk:
         size = self._size(attempt, rank)
         start = max(0, size + offset) if offset < 0 else offset
         end = max(start, min(size, start + limit_bytes))
-        ran = self._find(attempt)
+        log = self._find(attempt)
         data = b""
-        if ran is not None and start < end:
-            first, count = start // WIDTH, self._lines_count(ran)
-            lines = [_line(ran, attempt, rank, number) for number in range(first, min(count, end // WIDTH + 1))]
-            text = b"".join(lines) + (ran.tail if end > count * WIDTH else b"")
+        if log is not None and start < end:
+            first, count = start // WIDTH, self._lines_count(log)
+            lines = [_line(log, attempt, rank, number) for number in range(first, min(count, end // WIDTH + 1))]
+            text = b"".join(lines) + (log.tail if end > count * WIDTH else b"")
             data = text[start - first * WIDTH : end - first * WIDTH]
-            if first > count:  # in the middle of the last words
-                data = ran.tail[start - count * WIDTH : end - count * WIDTH]
+            if first > count:  # The requested range starts inside the tail.
+                data = log.tail[start - count * WIDTH : end - count * WIDTH]
         return Chunk(start, data, end, eof=end >= size)
 
     async def wait(self, attempt: AttemptId, rank: int, offset: int, timeout_ms: int) -> bool:
@@ -88,29 +88,29 @@ class Logs:
         return False
 
     async def ranks(self, attempt: AttemptId) -> list[int]:
-        ran = self._find(attempt)
-        return list(range(ran.replicas)) if ran is not None else []
+        log = self._find(attempt)
+        return list(range(log.replicas)) if log is not None else []
 
     async def offset_at(self, attempt: AttemptId, rank: int, at_ms: int) -> int:
-        ran = self._find(attempt)
-        if ran is None:
+        log = self._find(attempt)
+        if log is None:
             return 0
-        before_count = max(0, -(-(at_ms - ran.began_at_ms) // LINE_MS))
+        before_count = max(0, -(-(at_ms - log.began_at_ms) // LINE_MS))
         return min(before_count * WIDTH, self._size(attempt, rank))
 
     async def touched_at_ms(self, attempt: AttemptId) -> int:
-        ran = self._find(attempt)
-        return ran.began_at_ms + (self._lines_count(ran) - 1) * LINE_MS if ran is not None else 0
+        log = self._find(attempt)
+        return log.began_at_ms + (self._lines_count(log) - 1) * LINE_MS if log is not None else 0
 
     async def remove(self, workflow: int) -> None:
-        self._ran.pop(workflow, None)
-        self._drop(workflow)
+        self._logs.pop(workflow, None)
+        self._on_remove(workflow)
 
 
-def _line(ran: Ran, attempt: AttemptId, rank: int, number: int) -> bytes:
-    """Line `number` of a log, from 0."""
+def _line(log: Ran, attempt: AttemptId, rank: int, number: int) -> bytes:
+    """Generate the log line with the zero-based index `number`."""
     noise = (attempt.workflow * 31 + attempt.item * 17 + rank * 7 + number * 13) % 97 / 97
-    if ran.is_training:
+    if log.is_training:
         loss = 1.9 + 8 * math.exp(-number / 40) + noise / 20
         text, rate = (
             f"step {number * 20}  loss {loss:.4f}  grad norm {0.4 + noise:.3f}",

@@ -1,8 +1,7 @@
-"""The demo's daemon, put together and kept going: nodes, their past, and people who submit more all the time.
+"""Run the demo daemon with simulated nodes, a day of history and a continuous stream of submissions.
 
-    async with cluster(folder, Asked()) as daemon: ...       # daemon.address: where any client finds it
-
-Called by `ffd demo`. Never here: the terminal.
+async with cluster(directory, DemoOptions()) as daemon:
+    ...  # Clients connect to daemon.address.
 """
 
 from __future__ import annotations
@@ -35,18 +34,18 @@ from ffd.plugins.simulated_task import Behaviour
 from ffd.protocol.address import state_address
 from ffd.settings import DaemonSettings, Retention, Scheduling, Settings, Telemetry
 
-# Times of the workload, all `speed` times as short on the clock:
-START_MS = 30_000  # from the order to start a task until it runs: an image is fetched, processes find each other
-KEPT_MS = 5 * 3_600_000  # ended workflows stay so long
-LOST_EVERY_MS, LOST_MS = 2 * 3_600_000, 1_200_000  # a node is lost so often, for so long
-LOST_STEP = 389  # from one node that is lost to the next
+# These durations are in workload time. Divide them by the demo's speed to get real time.
+START_MS = 30_000  # Task startup delay, which represents the image pull and the rendezvous.
+KEPT_MS = 5 * 3_600_000  # Retention period for finished workflows.
+LOST_EVERY_MS, LOST_MS = 2 * 3_600_000, 1_200_000  # Time between node outages, and the length of each outage.
+LOST_STEP = 389  # Index stride for choosing the next node to fail.
 
-HOURS = 3  # of submits that are drawn at once
-PATIENT_COUNT = 1_000  # people submit no more while so many tasks wait
+HOURS = 3  # Hours of submissions to generate per batch.
+PATIENT_COUNT = 1_000  # Skip submissions while at least this many tasks are pending.
 
 
 class Asked(msgspec.Struct, frozen=True, kw_only=True):
-    """Flags of `ffd demo`."""
+    """The command-line options of `ffd demo`."""
 
     speed: float = 60
     nodes_count: int = 1_000
@@ -54,7 +53,10 @@ class Asked(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Demo:
-    """What is simulated around a daemon: `prepare` its parts, then `run` beside it."""
+    """The simulated nodes and users of the demo.
+
+    Call `prepare` before starting the daemon, then call `run` concurrently with the daemon.
+    """
 
     def __init__(self, asked: Asked, clock: Clock) -> None:
         self.nodes = parse_pretend(f"{asked.nodes_count}x8:H100")
@@ -62,50 +64,50 @@ class Demo:
         self.logs = Logs(clock.wall_ms, lambda workflow: self.work.tags.pop(workflow, None))
         self.ticks = Ticks(clock)
         self.cluster = VirtualCluster(self.nodes, clock=self.ticks)
-        self.cluster.listeners.append(self._hear)
+        self.cluster.listeners.append(self._on_report)
         self._speed = asked.speed
         self._clock = clock
         self._begin_ms = 0
 
     def settings(self, folder: Path) -> Settings:
-        """Of its daemon; what counts time in them is as fast as the rest."""
-        kept_ms = round(KEPT_MS / self._speed)
+        """Return the daemon's settings, with durations scaled to the demo's speed."""
+        retention_ms = round(KEPT_MS / self._speed)
         return Settings(
             daemon=DaemonSettings(
                 state_dir=str(folder), listen=(state_address(str(folder)),), runtime="virtual", store="memory"
             ),
             scheduling=Scheduling(patience_ms=max(1, round(Policy().patience_ms / self._speed))),
-            retention=Retention(success_ms=kept_ms, failure_ms=kept_ms),
+            retention=Retention(success_ms=retention_ms, failure_ms=retention_ms),
             telemetry=Telemetry(log_level="error"),
         )
 
     async def prepare(self, parts: Dependencies) -> Dependencies:
-        """The parts of a daemon that has led for a day."""
+        """Store a day of simulated history and return `parts` with the demo's runtime and log store."""
         self._begin_ms = self._clock.wall_ms()
-        past = Past(self.work, self.nodes, parts.settings, self.logs, self._begin_ms)
-        living = past.run()
-        await past.store(parts.store)
-        behaviours = {found.order.attempt: found.rest(self._begin_ms) for found in living}
-        self.cluster.behave = lambda order, rank: behaviours[order.attempt]
-        for found in living:
-            for rank in range(len(found.order.places)):
-                self.cluster.start(found.order, rank)
+        history = Past(self.work, self.nodes, parts.settings, self.logs, self._begin_ms)
+        attempts = history.run()
+        await history.store(parts.store)
+        behaviors = {attempt.order.attempt: attempt.rest(self._begin_ms) for attempt in attempts}
+        self.cluster.behave = lambda launch, rank: behaviors[launch.attempt]
+        for attempt in attempts:
+            for rank in range(len(attempt.order.places)):
+                self.cluster.start(attempt.order, rank)
         self.cluster.behave = self._behave
         start_ms = START_MS / self._speed
         return replace(parts, logs=self.logs, make_runtime=lambda: Runtime(self.cluster, start_ms))
 
-    def _behave(self, order: Launch, rank: int) -> Behaviour:
-        found = self.work.behave(order, rank)
+    def _behave(self, launch: Launch, rank: int) -> Behaviour:
+        behavior = self.work.behave(launch, rank)
         if not rank:
-            self.logs.began(order, found, self._clock.wall_ms())
-        return found
+            self.logs.began(launch, behavior, self._clock.wall_ms())
+        return behavior
 
-    def _hear(self, report: AnyReport) -> None:
+    def _on_report(self, report: AnyReport) -> None:
         if isinstance(report, ReplicaExited) and not report.rank:
             self.logs.ended(report.attempt, report.at_ms)
 
     async def run(self, engine: Engine) -> None:
-        """Until cancelled: time passes on the nodes, people submit, a node is lost now and then."""
+        """Run the cluster's timers, submit workflows and simulate node outages until cancelled."""
         async with anyio.create_task_group() as group:
             group.start_soon(self.ticks.run)
             group.start_soon(self._submit, engine)
@@ -113,14 +115,14 @@ class Demo:
 
     async def _submit(self, engine: Engine) -> None:
         for number in count():
-            for drawn in self.work.submits(number, HOURS):
-                await self._clock.sleep_ms(self._begin_ms + drawn.at_ms - self._clock.wall_ms())
+            for submission in self.work.submits(number, HOURS):
+                await self._clock.sleep_ms(self._begin_ms + submission.at_ms - self._clock.wall_ms())
                 if (await engine.status()).ready_count >= PATIENT_COUNT:
                     continue
-                with suppress(FfdError):  # whoever looks at the demo may have disabled the tenant
-                    answer = await engine.ask(drawn.command)
-                    assert isinstance(answer, Accepted)
-                    self.work.tags[answer.workflow] = drawn.tag
+                with suppress(FfdError):  # The user may have disabled the tenant.
+                    response = await engine.ask(submission.command)
+                    assert isinstance(response, Accepted)
+                    self.work.tags[response.workflow] = submission.tag
 
     async def _lose_nodes(self) -> None:
         for number in count(1):
@@ -133,7 +135,7 @@ class Demo:
 
 @asynccontextmanager
 async def cluster(folder: Path, asked: Asked) -> AsyncIterator[Running]:
-    """For as long as the block. All that it needs on disk is in `folder`."""
+    """Run the demo daemon for the duration of the context, keeping all of its files in `folder`."""
     demo = Demo(asked, SystemClock())
     async with running(demo.settings(folder), demo.prepare) as daemon, anyio.create_task_group() as group:
         group.start_soon(demo.run, daemon.engine)

@@ -1,7 +1,7 @@
-"""What the teams submit, when, and how their tasks behave: `workload.yaml`, `speed` times as fast, for ever.
+"""Generate the demo's submissions and task behavior from `workload.yaml`.
 
-Instants and durations that leave here are real milliseconds. Chance is a hash of the seed and of a name: the same
-attempt does the same in each run. Called by `past` and `serve`.
+All returned times are in real milliseconds, already divided by the demo's speed. Random choices are derived from a hash
+of the seed and a name, so a given attempt behaves the same way in every run.
 """
 
 from __future__ import annotations
@@ -21,18 +21,24 @@ from ffd.simulate.synthetic import RawSynthetic, read_synthetic
 from ffd.simulate.workload import Lengths, Workload
 
 FILE = Path(__file__).with_name("workload.yaml")
-FILE_NODES_COUNT = 1_000  # what the file is made for; fewer nodes get less work
+FILE_NODES_COUNT = 1_000  # The cluster size that the file is written for. The load is scaled to other sizes.
 HOUR_MS = 3_600_000
-SEEDS_COUNT = 1_000_000  # pieces that are drawn between those of two seeds
-GANG_PART = 4  # no gang asks for more than one in so many of all nodes
-UNTOLD_MS = 600_000  # how long a task takes that somebody submits by hand, unless its VIRTUAL_DURATION says so
-SICK_PART = 0.003  # of all nodes: what runs there fails soon
+SEEDS_COUNT = 1_000_000  # Batch seeds reserved for each demo seed.
+GANG_PART = 4  # Skip workflows with a gang that needs more than a quarter of the nodes.
+UNTOLD_MS = 600_000  # Duration of a manually submitted task that does not set VIRTUAL_DURATION.
+SICK_PART = 0.003  # Fraction of nodes on which tasks fail shortly after starting.
 SICK_MS = 120_000
 PEOPLE = ("ana", "chen", "dmitri", "fatima", "george", "ines", "kofi", "lena", "mateo", "priya", "sam", "yuki")
 
 
 class Fault(NamedTuple):
-    """A way to fail: what the runtime says of it, and the last lines of the log."""
+    """A simulated task failure.
+
+    Attributes:
+        kind: The failure cause that the runtime reports.
+        message: The error message that the runtime reports.
+        tail: The last lines of the task's log.
+    """
 
     kind: str
     message: str
@@ -52,7 +58,7 @@ SICK = Fault("gpu-error", "XID 79: a GPU has fallen off the bus", "CUDA error: d
 
 
 class Drawn(NamedTuple):
-    """One submit. `tag` says how long its tasks take, as a `Workload` has it."""
+    """A generated submission. `tag` holds the task durations in the format that `Workload` uses."""
 
     at_ms: int
     command: Submit
@@ -60,7 +66,11 @@ class Drawn(NamedTuple):
 
 
 class Work:
-    """`tags` of workflows that may still start something, by id."""
+    """The demo's workload generator.
+
+    Attributes:
+        tags: The task durations of workflows that may still start tasks, keyed by workflow ID.
+    """
 
     def __init__(self, speed: float, seed: int, nodes_count: int) -> None:
         self.speed = speed
@@ -68,13 +78,15 @@ class Work:
         self._seed = seed
         self._nodes_count = nodes_count
         self._workload = Workload()
-        self._names: dict[tuple[str, str], Submit] = {}
+        self._renamed: dict[tuple[str, str], Submit] = {}
 
     def setup(self) -> list[AnyCommand]:
-        """Weights and quotas of the tenants. What one does not use others may borrow."""
-        return [self._quota(one) if isinstance(one, SetQuota) else one for one in self._workload.setup]
+        """Return the commands that set the tenants' weights and quotas, with unlimited borrowing."""
+        return [
+            self._scale_quota(command) if isinstance(command, SetQuota) else command for command in self._workload.setup
+        ]
 
-    def _quota(self, command: SetQuota) -> SetQuota:
+    def _scale_quota(self, command: SetQuota) -> SetQuota:
         changes: dict[str, dict[str, int | None] | None] = {
             resource: {"nominal": self._scaled((fields or {}).get("nominal") or 0), "borrow_max": None}
             for resource, fields in command.changes.items()
@@ -85,8 +97,11 @@ class Work:
         return amount * self._nodes_count // FILE_NODES_COUNT
 
     def submits(self, number: int, hours: int) -> Iterator[Drawn]:
-        """In their order: those of piece `number` of the time before and after instant 0, `hours` long. They are drawn
-        at once, so that a short piece holds nobody up."""
+        """Generate one batch of submissions in chronological order.
+
+        The batch covers `hours` hours and begins `number * hours` hours after the demo starts. `number` can be
+        negative. The whole batch is sampled at once, so keep it short to avoid blocking the event loop.
+        """
 
         def change(raw: RawSynthetic) -> RawSynthetic:
             per_hour = raw.arrivals.per_hour * self._nodes_count / FILE_NODES_COUNT
@@ -94,56 +109,56 @@ class Work:
             return replace(raw, for_=f"{hours}h", seed=seed, arrivals=replace(raw.arrivals, per_hour=per_hour))
 
         self._workload = read_synthetic(str(FILE), change=change)
-        return self._drawn(self._workload, number * hours * HOUR_MS)
+        return self._submissions(self._workload, number * hours * HOUR_MS)
 
-    def _drawn(self, workload: Workload, begin_ms: int) -> Iterator[Drawn]:
+    def _submissions(self, workload: Workload, begin_ms: int) -> Iterator[Drawn]:
         for index, (at_ms, command, tag) in enumerate(workload.feed(begin_ms)):
             assert isinstance(command, Submit)
             if max(task.gang.replicas for task in command.spec.tasks) * GANG_PART <= self._nodes_count:
-                by = PEOPLE[(index * 7 + len(command.project)) % len(PEOPLE)]
-                yield Drawn(round(at_ms / self.speed), replace(self._named(command), by=by), tag)
+                user = PEOPLE[(index * 7 + len(command.project)) % len(PEOPLE)]
+                yield Drawn(round(at_ms / self.speed), replace(self._with_team_prefix(command), by=user), tag)
 
-    def _named(self, command: Submit) -> Submit:
-        """Called after its team too: one name in two projects would be one handle for two workflows."""
+    def _with_team_prefix(self, command: Submit) -> Submit:
+        """Prefix the workflow's name with its team, so that workflow handles are unique across projects."""
         key = command.spec_digest, command.project
-        found = self._names.get(key)
-        if found is None:
+        renamed = self._renamed.get(key)
+        if renamed is None:
             spec = replace(command.spec, name=f"{command.project.rpartition('/')[2]}-{command.spec.name}")
             digest = hashlib.sha256(msgspec.msgpack.encode(spec)).hexdigest()
-            found = self._names[key] = replace(command, spec=spec, spec_digest=digest)
-        return found
+            renamed = self._renamed[key] = replace(command, spec=spec, spec_digest=digest)
+        return renamed
 
     def least_ms(self, drawn: Drawn) -> int:
-        """How long its workflow takes when nothing of it waits, one task after the other."""
+        """Return the workflow's duration if its tasks run in sequence without waiting in the queue."""
         tag = drawn.tag
         total = tag if isinstance(tag, int) else sum(tag.longest_ms(task) or 0 for task in tag.slots)
         return round(total / self.speed)
 
-    # ------------------------------------------------------------------------------------------------- what tasks do
+    # ---------------------------------------------------------------------------------------------------- task behavior
 
     def behave(self, order: Launch, rank: int) -> Behaviour:
-        """Of one replica, as a virtual cluster asks."""
-        found = self.behave_as(order, self.tags.get(order.attempt.workflow))
-        if rank and found.exit_code:  # rank 0 fails; the others would have gone on
-            return replace(NOOP, duration_ms=2 * found.duration_ms)
-        return found
+        """Return the simulated duration and outcome of one replica, for `VirtualCluster`."""
+        behavior = self.behave_as(order, self.tags.get(order.attempt.workflow))
+        if rank and behavior.exit_code:  # Only rank 0 fails. The other ranks keep running until they are stopped.
+            return replace(NOOP, duration_ms=2 * behavior.duration_ms)
+        return behavior
 
     def behave_as(self, order: Launch, tag: int | Lengths | None) -> Behaviour:
-        """Of a whole gang, as a simulated world asks."""
+        """Return the simulated duration and outcome of a whole gang, given the task durations in `tag`."""
         if tag is None:
-            found = self._workload.behave(order, None)
-            return Behaviour(UNTOLD_MS / self.speed) if found is NOOP else found
-        found = self._workload.behave(order, tag)
-        if self._chance(order.places[0].node) < SICK_PART:
-            found, fault = replace(found, duration_ms=min(SICK_MS, found.duration_ms), exit_code=1), SICK
-        elif found.exit_code:
-            faults = GPU_FAULTS if order.resources.gpu_count else FAULTS
-            fault = faults[int(self._chance(order.attempt.label()) * len(faults))]
+            behavior = self._workload.behave(order, None)
+            return Behaviour(UNTOLD_MS / self.speed) if behavior is NOOP else behavior
+        behavior = self._workload.behave(order, tag)
+        if self._random_fraction(order.places[0].node) < SICK_PART:
+            behavior, failure = replace(behavior, duration_ms=min(SICK_MS, behavior.duration_ms), exit_code=1), SICK
+        elif behavior.exit_code:
+            failures = GPU_FAULTS if order.resources.gpu_count else FAULTS
+            failure = failures[int(self._random_fraction(order.attempt.label()) * len(failures))]
         else:
-            return Behaviour(found.duration_ms / self.speed)
-        return replace(found, duration_ms=found.duration_ms / self.speed, **fault._asdict())
+            return Behaviour(behavior.duration_ms / self.speed)
+        return replace(behavior, duration_ms=behavior.duration_ms / self.speed, **failure._asdict())
 
-    def _chance(self, name: str) -> float:
-        """From 0 to 1, always the same for this name."""
+    def _random_fraction(self, name: str) -> float:
+        """Hash the seed and `name` to a deterministic pseudo-random number in [0, 1)."""
         digest = hashlib.blake2b(f"{self._seed}/{name}".encode(), digest_size=4).digest()
         return int.from_bytes(digest) / (1 << 32)

@@ -1,5 +1,6 @@
-# What the teams of `ffd demo` submit: some 100,000 tasks a day. `share` says how the 260 of an hour are divided.
-# `ffd simulate` reads it too:  ffd simulate workload.yaml --nodes 1000x8:H100 --for 6h
+# The workload of `ffd demo`, about 100,000 tasks per day. Each `share` is a relative part of the 260 submissions per hour.
+# You can also run this file in the simulator:
+#   ffd simulate workload.yaml --nodes 1000x8:H100 --for 6h
 seed: 1
 for: 24h
 arrivals: {per_hour: 260}

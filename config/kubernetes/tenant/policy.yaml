@@ -9,17 +9,18 @@ spec:
     resourceRules:
       - {apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [pods]}
   variables:
-    - name: says
+    - name: newIdentity
       expression: >-
         [object.metadata.?labels[?'ffd/owner'].orValue(''), object.metadata.?annotations[?'ffd/replica'].orValue('')]
-    - name: said
+    - name: oldIdentity
       expression: >-
         oldObject == null ? ['', ''] :
         [oldObject.metadata.?labels[?'ffd/owner'].orValue(''), oldObject.metadata.?annotations[?'ffd/replica'].orValue('')]
   validations:
     - expression: >-
-        variables.says == variables.said || authorizer.group('').resource('pods').namespace('ffd').check('create').allowed()
-      message: the label ffd/owner and the annotation ffd/replica are ffd's own
+        variables.newIdentity == variables.oldIdentity ||
+        authorizer.group('').resource('pods').namespace('ffd').check('create').allowed()
+      message: only ffd may set or change the ffd/owner label and the ffd/replica annotation
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
