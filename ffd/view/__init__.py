@@ -1,7 +1,6 @@
-"""How things are shown to people, whatever shows them: words, names, durations, the picture of a running workflow.
+"""Text formatting and workflow progress tracking, shared by the CLI and the dashboard.
 
-Used by the command line and the dashboard. Pure but for the clock and the terminal's size in `terminal`.
-Never here: what to fetch, tables, screens.
+This package makes no API calls. Only the `terminal` module reads the clock or accesses the terminal.
 """
 
 from ffd import moved

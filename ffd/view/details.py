@@ -1,5 +1,7 @@
-"""What there is to say of one workflow, task or item: pairs of a title and a text, in order; those without a text are
-left out. `ffd describe` and the dashboard show the same. Whoever prints them sanitises.
+"""Details of a workflow, task or item, as shown by `ffd describe` and the dashboard.
+
+Details are ordered (label, value) pairs, with empty values omitted. Callers must sanitize the values before printing
+them.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ Facts = list[tuple[str, str]]
 
 
 def of_workflow(page: WorkflowPage, now_ms: int) -> Facts:
-    return _given(
+    return _without_empty(
         [
             ("Workflow", page.handle),
             ("State", formatting.state(page.state, page.verdict)),
@@ -36,7 +38,7 @@ def of_workflow(page: WorkflowPage, now_ms: int) -> Facts:
 
 
 def of_task(page: TaskPage, items: list[ItemPage], now_ms: int) -> Facts:
-    return _given(
+    return _without_empty(
         [
             ("Task", f"{page.workflow}/{page.name}"),
             ("State", formatting.shown(page.state)),
@@ -50,40 +52,40 @@ def of_task(page: TaskPage, items: list[ItemPage], now_ms: int) -> Facts:
             ("Progress", "" if page.fanout or not items else formatting.progress(items[0].progress)),
             ("Items", formatting.counts(page.counts) if page.fanout else ""),
             ("Outputs", pairs(page.outputs)),
-            ("Result of", formatting.reused(page)),
+            ("Cached from", formatting.reused(page)),
             ("Warning", page.warning),
         ]
     )
 
 
 def of_item(page: ItemPage, now_ms: int) -> Facts:
-    return _given(
+    return _without_empty(
         [
             ("Item", f"{page.workflow}/{page.task}[{page.item}]"),
             ("State", formatting.shown(page.state)),
             ("Values", pairs(formatting.values_of(page))),
-            ("Failures", f"{page.user_failures} of the program, {page.infra_failures} of the infrastructure"),
+            ("Failures", f"{page.user_failures} caused by the program, {page.infra_failures} by infrastructure"),
             ("Since", terminal.instant(page.since_at_ms) if page.since_at_ms else ""),
-            ("Next try", terminal.instant(page.retry_at_ms) if page.state == "backoff" else ""),
+            ("Next retry", terminal.instant(page.retry_at_ms) if page.state == "backoff" else ""),
             ("Nodes", ", ".join(page.nodes)),
             ("Took", formatting.ran(page, now_ms)),
             ("Progress", formatting.progress(page.progress)),
             ("Outputs", pairs(formatting.outputs(page))),
-            ("Result of", formatting.reused(page)),
+            ("Cached from", formatting.reused(page)),
             ("Warning", page.warning),
         ]
     )
 
 
 def pairs(of: Mapping[str, Any]) -> str:
-    """`lr=0.001, name="a"`."""
-    return ", ".join(f"{key}={value(given)}" for key, given in of.items())
+    """Format a mapping with JSON-encoded values, e.g. `lr=0.001, name="a"`."""
+    return ", ".join(f"{key}={value(entry)}" for key, entry in of.items())
 
 
 def value(given: Any) -> str:
-    """`0.001`, `"a"`, `[1,2]`."""
+    """Encode a value as JSON that is safe to print, e.g. `0.001`, `"a"` or `[1,2]`."""
     return terminal.json_safe(msgspec.json.encode(given).decode())
 
 
-def _given(facts: Facts) -> Facts:
+def _without_empty(facts: Facts) -> Facts:
     return [(title, text) for title, text in facts if text]

@@ -1,4 +1,4 @@
-"""A workflow file in full, as text for people. Never here: reading one (`ffd.source`), its rules (`core.document`)."""
+"""Render a compiled workflow as human-readable YAML."""
 
 from __future__ import annotations
 
@@ -6,13 +6,16 @@ from typing import Any
 
 from ffd.view import terminal
 
-INSIDE = ("line", "rules", "file_names")  # of a Spec: where it stood, by which rules it was read, what `files` say
+INSIDE = ("line", "rules", "file_names")  # Spec fields to hide: source line, rules version, names from `files`
 
-SWITCHES = ("cache", "checkpoint")  # written as `true` where nothing more is said
+SWITCHES = ("cache", "checkpoint")  # shown as `true` when they have no options
 
 
 def readable(value: Any) -> Any:
-    """Plain data of a Spec with templates as people write them, without empty maps and what nobody wrote."""
+    """Convert a serialized `Spec` back to the notation of a workflow file.
+
+    Restores `${{ }}` templates, and drops empty maps and internal fields.
+    """
     if isinstance(value, list | tuple):
         return [readable(entry) for entry in value]
     if not isinstance(value, dict):
@@ -28,31 +31,37 @@ def readable(value: Any) -> Any:
 
 
 def _with_artifacts(task: dict[str, Any]) -> dict[str, Any]:
-    """As they were written: a Spec has them among its variables and outputs."""
+    """Restore a task's `artifacts` section, which the compiler merges into `env` and `outputs`."""
     from ffd.core.spec import ARTIFACT, SCHEME
 
-    places = {key.removeprefix(ARTIFACT): readable(at) for key, at in task["env"].items() if key.startswith(ARTIFACT)}
-    if not places:
+    locations = {
+        key.removeprefix(ARTIFACT): readable(location)
+        for key, location in task["env"].items()
+        if key.startswith(ARTIFACT)
+    }
+    if not locations:
         return task
     return {
         **task,
         "env": {key: entry for key, entry in task["env"].items() if not key.startswith(ARTIFACT)},
-        "outputs": {key: entry for key, entry in task["outputs"].items() if key not in places},
-        "artifacts": {name: {"uri" if SCHEME.match(at) else "path": at} for name, at in places.items()},
+        "outputs": {key: entry for key, entry in task["outputs"].items() if key not in locations},
+        "artifacts": {
+            name: {"uri" if SCHEME.match(location) else "path": location} for name, location in locations.items()
+        },
     }
 
 
 def to_yaml(value: Any) -> str:
-    """One YAML document of plain data, in block style, keys in their order, texts of several lines as blocks."""
+    """Serialize plain data as block-style YAML, preserving key order and using literal blocks for multiline strings."""
     import yaml
 
     class Dumper(yaml.SafeDumper):
-        """Its own class, because representers are kept by class."""
+        """A subclass that keeps our string representer from affecting other users of `yaml.SafeDumper`."""
 
-    def text(dumper: yaml.SafeDumper, value: str) -> yaml.ScalarNode:
+    def represent_string(dumper: yaml.SafeDumper, value: str) -> yaml.ScalarNode:
         return dumper.represent_scalar("tag:yaml.org,2002:str", value, style="|" if "\n" in value else None)
 
-    Dumper.add_representer(str, text)
+    Dumper.add_representer(str, represent_string)
     dumped: str = yaml.dump(value, Dumper=Dumper, sort_keys=False, allow_unicode=True, width=120)
     if not terminal.is_safe(dumped):
         dumped = yaml.dump(value, Dumper=Dumper, sort_keys=False, allow_unicode=False, width=120)

@@ -1,7 +1,9 @@
-"""How people name things: `REF`, `REF/task`, `REF/task[item]`, with `.rank` or `#attempt:rank` behind. Parsing only.
+"""Parse and format references to workflows, tasks, items and replicas.
 
-Which workflow a REF means (`name.N`, `name`, `@latest`, a number, a prefix) is the daemon's to say. The command line's
-argument types are in `ffd.cli.refs`.
+A reference is `REF`, `REF/task` or `REF/task[item]`. A task or item can be followed by `.rank` or `#attempt:rank`.
+
+The daemon resolves `REF`, which can be `name.N`, `name`, `@latest`, an ID or a prefix. The corresponding CLI argument
+types are in `ffd.cli.refs`.
 """
 
 from __future__ import annotations
@@ -19,7 +21,15 @@ _TARGET = re.compile(
 
 
 class Target(NamedTuple):
-    """What was named. `task` "" = the whole workflow; `item` and `rank` -1, `attempt` 0 = not named."""
+    """A parsed reference to a workflow or to one of its tasks, items or replicas.
+
+    Attributes:
+        workflow: The workflow reference, which the daemon resolves.
+        task: The task name, or "" for the whole workflow.
+        item: The item index, or -1 if unspecified.
+        attempt: The attempt number, or 0 if unspecified.
+        rank: The replica's rank, or -1 if unspecified.
+    """
 
     workflow: str
     task: str = ""
@@ -29,7 +39,7 @@ class Target(NamedTuple):
 
 
 def parse(text: str) -> Target:
-    """The Target that `text` names; a Refusal says what forms there are."""
+    """Parse a reference such as `llm.42/train[3]`. Raise `Refusal` if the syntax is invalid."""
     match = _TARGET.fullmatch(text)
     if match is None:
         raise Refusal(
@@ -45,7 +55,7 @@ def parse(text: str) -> Target:
 
 
 def shown(workflow: str, task: str = "", item: int = -1, attempt: int = 0, rank: int = -1) -> str:
-    """The text that `parse` reads back."""
+    """Format a reference such as `llm.42/train[3]`. This is the inverse of `parse`."""
     if not task:
         return workflow
     text = f"{workflow}/{task}"

@@ -1,7 +1,7 @@
-"""What may be written to a terminal, and how: sanitised text, widths, colour, durations, sizes. Standard library only.
+"""Terminal output helpers: escaping, display widths, colors, durations and sizes.
 
-Every verb sends text that came from data (names, messages, logs) through `sanitise` or `cell`. Never here: what is
-shown (the verbs), tables and formats (`output`).
+To prevent escape sequence injection, commands must pass untrusted text (names, messages, logs) through `sanitise` or
+`cell`. This module must not import third-party packages.
 """
 
 from __future__ import annotations
@@ -15,14 +15,15 @@ from typing import TextIO
 
 from ffd.core.text import short_duration
 
-# C0 (but for newline and tab), DEL, C1, marks that reorder or hide text, lone surrogates.
+# Unsafe characters are C0 controls (except newline and tab), DEL, C1 controls, characters that reorder or hide text,
+# and lone surrogates.
 _HIDDEN = (
     "\u00ad\u061c\u180e\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb\ud800-\udfff\U000e0000-\U000e007f"
 )
 _NOT_ASCII = re.compile(r"[^\n\x20-\x7e]")
 _UNSAFE = re.compile(f"[\x00-\x08\x0b-\x1f\x7f-\x9f{_HIDDEN}]")
 _UNSAFE_IN_LINE = re.compile(f"[\x00-\x1f\x7f-\x9f{_HIDDEN}]")
-_SHORT = {"\n": "\\n", "\t": "\\t", "\r": "\\r"}
+_SHORT_ESCAPES = {"\n": "\\n", "\t": "\\t", "\r": "\\r"}
 
 ACCENTS = {"error:": "31", "warning:": "33", "hint:": "36", "^": "31"}
 _ACCENTS = re.compile(r"^ *(error|warning|hint):|(?<=\| ) *\^$", re.MULTILINE)
@@ -37,33 +38,37 @@ STATE_COLOURS = {
 }  # fmt: skip
 
 
-def _visible(match: re.Match[str]) -> str:
+def _escape(match: re.Match[str]) -> str:
     character = match[0]
-    if character in _SHORT:
-        return _SHORT[character]
+    if character in _SHORT_ESCAPES:
+        return _SHORT_ESCAPES[character]
     code = ord(character)
     return f"\\x{code:02x}" if code < 0x100 else f"\\u{code:04x}" if code < 0x10000 else f"\\U{code:08x}"
 
 
 def sanitise(text: str) -> str:
-    """`text` with every character that could steer a terminal in visible form (`\\x1b`); newline and tab stay, CR LF
-    becomes a newline. Idempotent on its own output."""
-    return _UNSAFE.sub(_visible, text.replace("\r\n", "\n"))
+    r"""Replace terminal control characters with visible escapes such as `\x1b`.
+
+    Newlines and tabs are preserved, and CR LF becomes a newline. The function is idempotent.
+    """
+    return _UNSAFE.sub(_escape, text.replace("\r\n", "\n"))
 
 
 def cell(text: str) -> str:
-    """`text` as one safe line: as `sanitise`, and newline and tab in visible form too."""
-    return _UNSAFE_IN_LINE.sub(_visible, text)
+    """Escape control characters, including newlines and tabs, so that `text` prints safely on one line."""
+    return _UNSAFE_IN_LINE.sub(_escape, text)
 
 
 def is_safe(text: str) -> bool:
-    """Whether `sanitise` would leave `text` as it is."""
+    """Return whether `text` contains no characters that need escaping for a terminal."""
     return _UNSAFE.search(text) is None
 
 
 def json_safe(text: str) -> str:
-    """Encoded JSON with what a terminal might obey, or an ASCII locale cannot show, as \\u escapes; still the same JSON
-    value."""
+    """Escape terminal control characters in encoded JSON without changing its value.
+
+    If stdout does not use a Unicode encoding, all non-ASCII characters are escaped too.
+    """
     is_unicode = (getattr(sys.stdout, "encoding", "") or "utf-8").lower().startswith("utf")
     return (_UNSAFE if is_unicode else _NOT_ASCII).sub(_json_escape, text)
 
@@ -77,7 +82,7 @@ def _json_escape(match: re.Match[str]) -> str:
 
 
 def width(text: str) -> int:
-    """Terminal columns of one safe line."""
+    """Return the display width of a sanitized line, in terminal columns."""
     if text.isascii():
         return len(text)
     return sum(
@@ -87,7 +92,7 @@ def width(text: str) -> int:
 
 
 def fit(text: str, columns: int) -> str:
-    """`text` cut to at most `columns` columns, with an ellipsis where something is missing."""
+    """Truncate `text` to a display width of `columns`, ending with an ellipsis if it was too long."""
     if width(text) <= columns:
         return text
     kept, used = [], 0
@@ -100,7 +105,7 @@ def fit(text: str, columns: int) -> str:
 
 
 def columns(stream: TextIO) -> int:
-    """Columns of the terminal behind `stream`; 0 = not a terminal, do not cut."""
+    """Return the terminal's width, or 0 (meaning unlimited) if `stream` is not a terminal."""
     if not stream.isatty():
         return 0
     try:
@@ -110,23 +115,26 @@ def columns(stream: TextIO) -> int:
 
 
 def colours(stream: TextIO) -> bool:
-    """Whether colour is wanted there: a terminal, no NO_COLOR (any non-empty value), not a dumb one."""
+    """Return whether to use color: `stream` is a terminal, `NO_COLOR` is unset or empty, and `TERM` is not `dumb`."""
     return stream.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 
 
 def paint(text: str, state: str, on: bool) -> str:
-    """`text` in the colour of the word `state`, when `on`. Colour only ever repeats what a word says."""
+    """Apply the color for `state` to `text` if `on` is true.
+
+    The text must remain understandable without the color.
+    """
     code = STATE_COLOURS.get(state, "") if on else ""
     return f"\x1b[{code}m{text}\x1b[0m" if code else text
 
 
 def say(text: str) -> None:
-    """One message to people, on stderr."""
+    """Print a sanitized message to stderr."""
     print(accented(text, sys.stderr), file=sys.stderr, flush=True)
 
 
 def accented(text: str, stream: TextIO) -> str:
-    """`text` sanitised. Where colour is wanted, `error:` and a caret below a line of source stand out."""
+    """Sanitize `text` and, if color is enabled, highlight prefixes such as `error:` and carets under source lines."""
     return _ACCENTS.sub(_accented, sanitise(text)) if colours(stream) else sanitise(text)
 
 
@@ -138,7 +146,7 @@ duration = short_duration
 
 
 def size(count_bytes: int) -> str:
-    """`512B`, `1.5KiB`, `64MiB`."""
+    """Format a byte count in binary units, e.g. `512B`, `1.5KiB` or `64MiB`."""
     value = float(count_bytes)
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
         if value < 1024 or unit == "TiB":
@@ -148,20 +156,20 @@ def size(count_bytes: int) -> str:
 
 
 def instant(at_ms: int) -> str:
-    """Local date and time with the offset, to the second; "-" for 0."""
+    """Format a timestamp as the local date and time with its UTC offset. Return "-" for 0."""
     return time.strftime("%Y-%m-%d %H:%M:%S%z", time.localtime(at_ms / 1000)) if at_ms else "-"
 
 
 def clock(at_ms: int) -> str:
-    """Local time of day: `14:02:11`."""
+    """Format a timestamp as the local time of day, e.g. `14:02:11`."""
     return time.strftime("%H:%M:%S", time.localtime(at_ms / 1000))
 
 
 def now_ms() -> int:
-    """The wall clock, for showing ages only."""
+    """Return the wall-clock time in milliseconds. Use it only to display elapsed times."""
     return time.time_ns() // 1_000_000
 
 
 def since(at_ms: int) -> str:
-    """How long ago that instant was; "" for none."""
+    """Format the time elapsed since `at_ms`, or return "" if `at_ms` is 0."""
     return duration(now_ms() - at_ms) if at_ms else ""

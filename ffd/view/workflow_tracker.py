@@ -1,7 +1,7 @@
-"""The picture of one running workflow, kept up to date from its public events: where its tasks are, and their items.
+"""Track the states of a workflow's tasks and items by applying its public events.
 
-Pure: `Board.apply(event)` is all that changes it, and costs the same for the first task as for the ten-thousandth. Made
-by `progress.Follower` from the tasks' pages, told every event from the beginning of the story. Never here: drawing.
+`ffd.cli.progress` creates a tracker from the task list and feeds it every event from the start of the workflow's event
+log. The tracker performs no I/O, and the cost of applying an event does not grow with the number of tasks.
 """
 
 from __future__ import annotations
@@ -33,31 +33,34 @@ WORKFLOW_STATES = {
     "workflow.resumed": "running",
     "workflow.retried": "running",
 }
-WARNED, ASKED = "has a warning:", "waits for the approval of"  # words of a Change
-STEPS = 10  # a fan-out is told in so many steps
+WARNED, ASKED = "has a warning:", "is waiting for approval from"  # values of `Change.word`
+STEPS = 10  # number of steps in which a fan-out's progress is reported
 
 
 class Row:
-    """One task: where its items are. Items in `ready` are counted, not kept."""
+    """The tracked state of one task and its items.
+
+    Items that are still in their initial `ready` state are counted but not stored individually.
+    """
 
     def __init__(self, page: TaskPage) -> None:
         self.page = page
         self.reset()
 
     def reset(self) -> None:
-        """As before it opened."""
+        """Reset the task to its initial `waiting` state."""
         self.word = "waiting"
         self.item_count = 1
         self.items: dict[int, str] = {}
         self.counts: dict[str, int] = {"waiting": 1}
         self.attempt = 0
-        self.placed: dict[int, str] = {}  # rank -> node, of the attempt that was admitted last
+        self.placed: dict[int, str] = {}  # rank -> node, for the most recently admitted attempt
         self.since_at_ms = 0
         self.retry_at_ms = 0
         self.cause: Cause | None = None
         self.step = 0
         self.has_warned = False
-        self.origin = ""  # whose earlier result it has, or its first item that has one
+        self.origin = ""  # source of the first cached result that the task used
         self.reused_count = 0
 
     @property
@@ -74,33 +77,40 @@ class Row:
 
     @property
     def settled_count(self) -> int:
-        """Items at their end."""
-        return sum(self.counts.get(word, 0) for word in TERMINAL)
+        """The number of items in a terminal state."""
+        return sum(self.counts.get(state, 0) for state in TERMINAL)
 
     @property
     def reused(self) -> str:
-        """`with the result of etl.3/merge`, of a fan-out `with results of etl.3/prepare[0] and 6 others`."""
+        """A phrase that names the source of the task's cached results, or "" if it used none."""
         if not self.origin or not self.fanout:
-            return f"with the result of {self.origin}" if self.origin else ""
-        more = self.reused_count - 1
-        return f"with results of {self.origin}" + (f" and {counted(more, 'other')}" if more else "")
+            return f"with the cached result of {self.origin}" if self.origin else ""
+        other_count = self.reused_count - 1
+        return f"with the cached results of {self.origin}" + (
+            f" and {counted(other_count, 'other')}" if other_count else ""
+        )
 
     def move(self, item: int, state: str) -> str:
-        """One item is in `state` now; returns where it was."""
-        before = self.items.get(item, "ready")
-        left = self.counts.get(before, 0) - 1
-        if left > 0:
-            self.counts[before] = left
+        """Set an item's state and return its previous state."""
+        previous = self.items.get(item, "ready")
+        remaining = self.counts.get(previous, 0) - 1
+        if remaining > 0:
+            self.counts[previous] = remaining
         else:
-            self.counts.pop(before, None)
+            self.counts.pop(previous, None)
         self.counts[state] = self.counts.get(state, 0) + 1
         self.items[item] = state
-        return before
+        return previous
 
 
 class Change(NamedTuple):
-    """Something worth a line. `row` None: the workflow itself. `item` -1: the task as a whole. `word`: its new state,
-    or `step` for a fan-out that got on."""
+    """A state change to report as one line of progress output.
+
+    Attributes:
+        word: The new state or a short phrase. The value `step` means that a fan-out made progress.
+        row: The task, or None if the change applies to the workflow.
+        item: The item index, or -1 if the change applies to the whole task.
+    """
 
     word: str
     row: Row | None = None
@@ -111,8 +121,12 @@ class Change(NamedTuple):
 
 
 class Board:
-    """The workflow and all its tasks. `rows` is in document order; `by_word` finds the rows in one state, in the order
-    in which they entered it."""
+    """The current state of a workflow and its tasks, reconstructed from events.
+
+    Attributes:
+        rows: The tasks by name, in workflow file order.
+        by_word: The tasks grouped by state, in the order in which they entered that state.
+    """
 
     def __init__(self, handle: str, tasks: Iterable[TaskPage]) -> None:
         self.handle = handle
@@ -124,7 +138,7 @@ class Board:
         self.counts: dict[str, int] = {"waiting": len(self.rows)} if self.rows else {}
 
     def apply(self, event: PublicEvent) -> list[Change]:
-        """Take in one event; what of it is worth telling. Unknown types change nothing."""
+        """Apply an event and return the changes to report to the user. Unknown event types are ignored."""
         if event.type in ITEM_STATES or event.type == "item.ended":
             return self._item(event)
         if event.type in ("task.opened", "task.ended"):
@@ -137,18 +151,21 @@ class Board:
         return self._workflow(event)
 
     def in_state(self, *words: str) -> list[Row]:
-        """Rows in any of these states, those of the first word first."""
-        return [row for word in words for row in self.by_word.get(word, {}).values()]
+        """Return the tasks in any of the given states, grouped in argument order."""
+        return [row for state in words for row in self.by_word.get(state, {}).values()]
 
     def _row(self, name: str) -> Row:
-        """Of a task, also of one that the workflow had before a retry with a mended document."""
+        """Return a task's row, creating it if needed.
+
+        Old events can refer to a task that was later removed by a retry with an updated workflow file.
+        """
         if name not in self.rows:
             row = self.rows[name] = Row(TaskPage(workflow=self.handle, name=name, state="waiting"))
             self.by_word["waiting"][name] = row
             self._count(row, 1)
         return self.rows[name]
 
-    # ------------------------------------------------------------------------------------------------------ folding
+    # ----------------------------------------------------------------------------------------------- event handlers
 
     def _workflow(self, event: PublicEvent) -> list[Change]:
         if event.type == "workflow.accepted":
@@ -160,7 +177,7 @@ class Board:
             return [Change(ENDING[self.verdict], cause=_cause(event.data))]
         if event.type == "workflow.ended":
             self.state = event.data["state"]
-            return []  # the summary says it
+            return []  # the final summary reports the outcome
         if event.type == "workflow.finalizing":
             return [Change(f"main tasks {event.data['state']}")]
         if event.type not in WORKFLOW_STATES:
@@ -175,54 +192,54 @@ class Board:
             self._count(row, -1)
             row.reset()
             self._count(row, 1)
-            self._place(row)
-        again = [(self._row(item["task"]), item["item"]) for item in event.data["items"]]
-        for row in map(self._row, event.data.get("large_tasks") or ()):  # all that had not succeeded
-            again += [(row, number) for number, word in row.items.items() if word in ("failed", "cancelled")]
-        for row, number in again:
+            self._index_by_state(row)
+        retried = [(self._row(item["task"]), item["item"]) for item in event.data["items"]]
+        for row in map(self._row, event.data.get("large_tasks") or ()):  # the event does not list their items
+            retried += [(row, number) for number, state in row.items.items() if state in ("failed", "cancelled")]
+        for row, number in retried:
             self._move(row, number, "ready")
             row.cause = None
-            self._place(row)
+            self._index_by_state(row)
 
     def _approval(self, event: PublicEvent) -> list[Change]:
         row = self._row(event.task)
         if event.type == "task.approved":
             return [Change("approved", row, detail=f"by {event.data['by']}")]
-        if not row.items:  # else a retry keeps what succeeded of it
+        if not row.items:  # a retried task keeps its successful items and their counts
             self._count(row, -1)
             row.counts = {"unapproved": 1}
             self._count(row, 1)
-        self._place(row, event.at_ms, "unapproved")
+        self._index_by_state(row, event.at_ms, "unapproved")
         command = f"{any_of(event.data['approvers'])}: `ffd approve {self.handle}/{row.name}`"
         return [Change(ASKED, row, detail=command)]
 
     def _task(self, event: PublicEvent) -> list[Change]:
         row = self._row(event.task)
         if event.type == "task.opened" and row.word == "unapproved" and row.items:
-            return []  # what runs again of it is told one by one
+            return []  # each retried item gets its own event
         if event.type == "task.opened":
             self._count(row, -1)
             row.item_count = event.data["item_count"]
             row.items = {}
             row.counts = {"ready": row.item_count} if row.item_count else {}
             self._count(row, 1)
-            self._place(row, event.at_ms)
+            self._index_by_state(row, event.at_ms)
             has_items = row.fanout and not stands_for(row.name, row.page.needs)
             return [Change("open", row, detail=f"{row.item_count} items")] if has_items else []
         state = event.data["state"]
-        if row.word in ("waiting", "unapproved") and not row.items:  # it never opened
+        if row.word in ("waiting", "unapproved") and not row.items:  # the task ended before it had items
             self._count(row, -1)
             row.counts = {state: 1}
             self._count(row, 1)
         row.cause = _cause(event.data) or row.cause
-        self._place(row, event.at_ms, state)
+        self._index_by_state(row, event.at_ms, state)
         cause = row.cause if state == "failed" else _cause(event.data)
         return [Change(state, row, -1, row.attempt, row.reused if state == "succeeded" else "", cause)]
 
     def _item(self, event: PublicEvent) -> list[Change]:
         row, item = self._row(event.task), event.item or 0
-        word = event.data["state"] if event.type == "item.ended" else ITEM_STATES[event.type]
-        self._move(row, item, word)
+        state = event.data["state"] if event.type == "item.ended" else ITEM_STATES[event.type]
+        self._move(row, item, state)
         cause = _cause(event.data)
         row.attempt = event.attempt
         row.cause = cause or row.cause
@@ -232,51 +249,55 @@ class Board:
             row.origin = row.origin or origin["ref"]
         if event.type == "attempt.admitted":
             row.placed = {rank: place["node"] for rank, place in enumerate(event.data["places"])}
-        self._place(row, event.at_ms)
-        return _told_item(row, event, word, cause)
+        self._index_by_state(row, event.at_ms)
+        return _item_changes(row, event, state, cause)
 
-    def _move(self, row: Row, item: int, word: str) -> None:
-        self._add(row.move(item, word), -1)
-        self._add(word, 1)
+    def _move(self, row: Row, item: int, state: str) -> None:
+        self._add(row.move(item, state), -1)
+        self._add(state, 1)
 
     def _count(self, row: Row, sign: int) -> None:
-        for word, count in row.counts.items():
-            self._add(word, sign * count)
+        for state, count in row.counts.items():
+            self._add(state, sign * count)
 
-    def _add(self, word: str, count: int) -> None:
-        self.counts[word] = self.counts.get(word, 0) + count
+    def _add(self, state: str, count: int) -> None:
+        self.counts[state] = self.counts.get(state, 0) + count
 
-    def _place(self, row: Row, at_ms: int = 0, word: str = "") -> None:
-        """File the row under its most telling state; `word`: it has ended so."""
-        word = word or next((each for each in STATE_PRECEDENCE if each in row.counts), "waiting")
-        if word != row.word or row.name not in self.by_word.get(word, {}):
+    def _index_by_state(self, row: Row, at_ms: int = 0, state: str = "") -> None:
+        """Index a task under `state`, which defaults to the highest-precedence state among its items."""
+        state = state or next((candidate for candidate in STATE_PRECEDENCE if candidate in row.counts), "waiting")
+        if state != row.word or row.name not in self.by_word.get(state, {}):
             self.by_word[row.word].pop(row.name, None)
-            self.by_word.setdefault(word, {})[row.name] = row
-            row.word = word
+            self.by_word.setdefault(state, {})[row.name] = row
+            row.word = state
             row.since_at_ms = at_ms
 
 
 def _cause(data: dict[str, Any]) -> Cause | None:
-    found = data.get("cause")
-    return msgspec.convert(found, Cause) if found else None
+    cause = data.get("cause")
+    return msgspec.convert(cause, Cause) if cause else None
 
 
-def _told_item(row: Row, event: PublicEvent, word: str, cause: Cause | None) -> list[Change]:
-    """What of an item's move is told. A plain task's: when it runs, stops, is tried again (its end is the task's). A
-    fan-out's: each failed attempt, and every tenth of the way. Of both: the first warning."""
+def _item_changes(row: Row, event: PublicEvent, state: str, cause: Cause | None) -> list[Change]:
+    """Return the changes to report for an item event.
+
+    An ordinary task is reported when it starts running, starts stopping or enters backoff. Its outcome is reported by
+    `task.ended` instead. For a fan-out, each failed attempt and each 10% of progress is reported. Only the first
+    warning of any task is reported.
+    """
     if event.type == "attempt.ended" and event.data.get("warning") and not row.has_warned:
         row.has_warned = True
         return [Change(WARNED, row, event.item or 0 if row.fanout else -1, event.attempt, event.data["warning"])]
     if not row.fanout:
-        if word in ("running", "stopping", "backoff"):
-            detail = f"on {', '.join(row.nodes[:4])}" if word == "running" and row.nodes else ""
-            return [Change(word, row, -1, event.attempt, detail, cause or (row.cause if word == "backoff" else None))]
+        if state in ("running", "stopping", "backoff"):
+            detail = f"on {', '.join(row.nodes[:4])}" if state == "running" and row.nodes else ""
+            return [Change(state, row, -1, event.attempt, detail, cause or (row.cause if state == "backoff" else None))]
         return []
-    told = []
+    changes = []
     if event.type == "attempt.ended" and event.data["state"] == "failed":
-        told.append(Change("failed", row, event.item or 0, event.attempt, cause=cause))
+        changes.append(Change("failed", row, event.item or 0, event.attempt, cause=cause))
     step = row.settled_count * STEPS // max(row.item_count, 1)
     if step > row.step and row.settled_count < row.item_count:
-        told.append(Change("step", row, detail=f"{row.settled_count}/{row.item_count}"))
+        changes.append(Change("step", row, detail=f"{row.settled_count}/{row.item_count}"))
     row.step = max(step, row.step)
-    return told
+    return changes
