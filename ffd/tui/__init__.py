@@ -1,8 +1,8 @@
-"""The dashboard `ffd tui`: live lists and answers in a terminal, and keys that act.
+"""The interactive terminal dashboard (`ffd tui`), built on Textual.
 
-`app` is the program; `feed` alone talks to the daemon; `screens` say what is shown and which keys there are; `widgets`
-draw it. Each screen is drawn from pages of the client and an instant, nothing else.
-Never here: decisions about workflows, or words for pages (`ffd.view`).
+`app` is the entry point, and `feed` handles all communication with the daemon. `screens` defines the content and key
+bindings, and `widgets` renders the content. Screens render only from API responses and the current time. Formatting
+shared with the CLI belongs in `ffd.view`.
 """
 
 from ffd import moved

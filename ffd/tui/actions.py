@@ -1,8 +1,6 @@
-"""What can be done from the dashboard: a table for workflows, for tasks and for nodes, and what `why` proposes.
+"""Dashboard actions that modify workflows, tasks and nodes, including the fixes that `ffd why` suggests.
 
-Each action names the verb that the daemon must allow (`whoami`), asks one question, and says in one line what came of
-it.
-Never here: keys of screens that change nothing.
+Each action requires a permission (as reported by `whoami`), prompts the user once, and returns a one-line result.
 """
 
 from __future__ import annotations
@@ -27,8 +25,18 @@ MIB = 1 << 20
 
 
 class Action(NamedTuple):
-    """`is_possible` with what is under the cursor; `preview`: what it would do, shown with the question. `is_typed`:
-    the answer is a line, not yes or no."""
+    """An operation that the user can perform on the selected row by pressing a key.
+
+    Attributes:
+        key: The key that triggers the action.
+        name: The label in the key bar, which also identifies the action.
+        verb: The permission that the action requires.
+        is_possible: Returns whether the action applies to the row.
+        question: Returns the prompt for the row.
+        act: Performs the action, given the client, the row and the user's input. Returns a result message.
+        preview: Returns dry-run output to show with the prompt.
+        is_typed: Whether the prompt asks for text instead of yes or no.
+    """
 
     key: str
     name: str
@@ -40,14 +48,14 @@ class Action(NamedTuple):
     is_typed: bool = False
 
 
-def _done(done: Done) -> str:
+def _workflow_result(done: Done) -> str:
     return f"{done.handle} {done.state}"
 
 
-def _marked(marked: NodesMarked, word: str) -> str:
+def _node_result(marked: NodesMarked, state: str) -> str:
     count = marked.stopping_count
-    stopping = f"; {count} attempt{' is' if count == 1 else 's are'} being stopped there" if count else ""
-    return f"{', '.join(formatting.marked(marked, word))}{stopping}"
+    stopping = f"; {count} attempt{' is' if count == 1 else 's are'} being stopped" if count else ""
+    return f"{', '.join(formatting.marked(marked, state))}{stopping}"
 
 
 async def _cancel(client: Client, page: WorkflowPage, typed: str) -> str:
@@ -56,15 +64,15 @@ async def _cancel(client: Client, page: WorkflowPage, typed: str) -> str:
 
 
 async def _suspend(client: Client, page: WorkflowPage, typed: str) -> str:
-    return _done(await client.suspend(str(page.id)))
+    return _workflow_result(await client.suspend(str(page.id)))
 
 
 async def _resume(client: Client, page: WorkflowPage, typed: str) -> str:
-    return _done(await client.resume(str(page.id)))
+    return _workflow_result(await client.resume(str(page.id)))
 
 
 async def _retry(client: Client, page: WorkflowPage, typed: str) -> str:
-    return _done(await client.retry(str(page.id)))
+    return _workflow_result(await client.retry(str(page.id)))
 
 
 async def _preview_retry(client: Client, page: WorkflowPage) -> Sequence[Text]:
@@ -73,13 +81,13 @@ async def _preview_retry(client: Client, page: WorkflowPage) -> Sequence[Text]:
 
 async def _set_priority(client: Client, page: WorkflowPage, typed: str) -> str:
     if not typed.isdecimal():
-        raise Refusal(f"a priority is a number from 0 to 1000, not {typed!r}")
+        raise Refusal(f"priority must be an integer from 0 to 1000, got {typed!r}")
     await client.set_priority(str(page.id), int(typed))
-    return f"{page.handle} has priority {typed}"
+    return f"{page.handle} now has priority {typed}"
 
 
 class OfTask(NamedTuple):
-    """What is under the cursor among the tasks of a workflow."""
+    """The selected task and the workflow that it belongs to."""
 
     workflow: WorkflowPage
     page: TaskPage
@@ -100,119 +108,127 @@ async def _reject(client: Client, task: OfTask, typed: str) -> str:
 
 
 async def _cordon(client: Client, page: NodePage, typed: str) -> str:
-    return _marked(await client.cordon([page.name], why=typed), "cordoned")
+    return _node_result(await client.cordon([page.name], why=typed), "cordoned")
 
 
 async def _uncordon(client: Client, page: NodePage, typed: str) -> str:
-    return _marked(await client.uncordon([page.name]), "open")
+    return _node_result(await client.uncordon([page.name]), "open")
 
 
 async def _drain(client: Client, page: NodePage, typed: str) -> str:
-    return _marked(await client.drain([page.name]), "drained")
+    return _node_result(await client.drain([page.name]), "drained")
 
 
 async def _preview_drain(client: Client, page: NodePage) -> Sequence[Text]:
-    return list(_stops(await client.preview_drain([page.name])))
+    return list(_drain_preview_lines(await client.preview_drain([page.name])))
 
 
-def _stops(page: DrainPage) -> Iterator[Text]:
+def _drain_preview_lines(page: DrainPage) -> Iterator[Text]:
     if not page.stops:
-        yield state_styles.line("nothing runs there")
+        yield state_styles.line("no tasks are running on this node")
     for stop in page.stops[:STOPS_SHOWN]:
-        lost = f"loses {terminal.duration(stop.lost_ms)}" + ("" if stop.has_checkpoint else ", no checkpoint")
-        where = f"can go to {formatting.some(stop.elsewhere, 2)}" if stop.elsewhere else "would wait for room"
-        yield state_styles.line(f"stops {formatting.attempt(stop)}: {lost}; {where}")
+        lost = f"loses {terminal.duration(stop.lost_ms)} of work" + ("" if stop.has_checkpoint else ", no checkpoint")
+        destination = (
+            f"can move to {formatting.some(stop.elsewhere, 2)}" if stop.elsewhere else "would wait for capacity"
+        )
+        yield state_styles.line(f"stops {formatting.attempt(stop)}: {lost}; {destination}")
     if len(page.stops) > STOPS_SHOWN:
         yield state_styles.line(f"and {len(page.stops) - STOPS_SHOWN} more")
 
 
-def _which(page: WorkflowPage) -> str:
-    """Two projects may have workflows of one name."""
+def _label(page: WorkflowPage) -> str:
+    """Format a workflow's handle with its project, because handles are only unique within a project."""
     return f"{page.handle} ({page.project})"
 
 
 OF_WORKFLOWS = (
     Action(
         "x", "cancel", "cancel", lambda page: page.state not in TERMINAL and not page.verdict,
-        lambda page: f"Cancel {_which(page)} for good?", _cancel,
+        lambda page: f"Cancel {_label(page)}? Running tasks will be stopped.", _cancel,
     ),
     Action(
         "s", "suspend", "suspend", lambda page: page.state == "running",
-        lambda page: f"Suspend {_which(page)}? Running tasks continue, no new ones start.", _suspend,
+        lambda page: f"Suspend {_label(page)}? Running tasks continue, but no new tasks start.", _suspend,
     ),
     Action(
-        "s", "resume", "resume", lambda page: page.state == "suspended", lambda page: f"Resume {_which(page)}?", _resume
+        "s", "resume", "resume", lambda page: page.state == "suspended", lambda page: f"Resume {_label(page)}?", _resume
     ),
     Action(
         "r", "retry", "retry", lambda page: page.state in ("failed", "cancelled"),
-        lambda page: f"Retry {_which(page)}?", _retry, _preview_retry,
+        lambda page: f"Retry {_label(page)}?", _retry, _preview_retry,
     ),
     Action(
         "e", "priority", "set_priority", lambda page: page.state not in TERMINAL,
-        lambda page: f"priority of {page.handle}, 0 to 1000; it is {page.priority}", _set_priority, is_typed=True,
+        lambda page: f"new priority for {page.handle} (0-1000, now {page.priority})", _set_priority, is_typed=True,
     ),
 )  # fmt: skip
 OF_TASKS = (
     Action(
         "a", "approve", "approve", lambda task: task.page.state == "unapproved",
-        lambda task: f"Approve {task.label}, so that it starts?", _approve,
+        lambda task: f"Approve {task.label} and allow it to start?", _approve,
     ),
     Action(
         "A", "reject", "approve", lambda task: task.page.state == "unapproved",
-        lambda task: f"why {task.label} is rejected, for others to read", _reject, is_typed=True,
+        lambda task: f"reason for rejecting {task.label} (visible to other users)", _reject, is_typed=True,
     ),
 )  # fmt: skip
 OF_NODES = (
     Action(
         "u", "cordon", "cordon", lambda page: page.state in ("ready", "probation"),
-        lambda page: f"Give {page.name} no new work? What runs there continues.", _cordon,
+        lambda page: f"Cordon {page.name}? Its running tasks continue, but it gets no new tasks.", _cordon,
     ),
     Action(
         "u", "uncordon", "uncordon", lambda page: page.state in ("cordoned", "draining", "quarantined"),
-        lambda page: f"Give {page.name} work again?", _uncordon,
+        lambda page: f"Uncordon {page.name} so that it accepts new tasks?", _uncordon,
     ),
     Action(
         "D", "drain", "drain", lambda page: page.state not in ("draining", "lost"),
-        lambda page: f"Drain {page.name}? What runs there is stopped, and run again elsewhere.", _drain, _preview_drain,
+        lambda page: f"Drain {page.name}? Its tasks will be stopped and restarted elsewhere.", _drain, _preview_drain,
     ),
     Action(
         "U", "cordon with reason", "cordon", lambda page: page.state in ("ready", "probation"),
-        lambda page: f"why {page.name} is to take no new work, for others to read", _cordon, is_typed=True,
+        lambda page: f"reason for cordoning {page.name} (visible to other users)", _cordon, is_typed=True,
     ),
 )  # fmt: skip
 
 
-# ------------------------------------------------------------------------------------------------ what `why` proposes
+# ---------------------------------------------------------------------------------------- fixes suggested by `ffd why`
 
 
 class Remedy(NamedTuple):
-    """A what-if that can be made true from here. Others need another document, or more nodes."""
+    """A fix suggested by `ffd why` that the dashboard can apply, such as raising a priority.
+
+    Suggestions that require editing the workflow file or adding nodes cannot be applied from the dashboard.
+    """
 
     question: str
-    verb: str
-    apply: Callable[[Client, str], Awaitable[str]]  # for this workflow
+    verb: str  # the required permission
+    apply: Callable[[Client, str], Awaitable[str]]  # takes the client and a workflow reference
 
 
 def remedies(page: Explain) -> dict[int, Remedy]:
-    """By the place of its hint, from 1: hints begin with one for each what-if."""
-    found = {}
-    for place, one in enumerate(page.what_ifs, start=1):
-        keys = {change.partition("=")[0].partition(".")[0] for change in one.changes}
-        if one.outcome == "starts" and len(keys) == 1 and (key := keys.pop()) in APPLY:
-            verb, apply = APPLY[key]
-            question = f"Set {' and '.join(one.changes)}? {page.subject} would start now."
-            found[place] = Remedy(question, verb, _with_changes(apply, one.changes))
-    return found
+    """Return the suggested fixes that the dashboard can apply, keyed by hint number (starting at 1).
+
+    The first entries of `page.hints` correspond to `page.what_ifs`, in the same order.
+    """
+    by_number = {}
+    for number, what_if in enumerate(page.what_ifs, start=1):
+        keys = {change.partition("=")[0].partition(".")[0] for change in what_if.changes}
+        if what_if.outcome == "starts" and len(keys) == 1 and (key := keys.pop()) in APPLY:
+            permission, apply = APPLY[key]
+            question = f"Set {' and '.join(what_if.changes)}? {page.subject} would start now."
+            by_number[number] = Remedy(question, permission, _with_changes(apply, what_if.changes))
+    return by_number
 
 
 def _with_changes(apply: Apply, changes: Sequence[str]) -> Callable[[Client, str], Awaitable[str]]:
-    async def work(client: Client, ref: str) -> str:
+    async def apply_all(client: Client, ref: str) -> str:
         for change in changes:
             key, _, value = change.partition("=")
             await apply(client, ref, key, value)
-        return f"{' and '.join(changes)} set"
+        return f"applied {' and '.join(changes)}"
 
-    return work
+    return apply_all
 
 
 async def _apply_priority(client: Client, ref: str, key: str, value: str) -> None:
@@ -224,22 +240,22 @@ async def _apply_uncordon(client: Client, ref: str, key: str, value: str) -> Non
 
 
 async def _apply_quota(client: Client, ref: str, key: str, value: str) -> None:
-    """Each level of the tenant's path that has a quota of it gets so much more, as in the what-if."""
+    """Raise a resource's nominal quota by the suggested amount for each tenant on the project path that has one."""
     resource = key.removeprefix("quota.")
-    more = int(value[1:-2]) * MIB if value.endswith("Mi") else int(value[1:])
+    increase = int(value[1:-2]) * MIB if value.endswith("Mi") else int(value[1:])
     levels = (await client.get(ref)).project.split("/")
     for depth in range(len(levels) + 1):
         tenant = "/".join(levels[:depth]) or "/"
         for quota in await client.quotas(tenant):
             if quota.tenant == tenant and quota.resource == resource and quota.nominal is not None:
-                nominal = quota.nominal + more
+                nominal = quota.nominal + increase
                 await client.set_quota(
                     tenant, {resource: {"nominal": int(nominal) if nominal == int(nominal) else nominal}}
                 )
 
 
 Apply = Callable[["Client", str, str, str], Awaitable[None]]
-APPLY: dict[str, tuple[str, Apply]] = {  # key of the change -> verb that it needs, and how
+APPLY: dict[str, tuple[str, Apply]] = {  # change key -> (required permission, function that applies the change)
     "priority": ("set_priority", _apply_priority),
     "uncordon": ("uncordon", _apply_uncordon),
     "quota": ("set_quota", _apply_quota),

@@ -1,9 +1,8 @@
-"""The program: its screens, one above the other, over one feed.
+"""The dashboard application, which manages a stack of screens that share one daemon connection.
 
-    app = Dashboard(client)       client: ffd.client.client.Client, or anything with its methods
+Example:
+    app = Dashboard(client)  # an ffd.client.client.Client, or an object with the same methods
     await app.run_async()
-
-Never here: what a screen shows (`screens`), or a call to the daemon (`feed`).
 """
 
 from __future__ import annotations
@@ -40,14 +39,21 @@ PLACES: dict[str, Callable[[], Frame]] = {
     "quotas": Quotas, "daemon": Daemon,
 }  # fmt: skip
 ABOUT: dict[str, type[Why | Logs | Describe]] = {"why": Why, "logs": Logs, "describe": Describe}
-PROJECT = re.compile(r"--project[ =]+(\S+)")  # before or behind the name, as on the command line
-QUIT = ("q", "quit", "exit")  # as in other programs
-TICK_S = 1.0  # ages on the screen are as exact as that
+PROJECT = re.compile(r"--project[ =]+(\S+)")  # can appear before or after the reference, as in the CLI
+QUIT = ("q", "quit", "exit")  # accepted at the `:` prompt
+TICK_S = 1.0  # refresh interval for elapsed times
 
 
 class Dashboard(App[None], inherit_bindings=False):
-    """`name`: of the daemon, as its user calls it. `start`: what to show first, as in `go`. `is_readonly`: no key
-    changes anything. `is_demo`: the cluster is simulated, and ends with the dashboard."""
+    """The Textual application for `ffd tui`.
+
+    Args:
+        name: The daemon name to show in the status bar.
+        start: The first screen to open, in the syntax of the `:` prompt (see `go`).
+        is_readonly: Disable all actions that make changes.
+        is_ascii: Draw with ASCII characters only.
+        is_demo: Whether the cluster is a simulation that stops when the dashboard exits.
+    """
 
     ENABLE_COMMAND_PALETTE = False
     BINDINGS = [
@@ -70,7 +76,7 @@ class Dashboard(App[None], inherit_bindings=False):
         is_demo: bool = False,
         now_ms: Callable[[], int] = terminal.now_ms,
     ) -> None:
-        super().__init__(ansi_color=True)  # the terminal's own colours, whatever they are; none with NO_COLOR
+        super().__init__(ansi_color=True)  # use the terminal's palette, or no colors if NO_COLOR is set
         self.theme = "ansi-dark"
         self.feed = Feed(client, now_ms)
         self.now_ms = now_ms
@@ -78,10 +84,10 @@ class Dashboard(App[None], inherit_bindings=False):
         self.is_readonly = is_readonly
         self.is_demo = is_demo
         self._start = start
-        self._filters_of_ours: list[LineFilter] = [state_styles.AsciiOnly()] if is_ascii else []
+        self._extra_filters: list[LineFilter] = [state_styles.AsciiOnly()] if is_ascii else []
 
     def get_line_filters(self) -> Sequence[LineFilter]:
-        return [*super().get_line_filters(), *self._filters_of_ours]
+        return [*super().get_line_filters(), *self._extra_filters]
 
     def on_mount(self) -> None:
         self.push_screen(Pulse())
@@ -91,28 +97,31 @@ class Dashboard(App[None], inherit_bindings=False):
         self.set_interval(TICK_S, self.tick)
 
     def tick(self) -> None:
-        """A second has passed."""
-        for frame in self._shown():
+        """Refresh the elapsed times on the active screen. Called once per second."""
+        for frame in self._active_frames():
             frame.tick()
 
     def update_frame(self) -> None:
-        """The connection is other than it was."""
-        for frame in self._shown():
+        """Refresh the active screen's status bars after a health check."""
+        for frame in self._active_frames():
             frame.update_frame()
 
-    def _shown(self) -> list[Frame]:
-        """The screen on top, unless that is a question. There is none while the program ends."""
+    def _active_frames(self) -> list[Frame]:
+        """Return a list containing the top screen, or an empty list during a dialog or at shutdown."""
         return [screen for screen in self.screen_stack[-1:] if isinstance(screen, Frame)]
 
     def may(self, verb: str) -> bool:
-        """Whether the one who sits here can do that now."""
+        """Return whether the user has the permission `verb` and the dashboard is connected and not read-only."""
         caller = self.feed.caller
         return not self.is_readonly and self.feed.is_live and caller is not None and verb in caller.verbs
 
     # --------------------------------------------------------------------------------------------------------- keys
 
     async def on_event(self, event: events.Event) -> None:
-        """A key is done with before the next one is looked at: of `:nodes`, typed at once, `s` suspends nothing."""
+        """Finish handling each key before dispatching the next one.
+
+        Otherwise, if the user types `:nodes` quickly, the `s` could trigger the suspend action before the prompt opens.
+        """
         if isinstance(event, events.Key) and not event.is_forwarded and not isinstance(self.focused, Input):
             bound = self.screen.active_bindings.get(event.key)
             if bound is not None:
@@ -121,14 +130,14 @@ class Dashboard(App[None], inherit_bindings=False):
             await super().on_event(event)
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
-        """Keys that would do nothing are not there."""
+        """Hide key bindings that have no effect on the current screen."""
         if action == "show":
             target = self.screen.target() if isinstance(self.screen, Frame) else None
             return target is not None and not isinstance(self.screen, ABOUT[str(parameters[0])])
         return action not in ("go", "help") or isinstance(self.screen, Frame)
 
     def action_show(self, what: str) -> None:
-        """Why, logs or description of what the cursor is on."""
+        """Open the `why`, `logs` or `describe` screen for the selected row."""
         if isinstance(self.screen, Frame) and (target := self.screen.target()) is not None:
             self.push_screen(ABOUT[what](target, self.screen.called()))
 
@@ -137,44 +146,46 @@ class Dashboard(App[None], inherit_bindings=False):
             self.screen.type(f"go to {', '.join(PLACES)}, or why, logs, describe REF [--project PROJECT]", "", self.go)
 
     def go(self, text: str) -> None:
-        """`nodes`, `why llm.42/train`: show that."""
-        word, _, ref = text.partition(" ")
+        """Run a navigation command from the `:` prompt, e.g. `nodes` or `why llm.42/train`."""
+        command, _, ref = text.partition(" ")
         frame = self.screen
         assert isinstance(frame, Frame)
-        near = [name for name in (*PLACES, *ABOUT) if name.startswith(word)] if word else []
-        if word in QUIT:
+        matches = [name for name in (*PLACES, *ABOUT) if name.startswith(command)] if command else []
+        if command in QUIT:
             self.leave()
-        elif not near:
-            frame.say(f"there is no {word!r}: {', '.join((*PLACES, *ABOUT))}" if word else "")
-        elif near[0] in PLACES:
+        elif not matches:
+            frame.say(f"unknown screen {command!r}: use {', '.join((*PLACES, *ABOUT))}" if command else "")
+        elif matches[0] in PLACES:
             while isinstance(self.screen_stack[-2], Frame):
                 self.pop_screen()
-            if near[0] != "pulse":
-                self.push_screen(PLACES[near[0]]())
+            if matches[0] != "pulse":
+                self.push_screen(PLACES[matches[0]]())
         else:
-            named = PROJECT.search(ref)
-            ref, project = (ref.replace(named[0], " "), named[1]) if named else (ref, "")
-            self.run_worker(self._show_named(frame, ABOUT[near[0]], ref.strip(), project))
+            project_match = PROJECT.search(ref)
+            ref, project = (ref.replace(project_match[0], " "), project_match[1]) if project_match else (ref, "")
+            self.run_worker(self._open_for_ref(frame, ABOUT[matches[0]], ref.strip(), project))
 
-    async def _show_named(self, frame: Frame, about: type[Why | Logs | Describe], ref: str, project: str) -> None:
+    async def _open_for_ref(
+        self, frame: Frame, screen_class: type[Why | Logs | Describe], ref: str, project: str
+    ) -> None:
         try:
             target = refs.parse(ref)
             if project:
                 page = await self.feed.ask(lambda client: client.in_project(project).get(target.workflow))
                 target = target._replace(workflow=str(page.id))
-            self.push_screen(about(target, ref))
+            self.push_screen(screen_class(target, ref))
         except FfdError as error:
             frame.complain(error)
 
     def leave(self) -> None:
-        """End the dashboard, when that is meant."""
+        """Ask for confirmation, then quit the dashboard."""
 
-        def end(is_sure: bool | None) -> None:
+        def exit_if_confirmed(is_sure: bool | None) -> None:
             if is_sure:
                 self.exit()
 
-        without = "The simulated cluster ends with it." if self.is_demo else "Workflows go on without it."
-        self.push_screen(Question(f"Leave the dashboard? {without}"), end)
+        consequence = "The simulated cluster will stop." if self.is_demo else "Workflows will keep running."
+        self.push_screen(Question(f"Quit the dashboard? {consequence}"), exit_if_confirmed)
 
     def action_help(self) -> None:
         assert isinstance(self.screen, Frame)

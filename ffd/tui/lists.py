@@ -1,6 +1,6 @@
-"""The live lists: of which pages each is, and its columns. They say what `ffd ls`, `ffd nodes` and so on print.
+"""Column definitions for the dashboard's live tables, which mirror commands such as `ffd ls` and `ffd nodes`.
 
-Columns say how wide they may be, and what they are worth when there is little room. Never here: which keys there are.
+Each column has a width range and a priority (`worth`). Low-priority columns are hidden first on narrow terminals.
 """
 
 from __future__ import annotations
@@ -13,18 +13,25 @@ from ffd.core.pages import GpuPage, ItemPage, NodePage, QueuePage, SharePage, Ta
 from ffd.tui.widgets.table import Column
 from ffd.view import formatting, terminal
 
-OTHERS = "(others)"  # what the caller may not see
+OTHERS = "(others)"  # placeholder for names that the user has no permission to see
 BAR_COLUMNS = 20
 
 
 class Listing(NamedTuple):
-    """Rows are pages of `kind`, each named by its field `key`. `empty`: said when there are none. `twin`: the command
-    that prints the same."""
+    """The definition of a live table.
+
+    Attributes:
+        kind: The API response type of each row.
+        key: The name of the field that identifies a row.
+        columns: The columns, in display order.
+        empty: The message to show when there are no rows.
+        twin: The equivalent CLI command.
+    """
 
     kind: type[Any]
     key: str
     columns: tuple[Column, ...]
-    empty: str = "nothing here"
+    empty: str = "nothing to show"
     twin: str = ""
 
 
@@ -34,17 +41,17 @@ def _why_task(page: TaskPage, now_ms: int) -> str:
 
 def _why_item(page: ItemPage, now_ms: int) -> str:
     if page.state == "backoff":
-        return f"next try in {terminal.duration(page.retry_at_ms - now_ms)}"
+        return f"retrying in {terminal.duration(page.retry_at_ms - now_ms)}"
     return formatting.ended_how(page.cause) if page.cause else formatting.beside(page)
 
 
-def _starts(page: QueuePage, now_ms: int) -> str:
-    """In how long the head starts, by the forecast."""
+def _expected_start(page: QueuePage, now_ms: int) -> str:
+    """Format the estimated time until the first item of a queue entry starts."""
     left_ms = page.expected_at_ms - now_ms
     return "" if not page.expected_at_ms else f"in {terminal.duration(left_ms)}" if left_ms > 0 else "now"
 
 
-def _largest(page: GpuPage, now_ms: int) -> str:
+def _largest_gang(page: GpuPage, now_ms: int) -> str:
     return f"{page.gang_replicas} x {page.gang_gpus_count} GPUs" if page.gang_replicas else "none"
 
 
@@ -60,13 +67,13 @@ def _bar(page: SharePage, now_ms: int) -> str:
     return "█" * round(min(page.share, 1.0) * BAR_COLUMNS)
 
 
-def _until(page: NodePage, now_ms: int) -> str:
+def _node_reason(page: NodePage, now_ms: int) -> str:
     left = f" for another {terminal.duration(page.until_at_ms - now_ms)}" if page.until_at_ms > now_ms else ""
     return page.why + left
 
 
 def workflows(reasons: Mapping[int, str], title: str, empty: str) -> Listing:
-    """`reasons`: why some of them wait or waited, by id."""
+    """Define the workflow table. `reasons` maps workflow IDs to their last known reason for waiting."""
 
     def why(page: WorkflowPage, now_ms: int) -> str:
         if page.cause:
@@ -178,7 +185,7 @@ NODES = Listing(
             by=lambda page, now: page.memory_used_bytes,
         ),
         Column("LABELS", lambda page, now: formatting.pairs(page.labels), 12, 40, worth=2),
-        Column("WHY", _until, 16, worth=7),
+        Column("WHY", _node_reason, 16, worth=7),
     ),
     "no nodes",
     "ffd nodes",
@@ -192,10 +199,10 @@ QUEUE = Listing(
         Column("ITEMS", lambda page, now: str(page.waiting_count), 6, worth=8, is_right=True),
         Column("NEEDS", lambda page, now: page.gang, 14, 30, worth=7),
         Column("PROJECT", lambda page, now: page.project or OTHERS, 12, 24, worth=4),
-        Column("STARTS", _starts, 10, worth=5, is_right=True, by=lambda page, now: page.expected_at_ms),
+        Column("STARTS", _expected_start, 10, worth=5, is_right=True, by=lambda page, now: page.expected_at_ms),
         Column("WHY", lambda page, now: page.reason, 12, worth=6),
     ),
-    "nothing waits",
+    "no pending tasks",
     "ffd queue",
 )
 WAITING = QUEUE._replace(columns=(QUEUE.columns[1]._replace(title="WAITING"), *QUEUE.columns[2:]))
@@ -211,7 +218,7 @@ GPUS = Listing(
         Column("ON SHARED NODES", lambda page, now: f"{page.fragmented_count:,}", 15, worth=2, is_right=True),
         Column("CORDONED", lambda page, now: f"{page.cordoned_count:,}", 8, worth=4, is_right=True),
         Column("QUARANTINED", lambda page, now: f"{page.quarantined_count:,}", 11, worth=3, is_right=True),
-        Column("LARGEST GANG THAT FITS NOW", _largest, 26, worth=6),
+        Column("LARGEST GANG THAT FITS NOW", _largest_gang, 26, worth=6),
     ),
     "no GPUs",
     "ffd gpus",

@@ -1,6 +1,7 @@
-"""How states look: a sign, the word, a colour. Colour only repeats what sign and word say.
+"""Symbols and colors for displaying states.
 
-Colours are the terminal's own sixteen, as on the command line, so they fit light and dark terminals alike.
+Color never carries information that the symbol and state name do not. Like the CLI, the dashboard uses the terminal's
+16-color palette, which works with both light and dark themes.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ FOUND = Style(reverse=True, bold=True)
 WARNING = Style(color="yellow", bold=True)
 KEY = Style(color="cyan", bold=True)
 
-ANSI = {"2": "dim", "31": "red", "32": "green", "33": "yellow", "36": "cyan"}  # codes of terminal.STATE_COLOURS
+ANSI = {"2": "dim", "31": "red", "32": "green", "33": "yellow", "36": "cyan"}  # ANSI code -> Rich style
 STYLES = {word: Style.parse(ANSI[code]) for word, code in terminal.STATE_COLOURS.items()}
 
 SIGNS = {
@@ -38,26 +39,26 @@ ASCII = dict(  # for terminals without Unicode
 
 
 def style(word: str) -> Style:
-    """Of a state."""
+    """Return the style for a state name."""
     return STYLES.get(word, PLAIN)
 
 
 def signed(word: str) -> str:
-    """`● running`."""
+    """Prefix a state name with its symbol, e.g. `● running`."""
     return f"{SIGNS[word]} {word}" if word in SIGNS else word
 
 
 def line(*parts: str | tuple[str, Style]) -> Text:
-    """One safe line of several parts, some of them styled."""
+    """Join strings and (string, style) pairs into one sanitized line."""
     text = Text()
     for part in parts:
-        said, look = part if isinstance(part, tuple) else (part, PLAIN)
-        text.append(terminal.cell(said), look)
+        content, part_style = part if isinstance(part, tuple) else (part, PLAIN)
+        text.append(terminal.cell(content), part_style)
     return text
 
 
 class AsciiOnly(LineFilter):
-    """For terminals without Unicode: what is not ASCII is shown by something that is, in as many columns."""
+    """A filter that replaces non-ASCII characters with ASCII of the same width, for terminals without Unicode."""
 
     def apply(self, segments: list[Segment], background: Color) -> list[Segment]:
         return [
@@ -67,5 +68,5 @@ class AsciiOnly(LineFilter):
 
 
 def ascii_of(text: str) -> str:
-    """`✓ München` -> `+ M?nchen`."""
-    return "".join(each if each.isascii() else ASCII.get(each, "?" * terminal.width(each)) for each in text)
+    """Replace non-ASCII characters with ASCII substitutes, e.g. `✓ München` becomes `+ M?nchen`."""
+    return "".join(char if char.isascii() else ASCII.get(char, "?" * terminal.width(char)) for char in text)

@@ -1,1 +1,1 @@
-"""The screens. `frame` is around each of them; a screen says what it shows, from where, and its keys."""
+"""Dashboard screens. Each screen extends `frame.Frame` with its own content, data source and key bindings."""

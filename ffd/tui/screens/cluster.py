@@ -1,4 +1,4 @@
-"""Nodes, GPUs, the queue, shares, and the daemon itself."""
+"""Screens for nodes, GPUs, the queue, fair shares, quotas and the daemon's status."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from ffd.view import formatting, refs, terminal
 if TYPE_CHECKING:
     from ffd.client.client import Client
 
-NODES_COUNT = 1_000  # on the map
+NODES_COUNT = 1_000  # maximum number of nodes on the GPU map
 HOLDS = (
     Column("STATE", lambda hold, now: hold.state, 12, 12, is_state=True),
     Column("SINCE", lambda hold, now: terminal.duration(now - hold.since_at_ms), 7, 7, is_right=True),
@@ -54,7 +54,7 @@ QUOTAS = (
 
 
 class Nodes(LiveList):
-    """All nodes, by name."""
+    """A screen that lists all nodes by name."""
 
     BINDINGS = keys_of(OF_NODES)
     actions = OF_NODES
@@ -70,7 +70,7 @@ class Nodes(LiveList):
 
 
 class Node(Report):
-    """One node, and who holds room there."""
+    """A screen that shows a node's details and the attempts allocated to it."""
 
     BINDINGS = keys_of(OF_NODES)
     actions = OF_NODES
@@ -90,7 +90,7 @@ class Node(Report):
 
     def text(self, found: NodeDetail, now_ms: int) -> Sequence[Text]:
         node = found.node
-        said = [
+        fields = [
             ("State", node.state),
             ("Why", node.why),
             (
@@ -104,16 +104,19 @@ class Node(Report):
             ("Labels", formatting.pairs(node.labels)),
             ("Taints", ",".join(node.taints)),
         ]
-        return [*facts([(label, value) for label, value in said if value]), *self._holds(found.holds, now_ms)]
+        return [
+            *facts([(label, value) for label, value in fields if value]),
+            *self._allocation_lines(found.holds, now_ms),
+        ]
 
-    def _holds(self, holds: Sequence[HoldPage], now_ms: int) -> Iterator[Text]:
+    def _allocation_lines(self, holds: Sequence[HoldPage], now_ms: int) -> Iterator[Text]:
         if holds:
-            yield from title("What runs there")
+            yield from title("Attempts on this node")
             yield from table(holds, HOLDS, now_ms)
 
 
 class NodeMap(Vertical):
-    """The GPUs of all nodes, as signs."""
+    """A live map of GPU usage across all nodes, with a header and legend."""
 
     DEFAULT_CSS = "NodeMap { height: 1fr; }"
 
@@ -131,24 +134,24 @@ class NodeMap(Vertical):
     async def _follow(self) -> None:
         frame = cast(Frame, self.screen)
         try:
-            async with aclosing(frame.live(NodePage, limit=NODES_COUNT)) as found:
-                async for page in found:
+            async with aclosing(frame.live(NodePage, limit=NODES_COUNT)) as updates:
+                async for page in updates:
                     self._map.show(page.rows)
-                    self._title.show(_states(page.rows))
+                    self._title.show(_map_header(page.rows))
         except FfdError as error:
             frame.complain(error)
 
 
-def _states(nodes: Sequence[NodePage]) -> list[Part]:
-    """`NODES  96 ready  2 cordoned  █ in use ...`."""
+def _map_header(nodes: Sequence[NodePage]) -> list[Part]:
+    """Build the GPU map's header from the node counts by state and the legend."""
     counts = Counter(node.state for node in nodes)
-    first = "FIRST " if len(nodes) == NODES_COUNT else ""
-    said = [Part(f"{count:,} {state}", state_styles.style(state)) for state, count in counts.most_common()]
-    return [Part(f"{first}NODES", state_styles.DIM, worth=9), *said, Part(LEGEND, state_styles.DIM, worth=1)]
+    prefix = "FIRST " if len(nodes) == NODES_COUNT else ""
+    parts = [Part(f"{count:,} {state}", state_styles.style(state)) for state, count in counts.most_common()]
+    return [Part(f"{prefix}NODES", state_styles.DIM, worth=9), *parts, Part(LEGEND, state_styles.DIM, worth=1)]
 
 
 class Gpus(LiveList):
-    """GPUs by model, and all nodes as a map."""
+    """A screen that shows GPU totals by model above a map of all nodes."""
 
     DEFAULT_CSS = """
     Gpus Rows, Gpus Rows Lines { height: auto; max-height: 8; }
@@ -162,7 +165,7 @@ class Gpus(LiveList):
 
 
 class Queue(LiveList):
-    """What waits for room, in the order of the scheduler: one line for each kind of request."""
+    """A screen that lists pending work in scheduling order, with one row per kind of resource request."""
 
     crumb = "queue"
     listing = lists.QUEUE
@@ -178,14 +181,14 @@ class Queue(LiveList):
 
 
 class Shares(LiveList):
-    """Who has how much of the cluster for their weight."""
+    """A screen that shows each tenant's share of the cluster relative to its weight."""
 
     crumb = "shares"
     listing = lists.SHARES
 
 
 class Quotas(Report):
-    """What each tenant holds of what it may."""
+    """A screen that shows each tenant's resource usage and quotas."""
 
     crumb = "quotas"
 
@@ -200,7 +203,7 @@ class Quotas(Report):
 
 
 class Daemon(Report):
-    """The daemon itself: what `ffd daemon status` says."""
+    """A screen that shows the same information as `ffd daemon status`."""
 
     crumb = "daemon"
 
@@ -212,7 +215,7 @@ class Daemon(Report):
 
     def text(self, found: Any, now_ms: int) -> Sequence[Text]:
         page: DaemonPage = found
-        said = [
+        fields = [
             ("Daemon", f"ffd {page.version}"),
             ("Role", f"{page.role}, epoch {page.epoch}"),
             ("Leader", page.leader_address),
@@ -220,9 +223,9 @@ class Daemon(Report):
             ("Store", f"{page.store}, commit {page.commit_number:,}"),
             ("Process", str(page.pid or "")),
             ("Up", terminal.duration(now_ms - page.started_at_ms) if page.started_at_ms else ""),
-            ("Workflows", f"{page.workflow_count:,} live"),
+            ("Workflows", f"{page.workflow_count:,} active"),
             ("Items", f"{page.ready_count:,} queued, {page.running_count:,} running"),
             ("Degraded", page.degraded),
-            ("Answers in", f"{self.feed.answer_ms} ms"),
+            ("Latency", f"{self.feed.answer_ms} ms"),
         ]
-        return list(facts([(label, value) for label, value in said if value]))
+        return list(facts([(label, value) for label, value in fields if value]))

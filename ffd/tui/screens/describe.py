@@ -1,4 +1,4 @@
-"""Everything about one workflow, task or item: what `ffd describe` says of it."""
+"""The dashboard's equivalent of `ffd describe`."""
 
 from __future__ import annotations
 
@@ -11,8 +11,7 @@ from ffd.core.model import TERMINAL
 from ffd.errors import Refusal
 from ffd.tui.screens.report import Report, facts, table, title
 from ffd.tui.widgets.table import Column
-from ffd.view import details as said
-from ffd.view import formatting, refs, terminal
+from ffd.view import details, formatting, refs, terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -23,18 +22,18 @@ ATTEMPTS = (
     Column("STATE", lambda page, now: page.state, 12, 12, is_state=True),
     Column("STARTED", lambda page, now: terminal.clock(page.started_at_ms) if page.started_at_ms else "", 8, 8),
     Column("TOOK", lambda page, now: formatting.took(page.started_at_ms, page.ended_at_ms, now), 7, 7, is_right=True),
-    Column("NODES AND CAUSE", lambda page, now: _where_and_how(page), 20),
+    Column("NODES AND CAUSE", lambda page, now: _nodes_and_cause(page), 20),
 )
 
 
-def _where_and_how(page: Any) -> str:
+def _nodes_and_cause(page: Any) -> str:
     return "; ".join(
         filter(None, (formatting.some(page.nodes, 4), formatting.ended_how(page.cause) if page.cause else ""))
     )
 
 
 class Describe(Report):
-    """Of a workflow, a task, or an item."""
+    """A screen that shows the details of a workflow, task or item."""
 
     def __init__(self, subject: refs.Target, called: str) -> None:
         super().__init__()
@@ -45,19 +44,23 @@ class Describe(Report):
         return self.subject
 
     async def find(self, client: Client) -> tuple[WorkflowPage | TaskPage | ItemPage, list[ItemPage]]:
-        """The page, and of a task or item its items with their history."""
+        """Fetch the workflow, task or item to describe.
+
+        Also returns a list containing the item with its attempt history. The list is empty for a workflow or a whole
+        fan-out.
+        """
         ref, name, item, *_ = self.subject
         if not name:
             return await client.get(ref), []
         if item >= 0:
             items = await client.items(ref, name, after=item - 1, limit=1, history=True)
             if not items:
-                raise Refusal(f"{name} has no item {item}", code="not_found")
+                raise Refusal(f"task {name} has no item {item}", code="not_found")
             return items[0], items
         async for task in client.all_tasks(ref):
             if task.name == name:
                 return task, [] if task.fanout else await client.items(ref, name, limit=1, history=True)
-        raise Refusal(f"there is no task {name}", code="not_found")
+        raise Refusal(f"the workflow has no task named {name}", code="not_found")
 
     def is_final(self, found: Any) -> bool:
         return found[0].state in TERMINAL
@@ -69,11 +72,11 @@ class Describe(Report):
     def _lines(self, page: Any, items: list[ItemPage], now_ms: int) -> Iterator[Text]:
         _, name, item, *_ = self.subject
         if not name:
-            yield from facts(said.of_workflow(page, now_ms))
+            yield from facts(details.of_workflow(page, now_ms))
         elif item >= 0:
-            yield from facts(said.of_item(page, now_ms))
+            yield from facts(details.of_item(page, now_ms))
         else:
-            yield from facts(said.of_task(page, items, now_ms))
+            yield from facts(details.of_task(page, items, now_ms))
         if page.cause is not None:
             yield Text("")
             yield from map(

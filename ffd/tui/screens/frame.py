@@ -1,9 +1,10 @@
-"""What all screens have: the connection above, the way here, the keys below, and a line to type in.
+"""The layout shared by all screens: a status bar, breadcrumbs, a key bar and a text prompt.
 
-ffd prod-a │ 312 workflows │ 47 ready │ 1,204 running │ ● live, 3 ms
-workflows › llm.42                                   running  1-50 of 64
-(the screen)
-enter open  w why  l logs  d describe  x cancel  : go to  ? keys  esc back
+Example:
+    ffd prod-a │ 312 workflows │ 1,204 running │ 47 queued │ ● live
+    workflows › llm.42  ● running  1 of 64
+    (screen content)
+    enter open  w why  l logs  d describe  x cancel  : go to  ? keys  esc back
 """
 
 from __future__ import annotations
@@ -35,13 +36,16 @@ if TYPE_CHECKING:
     from ffd.tui.app import Dashboard
     from ffd.tui.feed import Feed
 
-SLOW_MS = 1_000  # an answer that takes longer is worth a word
-SAID_S = 6.0  # how long a result is shown
-LEAD_ON = ("open", "why", "logs", "go to", "keys", "back")  # keys that are left out last
+SLOW_MS = 1_000  # latency above which the connection is shown as slow
+SAID_S = 6.0  # how long a message stays in the key bar
+LEAD_ON = ("open", "why", "logs", "go to", "keys", "back")  # hidden last when the key bar is too narrow
 
 
 class Frame(Screen[None], inherit_bindings=False):
-    """A screen of the dashboard. Subclasses give the body, and what `target` the cursor is on."""
+    """The base class for dashboard screens.
+
+    Subclasses implement `body` to provide the content, and `target` to identify the selected object.
+    """
 
     DEFAULT_CSS = """
     Frame Input { height: 1; border: none; padding: 0; }
@@ -49,7 +53,7 @@ class Frame(Screen[None], inherit_bindings=False):
     BINDINGS = [
         Binding("escape", "back", "back"),
         Binding("q", "back", "back", show=False),
-        Binding("tab", "app.focus_next", "next part of the screen", show=False),
+        Binding("tab", "app.focus_next", "next panel", show=False),
     ]
 
     crumb = ""
@@ -57,33 +61,33 @@ class Frame(Screen[None], inherit_bindings=False):
 
     def __init__(self) -> None:
         super().__init__()
-        self._typed: Callable[[str], None] | None = None
-        self._typed_from: Widget | None = None  # had the keys before
-        self._said = ""
+        self._prompt_callback: Callable[[str], None] | None = None
+        self._focus_before_prompt: Widget | None = None  # regains focus when the prompt closes
+        self._flash_message = ""
         self._is_on_top = asyncio.Event()
         self._is_on_top.set()
-        self._connection, self._way, self._keys = Bar(" │ "), Bar("  "), Bar("  ")
+        self._connection, self._breadcrumbs, self._keys = Bar(" │ "), Bar("  "), Bar("  ")
         self._prompt = Input(compact=True)
         self._prompt.display = False
 
     def body(self) -> Iterator[Widget]:
-        """What is between the bars. The first `Lines` has the keys."""
-        raise AssertionError("each screen has one")
+        """Yield the screen's content widgets. The first `Lines` widget receives focus."""
+        raise AssertionError("subclasses of Frame must implement body()")
 
     def target(self) -> Target | None:
-        """What `why`, `logs` and `describe` are about now."""
+        """Return the selected workflow, task or item, for use by the `why`, `logs` and `describe` keys."""
         return None
 
     def called(self) -> str:
-        """The name of that, for those who know where they are."""
+        """Return a short name for the selected object, for use in breadcrumbs."""
         return ""
 
     def facts(self) -> list[Part]:
-        """What stands behind the way here: counts, filters."""
+        """Return the details to show after the breadcrumbs, such as counts and active filters."""
         return []
 
     def twin(self) -> str:
-        """The command that prints the same as text."""
+        """Return the CLI command that prints the same information as this screen, or "" if there is none."""
         return ""
 
     @property
@@ -96,13 +100,13 @@ class Frame(Screen[None], inherit_bindings=False):
 
     def compose(self) -> ComposeResult:
         yield self._connection
-        yield self._way
+        yield self._breadcrumbs
         yield from self.body()
         yield self._keys
         yield self._prompt
 
     async def live(self, kind: type[Any], *where: str, **query: Any) -> AsyncGenerator[LivePage[Any], None]:
-        """As `Feed.live`. While another screen covers this one, nobody is asked for what nobody sees."""
+        """Stream updates from `Feed.live`, unsubscribing while another screen covers this one."""
         while True:
             await self._is_on_top.wait()
             async with aclosing(self.feed.live(kind, *where, **query)) as pages:
@@ -117,20 +121,20 @@ class Frame(Screen[None], inherit_bindings=False):
     def on_screen_resume(self) -> None:
         self._is_on_top.set()
         if not isinstance(self.focused, Lines):
-            for first in self.query(Lines)[:1]:  # none while the program ends
+            for first in self.query(Lines)[:1]:  # empty during shutdown
                 first.focus()
         self.tick()
 
     # -------------------------------------------------------------------------------------------------------- frame
 
     def tick(self) -> None:
-        """Time has passed."""
+        """Refresh content that depends on the current time."""
         for lines in self.query(Lines):
             lines.update_lines(is_later=True)
         self.update_frame()
 
     def update_frame(self) -> None:
-        """The connection, the cursor or the facts are other than they were."""
+        """Refresh the status bar, breadcrumbs and key bar, and dim the content if the daemon is unreachable."""
         for lines in self.query(Lines):
             lines.dim(not self.feed.is_live)
         name, is_demo = self.dashboard.daemon_name, self.dashboard.is_demo
@@ -138,80 +142,87 @@ class Frame(Screen[None], inherit_bindings=False):
             [
                 *connection(self.feed, "simulated cluster" if is_demo else name, self.dashboard.now_ms()),
                 Part("read-only" if self.dashboard.is_readonly else "", worth=6),
-                Part(name if is_demo else "", state_styles.DIM, worth=2),  # for the other commands, in another terminal
+                Part(name if is_demo else "", state_styles.DIM, worth=2),  # lets the user connect the CLI to the demo
             ]
         )
-        stack = [screen.crumb for screen in self.app.screen_stack if isinstance(screen, Frame)]
+        crumbs = [screen.crumb for screen in self.app.screen_stack if isinstance(screen, Frame)]
         error = self.feed.error
-        lost = (
+        error_parts = (
             [Part(error.message, state_styles.WARNING, worth=1), Part(error.hint, state_styles.WARNING, worth=8)]
             if error
             else []
         )
-        twin = Part(f"$ {self.twin()}" if self.twin() else "", state_styles.DIM, worth=0)
-        self._way.show([Part(" › ".join(stack), state_styles.BOLD, worth=9), *self.facts(), *lost, twin])
-        self._keys.show([Part(self._said, state_styles.WARNING)] if self._said else self.keys())
+        command = Part(f"$ {self.twin()}" if self.twin() else "", state_styles.DIM, worth=0)
+        self._breadcrumbs.show(
+            [Part(" › ".join(crumbs), state_styles.BOLD, worth=9), *self.facts(), *error_parts, command]
+        )
+        self._keys.show([Part(self._flash_message, state_styles.WARNING)] if self._flash_message else self.keys())
 
     def keys(self) -> list[Part]:
-        """The keys that work here. On a narrow terminal those stay that lead on; `?` lists them all."""
+        """Return the key bar entries for the active bindings.
+
+        Navigation keys have the highest priority on a narrow terminal. The help screen (`?`) lists all keys.
+        """
         shown = {}
         for active in self.active_bindings.values():
             binding = active.binding
             if binding.show and binding.description not in shown:
                 shown[binding.description] = Part(binding.description, key=self.app.get_key_display(binding))
         order = sorted(shown.values(), key=lambda part: (part.text == "back", part.text != "open"))
-        return [part._replace(worth=(part.text in LEAD_ON) * len(order) - place) for place, part in enumerate(order)]
+        return [part._replace(worth=(part.text in LEAD_ON) * len(order) - index) for index, part in enumerate(order)]
 
     def on_lines_moved(self) -> None:
         self.update_frame()
 
     def say(self, text: str) -> None:
-        """A result, in place of the keys for a while."""
-        self._said = text
+        """Show a message in place of the key bar for a few seconds."""
+        self._flash_message = text
         self.update_frame()
-        self.set_timer(SAID_S, self._unsay)
+        self.set_timer(SAID_S, self._clear_flash_message)
 
-    def _unsay(self) -> None:
-        self._said = ""
+    def _clear_flash_message(self) -> None:
+        self._flash_message = ""
         self.update_frame()
 
     def complain(self, error: FfdError) -> None:
         self.say(f"{error.message} ({error.hint})" if error.hint else error.message)
 
-    # ------------------------------------------------------------------------------------------------------- acting
+    # ------------------------------------------------------------------------------------------------------ actions
 
     def acted_on(self) -> Any | None:
-        """What the `actions` of this screen are done to now."""
+        """Return the object that this screen's actions currently apply to, if any."""
         return None
 
     def subject_of(self, one: Action) -> Any | None:
-        """The same of one of them, where they are not all for the same."""
+        """Return the object that the given action applies to. Override this if actions have different targets."""
         return self.acted_on()
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
         if action != "do":
             return True
-        one = self._action(str(parameters[0]))
-        subject = self.subject_of(one)
-        return subject is not None and self.dashboard.may(one.verb) and one.is_possible(subject)
+        definition = self._action(str(parameters[0]))
+        subject = self.subject_of(definition)
+        return subject is not None and self.dashboard.may(definition.verb) and definition.is_possible(subject)
 
     def _action(self, name: str) -> Action:
-        return next(one for one in self.actions if one.name == name)
+        return next(action for action in self.actions if action.name == name)
 
     def action_do(self, name: str) -> None:
-        """One of `actions`, with what is under the cursor now, wherever that moves meanwhile."""
-        one = self._action(name)
-        subject = self.subject_of(one)
-        if one.is_typed:
-            self.type(one.question(subject), "", lambda text: self._do(one, subject, text) if text else None)
+        """Start the named action on the selected row. Later cursor movement does not change the action's target."""
+        action = self._action(name)
+        subject = self.subject_of(action)
+        if action.is_typed:
+            self.type(
+                action.question(subject), "", lambda text: self._start_action(action, subject, text) if text else None
+            )
         else:
-            self._do(one, subject)
+            self._start_action(action, subject)
 
-    def _do(self, one: Action, subject: Any, typed: str = "") -> None:
-        preview = one.preview
+    def _start_action(self, action: Action, subject: Any, typed: str = "") -> None:
+        preview = action.preview
         self.act(
-            "" if one.is_typed else one.question(subject),
-            lambda client: one.act(client, subject, typed),
+            "" if action.is_typed else action.question(subject),
+            lambda client: action.act(client, subject, typed),
             None if preview is None else lambda client: preview(client, subject),
         )
 
@@ -221,7 +232,7 @@ class Frame(Screen[None], inherit_bindings=False):
         call: Callable[[Client], Awaitable[str]],
         preview: Callable[[Client], Awaitable[Sequence[Text]]] | None = None,
     ) -> None:
-        """Ask the question, do it, and say what came of it."""
+        """Ask for confirmation, run `call` and show its result. An empty `question` skips the confirmation."""
         self.run_worker(self._act(question, call, preview))
 
     async def _act(
@@ -231,35 +242,35 @@ class Frame(Screen[None], inherit_bindings=False):
         preview: Callable[[Client], Awaitable[Sequence[Text]]] | None,
     ) -> None:
         try:
-            more = await self.feed.ask(preview) if preview is not None else ()
-            if not question or await self.app.push_screen_wait(Question(question, more)):
+            preview_lines = await self.feed.ask(preview) if preview is not None else ()
+            if not question or await self.app.push_screen_wait(Question(question, preview_lines)):
                 self.say(await self.feed.ask(call))
         except FfdError as error:
             self.complain(error)
 
-    # ------------------------------------------------------------------------------------------------------- typing
+    # ------------------------------------------------------------------------------------------------------- prompt
 
     def type(self, label: str, value: str, typed: Callable[[str], None]) -> None:
-        """Let a line be typed, and give it to `typed`. Escape leaves everything as it is."""
-        self._typed, self._typed_from = typed, self.focused
+        """Prompt for a line of text and pass it to the callback `typed`. Escape cancels the prompt."""
+        self._prompt_callback, self._focus_before_prompt = typed, self.focused
         self._keys.display, self._prompt.display = False, True
         self._prompt.placeholder, self._prompt.value = label, value
-        self.set_focus(self._prompt)  # at once: what is typed next is for it
+        self.set_focus(self._prompt)  # focus immediately so that the prompt receives the next key
 
     def on_input_submitted(self, event: Input.Submitted) -> None:
-        typed = self._typed
+        callback = self._prompt_callback
         self._close_prompt()
-        if typed is not None:
-            typed(event.value.strip())
+        if callback is not None:
+            callback(event.value.strip())
 
     def _close_prompt(self) -> None:
-        self._typed = None
+        self._prompt_callback = None
         self._keys.display, self._prompt.display = True, False
-        self.set_focus(self._typed_from)
+        self.set_focus(self._focus_before_prompt)
 
     def action_back(self) -> None:
-        """Leave the line that is typed, else this screen, else the dashboard."""
-        if self._typed is not None:
+        """Close the prompt if it is open, or else the screen. On the last screen, ask whether to quit."""
+        if self._prompt_callback is not None:
             self._close_prompt()
         elif sum(isinstance(screen, Frame) for screen in self.app.screen_stack) > 1:
             self.app.pop_screen()
@@ -268,12 +279,12 @@ class Frame(Screen[None], inherit_bindings=False):
 
 
 def keys_of(actions: Sequence[Action]) -> list[BindingType]:
-    """The keys of a screen's `actions`."""
-    return [Binding(one.key, f"do('{one.name}')", one.name) for one in actions]
+    """Create the key bindings for a screen's actions."""
+    return [Binding(action.key, f"do('{action.name}')", action.name) for action in actions]
 
 
 def connection(feed: Feed, name: str, now_ms: int) -> list[Part]:
-    """The first line: which daemon, how much it does, and whether what is shown is live."""
+    """Build the status bar, which shows the daemon's name, its workload and the connection state."""
     parts = [Part(f"ffd {name}".rstrip(), state_styles.BOLD, worth=8)]
     if feed.status is not None:
         status = feed.status
@@ -292,7 +303,7 @@ def connection(feed: Feed, name: str, now_ms: int) -> list[Part]:
         return [*parts, lost]
     if feed.status is None:
         return [*parts, Part("○ connecting", worth=9)]
-    waits_ms = max(feed.answer_ms, now_ms - feed.asked_at_ms if feed.asked_at_ms else 0)
-    if waits_ms > SLOW_MS:
-        return [*parts, Part(f"◐ slow: {terminal.duration(waits_ms)}", state_styles.WARNING, worth=9)]
+    latency_ms = max(feed.answer_ms, now_ms - feed.asked_at_ms if feed.asked_at_ms else 0)
+    if latency_ms > SLOW_MS:
+        return [*parts, Part(f"◐ slow: {terminal.duration(latency_ms)}", state_styles.WARNING, worth=9)]
     return [*parts, Part("● live", state_styles.style("succeeded"), worth=9)]

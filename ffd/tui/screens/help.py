@@ -1,4 +1,4 @@
-"""The keys that work on the screen below, read from its bindings; and the command that prints the same."""
+"""The help screen, which lists the previous screen's key bindings and its equivalent CLI command."""
 
 from __future__ import annotations
 
@@ -16,16 +16,21 @@ class Help(Frame):
 
     def __init__(self, below: Frame) -> None:
         super().__init__()
-        self._twin = below.twin()
-        found: dict[str, list[str]] = {}
+        self._cli_command = below.twin()
+        keys_by_action: dict[str, list[str]] = {}
         for active in sorted(below.active_bindings.values(), key=lambda active: not active.binding.show):
             binding = active.binding
-            keys = found.setdefault(binding.tooltip or binding.description, [])
+            keys = keys_by_action.setdefault(binding.tooltip or binding.description, [])
             keys.append(binding.key if binding.tooltip else below.app.get_key_display(binding))
-        self._found = {name: ", ".join(dict.fromkeys(keys)) for name, keys in found.items() if name}
+        self._keys_by_action = {name: ", ".join(dict.fromkeys(keys)) for name, keys in keys_by_action.items() if name}
 
     def body(self) -> Iterator[Widget]:
-        lines = [state_styles.line((f"{keys:<20}", state_styles.KEY), name) for name, keys in self._found.items()]
-        if self._twin:
-            lines += [state_styles.line(""), state_styles.line("The same as text: ", (self._twin, state_styles.BOLD))]
+        lines = [
+            state_styles.line((f"{keys:<20}", state_styles.KEY), name) for name, keys in self._keys_by_action.items()
+        ]
+        if self._cli_command:
+            lines += [
+                state_styles.line(""),
+                state_styles.line("Equivalent command: ", (self._cli_command, state_styles.BOLD)),
+            ]
         yield Prose(lines)

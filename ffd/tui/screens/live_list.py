@@ -1,6 +1,7 @@
-"""A list that keeps itself up to date: one page of it, and the next one when the cursor goes there.
+"""Paginated tables that update in real time.
 
-`Rows` is the list with its titles, to stand on any screen; `LiveList` is a screen that has one.
+`Rows` is a table widget that any screen can embed. It loads the next page when the cursor moves past the last row.
+`LiveList` is a screen built around one such table.
 """
 
 from __future__ import annotations
@@ -26,11 +27,14 @@ if TYPE_CHECKING:
     from ffd.tui.app import Dashboard
     from ffd.tui.feed import Feed
 
-PAGE_COUNT = 500  # rows that the daemon keeps up to date for us at once
+PAGE_COUNT = 500  # number of rows in one live subscription
 
 
 class Rows(Vertical):
-    """`where` and `query` go to the daemon, as in `Client.live`. `drawn`: how the rows look."""
+    """A table with column headers that subscribes to live updates from the daemon.
+
+    `where` and `query` are passed to `Client.live`. `drawn` is the table class that renders the rows.
+    """
 
     DEFAULT_CSS = "Rows { height: 1fr; }"
 
@@ -45,11 +49,11 @@ class Rows(Vertical):
     ) -> None:
         super().__init__(id=id)
         self.listing = listing
-        self.is_known = False  # the daemon has answered
+        self.is_known = False  # true once the daemon has responded
         self._where = where
         self._query = query
         self._limit = limit
-        self._starts: list[str] = []  # keys behind which the pages after the first one begin, up to this one
+        self._page_cursors: list[str] = []  # stack of pagination cursors: the last key of each previous page
 
         self.titles = Bar("")
         self.table = drawn(listing.columns, lambda row: getattr(row, listing.key), self._now_ms)
@@ -66,35 +70,35 @@ class Rows(Vertical):
         yield self.table
 
     def on_mount(self) -> None:
-        self._follow_again()
+        self._resubscribe()
 
     def on_resize(self) -> None:
         self.show_titles()
 
     def show_titles(self) -> None:
-        """They move with the columns."""
+        """Update the headers to match the current column layout."""
         self.titles.show([Part(self.table.titles().rstrip(), state_styles.DIM)])
 
     def ask(self, **query: Any) -> None:
-        """Other rows: those that the daemon finds with this."""
+        """Replace the query and, if it changed, reload from the first page."""
         if query == self._query:
             return
         self._query = query
-        self._starts.clear()
+        self._page_cursors.clear()
         self.table.cursor = 0
-        self._follow_again()
+        self._resubscribe()
 
-    def _follow_again(self) -> None:
+    def _resubscribe(self) -> None:
         self.table.forget()
         self.run_worker(self._follow(), exclusive=True, group="rows")
 
     async def _follow(self) -> None:
         frame = cast(Frame, self.screen)
-        after = {"after": self._starts[-1]} if self._starts else {}
+        after = {"after": self._page_cursors[-1]} if self._page_cursors else {}
         pages = frame.live(self.listing.kind, *self._where, **self._query, **after, limit=self._limit)
         try:
-            async with aclosing(pages) as found:
-                async for page in found:
+            async with aclosing(pages) as updates:
+                async for page in updates:
                     before = self.table.row, self.place()
                     self.is_known = True
                     self.table.empty = self.listing.empty
@@ -106,34 +110,34 @@ class Rows(Vertical):
             frame.complain(error)
 
     def on_lines_beyond(self, event: Lines.Beyond) -> None:
-        """The next page, or the one before."""
+        """Load the next or previous page when the cursor moves past either end of the table."""
         rows = self.table.rows
         if event.side > 0 and len(rows) == self._limit:
-            self._starts.append(str(getattr(rows[-1], self.listing.key)))
+            self._page_cursors.append(str(getattr(rows[-1], self.listing.key)))
             self.table.cursor = 0
-        elif event.side < 0 and self._starts:
-            self._starts.pop()
+        elif event.side < 0 and self._page_cursors:
+            self._page_cursors.pop()
             self.table.cursor = self._limit - 1
         else:
             return
         event.stop()
-        self._follow_again()
+        self._resubscribe()
 
     def on_table_sorted(self) -> None:
         self.show_titles()
         cast(Frame, self.screen).update_frame()
 
     def place(self) -> str:
-        """`12 of 312`; "" when there are none."""
-        place, count = self.table.place()
+        """Format the cursor position, e.g. `12 of 312`, or return "" if the table is empty."""
+        position, count = self.table.place()
         if not count:
             return ""
-        before = self._limit * len(self._starts)
-        return f"{before + place} of {before + count}" + ("+" if len(self.table.rows) == self._limit else "")
+        offset = self._limit * len(self._page_cursors)
+        return f"{offset + position} of {offset + count}" + ("+" if len(self.table.rows) == self._limit else "")
 
 
 class LiveList(Frame):
-    """A screen with the `listing`, and what else the subclass puts `below`."""
+    """A screen with a filterable live table, which subclasses define through `listing`."""
 
     BINDINGS = [
         Binding("enter", "open", "open"),
@@ -144,11 +148,11 @@ class LiveList(Frame):
 
     def __init__(self) -> None:
         super().__init__()
-        self.filtered = ""  # by these words
+        self.filtered = ""  # the current filter text
         self.rows = self.listed()
 
     def listed(self) -> Rows:
-        """What is listed."""
+        """Create the screen's table widget."""
         return Rows(self.listing)
 
     def body(self) -> Iterator[Widget]:
@@ -156,12 +160,12 @@ class LiveList(Frame):
         yield from self.below()
 
     def below(self) -> Iterator[Widget]:
-        """More of this screen."""
+        """Yield additional widgets to show below the table."""
         yield from ()
 
     @property
     def row(self) -> Any | None:
-        """What the cursor is on."""
+        """The selected row, if any."""
         return self.rows.table.row if self.rows.is_known else None
 
     def twin(self) -> str:
@@ -178,7 +182,7 @@ class LiveList(Frame):
         self.action_open()
 
     def action_open(self) -> None:
-        """Show what is under the cursor."""
+        """Open the selected row. The key is disabled unless a subclass overrides this method."""
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
         if action == "open":
@@ -186,17 +190,17 @@ class LiveList(Frame):
         return super().check_action(action, parameters)
 
     def action_filter(self) -> None:
-        self.type("words that a line must have", self.filtered, self.filter)
+        self.type("filter rows by keywords", self.filtered, self.filter)
 
     def filter(self, words: str) -> None:
-        """Show only rows with these words."""
+        """Show only the rows that contain all of the given words."""
         self.filtered = words
         self.rows.table.filter(words)
         self.update_frame()
 
     def action_back(self) -> None:
-        """First the filter goes, then the screen."""
-        if self._typed is None and self.filtered:
+        """Clear the filter if one is active. Otherwise, close the prompt or the screen."""
+        if self._prompt_callback is None and self.filtered:
             self.filter("")
         else:
             super().action_back()

@@ -1,4 +1,4 @@
-"""What the replicas of a workflow, a task or an item write, merged as it comes. `f` shows the one that failed first."""
+"""The log viewer, which merges the live output of all replicas of a workflow, task or item."""
 
 from __future__ import annotations
 
@@ -18,12 +18,15 @@ if TYPE_CHECKING:
     from ffd.client.client import Client, LogLines
     from ffd.core.pages import TaskPage
 
-END_BYTES = 64 << 10  # of each log are shown at first
-TASKS_COUNT = 1_000  # that are looked at for names of replicas
+END_BYTES = 64 << 10  # size of the tail initially shown from each log
+TASKS_COUNT = 1_000  # maximum number of tasks fetched to build line prefixes
 
 
 class Logs(Reading):
-    """`subject`: whose. `is_end`: only the end of each log, and what comes."""
+    """A screen that follows the logs of a workflow, task or item, starting near the end of each log.
+
+    Pressing `f` narrows the view to the replica that failed first.
+    """
 
     BINDINGS = [
         Binding("f", "first_failure", "first failed rank"),
@@ -36,7 +39,7 @@ class Logs(Reading):
         self.crumb = f"{called} logs".strip()
         self.asked = subject
         self.subject = subject
-        self._is_end = True
+        self._tail_only = True
         self._tasks: dict[str, TaskPage] = {}
         self._state = ""
 
@@ -47,7 +50,7 @@ class Logs(Reading):
         self.follow()
 
     def follow(self) -> None:
-        """Read the logs of `subject`, instead of others."""
+        """Clear the view and start streaming the logs of `self.subject`."""
         self.log_lines.clear()
         self._state = "following"
         self.log_lines.say_when_empty("waiting for output")
@@ -55,7 +58,7 @@ class Logs(Reading):
 
     async def _follow(self) -> None:
         ref, task, item, attempt, rank = self.subject
-        writers = Writers()
+        assembler = Writers()
         try:
             await self.feed.until_live()
             if not self._tasks:
@@ -66,39 +69,43 @@ class Logs(Reading):
                 item=item,
                 attempt=attempt,
                 ranks=(rank,) if rank >= 0 else (),
-                offset=-END_BYTES if self._is_end else 0,
+                offset=-END_BYTES if self._tail_only else 0,
             )
-            async with aclosing(batches) as found:
-                async for batch in found:
+            async with aclosing(batches) as stream:
+                async for batch in stream:
                     self.add(
-                        [one for lines in batch.lines for one in writers.take(self._head(lines), lines, self._is_end)]
+                        [
+                            entry
+                            for lines in batch.lines
+                            for entry in assembler.take(self._line_prefix(lines), lines, self._tail_only)
+                        ]
                     )
-            self.log_lines.say_when_empty("it wrote nothing")
+            self.log_lines.say_when_empty("no log output")
             self._state = "ended"
-            self.add(writers.end())
+            self.add(assembler.end())
         except FfdError as error:
             self._state = ""
             self.log_lines.say_when_empty(error.message)
             self.complain(error)
 
     async def _find_tasks(self, client: Client) -> dict[str, TaskPage]:
-        found = {}
+        tasks = {}
         async for page in client.all_tasks(self.subject.workflow):
-            found[page.name] = page
-            if len(found) == TASKS_COUNT:
+            tasks[page.name] = page
+            if len(tasks) == TASKS_COUNT:
                 break
-        return found
+        return tasks
 
-    def _head(self, lines: LogLines) -> str:
-        """`train[3]#2:5`, without what says nothing."""
+    def _line_prefix(self, lines: LogLines) -> str:
+        """Build a line prefix such as `train[3]#2:5`, omitting the item, attempt and rank where they are redundant."""
         page = self._tasks.get(lines.task)
         item = f"[{lines.item}]" if page is None or page.fanout else ""
         attempt = f"#{lines.attempt}" if lines.attempt > 1 else ""
         return f"{lines.task}{item}{attempt}" + (f":{lines.rank}" if page is None or page.replicas > 1 else "")
 
     def facts(self) -> list[Part]:
-        whose = refs.shown("", *self.subject[1:]).removeprefix("/")
-        return [Part(whose, worth=7), Part(self._state, state_styles.DIM, worth=5), *super().facts()]
+        source = refs.shown("", *self.subject[1:]).removeprefix("/")
+        return [Part(source, worth=7), Part(self._state, state_styles.DIM, worth=5), *super().facts()]
 
     # --------------------------------------------------------------------------------------------------------- keys
 
@@ -106,11 +113,11 @@ class Logs(Reading):
         if action == "all_ranks":
             return self.subject != self.asked
         if action == "beginning":
-            return self._is_end
+            return self._tail_only
         return super().check_action(action, parameters)
 
     def action_beginning(self) -> None:
-        self._is_end = False
+        self._tail_only = False
         self.follow()
 
     def action_all_ranks(self) -> None:
@@ -127,7 +134,7 @@ class Logs(Reading):
         except FfdError as error:
             return self.complain(error)
         if cause is None or cause.rank < 0:
-            return self.say("no replica of it has failed")
+            return self.say("no replica has failed")
         self.subject = refs.Target(
             ref, cause.task or task, cause.item if cause.item >= 0 else item, cause.attempt, cause.rank
         )

@@ -1,6 +1,6 @@
-"""What an operator looks at all day: what runs, what waits and why, what failed, where the GPUs are, who has how many.
+"""The overview screen: active workflows, pending work, failures, GPU usage and tenant shares.
 
-Each part is a list of its own, with the keys of what it lists. Tab goes from one to the next, and so does the cursor.
+Each panel is a separate table with its own actions. Tab and the arrow keys move between panels.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ from ffd.tui.widgets.table import Table
 from ffd.view import refs
 
 LIVE = ("accepted", "running", "suspended")
-SHOWN_COUNT = 50  # of each list; all are on screens of their own
-NOTHING_RUNS = "nothing runs: `ffd submit FILE` starts a workflow"
+SHOWN_COUNT = 50  # maximum rows per panel; the dedicated screens show the full lists
+NOTHING_RUNS = "no active workflows: start one with `ffd submit FILE`"
 
 
 class Pulse(Frame):
-    """The first screen. On a narrow terminal the map and the shares are left to their own screens."""
+    """The dashboard's start screen. The GPU map and tenant shares are hidden on narrow terminals."""
 
     DEFAULT_CSS = """
     Pulse #gpus, Pulse #gpus Lines { height: auto; max-height: 6; }
@@ -53,7 +53,7 @@ class Pulse(Frame):
             with Vertical():
                 yield WorkflowRows("ACTIVE", NOTHING_RUNS, states=LIVE, limit=SHOWN_COUNT)
                 yield Rows(lists.WAITING, limit=SHOWN_COUNT)
-                yield WorkflowRows("FAILED", "nothing has failed", states=("failed",), limit=SHOWN_COUNT)
+                yield WorkflowRows("FAILED", "no failed workflows", states=("failed",), limit=SHOWN_COUNT)
             with Vertical(id="right"):
                 yield NodeMap()
                 yield Rows(lists.SHARES, id="shares")
@@ -65,16 +65,18 @@ class Pulse(Frame):
         self.update_frame()
 
     def on_lines_beyond(self, event: Lines.Beyond) -> None:
-        """On to the part below, or back to the one above."""
-        parts = [part for part in self.focus_chain if isinstance(part, Table) and (part.count() or part.has_focus)]
-        place = next(place for place, part in enumerate(parts) if part.has_focus) + event.side
-        if 0 <= place < len(parts):
-            self.set_focus(parts[place])
-            parts[place].go(0 if event.side > 0 else parts[place].count() - 1)
+        """Move focus to the next or previous panel when the cursor moves past either end of a table."""
+        panels = [
+            panel for panel in self.focus_chain if isinstance(panel, Table) and (panel.count() or panel.has_focus)
+        ]
+        index = next(index for index, panel in enumerate(panels) if panel.has_focus) + event.side
+        if 0 <= index < len(panels):
+            self.set_focus(panels[index])
+            panels[index].go(0 if event.side > 0 else panels[index].count() - 1)
 
     @property
     def rows(self) -> Rows | None:
-        """The list that has the cursor."""
+        """The focused table, if any."""
         return next((rows for rows in self.query(Rows) if rows.table.has_focus), None)
 
     @property
@@ -102,7 +104,7 @@ class Pulse(Frame):
         self.action_open()
 
     def action_open(self) -> None:
-        """More of what the cursor is on."""
+        """Open the detail screen for the selected row."""
         if isinstance(self.row, WorkflowPage):
             self.app.push_screen(Tasks(self.row))
         elif isinstance(self.row, QueuePage):

@@ -1,4 +1,4 @@
-"""Lines that grow, searched and followed: what logs and events have in common."""
+"""A searchable pager for streaming text, shared by the log and event screens."""
 
 from __future__ import annotations
 
@@ -14,34 +14,37 @@ from ffd.tui.widgets.log import Entry, Log
 
 
 class Reading(Frame):
-    """Subclasses `add` lines. Who sees the last one goes on seeing it."""
+    """The base class for screens that stream lines of text through `add`.
+
+    The view scrolls automatically while the last line is visible.
+    """
 
     BINDINGS = [
         Binding("slash", "search", "search"),
         Binding("n", "found(1)", "next"),
         Binding("N", "found(-1)", "previous"),
-        Binding("ampersand", "only_found", "only found"),
+        Binding("ampersand", "only_found", "only matches"),
     ]
 
     def __init__(self) -> None:
         super().__init__()
         self.log_lines = Log()
-        self._found_count = 0
+        self._match_count = 0
 
     def body(self) -> Iterator[Widget]:
         yield self.log_lines
 
     def add(self, entries: list[Entry]) -> None:
-        """More lines at the end."""
+        """Append lines and update the number of search matches."""
         self.log_lines.add(entries)
-        self._found_count = self.log_lines.found_count()
+        self._match_count = self.log_lines.found_count()
         self.update_frame()
 
     def facts(self) -> list[Part]:
         log = self.log_lines
         count = f"{log.count():,} line{'' if log.count() == 1 else 's'}"
-        found = f"/{log.words}: {self._found_count:,} found" if log.words else ""
-        return [Part(found, state_styles.KEY, worth=6), Part(count, state_styles.DIM, worth=3)]
+        matches = f"/{log.words}: {self._match_count:,} found" if log.words else ""
+        return [Part(matches, state_styles.KEY, worth=6), Part(count, state_styles.DIM, worth=3)]
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
         if action in ("found", "only_found"):
@@ -52,9 +55,12 @@ class Reading(Frame):
         self.type("search", self.log_lines.words, self.search)
 
     def search(self, words: str, is_only_found: bool = False) -> None:
-        """Light up these words, and show the last line that has them; `is_only_found`: show no others."""
+        """Highlight the search text and scroll back to the previous match.
+
+        If `is_only_found` is true, hide the lines that do not match instead of scrolling.
+        """
         self.log_lines.search(words, is_only_found)
-        self._found_count = self.log_lines.found_count()
+        self._match_count = self.log_lines.found_count()
         if words and not is_only_found:
             self.log_lines.go_to_found(-1)
         self.update_frame()

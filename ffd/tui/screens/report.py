@@ -1,4 +1,4 @@
-"""A screen with a text made from one answer of the daemon, asked again while it is shown."""
+"""Text screens that poll the daemon for their content, and helpers for laying out that text."""
 
 from __future__ import annotations
 
@@ -23,9 +23,12 @@ ASK_AGAIN_S = 5.0
 
 
 class Report(Frame):
-    """Subclasses ask for pages, and put them into words."""
+    """The base class for text screens that poll the daemon.
 
-    found: Any = None  # what the daemon said last
+    Subclasses implement `find` to fetch the data and `text` to format it.
+    """
+
+    found: Any = None  # the latest result of `find`
 
     def __init__(self) -> None:
         super().__init__()
@@ -35,15 +38,15 @@ class Report(Frame):
         yield self._prose
 
     async def find(self, client: Client) -> Any:
-        """The pages."""
-        raise AssertionError("each report has its own")
+        """Fetch the screen's data from the daemon."""
+        raise AssertionError("subclasses of Report must implement find()")
 
     def text(self, found: Any, now_ms: int) -> Sequence[Text]:
-        """Those pages in words, at an instant."""
-        raise AssertionError("each report has its own")
+        """Format the fetched data as lines of text, using `now_ms` for elapsed times."""
+        raise AssertionError("subclasses of Report must implement text()")
 
     def is_final(self, found: Any) -> bool:
-        """Whether another answer would be the same."""
+        """Return whether the fetched data can no longer change, so that polling can stop."""
         return False
 
     def on_mount(self) -> None:
@@ -69,20 +72,22 @@ class Report(Frame):
 
 
 def table(rows: Sequence[Any], columns: Sequence[Column], now_ms: int) -> Iterator[Text]:
-    """Rows within a text, in columns as wide as what is in them. The last one wraps with the line."""
-    *most, _ = columns
+    """Render rows as a text table with columns sized to their content. Only the last column wraps."""
+    *fixed_columns, _ = columns
     cells = [[terminal.cell(column.text(row, now_ms)) for column in columns] for row in rows]
     widths = [
-        max(column.least, min(column.most, max((terminal.width(texts[place]) for texts in cells), default=0)))
-        for place, column in enumerate(most)
+        max(column.least, min(column.most, max((terminal.width(texts[index]) for texts in cells), default=0)))
+        for index, column in enumerate(fixed_columns)
     ]
-    yield state_styles.line(("  " + _row([column.title for column in columns], widths, most), state_styles.DIM))
+    yield state_styles.line(
+        ("  " + _row([column.title for column in columns], widths, fixed_columns), state_styles.DIM)
+    )
     for texts in cells:
         line = Hanging("  ")
-        for text, size, column in zip(texts, widths, most, strict=False):
+        for text, size, column in zip(texts, widths, fixed_columns, strict=False):
             shown = state_styles.signed(text) if column.is_state else text
-            look = state_styles.style(text) if column.is_state else state_styles.PLAIN
-            line.append(placed(shown, size, column.is_right) + " " * GAP, look)
+            style = state_styles.style(text) if column.is_state else state_styles.PLAIN
+            line.append(placed(shown, size, column.is_right) + " " * GAP, style)
         line.indent = line.cell_len
         yield line.append(texts[-1])
 
@@ -93,7 +98,7 @@ def _row(texts: Sequence[str], widths: Sequence[int], columns: Sequence[Column])
 
 
 def facts(pairs: Sequence[tuple[str, str]]) -> Iterator[Text]:
-    """`Title  text` lines."""
+    """Render (label, value) pairs as aligned lines."""
     size = max((len(title) for title, _ in pairs), default=0) + GAP
     for title, text in pairs:
         shown = state_styles.signed(text) if title == "State" else text
@@ -104,6 +109,6 @@ def facts(pairs: Sequence[tuple[str, str]]) -> Iterator[Text]:
 
 
 def title(text: str) -> Iterator[Text]:
-    """Above a part of the text."""
+    """Yield a blank line and a bold section heading."""
     yield Text("")
     yield state_styles.line((text, state_styles.BOLD))

@@ -1,4 +1,4 @@
-"""Why it waits, or why it ended as it did: the same answer as `ffd why`, with keys for what would help."""
+"""The dashboard's equivalent of `ffd why`, with number keys that apply the suggested fixes."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ GROUPS = (
 
 
 class Why(Report):
-    """Asks about `subject` again while it is shown."""
+    """A screen that explains why a workflow, task or item is waiting or how it ended. It refreshes periodically."""
 
-    BINDINGS = [Binding(str(number), f"apply({number})", "do what would help") for number in range(1, 6)]
+    BINDINGS = [Binding(str(number), f"apply({number})", "apply suggestion") for number in range(1, 6)]
 
     def __init__(self, subject: refs.Target, called: str) -> None:
         super().__init__()
@@ -55,10 +55,10 @@ class Why(Report):
         return found.state in TERMINAL
 
     def _remedies(self) -> dict[int, Remedy]:
-        """What can be done from here, by the place of its hint."""
+        """Return the suggested fixes that the user has permission to apply, keyed by hint number."""
         if self.found is None:
             return {}
-        return {place: one for place, one in remedies(self.found).items() if self.dashboard.may(one.verb)}
+        return {number: remedy for number, remedy in remedies(self.found).items() if self.dashboard.may(remedy.verb)}
 
     def text(self, found: Explain, now_ms: int) -> Sequence[Text]:
         return list(said(found, now_ms, self._remedies()))
@@ -74,7 +74,7 @@ class Why(Report):
 
 
 def said(page: Explain, now_ms: int, remedies: dict[int, Remedy]) -> Iterator[Text]:
-    """The whole answer."""
+    """Render an explanation: its headline, expected start time, scheduling checks, failure cause and hints."""
     before, state, after = formatting.headline(page)
     yield state_styles.line((before, state_styles.BOLD), (state, state_styles.style(state)), after)
     if page.start_at_ms:
@@ -94,6 +94,6 @@ def said(page: Explain, now_ms: int, remedies: dict[int, Remedy]) -> Iterator[Te
         yield from map(Text, formatting.cause_block(refs.parse(page.subject), page.cause, title=name))
     if page.hints:
         yield Text("")
-    for place, hint in enumerate(page.hints, start=1):
-        key = (f"{place} ", state_styles.KEY) if place in remedies else "- "
+    for number, hint in enumerate(page.hints, start=1):
+        key = (f"{number} ", state_styles.KEY) if number in remedies else "- "
         yield state_styles.line(key, hint)

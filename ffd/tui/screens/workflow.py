@@ -1,4 +1,4 @@
-"""One workflow from six sides: tasks, graph, timeline, events, outputs, document; and the items of a task."""
+"""The six views of a workflow (tasks, graph, timeline, events, outputs and definition), and a task's item list."""
 
 from __future__ import annotations
 
@@ -21,20 +21,22 @@ from ffd.tui.screens.report import Report, facts
 from ffd.tui.widgets import graph, timeline
 from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.log import Entry
-from ffd.view import details as said
-from ffd.view import document, formatting, terminal
+from ffd.view import details, document, formatting, terminal
 from ffd.view.refs import Target
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
 
-TASKS_COUNT = 1_000  # on a graph or timeline
-OUTPUT_CHARS = 2_000  # that are shown of one; of a large fan-out it is a long list
+TASKS_COUNT = 1_000  # maximum number of tasks in a graph or timeline
+OUTPUT_CHARS = 2_000  # display limit per output, because a large fan-out produces long lists
 SIDES = ("tasks", "graph", "timeline", "events", "outputs", "document")
 
 
 class OfWorkflow(Frame):
-    """`chosen`: the task that the cursor is on; it stays so from one side to the next."""
+    """The base class for the views of one workflow.
+
+    `chosen` is the name of the selected task, which is preserved when the user switches views.
+    """
 
     BINDINGS = [
         *keys_of(OF_WORKFLOWS),
@@ -56,11 +58,11 @@ class OfWorkflow(Frame):
         self.run_worker(self._follow_workflow())
 
     async def _follow_workflow(self) -> None:
-        """The page of workflows that begins with this one, and has only this one."""
+        """Keep `self.workflow` up to date by subscribing to a one-row page of the workflow list."""
         after = str(self.workflow.id + 1)
         try:
-            async with aclosing(self.live(WorkflowPage, after=after, limit=1)) as found:
-                async for page in found:
+            async with aclosing(self.live(WorkflowPage, after=after, limit=1)) as updates:
+                async for page in updates:
                     self.workflow = page.rows[0] if page.rows else self.workflow
                     self.update_frame()
         except FfdError as error:
@@ -89,14 +91,14 @@ class OfWorkflow(Frame):
         return self.workflow
 
     def action_side(self, name: str) -> None:
-        """Show it from there."""
+        """Switch to the named view of the workflow."""
         if self.side != name:
             screens: tuple[type[OfWorkflow], ...] = (Tasks, Graph, Timeline, Events, Outputs, Document)
             self.app.switch_screen(screens[SIDES.index(name)](self.workflow, self.target().task))
 
 
 class Tasks(OfWorkflow, LiveList):
-    """Its tasks, in the order of the document. A fan-out is one line until it is opened."""
+    """A view that lists a workflow's tasks in file order. A fan-out takes one row, which opens to show its items."""
 
     BINDINGS = keys_of(OF_TASKS)
     actions = (*OF_WORKFLOWS, *OF_TASKS)
@@ -124,7 +126,7 @@ class Tasks(OfWorkflow, LiveList):
 
 
 class Graph(Tasks):
-    """Each task below what it needs."""
+    """A view of the dependency graph, with each task drawn below its dependencies."""
 
     side = "graph"
     drawn: type[graph.Graph | timeline.Timeline] = graph.Graph
@@ -137,7 +139,7 @@ class Graph(Tasks):
 
 
 class Timeline(Graph):
-    """When each task waited and ran."""
+    """A view that shows when each task was queued and when it ran."""
 
     side = "timeline"
     drawn = timeline.Timeline
@@ -148,7 +150,7 @@ class Timeline(Graph):
 
 
 class Events(OfWorkflow, Reading):
-    """All that happened to it."""
+    """A view that follows the workflow's event log."""
 
     side = "events"
 
@@ -160,8 +162,8 @@ class Events(OfWorkflow, Reading):
 
     async def _follow_events(self) -> None:
         try:
-            async with aclosing(self.feed.events(str(self.workflow.id))) as found:
-                async for batch in found:
+            async with aclosing(self.feed.events(str(self.workflow.id))) as batches:
+                async for batch in batches:
                     self.add([_entry(event) for event in batch.events])
         except FfdError as error:
             self.complain(error)
@@ -172,7 +174,7 @@ def _entry(event: Any) -> Entry:
 
 
 class Outputs(OfWorkflow, Report):
-    """What its tasks put out."""
+    """A view that lists the outputs of the workflow's tasks."""
 
     side = "outputs"
 
@@ -187,7 +189,7 @@ class Outputs(OfWorkflow, Report):
 
     def text(self, found: Any, now_ms: int) -> Sequence[Text]:
         outputs = [
-            (f"{page.name}.{name}", terminal.fit(said.value(value), OUTPUT_CHARS))
+            (f"{page.name}.{name}", terminal.fit(details.value(value), OUTPUT_CHARS))
             for page in found
             for name, value in page.outputs.items()
         ]
@@ -195,7 +197,7 @@ class Outputs(OfWorkflow, Report):
 
 
 class Document(OfWorkflow, Report):
-    """The workflow file it runs by, with all that was filled in."""
+    """A view that shows the compiled workflow definition as YAML."""
 
     side = "document"
 
@@ -213,7 +215,7 @@ class Document(OfWorkflow, Report):
 
 
 class Items(LiveList):
-    """The items of one task."""
+    """A screen that lists the items of one task."""
 
     listing = lists.ITEMS
 

@@ -1,4 +1,4 @@
-"""All workflows, with the reason why each of them waits."""
+"""The workflow list, which also shows why each waiting workflow is delayed."""
 
 from __future__ import annotations
 
@@ -20,26 +20,26 @@ from ffd.view.refs import Target
 if TYPE_CHECKING:
     from ffd.client.client import Client
 
-REASONS_COUNT = 10  # waiting workflows on the screen that are asked why
+REASONS_COUNT = 10  # maximum number of `why` requests per refresh
 ASK_AGAIN_S = 5.0
-FOUND_BY_DAEMON = ("state", "name", "by", "project")  # in a filter, as state=failed: among all there are
+FOUND_BY_DAEMON = ("state", "name", "by", "project")  # filter keys that the daemon evaluates, e.g. state=failed
 
 
 class WorkflowRows(Rows):
-    """Workflows, newest first. Those on the screen that wait are asked why."""
+    """A table of workflows, newest first, that periodically fetches the reason why each visible workflow is waiting."""
 
     def __init__(self, title: str = "WORKFLOW", empty: str = "no workflows", **query: Any) -> None:
         self._reasons: dict[int, str] = {}
         super().__init__(lists.workflows(self._reasons, title, empty), **query)
 
     def on_mount(self) -> None:
-        self.run_worker(self._ask_why())
+        self.run_worker(self._poll_reasons())
 
-    async def _ask_why(self) -> None:
+    async def _poll_reasons(self) -> None:
         while True:
             waiting = list(filter(formatting.may_wait, self.table.seen()))[:REASONS_COUNT]
             for page in waiting:
-                with suppress(FfdError):  # it has ended meanwhile, or the daemon is away: that is said elsewhere
+                with suppress(FfdError):  # the workflow has ended or the daemon is down; both are shown elsewhere
                     answer = await self.feed.ask(_why(str(page.id)))
                     self._reasons[page.id] = formatting.short_reason(page, answer.headline)
             if waiting:
@@ -52,7 +52,7 @@ def _why(ref: str) -> Callable[[Client], Awaitable[Explain]]:
 
 
 class Workflows(LiveList):
-    """All that one may see, newest first."""
+    """A screen that lists all workflows that the user has permission to see, newest first."""
 
     BINDINGS = keys_of(OF_WORKFLOWS)
     actions = OF_WORKFLOWS
@@ -75,16 +75,20 @@ class Workflows(LiveList):
             self.app.push_screen(Tasks(self.row))
 
     def filter(self, words: str) -> None:
-        """`state=failed by=ada vision`: the daemon finds what has a key, of all workflows; the rest is sought here."""
-        asked: dict[str, Any] = {}
-        sought = []
+        """Apply a filter such as `state=failed by=NAME vision`.
+
+        The daemon evaluates the supported `key=value` terms against all workflows. Other words filter only the loaded
+        rows.
+        """
+        query: dict[str, Any] = {}
+        keywords = []
         for word in words.split():
             key, equals, value = word.partition("=")
             if equals and key in FOUND_BY_DAEMON:
-                asked["states" if key == "state" else key] = value.split(",") if key == "state" else value
+                query["states" if key == "state" else key] = value.split(",") if key == "state" else value
             else:
-                sought.append(word)
-        self.rows.ask(**asked)
-        self.rows.table.filter(" ".join(sought))
+                keywords.append(word)
+        self.rows.ask(**query)
+        self.rows.table.filter(" ".join(keywords))
         self.filtered = words
         self.update_frame()

@@ -1,1 +1,1 @@
-"""What draws: `lines` (a list that costs what is seen of it) and its kinds, the bars around it, and questions."""
+"""Dashboard widgets: a virtualized list (`lines`) and its subclasses, status bars, and a confirmation dialog."""

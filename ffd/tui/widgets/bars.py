@@ -1,4 +1,4 @@
-"""The lines around the body of a screen: the connection, where one is, and the keys that work here."""
+"""Single-line bars that show the connection status, breadcrumbs and key hints."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from textual.widget import Widget
 from ffd.tui import state_styles
 from ffd.view import terminal
 
-LEAST_CUT = 30  # columns that are worth showing of a longer text
+LEAST_CUT = 30  # a part is hidden rather than truncated to fewer columns than this
 
 
 class Part(NamedTuple):
-    """A piece of a bar. Those that are worth least are left out first when the terminal is narrow."""
+    """One segment of a status bar."""
 
     text: str
     style: Style = state_styles.PLAIN
-    worth: int = 5
-    key: str = ""  # that does what the text says
+    worth: int = 5  # priority; the lowest-priority parts are hidden first on a narrow terminal
+    key: str = ""  # keyboard shortcut to show before the text
 
     @property
     def size(self) -> int:
@@ -31,25 +31,25 @@ class Part(NamedTuple):
 
 
 def fitting(parts: Sequence[Part], width: int, between: str) -> list[Part]:
-    """What fits, in order. The part that is worth least is cut, or left out when little would be left of it."""
+    """Fit the parts into `width` columns by truncating or dropping the lowest-priority parts. Order is preserved."""
     kept = [part for part in parts if part.text]
-    while (over := sum(part.size + len(between) for part in kept) - len(between) - width) > 0 and len(kept) > 1:
-        least = min(reversed(kept), key=lambda part: part.worth)
-        left = terminal.width(least.text) - over
-        if left >= LEAST_CUT and not least.key:
-            return [part._replace(text=terminal.fit(part.text, left)) if part is least else part for part in kept]
-        kept.remove(least)
+    while (overflow := sum(part.size + len(between) for part in kept) - len(between) - width) > 0 and len(kept) > 1:
+        lowest = min(reversed(kept), key=lambda part: part.worth)
+        remaining = terminal.width(lowest.text) - overflow
+        if remaining >= LEAST_CUT and not lowest.key:
+            return [part._replace(text=terminal.fit(part.text, remaining)) if part is lowest else part for part in kept]
+        kept.remove(lowest)
     return [part._replace(text=terminal.fit(part.text, width)) if not part.key else part for part in kept]
 
 
 class Bar(Widget):
-    """One line of parts."""
+    """A single-line widget that joins text segments with the separator `between`."""
 
     DEFAULT_CSS = "Bar { height: 1; }"
 
     def __init__(self, between: str, parts: Sequence[Part] = (), **more: Any) -> None:
         super().__init__(**more)
-        self._between = between
+        self._separator = between
         self._parts = parts
 
     def show(self, parts: Sequence[Part]) -> None:
@@ -62,8 +62,8 @@ class Bar(Widget):
 
     def render_line(self, y: int) -> Strip:
         segments: list[Segment] = []
-        for part in fitting(self._parts, self.size.width, self._between):
-            segments += [Segment(self._between, state_styles.DIM)] if segments else []
+        for part in fitting(self._parts, self.size.width, self._separator):
+            segments += [Segment(self._separator, state_styles.DIM)] if segments else []
             segments += [Segment(part.key, state_styles.KEY), Segment(" ")] if part.key else []
             segments.append(Segment(terminal.cell(part.text), part.style))
         return Strip(segments).adjust_cell_length(self.size.width, state_styles.PLAIN)

@@ -1,10 +1,17 @@
-"""Every GPU as one sign, node beside node:
+"""A map of the cluster that draws one symbol per GPU, grouped by node.
 
+Example:
     n-0101  ████████ ████████ ███·····
     n-0104  ▒▒▒▒▒▒▒▒ ········ ✗✗✗✗✗✗✗✗
 
-█ in use, ▓ partly in use, · free, ▒ free on a node that takes no work, ✗ on a node that is quarantined or lost. When
-there is no room for that, a node is one sign.
+Symbols:
+    █  in use
+    ▓  partly in use
+    ·  free
+    ▒  free, but the node is cordoned or draining
+    ✗  the node is quarantined or lost
+
+If the map does not fit on the screen, each node is reduced to a single symbol.
 """
 
 from __future__ import annotations
@@ -21,41 +28,41 @@ from ffd.tui.widgets.lines import Lines
 from ffd.view import terminal
 
 NAME_COLUMNS = 14
-LEGEND = "█ in use ▓ partly · free ▒ closed ✗ broken"
+LEGEND = "█ used ▓ partly · free ▒ cordoned ✗ broken"
 CLOSED = {"cordoned": "▒", "draining": "▒", "quarantined": "✗", "lost": "✗"}
 STYLES = {"█": state_styles.style("running"), "▓": state_styles.style("running"), "·": state_styles.style("succeeded"),
           "▒": state_styles.style("wait"), "✗": state_styles.style("failed")}  # fmt: skip
 
 
 def signs(node: NodePage) -> str:
-    """Its GPUs, by index."""
+    """Return one status symbol for each of a node's GPUs, in index order."""
     free = CLOSED.get(node.state, "·")
-    known = node.gpu_free_millis or (1_000,) * node.gpu_count
+    free_millis = node.gpu_free_millis or (1_000,) * node.gpu_count
     if free == "✗":
-        return free * len(known)
-    return "".join("█" if not millis else free if millis == 1_000 else "▓" for millis in known)
+        return free * len(free_millis)
+    return "".join("█" if not millis else free if millis == 1_000 else "▓" for millis in free_millis)
 
 
 def sign(node: NodePage) -> str:
-    """Its GPUs as one sign: `·` when all are free, `█` when none is."""
-    found = set(signs(node))
-    return found.pop() if len(found) == 1 else "▓"
+    """Summarize a node's GPUs as one symbol: their common symbol, or `▓` if they differ."""
+    distinct = set(signs(node))
+    return distinct.pop() if len(distinct) == 1 else "▓"
 
 
 class GpuMap(Lines):
-    """As many nodes in a line as there is room for; nodes without GPUs are left out."""
+    """A widget that shows GPU usage with as many nodes per line as fit. Nodes without GPUs are omitted."""
 
     has_cursor = False
 
     def __init__(self) -> None:
         super().__init__()
-        self._shown: Sequence[NodePage] = ()
+        self._gpu_nodes: Sequence[NodePage] = ()
         self._rows: list[tuple[NodePage, ...]] = []
-        self._is_short = False  # a node is one sign
+        self._is_compact = False  # draw one symbol per node instead of one per GPU
 
     def show(self, nodes: Sequence[NodePage]) -> None:
-        """These are the nodes now."""
-        self._shown = [node for node in nodes if node.gpu_count]
+        """Replace the displayed nodes."""
+        self._gpu_nodes = [node for node in nodes if node.gpu_count]
         self._arrange()
         self.update_lines()
 
@@ -64,18 +71,21 @@ class GpuMap(Lines):
         super().on_resize()
 
     def _arrange(self) -> None:
-        """Lines whose nodes are all as before stay the same object."""
-        most = max((node.gpu_count for node in self._shown), default=1)
-        step = max(1, (self.size.width - NAME_COLUMNS) // (most + 1))
-        is_short = len(self._shown) > step * max(1, self.size.height)
-        if is_short != self._is_short:
-            self._is_short = is_short
+        """Group the nodes into lines, reusing unchanged line objects so that they are not redrawn."""
+        max_gpus = max((node.gpu_count for node in self._gpu_nodes), default=1)
+        nodes_per_line = max(1, (self.size.width - NAME_COLUMNS) // (max_gpus + 1))
+        is_compact = len(self._gpu_nodes) > nodes_per_line * max(1, self.size.height)
+        if is_compact != self._is_compact:
+            self._is_compact = is_compact
             self.draw_again()
-        if is_short:
-            step = max(1, self.size.width - NAME_COLUMNS)
-        rows = [tuple(self._shown[start : start + step]) for start in range(0, len(self._shown), step)]
-        for y, (before, now) in enumerate(zip(self._rows, rows, strict=False)):
-            if len(before) == len(now) and all(one is other for one, other in zip(before, now, strict=True)):
+        if is_compact:
+            nodes_per_line = max(1, self.size.width - NAME_COLUMNS)
+        rows = [
+            tuple(self._gpu_nodes[start : start + nodes_per_line])
+            for start in range(0, len(self._gpu_nodes), nodes_per_line)
+        ]
+        for y, (before, after) in enumerate(zip(self._rows, rows, strict=False)):
+            if len(before) == len(after) and all(old is new for old, new in zip(before, after, strict=True)):
                 rows[y] = before
         self._rows = rows
 
@@ -90,6 +100,6 @@ class GpuMap(Lines):
         name = terminal.fit(terminal.cell(row[0].name), NAME_COLUMNS - 2)
         segments = [Segment(f"{name:<{NAME_COLUMNS}}", state_styles.DIM)]
         for node in row:
-            shown = sign(node) if self._is_short else f"{signs(node)} "
-            segments += [Segment(each, STYLES.get(each)) for each in shown]
+            symbols = sign(node) if self._is_compact else f"{signs(node)} "
+            segments += [Segment(symbol, STYLES.get(symbol)) for symbol in symbols]
         return Strip(segments).simplify()

@@ -1,11 +1,12 @@
-"""Tasks as a graph, each below what it needs, with its columns beside it: the picture of `ffd graph`, live.
+"""A live version of `ffd graph`, which draws each task below its dependencies and next to its table columns.
 
-✓    tokenize   succeeded  64/64
-●    train      running     0/1
-├─╮
-· │  eval       waiting     0/6
-╰─┤
-  ·  publish    waiting     0/1
+Example:
+    ✓    tokenize   succeeded  64/64
+    ●    train      running     0/1
+    ├─╮
+    · │  eval       waiting     0/6
+    ╰─┤
+      ·  publish    waiting     0/1
 """
 
 from __future__ import annotations
@@ -21,18 +22,21 @@ from ffd.core.pages import TaskPage
 from ffd.tui import state_styles
 from ffd.tui.widgets.table import GAP, Table
 
-LANES_COUNT = 24  # side by side; tasks of a graph that needs more stand below each other, with what they need
+LANES_COUNT = 24  # maximum number of parallel edges; a wider graph is shown as a plain list
 
 
 class Branch(NamedTuple):
-    """One line: edges, and the task that they lead to, if any."""
+    """One line of the graph, consisting of its edge characters and the task on that line, if any."""
 
     edges: str
     page: TaskPage | None
 
 
 class Graph(Table):
-    """The cursor goes from task to task. The graph is laid out anew only when its shape is another."""
+    """A task table with a dependency graph on its left.
+
+    The layout is recomputed only when the tasks or their dependencies change.
+    """
 
     can_be_sorted = False
 
@@ -46,8 +50,8 @@ class Graph(Table):
         return line.page
 
     def place(self) -> tuple[int, int]:
-        pages = [line.page is not None for line in self._lines]
-        return sum(pages[: self.cursor + 1]), sum(pages)
+        has_task = [line.page is not None for line in self._lines]
+        return sum(has_task[: self.cursor + 1]), sum(has_task)
 
     def room(self) -> int:
         return self.size.width - self._edges_width - GAP
@@ -63,9 +67,9 @@ class Graph(Table):
             self.draw_again()
         pages = {page.name: page for page in rows}
         lines = [Branch(line, pages.get(name)) for line, name in self._drawn_edges]
-        for y, (before, now) in enumerate(zip(self._lines, lines, strict=False)):
-            if before.page is now.page and before.edges == now.edges:
-                lines[y] = before  # the same object: it need not be drawn again
+        for y, (before, after) in enumerate(zip(self._lines, lines, strict=False)):
+            if before.page is after.page and before.edges == after.edges:
+                lines[y] = before  # reuse the object so that the line is not redrawn
         return lines
 
     def draw(self, y: int) -> Strip:
@@ -73,16 +77,16 @@ class Graph(Table):
         if line.page is None:
             return Strip([Segment(line.edges, state_styles.DIM)])
         before, node, after = line.edges.partition(NODE)
-        sign = Segment(
+        symbol = Segment(
             state_styles.SIGNS.get(line.page.state, node) if node else "", state_styles.style(line.page.state)
         )
         gap = " " * (self._edges_width - len(line.edges) + GAP)
         return Strip(
-            [Segment(before, state_styles.DIM), sign, Segment(after + gap, state_styles.DIM), *self.cells(line.page)]
+            [Segment(before, state_styles.DIM), symbol, Segment(after + gap, state_styles.DIM), *self.cells(line.page)]
         )
 
     def go(self, y: int) -> None:
-        """On to the next line with a task."""
+        """Move the cursor to line `y`, skipping over lines that contain only edges."""
         step = 1 if y > self.cursor else -1
         y = max(0, min(y, self.count() - 1))
         while 0 <= y < self.count() and self._lines[y].page is None:
@@ -94,8 +98,8 @@ NODE = "●"
 
 
 def edges(pages: Sequence[TaskPage]) -> Iterator[tuple[str, str]]:
-    """The lines of the graph: edges, and the name of the task at their end ("" = none)."""
-    from ffd.core.document import graph_layout  # loads what documents need: only who looks at a graph waits for it
+    """Yield the edge characters and task name for each line of the graph. The name is "" if a line has no task."""
+    from ffd.core.document import graph_layout  # imported lazily to keep dashboard startup fast
 
     order, children = sorted_by_needs(pages)
     if graph_layout.width_count(order, children) > LANES_COUNT:
@@ -107,22 +111,25 @@ def edges(pages: Sequence[TaskPage]) -> Iterator[tuple[str, str]]:
 
 
 def sorted_by_needs(pages: Sequence[TaskPage]) -> tuple[list[str], dict[str, list[str]]]:
-    """Names in the order of the document, but each behind all that it needs; and who needs each."""
-    places = {page.name: place for place, page in enumerate(pages)}
+    """Sort tasks topologically, breaking ties by workflow file order.
+
+    Returns the sorted names and a map from each task to the tasks that directly depend on it.
+    """
+    positions = {page.name: index for index, page in enumerate(pages)}
     children: dict[str, list[str]] = {}
-    missing = {}
+    in_degree = {}
     for page in pages:
-        needs = [name for name in page.needs if name in places]
-        missing[page.name] = len(needs)
+        needs = [name for name in page.needs if name in positions]
+        in_degree[page.name] = len(needs)
         for name in needs:
             children.setdefault(name, []).append(page.name)
-    ready = [places[name] for name, count in missing.items() if not count]
+    ready = [positions[name] for name, count in in_degree.items() if not count]
     order = []
     while ready:
         name = pages[heapq.heappop(ready)].name
         order.append(name)
         for child in children.get(name, ()):
-            missing[child] -= 1
-            if not missing[child]:
-                heapq.heappush(ready, places[child])
+            in_degree[child] -= 1
+            if not in_degree[child]:
+                heapq.heappush(ready, positions[child])
     return order, children

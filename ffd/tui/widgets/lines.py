@@ -1,11 +1,11 @@
-"""The list under every screen: as long as you like, it costs what is seen of it.
+"""A virtualized list whose rendering cost depends only on the number of visible lines.
 
-A subclass has `count()` lines, says of which `source(y)` each is made, and draws one. A line is drawn again only when
-its source is another object than before. So after each change
+Subclasses implement `count`, `source` and `draw`. Rendered lines are cached, and a line is redrawn only when
+`source(y)` returns a different object. For example, with 50 visible lines:
 
-    100,000 rows, row 7 is new and visible  ->  50 comparisons, 1 line drawn, 1 line sent to the terminal
+    100,000 rows, row 7 changes  ->  50 comparisons, 1 line drawn, 1 line sent to the terminal
 
-Pages of the client are frozen, and rows that did not change stay the same objects: that is what makes it exact.
+Comparing by identity works because the client's rows are immutable and unchanged rows are reused.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from textual.strip import Strip
 from ffd.tui import state_styles
 from ffd.view import terminal
 
-KEPT_COUNT = 2_000  # drawn lines; more are forgotten and drawn again when they are seen
+KEPT_COUNT = 2_000  # the cache of rendered lines is cleared when it reaches this size
 
 
 class Drawn(NamedTuple):
@@ -32,7 +32,10 @@ class Drawn(NamedTuple):
 
 
 class Lines(ScrollView, can_focus=True, inherit_bindings=False):
-    """Lines with a cursor on one of them, or none (`has_cursor`): then keys scroll."""
+    """A scrollable list that renders only its visible lines.
+
+    Navigation keys move the cursor, or scroll the view if `has_cursor` is false.
+    """
 
     DEFAULT_CSS = "Lines { height: 1fr; scrollbar-size: 0 0; }"
     BINDINGS = [
@@ -47,43 +50,43 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
     ]
 
     class Moved(Message):
-        """The cursor is on another row, or other lines are seen."""
+        """Posted when the cursor moves or the view scrolls."""
 
     class Beyond(Message):
-        """The cursor should go on before the first row (`side` -1) or behind the last."""
+        """Posted when the user tries to move above the first row (`side` is -1) or below the last row (`side` is 1)."""
 
         def __init__(self, side: int) -> None:
             super().__init__()
             self.side = side
 
     class Opened(Message):
-        """A row was chosen with the mouse."""
+        """Posted when the user double-clicks a row."""
 
     has_cursor = True
 
     def __init__(self) -> None:
         super().__init__()
         self.cursor = 0
-        self.is_moved = False  # somebody has put the cursor where it is
+        self.is_moved = False  # true once the cursor has been positioned explicitly
         self.is_dimmed = False
         self._empty = ""
         self._drawn: dict[int, Drawn] = {}
-        self._seen_count = 0
+        self._last_count = 0
 
     def count(self) -> int:
-        """How many lines there are."""
+        """Return the total number of lines."""
         return 0
 
     def source(self, y: int) -> Any:
-        """What line `y` is made of. The same object means the same line."""
+        """Return the object that line `y` displays. The rendered line is cached until this object is replaced."""
         return None
 
     def draw(self, y: int) -> Strip:
-        """Line `y`, as it looks now."""
+        """Render line `y`."""
         return Strip([])
 
     def breadth(self) -> int:
-        """Columns of the longest line; those that do not fit are reached sideways."""
+        """Return the width of the longest line, which limits horizontal scrolling."""
         return 0
 
     def get_content_height(self, container: Size, viewport: Size, width: int) -> int:
@@ -95,50 +98,53 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         y += self.scroll_offset.y
         width = self.size.width
         if y >= self.count():
-            said = "" if y else terminal.fit(self._empty, width)
-            return Strip([Segment(said, state_styles.DIM)]).adjust_cell_length(width)
+            placeholder = "" if y else terminal.fit(self._empty, width)
+            return Strip([Segment(placeholder, state_styles.DIM)]).adjust_cell_length(width)
         strip = self._line(y).crop_extend(self.scroll_offset.x, self.scroll_offset.x + width, None)
         if self.has_cursor and y == self.cursor and (self.has_focus or not isinstance(self.screen.focused, Lines)):
             return Strip([Segment(strip.text, state_styles.SELECTED)], width)
         return strip.apply_style(state_styles.DIM) if self.is_dimmed else strip
 
     def _line(self, y: int) -> Strip:
-        source, known = self.source(y), self._drawn.get(y)
-        if known is None or known.source is not source:
+        source, cached = self.source(y), self._drawn.get(y)
+        if cached is None or cached.source is not source:
             if len(self._drawn) >= KEPT_COUNT:
                 self._drawn.clear()
-            known = self._drawn[y] = Drawn(source, self.draw(y))
-        return known.strip
+            cached = self._drawn[y] = Drawn(source, self.draw(y))
+        return cached.strip
 
     def update_lines(self, *, is_later: bool = False) -> None:
-        """Paint what looks other than it did. `is_later`: time has passed, so all may."""
+        """Repaint the visible lines that have changed.
+
+        Set `is_later` to discard the render cache, so that elapsed times are updated too.
+        """
         count = self.count()
-        if count != self._seen_count:
+        if count != self._last_count:
             self.virtual_size = Size(max(self.size.width, self.breadth()), count)
-            self._seen_count = count
+            self._last_count = count
             self.refresh(layout=self.styles.is_auto_height)
         self.cursor = max(0, min(self.cursor, count - 1))
-        before, top = self._drawn, self.scroll_offset.y
+        old_cache, top = self._drawn, self.scroll_offset.y
         if is_later:
             self._drawn = {}
         for y in range(top, min(top + self.size.height, count)):
-            known = before.get(y)
-            if known is None or self._line(y) != known.strip:
+            cached = old_cache.get(y)
+            if cached is None or self._line(y) != cached.strip:
                 self.refresh(Region(0, y - top, self.size.width, 1))
 
     def say_when_empty(self, text: str) -> None:
-        """What is shown when there are no lines."""
+        """Set the placeholder to show when the list is empty."""
         if text != self._empty:
             self._empty = text
             self.refresh()
 
     def draw_again(self) -> None:
-        """Everything looks different: another width, other columns."""
+        """Clear the render cache and repaint all lines, e.g. after the width or the columns change."""
         self._drawn.clear()
         self.refresh()
 
     def dim(self, is_dimmed: bool) -> None:
-        """What is shown is not live."""
+        """Set whether the content is dimmed to indicate stale data."""
         if is_dimmed != self.is_dimmed:
             self.is_dimmed = is_dimmed
             self.refresh()
@@ -164,25 +170,25 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         self.action_move(side * max(1, self.count()))
 
     def go(self, y: int) -> None:
-        """Put the cursor on line `y`, or as near as there is one."""
-        before, self.cursor = self.cursor, max(0, min(y, self.count() - 1))
+        """Move the cursor to line `y`, clamped to the valid range."""
+        previous, self.cursor = self.cursor, max(0, min(y, self.count() - 1))
         self.is_moved = True
-        for each in {before, self.cursor}:
-            self.refresh(Region(0, each - self.scroll_offset.y, self.size.width, 1))
+        for line in {previous, self.cursor}:
+            self.refresh(Region(0, line - self.scroll_offset.y, self.size.width, 1))
         self.show_cursor()
         self.post_message(self.Moved())
 
     def show_cursor(self) -> None:
-        """Scroll as far as needed to see it."""
+        """Scroll just far enough to make the cursor visible."""
         top, height = self.scroll_offset.y, self.size.height
         if self.has_cursor and height:
             self.scroll_lines(min(max(top, self.cursor - height + 1), self.cursor))
 
     def scroll_lines(self, y: int) -> None:
-        """Make line `y` the first that is seen, as far as there are lines below it."""
+        """Scroll line `y` to the top of the view, without scrolling past the end of the list."""
         y = max(0, min(y, self.count() - self.size.height))
         if y != self.scroll_offset.y:
-            self.scroll_to(y=y, animate=False, force=True)  # also when these are the first lines that overflow
+            self.scroll_to(y=y, animate=False, force=True)  # `force` is needed when the content first overflows
             self.post_message(self.Moved())
 
     def action_sideways(self, side: int) -> None:
@@ -192,7 +198,7 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
     def on_click(self, event: events.Click) -> None:
         y = event.y + self.scroll_offset.y
         if self.has_cursor and y < self.count():
-            is_second = y == self.cursor and event.chain > 1
+            is_double_click = y == self.cursor and event.chain > 1
             self.go(y)
-            if is_second:
+            if is_double_click:
                 self.post_message(self.Opened())

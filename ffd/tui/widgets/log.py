@@ -1,4 +1,4 @@
-"""Lines that replicas wrote, each headed by who wrote it; searched, and followed while the end is seen."""
+"""A searchable log widget that prefixes each line with the replica that wrote it."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from ffd.tui.widgets.lines import Lines
 from ffd.view import terminal
 
 KEPT_LINES = 50_000
-LINE_CHARS = 10_000  # of a longer line the rest is not shown
+LINE_CHARS = 10_000  # longer lines are truncated
 HEADS = tuple(Style(color=name) for name in ("cyan", "magenta", "yellow", "green", "blue", "red"))
-COLOURS = re.compile(r"\x1b\[[0-9;:]*m")  # a program's own colours would end ours
+COLOURS = re.compile(r"\x1b\[[0-9;:]*m")  # color codes are stripped because they would override our styles
 
 
 class Entry(NamedTuple):
-    """One line of one replica."""
+    """A log line with its prefix (`head`) and the style of that prefix."""
 
     head: str
     style: Style
@@ -29,40 +29,46 @@ class Entry(NamedTuple):
 
 
 class Writers:
-    """Makes lines of the bytes of many replicas. A line that is not finished is kept until it is."""
+    """A line splitter for the log streams of multiple replicas. It buffers each replica's incomplete last line."""
 
     def __init__(self) -> None:
         self._partial: dict[str, bytes] = {}
         self._styles: dict[str, Style] = {}
 
     def take(self, head: str, lines: LogLines, is_end: bool) -> list[Entry]:
-        """What became whole. `is_end`: only the end of each log was asked for, so it may begin within a line."""
+        """Consume a log chunk from the replica labeled `head` and return the completed lines.
+
+        Set `is_end` when reading only the tail of a log. The first line is then dropped if it may be incomplete.
+        """
         if head not in self._styles:
             self._styles[head] = HEADS[len(self._styles) % len(HEADS)]
             data = lines.data.partition(b"\n")[2] if is_end and lines.offset else lines.data
         else:
             data = self._partial.pop(head, b"") + lines.data
-        whole, newline, rest = data.rpartition(b"\n")
+        complete, newline, rest = data.rpartition(b"\n")
         if rest:
             self._partial[head] = rest[-LINE_CHARS:]
         style = self._styles[head]
-        lost = [Entry(head, style, f"-- {lines.dropped_bytes} bytes dropped --")] if lines.dropped_bytes else []
-        return lost + [Entry(head, style, as_text(line)) for line in (whole.split(b"\n") if newline else ())]
+        gap_marker = [Entry(head, style, f"-- {lines.dropped_bytes} bytes dropped --")] if lines.dropped_bytes else []
+        return gap_marker + [Entry(head, style, as_text(line)) for line in (complete.split(b"\n") if newline else ())]
 
     def end(self) -> list[Entry]:
-        """Nothing follows: lines are whole as they are."""
-        left, self._partial = self._partial, {}
-        return [Entry(head, self._styles[head], as_text(line)) for head, line in left.items()]
+        """Flush the buffered incomplete lines at the end of the stream."""
+        remaining, self._partial = self._partial, {}
+        return [Entry(head, self._styles[head], as_text(line)) for head, line in remaining.items()]
 
 
 def as_text(line: bytes) -> str:
-    """One safe line. Of a progress bar that drew over itself the last state is left."""
+    """Decode and sanitize a log line.
+
+    If carriage returns overwrite the line, as in a progress bar, only the final text is kept.
+    """
     shown = line.rstrip(b"\r").rpartition(b"\r")[2][:LINE_CHARS]
     return terminal.cell(COLOURS.sub("", shown.decode(errors="backslashreplace")).expandtabs())
 
 
 class Log(Lines):
-    """All lines, or only those in which `words` are found."""
+    """A scrolling log view that highlights search matches and can hide the lines that do not match."""
 
     has_cursor = False
 
@@ -73,10 +79,10 @@ class Log(Lines):
         self.is_only_found = False
         self._shown = self.entries
         self._breadth = 0
-        self._height = 0  # when it was painted last
+        self._height = 0  # height at the last resize
 
     def is_at_end(self) -> bool:
-        """Whether the last line is seen."""
+        """Return whether the last line is visible."""
         return self.scroll_offset.y + self._height >= self.count()
 
     def on_resize(self) -> None:
@@ -90,15 +96,15 @@ class Log(Lines):
         self.search(self.words, self.is_only_found)
 
     def add(self, entries: list[Entry]) -> None:
-        """New lines at the end. Who sees the end goes on seeing it."""
+        """Append lines, and scroll to the new end if the view was already at the end."""
         is_at_end = self.is_at_end()
         self.entries += entries
         if self._shown is not self.entries:
-            self._shown += [entry for entry in entries if self._is_found(entry)]
+            self._shown += [entry for entry in entries if self._has_match(entry)]
         for lines in {id(kept): kept for kept in (self.entries, self._shown)}.values():
             del lines[: len(lines) - KEPT_LINES]
         self._breadth = max(
-            self._breadth, max((len(one.head) + 1 + terminal.width(one.text) for one in entries), default=0)
+            self._breadth, max((len(entry.head) + 1 + terminal.width(entry.text) for entry in entries), default=0)
         )
         self.update_lines()
         if is_at_end:
@@ -116,39 +122,41 @@ class Log(Lines):
     def draw(self, y: int) -> Strip:
         head, style, text = self._shown[y]
         segments = [Segment(f"{head} ", style)] if head else []
-        place = 0
-        for start in self._places(text):
+        offset = 0
+        for start in self._match_offsets(text):
             end = start + len(self.words)
-            segments += [Segment(text[place:start]), Segment(text[start:end], state_styles.FOUND)]
-            place = end
-        return Strip([*segments, Segment(text[place:])])
+            segments += [Segment(text[offset:start]), Segment(text[start:end], state_styles.FOUND)]
+            offset = end
+        return Strip([*segments, Segment(text[offset:])])
 
     # ----------------------------------------------------------------------------------------------------- searching
 
-    def _places(self, text: str) -> list[int]:
-        """Where the words begin."""
+    def _match_offsets(self, text: str) -> list[int]:
+        """Return the start offsets of all case-insensitive search matches in `text`."""
         if not self.words:
             return []
         return [match.start() for match in re.finditer(re.escape(self.words), text, re.IGNORECASE)]
 
-    def _is_found(self, entry: Entry) -> bool:
-        return bool(self._places(entry.text))
+    def _has_match(self, entry: Entry) -> bool:
+        return bool(self._match_offsets(entry.text))
 
     def search(self, words: str, is_only_found: bool) -> None:
-        """Light up these words; `is_only_found`: show no other lines."""
+        """Highlight the search text. If `is_only_found` is true, also hide the lines that do not match."""
         self.words, self.is_only_found = words, is_only_found and bool(words)
-        self._shown = [one for one in self.entries if self._is_found(one)] if self.is_only_found else self.entries
+        self._shown = (
+            [entry for entry in self.entries if self._has_match(entry)] if self.is_only_found else self.entries
+        )
         self.draw_again()
         self.update_lines()
 
     def found_count(self) -> int:
-        return sum(map(self._is_found, self.entries)) if self.words else 0
+        return sum(map(self._has_match, self.entries)) if self.words else 0
 
     def go_to_found(self, step: int) -> None:
-        """Put the next line (`step` 1) or the one before (-1) in which they are found on top."""
+        """Scroll to the next matching line if `step` is 1, or to the previous one if it is -1."""
         y = self.scroll_offset.y + step
         while 0 <= y < self.count():
-            if self._is_found(self._shown[y]):
+            if self._has_match(self._shown[y]):
                 self.scroll_lines(y)
                 return
             y += step

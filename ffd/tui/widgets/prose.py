@@ -1,4 +1,4 @@
-"""A page of text, wrapped to the terminal: answers, descriptions, help."""
+"""Word-wrapped text for explanations, descriptions and help."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from textual.strip import Strip
 
 from ffd.tui.widgets.lines import Lines
 
-INDENT = 2  # of what a wrapped line continues with
-LEAST_TEXT = 30  # columns that are left for it
+INDENT = 2  # extra indentation of continuation lines
+LEAST_TEXT = 30  # indentation is reduced to leave this many columns for text (at most half the width)
 
 
 class Hanging(Text):
-    """A paragraph whose further lines begin at a column of their own, as the last cell of a table does."""
+    """A paragraph with a hanging indent, used to align the wrapped last cell of a table row."""
 
     indent = 0
 
 
 class Prose(Lines):
-    """Scrolls; has no cursor."""
+    """A scrollable view of word-wrapped paragraphs, without a cursor."""
 
     has_cursor = False
 
@@ -34,7 +34,7 @@ class Prose(Lines):
         self._wrapped_to = 0
 
     def show(self, paragraphs: Sequence[Text]) -> None:
-        """This is the text now."""
+        """Replace the displayed text."""
         self.paragraphs, self._wrapped_to = paragraphs, 0
         self._drawn.clear()
         self.update_lines()
@@ -62,13 +62,15 @@ class Prose(Lines):
 
 
 def wrapped(text: Text, width: int, console: Console) -> list[Text]:
-    """The lines of one paragraph; what does not fit the first is indented a bit more than that."""
+    """Wrap a paragraph to `width` columns and indent its continuation lines."""
     if text.cell_len <= width:
         return [text]
-    own = text.indent if isinstance(text, Hanging) else 0
-    indent = min(own or len(text.plain) - len(text.plain.lstrip()) + INDENT, max(width // 2, width - LEAST_TEXT))
-    first, *more = text.wrap(console, width)
-    if not more:
+    hanging_indent = text.indent if isinstance(text, Hanging) else 0
+    indent = min(
+        hanging_indent or len(text.plain) - len(text.plain.lstrip()) + INDENT, max(width // 2, width - LEAST_TEXT)
+    )
+    first, *overflow = text.wrap(console, width)
+    if not overflow:
         return [first]
     rest = text[len(first.plain) :]
     rest = rest[len(rest.plain) - len(rest.plain.lstrip()) :]

@@ -1,4 +1,4 @@
-"""One question with yes or no, over the screen that it is about."""
+"""A modal confirmation dialog."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from ffd.tui.widgets.prose import Prose
 
 
 class Question(ModalScreen[bool]):
-    """True for yes. What happens with yes is said before it is asked."""
+    """A yes/no dialog that returns True if the user confirms.
+
+    `more` holds extra lines to show below the question, such as a preview of the action's effects.
+    """
 
     DEFAULT_CSS = """
     Question { align: center middle; }

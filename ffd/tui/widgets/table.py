@@ -1,4 +1,4 @@
-"""Live rows in columns. Columns are as wide as there is room; when there is little, the least useful ones go."""
+"""A sortable, filterable table that adapts to the terminal's width by resizing and hiding columns."""
 
 from __future__ import annotations
 
@@ -18,15 +18,25 @@ from ffd.tui.widgets.lines import Lines
 from ffd.view import terminal
 
 GAP = 2
-NAMES = 9  # worth of a column that names its row
+NAMES = 9  # the highest column priority, used for columns that identify a row
 NUMBER = re.compile(r"((?:(?<![^\s=])-)?\d+(?:\.\d+)?(?:e[+-]?\d+\b)?)")
-MEASURED_COUNT = 50  # rows that columns are fitted to
+MEASURED_COUNT = 50  # number of rows sampled to size the columns
 
 
 class Column(NamedTuple):
-    """`text` of a row at an instant. `least` and `most`: its width. `worth`: those with the least are left out first;
-    those with NAMES are not cut to make room for them.
-    `is_state`: the text is a state, and shown as one. `by`: what rows are sorted by, where the text does not tell."""
+    """The definition of a table column.
+
+    Attributes:
+        title: The header text.
+        text: Returns the cell text, given a row and the current time in milliseconds.
+        least: The minimum width.
+        most: The width up to which the column grows to fit its content.
+        worth: The priority. Low-priority columns are hidden first. Columns with the default (highest) priority
+            are never truncated to make space for lower-priority ones.
+        is_right: Whether the text is right-aligned.
+        is_state: Whether the text is a state name, which is shown with a symbol and color.
+        by: Returns the sort key, for columns that cannot be sorted by their text.
+    """
 
     title: str
     text: Callable[[Any, int], str]
@@ -41,12 +51,17 @@ class Column(NamedTuple):
 def arrange(
     columns: Sequence[Column], width: int, needed: Mapping[str, int] = MappingProxyType({})
 ) -> list[tuple[Column, int]]:
-    """Which columns fit, and how wide each is. The last one takes what is left. `needed`: how wide the texts under a
-    title are, where that is known.
+    """Choose the columns that fit in `width` and return each with its assigned width.
 
-    NAME 8-20, STATE 11, WHY 20   in 90:  NAME 20, STATE 11, WHY 55
-                                  in 47:  NAME 10, STATE 11, WHY 22
-                                  in 30:  NAME 12, STATE 16             (WHY is worth less)"""
+    `needed` maps column titles to their content widths, where known. The last column gets the remaining space unless it
+    is right-aligned.
+
+    For example, with the columns NAME (8 to 20 wide), STATE (11) and WHY (20, lowest priority):
+
+        width 90:  NAME 20, STATE 11, WHY 55
+        width 47:  NAME 10, STATE 11, WHY 22
+        width 30:  NAME 12, STATE 16
+    """
     kept = [
         column._replace(least=max(column.least, min(column.most, needed.get(column.title, 0))))
         if column.worth == NAMES
@@ -58,146 +73,154 @@ def arrange(
     spare = width - sum(column.least + GAP for column in kept) + GAP
     widths = []
     for column in kept:
-        most = min(column.most, needed.get(column.title, column.most))
-        more = max(0, min(spare // 2, most - column.least))
-        spare -= more
-        widths.append(column.least + more)
+        max_width = min(column.most, needed.get(column.title, column.most))
+        extra = max(0, min(spare // 2, max_width - column.least))
+        spare -= extra
+        widths.append(column.least + extra)
     if not kept[-1].is_right:
         widths[-1] += max(0, spare)
     return list(zip(kept, widths, strict=True))
 
 
 class Table(Lines):
-    """Rows of one kind. `key` names a row: the cursor stays on the row, wherever it moves. A cursor that nobody moved
-    goes back to the first line rather than scroll away from what is new."""
+    """A table whose cursor stays on the selected row when rows are added or reordered.
+
+    `key` returns a row's identity. If the user has not moved the cursor and new rows push it out of view, it returns to
+    the first line so that the new rows stay visible.
+    """
 
     BINDINGS = [
         Binding("o", "sort", "sort by the next column", show=False),
-        Binding("O", "turn_round", "sort the other way round", show=False),
+        Binding("O", "turn_round", "reverse the sort order", show=False),
     ]
     can_be_sorted = True
 
     class Sorted(Message):
-        """The rows are in another order."""
+        """Posted when the sort order changes."""
 
     def __init__(self, columns: Sequence[Column], key: Callable[[Any], object], now_ms: Callable[[], int]) -> None:
         super().__init__()
         self.columns = columns
         self.rows: Sequence[Any] = ()
-        self.empty = ""  # said when there are no rows
-        self.words = ""  # only rows in which all of these words are found
+        self.empty = ""  # message shown when there are no rows
+        self.words = ""  # filter text; a row must contain all of these words
         self._key = key
         self._now_ms = now_ms
-        self._lines: Sequence[Any] = ()  # `rows`, or those of them that match
+        self._lines: Sequence[Any] = ()  # `rows` after filtering and sorting
         self._arranged: tuple[int, list[tuple[Column, int]]] = (-1, [])
-        self._needed: dict[str, int] = {}  # width of what was seen under each title
-        self._by = ""  # title of the column that rows are sorted by; "" = as they came
-        self._is_down = False  # the largest first
-        self._wanted: object = None  # key of the row that the cursor goes to as soon as it is there
+        self._content_widths: dict[str, int] = {}  # column title -> widest content seen so far
+        self._sort_column = ""  # title of the sort column, or "" for the original order
+        self._is_descending = False
+        self._pending_selection: object = None  # key of the row to select when rows arrive
 
     @property
     def row(self) -> Any | None:
-        """The one under the cursor."""
+        """The selected row, if any."""
         return self.page_of(self._lines[self.cursor]) if self.cursor < len(self._lines) else None
 
     def page_of(self, line: Any) -> Any | None:
-        """The row that a line shows."""
+        """Return the data row for a display line, or None if the line has no row."""
         return line
 
     def choose(self, key: object) -> None:
-        """Put the cursor on this row when it comes."""
-        self._wanted, self.is_moved = key, key is not None
+        """Select the row with the given key once the rows are loaded."""
+        self._pending_selection, self.is_moved = key, key is not None
 
     def place(self) -> tuple[int, int]:
-        """Which of how many rows the cursor is on."""
+        """Return the selected row's position (starting at 1) and the number of rows."""
         return self.cursor + 1, len(self._lines)
 
     def seen(self) -> Sequence[Any]:
-        """The rows on the screen."""
+        """Return the rows that are currently visible."""
         top = self.scroll_offset.y
         return self._lines[top : top + self.size.height]
 
     def room(self) -> int:
-        """Columns of the terminal that the columns of the table may have."""
+        """Return the width available to the table's columns."""
         return self.size.width
 
     def arrange_rows(self, rows: Sequence[Any]) -> Sequence[Any]:
-        """The lines for these rows."""
+        """Convert data rows to display lines. By default, each row is one line."""
         return rows
 
     def show(self, rows: Sequence[Any]) -> None:
-        """These are the rows now."""
+        """Replace the rows, preserving the filter, sort order and selection."""
         selected = self._key(self.row) if self.row is not None else None
         self.rows = rows
-        found = [row for row in rows if self._matches(row)] if self.words else rows
-        self._lines = self.arrange_rows(self._in_order(found))
-        if self._wanted is not None and rows:
-            selected, self._wanted = self._wanted, None
+        matching = [row for row in rows if self._matches(row)] if self.words else rows
+        self._lines = self.arrange_rows(self._sorted_rows(matching))
+        if self._pending_selection is not None and rows:
+            selected, self._pending_selection = self._pending_selection, None
         if selected is not None:
-            self._stay_on(selected)
+            self._restore_selection(selected)
         if not self.is_moved and self.cursor >= max(1, self.size.height):
             self.cursor = 0
         self._measure()
-        self.say_when_empty("nothing matches" if rows else self.empty)
+        self.say_when_empty("no rows match the filter" if rows else self.empty)
         self.update_lines()
         self.show_cursor()
 
-    def _in_order(self, rows: Sequence[Any]) -> Sequence[Any]:
-        column = next((column for column in self.columns if self._by and column.title == self._by), None)
+    def _sorted_rows(self, rows: Sequence[Any]) -> Sequence[Any]:
+        column = next(
+            (column for column in self.columns if self._sort_column and column.title == self._sort_column), None
+        )
         if column is None:
             return rows
         now_ms, by = self._now_ms(), column.by
-        key = (lambda row: by(row, now_ms)) if by else (lambda row: _natural(column.text(row, now_ms)))
-        return sorted(rows, key=key, reverse=self._is_down)
+        key = (lambda row: by(row, now_ms)) if by else (lambda row: _natural_key(column.text(row, now_ms)))
+        return sorted(rows, key=key, reverse=self._is_descending)
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
         if action == "turn_round":
-            return bool(self._by)
+            return bool(self._sort_column)
         return action != "sort" or self.can_be_sorted
 
     def action_sort(self) -> None:
-        """By the next column on the screen, numbers with the largest first; behind the last one as they came."""
+        """Sort by the next visible column, or restore the original order after the last column.
+
+        Numeric (right-aligned) columns are sorted in descending order.
+        """
         shown = [column for column, _ in self.arranged() if column.title]
         titles = [column.title for column in shown]
-        place = titles.index(self._by) + 1 if self._by in titles else 0
-        self._sort(*((titles[place], shown[place].is_right) if place < len(shown) else ("", False)))
+        index = titles.index(self._sort_column) + 1 if self._sort_column in titles else 0
+        self._sort(*((titles[index], shown[index].is_right) if index < len(shown) else ("", False)))
 
     def action_turn_round(self) -> None:
-        self._sort(self._by, not self._is_down)
+        self._sort(self._sort_column, not self._is_descending)
 
-    def _sort(self, by: str, is_down: bool) -> None:
-        self._by, self._is_down = by, is_down
-        self.cursor, self._lines = 0, ()  # what is first now is what was looked for
+    def _sort(self, title: str, is_descending: bool) -> None:
+        self._sort_column, self._is_descending = title, is_descending
+        self.cursor, self._lines = 0, ()  # select the first row of the new order
         self.draw_again()
         self.show(self.rows)
         self.post_message(self.Sorted())
 
     def _measure(self) -> None:
-        """Columns grow with what is seen in them, and never shrink: nothing jumps to and fro."""
+        """Widen the columns to fit the visible rows. Measured widths never shrink, which keeps the layout stable."""
         now_ms = self._now_ms()
         top = self.scroll_offset.y
         seen = [page for line in self._lines[top : top + MEASURED_COUNT] if (page := self.page_of(line)) is not None]
         for column in self.columns:
             if column.most and seen:
                 width = max(terminal.width(column.text(page, now_ms)) for page in seen)
-                if width > self._needed.get(column.title, -1):
-                    self._needed[column.title] = width
+                if width > self._content_widths.get(column.title, -1):
+                    self._content_widths[column.title] = width
                     self._arranged = (-1, [])
                     self.draw_again()
 
-    def _stay_on(self, key: object) -> None:
+    def _restore_selection(self, key: object) -> None:
         if self.row is not None and self._key(self.row) == key:
             return
         pages = map(self.page_of, self._lines)
         self.cursor = next((y for y, row in enumerate(pages) if row is not None and self._key(row) == key), self.cursor)
 
     def forget(self) -> None:
-        """Other rows are on their way."""
+        """Clear the table while new rows are loading."""
         self.rows = self._lines = ()
         self.draw_again()
 
     def filter(self, words: str) -> None:
-        """Show only rows in which all of these words are found. The cursor goes to the first when its row is not."""
+        """Show only the rows that contain all of `words`. If this hides the selected row, select the first row."""
         self.words = words
         if self.row is not None and not self._matches(self.row):
             self.cursor, self._lines = 0, ()
@@ -216,46 +239,51 @@ class Table(Lines):
         return self._lines[y]
 
     def arranged(self) -> list[tuple[Column, int]]:
-        """The columns that fit now, with their widths."""
+        """Return the columns that currently fit, with their widths."""
         room = self.room()
         if self._arranged[0] != room:
-            self._arranged = (room, arrange(self.columns, room, self._needed))
+            self._arranged = (room, arrange(self.columns, room, self._content_widths))
         return self._arranged[1]
 
     def draw(self, y: int) -> Strip:
         return Strip(self.cells(self._lines[y]))
 
     def cells(self, row: Any) -> list[Segment]:
-        """The row in its columns."""
+        """Render a row as one segment per visible column."""
         now_ms = self._now_ms()
         segments = []
         for column, width in self.arranged():
             text = terminal.cell(column.text(row, now_ms))
             if column.is_state:
-                sign = state_styles.SIGNS.get(text, " ")
-                segments.append(Segment(f"{sign} {placed(text, width - 2, False)}  ", state_styles.style(text)))
+                symbol = state_styles.SIGNS.get(text, " ")
+                segments.append(Segment(f"{symbol} {placed(text, width - 2, False)}  ", state_styles.style(text)))
             else:
                 segments.append(Segment(placed(text, width, column.is_right) + " " * GAP))
         return segments
 
     def titles(self) -> str:
-        """The line above the rows. An arrow is behind what they are sorted by."""
+        """Return the header line, with an arrow after the title of the sort column."""
         return "".join(self._title(column, width) for column, width in self.arranged())
 
     def _title(self, column: Column, width: int) -> str:
-        if not self._by or column.title != self._by:
+        if not self._sort_column or column.title != self._sort_column:
             return placed(column.title, width, column.is_right) + " " * GAP
-        return placed(f"{column.title}{'↓' if self._is_down else '↑'}", width + 1, column.is_right) + " " * (GAP - 1)
+        return placed(f"{column.title}{'↓' if self._is_descending else '↑'}", width + 1, column.is_right) + " " * (
+            GAP - 1
+        )
 
 
-def _natural(text: str) -> list[tuple[float, str]]:
-    """`n-9` before `n-10`, `1,204` behind `47`, and `loss=1e-05` before `loss=0.02`."""
+def _natural_key(text: str) -> list[tuple[float, str]]:
+    """Return a natural sort key, which compares embedded numbers by value.
+
+    For example, `n-9` sorts before `n-10`, `47` before `1,204`, and `loss=1e-05` before `loss=0.02`.
+    """
     parts = NUMBER.split(text.replace(",", "").lower())
-    return [(float(part), "") if place % 2 else (math.inf, part) for place, part in enumerate(parts)]
+    return [(float(part), "") if index % 2 else (math.inf, part) for index, part in enumerate(parts)]
 
 
 def placed(text: str, width: int, is_right: bool) -> str:
-    """`text` in exactly so many columns."""
+    """Pad or truncate `text` to exactly `width` columns."""
     text = terminal.fit(text, width)
     gap = " " * (width - terminal.width(text))
     return gap + text if is_right else text + gap

@@ -1,8 +1,9 @@
-"""Tasks on one scale of time, beside their columns.
+"""A Gantt chart of a workflow's tasks.
 
-TASK      STATE        TOOK  14:00            14:20            14:40
-tokenize  succeeded   12m    ████████████
-train     running     20m               ░░░░▒▒▒▒██████████████
+Example:
+    TASK      STATE        TOOK  14:00            14:20            14:40
+    tokenize  succeeded   12m    ████████████
+    train     running     20m                ░░░░░░░██████████████
 """
 
 from __future__ import annotations
@@ -19,13 +20,17 @@ from ffd.tui.widgets.table import Table
 from ffd.view import terminal
 
 WAITS, TRIED, RUNS = "░", "▒", "█"
-LEGEND = f"{WAITS} waits  {TRIED} attempts before  {RUNS} runs"
-TITLE_COLUMNS = 16  # from one time on the scale to the next
-NARROW = 100  # columns of a terminal on which only names stand beside the bars
+LEGEND = f"{WAITS} queued  {TRIED} past attempts  {RUNS} running"
+TITLE_COLUMNS = 16  # distance between labels on the time axis
+NARROW = 100  # below this terminal width, the table columns get a small fixed width
 
 
 class Timeline(Table):
-    """From when the first task could run until now, or until the last one has ended."""
+    """A task table with a time bar for each task.
+
+    The time axis starts when the first task became ready. It extends to the current time, or to the end of the last
+    task if all have finished.
+    """
 
     def __init__(self, *more: Any) -> None:
         super().__init__(*more)
@@ -41,22 +46,22 @@ class Timeline(Table):
         return rows
 
     def _scale(self) -> tuple[int, float]:
-        """Columns of the bars, and milliseconds of one."""
+        """Return the chart's width in columns and the number of milliseconds per column."""
         columns = max(1, self.size.width - self.room() - 2)
         return columns, max(1, (self._end_ms or self._now_ms()) - self._begin_ms) / columns
 
     def titles(self) -> str:
         columns, column_ms = self._scale()
         times = [
-            terminal.clock(round(self._begin_ms + place * column_ms)) if self._begin_ms else ""
-            for place in range(0, columns - TITLE_COLUMNS // 2, TITLE_COLUMNS)
+            terminal.clock(round(self._begin_ms + offset * column_ms)) if self._begin_ms else ""
+            for offset in range(0, columns - TITLE_COLUMNS // 2, TITLE_COLUMNS)
         ]
         return terminal.fit(super().titles(), self.room() + 2) + "".join(f"{text:<{TITLE_COLUMNS}}" for text in times)
 
     def draw(self, y: int) -> Strip:
         page: TaskPage = self._lines[y]
-        beside = Strip(self.cells(page)).adjust_cell_length(self.room() + 2)
-        return Strip([*beside, *self._bar(page)])
+        cells = Strip(self.cells(page)).adjust_cell_length(self.room() + 2)
+        return Strip([*cells, *self._bar(page)])
 
     def _bar(self, page: TaskPage) -> list[Segment]:
         if not page.opened_at_ms:
@@ -68,10 +73,10 @@ class Timeline(Table):
             min(columns - 1, int((at_ms - self._begin_ms) / column_ms))
             for at_ms in (page.opened_at_ms, started_ms, end_ms)
         )
-        ran = max(end - start, 1) if page.started_at_ms else 0
-        waited = TRIED if page.attempt > 1 else WAITS
+        run_width = max(end - start, 1) if page.started_at_ms else 0
+        wait_symbol = TRIED if page.attempt > 1 else WAITS
         return [
             Segment(" " * begin),
-            Segment(waited * (start - begin), state_styles.DIM),
-            Segment(RUNS * ran, state_styles.style(page.state)),
+            Segment(wait_symbol * (start - begin), state_styles.DIM),
+            Segment(RUNS * run_width, state_styles.style(page.state)),
         ]
