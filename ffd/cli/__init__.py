@@ -1,7 +1,10 @@
-"""The command line of ffd: one file per verb group. stdout is data, stderr is talk.
+"""The ffd command-line interface, with one module per group of commands.
 
-Never here: decisions about workflows (the daemon's), waiting without an event, a heavy import outside a verb.
-Read: main (which verbs there are) -> session (what each verb gets) -> a verb -> output and terminal (how it shows).
+Commands write data to stdout and status messages to stderr. They leave all workflow decisions to the daemon and wait
+for events instead of polling. To keep startup fast, each command imports heavy modules only when it runs.
+
+Start with `main`, which lists the commands, and `session`, which connects them to the daemon. Output is rendered by
+`output` and `ffd.view.terminal`.
 """
 
 from ffd import moved

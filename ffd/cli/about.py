@@ -1,4 +1,4 @@
-"""The verbs `version`, `whoami` and `completion`."""
+"""The `ffd version`, `ffd whoami` and `ffd completion` commands."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ VARIABLE = "_FFD_COMPLETE"
 @click.command()
 @output.object_option
 def version(form: str) -> None:
-    """Print the version of this client and its storage format. `ffd daemon status` shows the daemon's version."""
+    """Print the client's version and storage format.
+
+    To see the daemon's version, run `ffd daemon status`.
+    """
     page = {
         "version": __version__,
         "storage_format": FORMAT,
@@ -34,16 +37,13 @@ def version(form: str) -> None:
 @output.object_option
 @pass_session
 def whoami(session: Session, form: str) -> None:
-    """Show your user, permissions and projects at the daemon."""
+    """Show your user name, permissions, projects and groups."""
     caller = session.call(lambda client: client.whoami())
-    projects = ["all projects" if one == "*" else f"{one} and below" for one in caller.projects]
+    projects = ["all projects" if project == "*" else f"{project} and below" for project in caller.projects]
     rows = [
         ("Name", caller.name),
-        ("May", ", ".join(caller.permissions) or "nothing but this"),
-        (
-            "In",
-            ", ".join(projects) or "no project",
-        ),
+        ("Permissions", ", ".join(caller.permissions) or "none"),
+        ("Projects", ", ".join(projects) or "none"),
         ("Groups", ", ".join(caller.groups)),
     ]
     width = max(len(key) for key, value in rows if value) + 2
@@ -55,10 +55,16 @@ def whoami(session: Session, form: str) -> None:
 @click.argument("shell", type=click.Choice(SHELLS))
 @click.pass_context
 def completion(ctx: click.Context, shell: str) -> None:
-    """Print a completion script. For bash: eval "$(ffd completion bash)" in ~/.bashrc."""
+    """Print a shell completion script.
+
+    To enable completion in bash, add this line to ~/.bashrc:
+
+    \b
+      eval "$(ffd completion bash)"
+    """
     from click.shell_completion import get_completion_class
 
-    kind = get_completion_class(shell)
-    if kind is None:
-        raise click.UsageError(f"no completion for {shell}")
-    output.write(kind(ctx.find_root().command, {}, "ffd", VARIABLE).source() + "\n")
+    completion_class = get_completion_class(shell)
+    if completion_class is None:
+        raise click.UsageError(f"shell completion is not available for {shell}")
+    output.write(completion_class(ctx.find_root().command, {}, "ffd", VARIABLE).source() + "\n")

@@ -1,7 +1,4 @@
-"""Verbs of the cluster: nodes (list, one, cordon, uncordon, drain), gpus, queue.
-
-Never here: how a page is computed, who may see what (the daemon says), formats (`output`).
-"""
+"""The `ffd nodes`, `ffd gpus` and `ffd queue` commands, including node cordon and drain."""
 
 from __future__ import annotations
 
@@ -21,13 +18,13 @@ if TYPE_CHECKING:
     from ffd.core.commands import NodesMarked
     from ffd.core.pages import DrainPage, GpuPage, NodeDetail, QueuePage
 
-OTHERS = "(others)"  # what the caller may not see
+OTHERS = "(others)"  # placeholder for a workflow or project that the user is not permitted to see
 
 # ------------------------------------------------------------------------------------------------------------- nodes
 
 
 def node_columns() -> list[Column]:
-    """Columns of NodePage."""
+    """Return the columns of the node table, whose rows are `NodePage` objects."""
     return [
         Column("NODE", lambda page: page.name),
         Column("STATE", lambda page: page.state, state=True),
@@ -50,7 +47,10 @@ def node_columns() -> list[Column]:
 
 
 class Nodes(click.Group):
-    """`ffd nodes` lists, `ffd nodes NODE` shows that one; a node that is called as a verb: `ffd nodes show NODE`."""
+    """A command group that treats `ffd nodes NODE` as short for `ffd nodes show NODE`.
+
+    A node that has the same name as a subcommand requires the long form.
+    """
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -64,7 +64,10 @@ class Nodes(click.Group):
 @output.output_option
 @click.pass_context
 def nodes(ctx: click.Context, form: str) -> None:
-    """List nodes with their state and what is in use. With NODE, also show what runs there."""
+    """List nodes with their state and resource usage.
+
+    With NODE, show the details of that node and the tasks running on it.
+    """
     if ctx.invoked_subcommand is None:
         pages = ctx.ensure_object(Session).read(lambda client: client.nodes())
         output.emit_list(pages, node_columns(), form, lambda page: str(page.name), "no nodes")
@@ -78,12 +81,12 @@ nodes.params.extend(shared_options())
 @output.object_option
 @pass_session
 def show(session: Session, node: str, form: str) -> None:
-    """Show one node and what runs there."""
+    """Show a node's details and running tasks."""
     page = session.read(lambda client: client.node(node))
-    output.emit_object(page, form, lambda: _detail(page), page.node.name)
+    output.emit_object(page, form, lambda: _format_node(page), page.node.name)
 
 
-def _detail(page: NodeDetail) -> str:
+def _format_node(page: NodeDetail) -> str:
     node = page.node
     facts = [
         (
@@ -100,18 +103,18 @@ def _detail(page: NodeDetail) -> str:
         ("Labels", formatting.pairs(node.labels)),
         ("Taints", ",".join(node.taints)),
     ]
-    how = node.why if node.why.startswith(node.state) else ": ".join(filter(None, (node.state, node.why)))
-    head = f"{node.name} is {how}"
+    status = node.why if node.why.startswith(node.state) else ": ".join(filter(None, (node.state, node.why)))
+    headline = f"{node.name} is {status}"
     if node.until_at_ms:
-        head += f"; for another {terminal.duration(max(node.until_at_ms - terminal.now_ms(), 0))}"
-    text = [terminal.cell(head) + "\n"]
+        headline += f"; for another {terminal.duration(max(node.until_at_ms - terminal.now_ms(), 0))}"
+    text = [terminal.cell(headline) + "\n"]
     text += [terminal.cell(f"  {title:<8} {fact}") + "\n" for title, fact in facts if fact]
     if page.holds:
-        text.append(output.table(page.holds, _hold_columns()))
+        text.append(output.table(page.holds, _allocation_columns()))
     return "".join(text)
 
 
-def _hold_columns() -> list[Column]:
+def _allocation_columns() -> list[Column]:
     return [
         Column("ATTEMPT", lambda hold: formatting.attempt(hold) if hold.workflow else OTHERS),
         Column("STATE", lambda hold: hold.state, state=True),
@@ -122,23 +125,23 @@ def _hold_columns() -> list[Column]:
     ]
 
 
-# ---------------------------------------------------------------------------------------------------- closing, opening
+# ----------------------------------------------------------------------------------------------------- cordon and drain
 
 
 NAMES = click.argument("names", metavar="[NODE]...", nargs=-1)
 LABEL = click.option(
     "-l", "--label", "labels", metavar="KEY=VALUE", multiple=True, callback=read_labels,
-    help="All nodes with this label; repeat it to require several.",
+    help="Select all nodes with this label. Repeat to require several labels.",
 )  # fmt: skip
-WHY = click.option("--why", metavar="TEXT", default="", help="The reason, shown in `ffd nodes`.")
+WHY = click.option("--why", metavar="TEXT", default="", help="Record a reason, which is shown in `ffd nodes`.")
 
 
-def _say(marked: NodesMarked, word: str) -> None:
-    for line in formatting.marked(marked, word):
+def _print_node_states(marked: NodesMarked, state: str) -> None:
+    for line in formatting.marked(marked, state):
         output.write(terminal.cell(line) + "\n")
     if marked.stopping_count:
         count = marked.stopping_count
-        terminal.say(f"{count} attempt{' is' if count == 1 else 's are'} being stopped there")
+        terminal.say(f"{count} attempt{' is' if count == 1 else 's are'} being stopped")
 
 
 @nodes.command(cls=Verb)
@@ -148,8 +151,11 @@ def _say(marked: NodesMarked, word: str) -> None:
 @KEY
 @pass_session
 def cordon(session: Session, names: tuple[str, ...], labels: dict[str, str], why: str, key: str) -> None:
-    """Stop starting work on nodes; running tasks continue."""
-    _say(session.call(lambda client: client.cordon(names, labels=labels, why=why, key=key)), "cordoned")
+    """Stop scheduling new tasks on nodes.
+
+    Running tasks continue. To stop them too, use `ffd nodes drain`.
+    """
+    _print_node_states(session.call(lambda client: client.cordon(names, labels=labels, why=why, key=key)), "cordoned")
 
 
 @nodes.command(cls=Verb)
@@ -158,20 +164,20 @@ def cordon(session: Session, names: tuple[str, ...], labels: dict[str, str], why
 @KEY
 @pass_session
 def uncordon(session: Session, names: tuple[str, ...], labels: dict[str, str], key: str) -> None:
-    """Let nodes take work again after a cordon, drain or quarantine."""
-    _say(session.call(lambda client: client.uncordon(names, labels=labels, key=key)), "open")
+    """Resume scheduling on nodes after a cordon, drain or quarantine."""
+    _print_node_states(session.call(lambda client: client.uncordon(names, labels=labels, key=key)), "open")
 
 
 @nodes.command(cls=Verb)
 @NAMES
 @LABEL
-@click.option("--dry-run", is_flag=True, help="Only show what would be stopped, and where it could run instead.")
+@click.option("--dry-run", is_flag=True, help="Only show which tasks would be stopped and where they could restart.")
 @click.option(
     "--grace",
     "grace_ms",
     type=DurationType(),
     default=None,
-    help="Time each task gets to stop, e.g. 60s. Default: the task's own.",
+    help="Time allowed for each task to shut down, e.g. 60s. Defaults to the task's own grace period.",
 )
 @WHY
 @KEY
@@ -187,7 +193,10 @@ def drain(
     key: str,
     form: str,
 ) -> None:
-    """Cordon nodes and stop what runs there. It runs again elsewhere, from its last checkpoint."""
+    """Cordon nodes and stop their running tasks.
+
+    The stopped tasks restart on other nodes from their last checkpoint.
+    """
 
     async def work(client: Client) -> Any:
         if dry_run:
@@ -196,14 +205,14 @@ def drain(
 
     page = session.call(work)
     if dry_run:
-        output.emit_object(page, form, lambda: _preview(page), ",".join(page.nodes))
+        output.emit_object(page, form, lambda: _format_drain_preview(page), ",".join(page.nodes))
     elif form == "text":
-        _say(page, "drained")
+        _print_node_states(page, "drained")
     else:
         output.emit_object(page, form, str, ",".join(page.nodes))
 
 
-def _preview(page: DrainPage) -> str:
+def _format_drain_preview(page: DrainPage) -> str:
     columns = [
         Column("ATTEMPT", formatting.attempt),
         Column("PROJECT", lambda stop: stop.project),
@@ -215,11 +224,12 @@ def _preview(page: DrainPage) -> str:
         Column("ELSEWHERE", lambda stop: formatting.some(stop.elsewhere, 4) if stop.elsewhere else "waits"),
     ]
     count = len(page.stops)
-    head = f"a drain of {formatting.some(page.nodes, 4)} stops {counted(count, 'attempt')}"
+    headline = f"draining {formatting.some(page.nodes, 4)} would stop {counted(count, 'attempt')}"
     if count:
-        head += f" with {page.replica_count} replicas on {formatting.cpus(page.gpu_millis)} GPUs"
-        head += f"; {terminal.duration(page.lost_gpu_ms)} of GPU time would be lost, {page.waiting_count} would wait"
-    return terminal.cell(head) + "\n" + (output.table(page.stops, columns) if count else "")
+        headline += f" with {page.replica_count} replicas on {formatting.cpus(page.gpu_millis)} GPUs"
+        headline += f"; {terminal.duration(page.lost_gpu_ms)} of GPU time would be lost"
+        headline += f", and {counted(page.waiting_count, 'attempt')} would wait for capacity"
+    return terminal.cell(headline) + "\n" + (output.table(page.stops, columns) if count else "")
 
 
 # -------------------------------------------------------------------------------------------------------- GPUs, queue
@@ -229,14 +239,17 @@ def _preview(page: DrainPage) -> str:
 @output.output_option
 @pass_session
 def gpus(session: Session, form: str) -> None:
-    """List GPUs by model: how many there are, are in use, and are free.
+    """Show GPU usage and availability by model.
 
-    The last column is the largest gang of whole nodes that would start now. Free GPUs on nodes that are partly in use,
-    and GPUs of nodes that take no new work, have a column when there are any; -o wide always shows them.
+    The table also shows the largest gang of whole nodes that could start now. Extra columns count the free GPUs on
+    partly used (shared), cordoned and quarantined nodes, if there are any.
+
+    With -o wide, these columns always appear, and the IN ONE column shows the largest gang that fits in one topology
+    domain, such as a rack.
     """
     pages = session.read(lambda client: client.gpus())
 
-    def rare(title: str, count: Callable[[GpuPage], int]) -> Column:
+    def optional_column(title: str, count: Callable[[GpuPage], int]) -> Column:
         return Column(title, lambda page: str(count(page)), right=True, wide=not any(map(count, pages)))
 
     columns = [
@@ -245,17 +258,19 @@ def gpus(session: Session, form: str) -> None:
         Column("GPUS", lambda page: str(page.total_count), right=True),
         Column("IN USE", lambda page: str(page.used_count), right=True),
         Column("FREE", lambda page: str(page.free_count), right=True),
-        rare("ON SHARED NODES", lambda page: page.fragmented_count),
-        rare("CORDONED", lambda page: page.cordoned_count),
-        rare("QUARANTINED", lambda page: page.quarantined_count),
-        Column("LARGEST GANG THAT FITS NOW", _largest),
-        Column("IN ONE", lambda page: ", ".join(f"{word}: {count}" for word, count in page.domains.items()), wide=True),
+        optional_column("ON SHARED NODES", lambda page: page.fragmented_count),
+        optional_column("CORDONED", lambda page: page.cordoned_count),
+        optional_column("QUARANTINED", lambda page: page.quarantined_count),
+        Column("LARGEST GANG THAT FITS NOW", _largest_gang),
+        Column(
+            "IN ONE", lambda page: ", ".join(f"{level}: {count}" for level, count in page.domains.items()), wide=True
+        ),
     ]
     output.emit_list(pages, columns, form, lambda page: str(page.model), "no GPUs")
 
 
-def _largest(page: GpuPage) -> str:
-    """`5 nodes x 8 GPUs`."""
+def _largest_gang(page: GpuPage) -> str:
+    """Describe the largest gang that fits now, e.g. `5 nodes x 8 GPUs`."""
     if not page.gang_replicas:
         return "none"
     return f"{counted(page.gang_replicas, 'node')} x {page.gang_gpus_count} GPUs"
@@ -265,23 +280,26 @@ def _largest(page: GpuPage) -> str:
 @output.output_option
 @pass_session
 def queue(session: Session, form: str) -> None:
-    """List what waits for resources, in the order in which it will start. Items of a project that need the same
-    share a line; `ffd why` tells the place of each. With --project PROJECT, only those of that project."""
+    """List pending items in scheduling order.
+
+    Items with the same project and resource request share one row. Use `ffd why` to see the position of a single item,
+    and --project to show only one project.
+    """
     columns = [
         Column("ORDER", lambda page: str(page.position), right=True),
         Column("PROJECT", lambda page: page.project or OTHERS),
         Column("NEEDS", lambda page: page.gang),
         Column("ITEMS", lambda page: str(page.waiting_count), right=True),
         Column("FIRST IN LINE", lambda page: page.head),
-        Column("EXPECTED START", _starts, right=True),
+        Column("EXPECTED START", _expected_start, right=True),
         Column("WHY", lambda page: page.reason),
     ]
     pages = session.read(lambda client: client.queue(session.flags.get("project", "")))
-    output.emit_list(pages, columns, form, lambda page: str(page.head), "nothing waits for resources")
+    output.emit_list(pages, columns, form, lambda page: str(page.head), "no items are waiting for resources")
 
 
-def _starts(page: QueuePage) -> str:
-    """In how long the head starts, by the forecast; "" when nobody knows."""
+def _expected_start(page: QueuePage) -> str:
+    """Format the estimated time until the row's first item starts. Return "" if there is no estimate."""
     if not page.expected_at_ms:
         return ""
     return f"in {terminal.duration(max(page.expected_at_ms - terminal.now_ms(), 0))}"

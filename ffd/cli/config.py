@@ -1,4 +1,4 @@
-"""The verbs `config view` and `ctx ls|use|set|rm`: what is configured, by whom, and daemons under names."""
+"""The `ffd config` commands, which show settings, and the `ffd ctx` commands, which manage connection contexts."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ TOKEN_CHARS = 16_384
 
 
 class Setting(NamedTuple):
-    """One line of `config view`."""
+    """One row in the output of `ffd config view`."""
 
     key: str
     value: str
@@ -27,7 +27,7 @@ class Setting(NamedTuple):
 
 @click.group()
 def config() -> None:
-    """Show the configuration and where it comes from."""
+    """Show client and daemon settings."""
 
 
 @config.command(cls=Verb)
@@ -35,12 +35,15 @@ def config() -> None:
 @output.output_option
 @pass_session
 def view(session: Session, origin: bool, form: str) -> None:
-    """Show the settings in effect and never a token. They come from flags, FFD_* variables, ./.ffd/config.toml, the
-    context, and defaults."""
-    found = session.config
+    """Show the effective client settings.
+
+    Settings come from flags, FFD_* environment variables, ./.ffd/config.toml, the current context and built-in
+    defaults. Tokens are never printed.
+    """
+    resolved = session.config
     rows = [
-        Setting(key, _shown(key, value.text), value.origin if value else "")
-        for key, value in zip(found._fields, found, strict=True)
+        Setting(key, _redact_token(key, value.text), value.origin if value else "")
+        for key, value in zip(resolved._fields, resolved, strict=True)
     ]
     if form in ("json", "jsonl", "yaml"):
         data = {row.key: {"value": row.value, "origin": row.origin} if origin else row.value for row in rows}
@@ -53,13 +56,13 @@ def view(session: Session, origin: bool, form: str) -> None:
 
 
 @config.command(cls=Verb)
-@click.option("--config", "file", metavar="FILE", envvar="FFD_CONFIG", help="The daemon's settings.")
+@click.option("--config", "file", metavar="FILE", envvar="FFD_CONFIG", help="Path to the daemon's settings file.")
 @output.output_option
 def daemon(file: str | None, form: str) -> None:
-    """Show every setting of a daemon, and where it comes from.
+    """Show all daemon settings and their origins.
 
-    That is FILE or a default. Settings of installed plugins are listed, too. config/ffd.toml explains them. Secrets are
-    not shown.
+    Each value comes from the --config file or is a default. The list includes the settings of installed plugins.
+    Secrets are hidden. See config/ffd.toml for a description of each setting.
     """
     import tomllib
 
@@ -68,12 +71,12 @@ def daemon(file: str | None, form: str) -> None:
     from ffd import settings
     from ffd.cli.daemon import read_settings, read_text
 
-    given = tomllib.loads(read_text(file)) if file else {}
+    file_settings = tomllib.loads(read_text(file)) if file else {}
     rows = [
         {
             "setting": f"{table}.{name}",
             "value": "(set)" if value and name in settings.secrets_of(values) else value,
-            "origin": file if name in given.get(table, {}) else "default",
+            "origin": file if name in file_settings.get(table, {}) else "default",
         }
         for table, values in settings.all_tables(read_settings(file)).items()
         for name, value in msgspec.to_builtins(values).items()
@@ -87,7 +90,7 @@ def daemon(file: str | None, form: str) -> None:
     output.emit_list(rows, columns, form, lambda row: str(row["setting"]))
 
 
-def _shown(key: str, text: str) -> str:
+def _redact_token(key: str, text: str) -> str:
     return "(set)" if key == "token" and text else text
 
 
@@ -96,13 +99,16 @@ def _shown(key: str, text: str) -> str:
 
 @click.group()
 def ctx() -> None:
-    """Name daemons and switch between them."""
+    """Manage contexts (saved daemon connections).
+
+    A context stores a daemon's address under a name, with an optional project and token.
+    """
 
 
 @ctx.command("ls")
 @output.output_option
 def ls(form: str) -> None:
-    """List contexts; a star marks the current one."""
+    """List contexts. An asterisk marks the current context."""
     file = contexts.read_user_file()
     rows: list[dict[str, Any]] = [
         {
@@ -110,7 +116,7 @@ def ls(form: str) -> None:
             "current": name == file.current,
             "address": values.get("address", ""),
             "project": values.get("project", ""),
-            "token": _shown("token", values.get("token", "")),
+            "token": _redact_token("token", values.get("token", "")),
         }
         for name, values in sorted(file.contexts.items())
     ]
@@ -121,26 +127,34 @@ def ls(form: str) -> None:
         Column("PROJECT", lambda row: str(row["project"])),
         Column("TOKEN", lambda row: str(row["token"]), wide=True),
     ]
-    output.emit_list(rows, columns, form, lambda row: str(row["name"]), "no contexts; ffd ctx set makes one")
+    output.emit_list(rows, columns, form, lambda row: str(row["name"]), "no contexts; create one with `ffd ctx set`")
 
 
 @ctx.command("use")
 @click.argument("name")
 def use(name: str) -> None:
-    """Switch to a context; "" = none."""
+    """Switch to a context.
+
+    Pass "" as NAME to unset the current context.
+    """
     file = contexts.read_user_file()
     if name and name not in file.contexts:
-        raise Refusal(f'no context "{name}"', code="not_found", hint="`ffd ctx ls` lists them")
+        raise Refusal(f'context "{name}" not found', code="not_found", hint="run `ffd ctx ls` to list contexts")
     contexts.write_user_file(file._replace(current=name))
 
 
 @ctx.command("set")
 @click.argument("name")
 @click.option("--address", "where", metavar="ADDR", default=None, help="Address of the daemon.")
-@click.option("--project", metavar="PROJECT", default=None, help='The project to work in; "" = none.')
-@click.option("--token-stdin", is_flag=True, help="Read a token from stdin, so that it does not show in process lists.")
+@click.option(
+    "--project", metavar="PROJECT", default=None, help='Default project for this context. Pass "" to unset it.'
+)
+@click.option("--token-stdin", is_flag=True, help="Read a token from stdin, which keeps it out of the process list.")
 def set_(name: str, where: str | None, project: str | None, token_stdin: bool) -> None:
-    """Add or change a context. Values that are not given stay as they are."""
+    """Create or update a context.
+
+    Settings that you omit keep their current values.
+    """
     if contexts.CONTEXT_NAME.fullmatch(name) is None:
         raise click.BadParameter("expected letters, digits, dots, hyphens and underscores", param_hint="NAME")
     file = contexts.read_user_file()
@@ -154,9 +168,9 @@ def set_(name: str, where: str | None, project: str | None, token_stdin: bool) -
     if token_stdin:
         values["token"] = sys.stdin.read(TOKEN_CHARS).strip()
     if "address" not in values:
-        raise click.UsageError("a new context needs --address")
-    kept = {key: contexts.check_text(key, value) for key, value in values.items() if value}
-    contexts.write_user_file(file._replace(contexts={**file.contexts, name: kept}, current=file.current or name))
+        raise click.UsageError("a new context requires --address")
+    validated = {key: contexts.check_text(key, value) for key, value in values.items() if value}
+    contexts.write_user_file(file._replace(contexts={**file.contexts, name: validated}, current=file.current or name))
 
 
 @ctx.command("rm")
@@ -165,7 +179,7 @@ def rm(name: str) -> None:
     """Remove a context and its token."""
     file = contexts.read_user_file()
     if name not in file.contexts:
-        raise Refusal(f'no context "{name}"', code="not_found", hint="`ffd ctx ls` lists them")
-    left = {key: values for key, values in file.contexts.items() if key != name}
-    contexts.write_user_file(contexts.UserFile("" if file.current == name else file.current, left))
+        raise Refusal(f'context "{name}" not found', code="not_found", hint="run `ffd ctx ls` to list contexts")
+    remaining = {key: values for key, values in file.contexts.items() if key != name}
+    contexts.write_user_file(contexts.UserFile("" if file.current == name else file.current, remaining))
     terminal.say(f"context {name} removed")

@@ -1,7 +1,7 @@
-"""Verbs that change a workflow: cancel, suspend, resume, set; and `wait`, which waits for a change.
+"""The workflow control commands: `ffd cancel`, `suspend`, `resume`, `approve`, `set` and `wait`.
 
-Each prints `handle state` after it. With several REFs all are tried; the first refusal decides the exit code.
-Never here: waiting by asking again and again.
+Commands that change workflows print one result line for each REF argument. They try every REF, and the first error
+determines the exit code.
 """
 
 from __future__ import annotations
@@ -30,31 +30,34 @@ REFS = click.argument("targets", type=refs.WORKFLOW, metavar="REF...", nargs=-1,
 
 
 def each(session: Session, targets: tuple[refs.Target, ...], act: Callable[[Client, str], Awaitable[Done]]) -> int:
-    """Act on each workflow; say how it is then."""
+    """Call `act` for each workflow, print the workflow's new state, and return the exit code."""
 
-    async def say(client: Client, target: refs.Target) -> str:
+    async def act_and_describe(client: Client, target: refs.Target) -> str:
         done = await act(client, target.workflow)
         return f"{done.handle} {done.state}"
 
-    return each_of(session, targets, say)
+    return each_of(session, targets, act_and_describe)
 
 
 def each_of(
     session: Session, targets: tuple[refs.Target, ...], act: Callable[[Client, refs.Target], Awaitable[str]]
 ) -> int:
-    """Act on each REF; say how it went. Refusals of one do not keep the others from it."""
+    """Call `act` for each target and print the string that it returns.
+
+    A rejected request does not stop the remaining ones. Return the exit code of the first error, or 0.
+    """
 
     async def work(client: Client) -> int:
         code = exit_codes.OK
         for target in targets:
             try:
-                said = await act(client, target)
+                message = await act(client, target)
             except Refusal as refusal:
                 for line in exit_codes.lines_of(refusal, about=target.workflow):
                     terminal.say(line)
                 code = code or exit_codes.code_of(refusal)
                 continue
-            output.write(terminal.cell(said) + "\n")
+            output.write(terminal.cell(message) + "\n")
         return code
 
     return session.call(work)
@@ -62,11 +65,14 @@ def each_of(
 
 @click.command(cls=Verb)
 @REFS
-@click.option("--now", is_flag=True, help="Skip the `finally` tasks as well.")
+@click.option("--now", is_flag=True, help="Skip the workflow's `finally` tasks.")
 @KEY
 @pass_session
 def cancel(session: Session, targets: tuple[refs.Target, ...], now: bool, key: str) -> int:
-    """Cancel workflows: running tasks are stopped and nothing new starts, except `finally` tasks."""
+    """Cancel workflows.
+
+    Running tasks are stopped, and no new tasks start except `finally` tasks.
+    """
 
     async def act(client: Client, ref: str) -> Done:
         done = await client.cancel(ref, now=now, key=key)
@@ -80,7 +86,10 @@ def cancel(session: Session, targets: tuple[refs.Target, ...], now: bool, key: s
 @KEY
 @pass_session
 def suspend(session: Session, targets: tuple[refs.Target, ...], key: str) -> int:
-    """Stop starting new tasks; running tasks continue."""
+    """Suspend workflows so that no new tasks start.
+
+    Running tasks continue. Use `ffd resume` to let new tasks start again.
+    """
     return each(session, targets, lambda client, ref: client.suspend(ref, key=key))
 
 
@@ -89,24 +98,27 @@ def suspend(session: Session, targets: tuple[refs.Target, ...], key: str) -> int
 @KEY
 @pass_session
 def resume(session: Session, targets: tuple[refs.Target, ...], key: str) -> int:
-    """Continue suspended workflows."""
+    """Resume suspended workflows."""
     return each(session, targets, lambda client, ref: client.resume(ref, key=key))
 
 
 @click.command(cls=Verb)
 @click.argument("targets", type=refs.TARGET, metavar="REF/TASK...", nargs=-1, required=True)
-@click.option("--reject", is_flag=True, help="It does not start, and fails.")
-@click.option("--reason", default="", metavar="TEXT", help="Why, for others to read.")
+@click.option("--reject", is_flag=True, help="Reject the tasks, so that they fail without starting.")
+@click.option("--reason", default="", metavar="TEXT", help="Record a reason for the approval or rejection.")
 @KEY
 @pass_session
 def approve(session: Session, targets: tuple[refs.Target, ...], reject: bool, reason: str, key: str) -> int:
-    """Let tasks start that wait for a person, or reject them.
+    """Approve or reject tasks that require manual approval.
 
-    Those may who are named under `approve` in the workflow file, and administrators. `ffd why` shows who that is.
+    You must be an administrator or be listed under `approve` in the workflow file. Run `ffd why` to see who can approve
+    a task.
     """
     for target in targets:
         if target.item >= 0:
-            raise click.BadParameter(f"an approval is for all items: write {target.workflow}/{target.task}")
+            raise click.BadParameter(
+                f"cannot approve a single item; specify the whole task: {target.workflow}/{target.task}"
+            )
 
     async def act(client: Client, target: refs.Target) -> str:
         done = await client.approve(target.workflow, target.task, reject=reject, reason=reason, key=key)
@@ -121,7 +133,15 @@ def approve(session: Session, targets: tuple[refs.Target, ...], reject: bool, re
 @KEY
 @pass_session
 def set_(session: Session, target: refs.Target, changes: tuple[str, ...], key: str) -> int:
-    """Change a workflow that has not ended. KEY is priority (0-1000): it applies to tasks that have not started."""
+    """Change the priority of an unfinished workflow.
+
+    The only supported KEY is `priority`, with a value from 0 to 1000. The new priority applies to tasks that have not
+    started yet.
+
+    \b
+    Example:
+      ffd set train priority=700
+    """
     priority = -1
     for change in changes:
         name, equals, value = change.partition("=")
@@ -143,27 +163,29 @@ def set_(session: Session, target: refs.Target, changes: tuple[str, ...], key: s
     "timeout_ms",
     type=DurationType(),
     default=0,
-    help="Give up after this time, e.g. 90s or 5m, with exit code 8.",
+    help="Stop waiting after this duration, e.g. 90s or 5m, and exit with code 8.",
 )
 @click.option(
     "--for", "wanted", type=click.Choice(WAIT_STATES), default="ended", show_default=True, help="The state to wait for."
 )
 @pass_session
 def wait(session: Session, targets: tuple[refs.Target, ...], timeout_ms: int, wanted: str) -> int:
-    """Wait until all of these workflows have ended, or have reached another state.
+    """Wait for workflows to finish, or to reach the state given by --for.
 
-    Exit code: 0 if all did, 1 if one failed, 9 if one was cancelled (the first to do so counts), 8 after --timeout.
+    The exit code is 0 if all workflows succeed or reach the requested state, 1 if a workflow fails, 9 if a workflow is
+    cancelled, and 8 on timeout. If several workflows are unsuccessful, the first one on the command line determines the
+    code.
     """
     import anyio
 
     async def work(client: Client) -> int:
         code, handle = exit_codes.OK, ""
-        pages = [await client.get(target.workflow) for target in targets]  # a wrong REF is told now, not in hours
+        pages = [await client.get(target.workflow) for target in targets]  # report an invalid REF before waiting
         with anyio.move_on_after(timeout_ms / 1000 if timeout_ms else None):
             for page in pages:
                 handle = page.handle
-                found = _told(await until(client, page, wanted), wanted)
-                code = code or found
+                workflow_code = _report_wait_result(await until(client, page, wanted), wanted)
+                code = code or workflow_code
             return code
         awaited = "has not ended" if wanted == "ended" else f"is not {wanted}"
         terminal.say(f"error: {handle} {awaited} after {terminal.duration(timeout_ms)}")
@@ -172,8 +194,8 @@ def wait(session: Session, targets: tuple[refs.Target, ...], timeout_ms: int, wa
     return session.call(work)
 
 
-def _told(page: WorkflowPage, wanted: str) -> int:
-    """Say how a workflow is now that it need not be waited for; the exit code that goes with it."""
+def _report_wait_result(page: WorkflowPage, wanted: str) -> int:
+    """Print a workflow's summary after waiting for it, and return the exit code for its state."""
     terminal.say(formatting.summary(page))
     if wanted == "ended":
         return exit_codes.BY_STATE[page.state]
@@ -184,13 +206,15 @@ def _told(page: WorkflowPage, wanted: str) -> int:
 
 
 async def until(client: Client, page: WorkflowPage, wanted: str) -> WorkflowPage:
-    """The workflow's page as soon as it is in `wanted` ("ended" = any end), or has ended otherwise.
+    """Wait until the workflow reaches the state `wanted` or ends, then return its current status.
 
-    Watches from the commit that the first page reflects, so that no change falls between the two."""
+    The value "ended" matches any terminal state. The event subscription starts at the commit that `page` reflects, so
+    no state change is missed.
+    """
     while page.state != wanted and page.state not in ENDED:
         # Use raw events so that `ffd wait` also works with daemons that predate public events.
-        async for seen in client.watch(str(page.id), token=f"{page.number}.0"):
-            if seen.gap or any(not event.task for event in seen.events):
+        async for batch in client.watch(str(page.id), token=f"{page.number}.0"):
+            if batch.gap or any(not event.task for event in batch.events):
                 page = await client.get(str(page.id))
                 if page.state == wanted or page.state in ENDED:
                     return page

@@ -1,4 +1,4 @@
-"""The verbs `daemon run|status|stop|token`. `run` builds the settings; the daemon itself is `ffd.daemon`'s."""
+"""The `ffd daemon` commands: `run`, `status`, `stop` and `token`. The daemon itself is implemented in `ffd.daemon`."""
 
 from __future__ import annotations
 
@@ -29,18 +29,33 @@ def daemon() -> None:
 
 @daemon.command()
 @click.option(
-    "--config", metavar="FILE", envvar="FFD_CONFIG", help="Settings file; config/ffd.toml lists all settings."
+    "--config",
+    metavar="FILE",
+    envvar="FFD_CONFIG",
+    help="Path to the settings file. See config/ffd.toml for all settings.",
 )
-@click.option("--state", metavar="DIR", help="Directory for the saved state.")
+@click.option("--state", metavar="DIR", help="Directory in which the daemon stores its state.")
 @click.option(
-    "--listen", metavar="ADDR", multiple=True, help="unix:PATH, grpc://HOST:PORT, grpcs://HOST:PORT; repeatable."
+    "--listen",
+    metavar="ADDR",
+    multiple=True,
+    help="Serve the gRPC API at unix:PATH, grpc://HOST:PORT or grpcs://HOST:PORT. Can be repeated.",
 )
-@click.option("--http", metavar="ADDR", multiple=True, help="http://HOST:PORT or https://HOST:PORT; repeatable.")
-@click.option("--advertise-to-clients", metavar="ADDR", help="Where the other head nodes send clients while it leads.")
-@click.option("--runtime", metavar="NAME", help="local, kubernetes or virtual.")
-@click.option("--store", metavar="NAME", help="sqlite, postgres or memory.")
+@click.option(
+    "--http",
+    metavar="ADDR",
+    multiple=True,
+    help="Serve the HTTP API at http://HOST:PORT or https://HOST:PORT. Can be repeated.",
+)
+@click.option(
+    "--advertise-to-clients",
+    metavar="ADDR",
+    help="Address that standby daemons redirect clients to while this daemon is the leader.",
+)
+@click.option("--runtime", metavar="NAME", help="Runtime that runs the tasks: local, kubernetes or virtual.")
+@click.option("--store", metavar="NAME", help="Storage backend: sqlite, postgres or memory.")
 @click.option("--pretend", metavar="NxG:MODEL", help="Simulate GPU nodes, e.g. 16x8:H100 or 16x8:H100,4x8:A100.")
-@click.option("--accept-loss", is_flag=True, help="Start although part of the saved state was lost.")
+@click.option("--accept-loss", is_flag=True, help="Start even if part of the saved state was lost.")
 @pass_session
 def run(
     session: Session,
@@ -54,14 +69,16 @@ def run(
     pretend: str | None,
     accept_loss: bool,
 ) -> int:
-    """Run a daemon until it is stopped. TERM, ctrl+c and `ffd daemon stop` do that; running tasks
-    continue without it.
+    """Run the daemon in the foreground.
 
-    Flags win over --config. With neither --listen nor daemon.listen it listens on the user's own socket, or where a
-    state directory was named on ffd.sock in that (FFD_STATE=DIR leads the other verbs there).
+    Stop it with ctrl+c, SIGTERM or `ffd daemon stop`. Running tasks continue after the daemon stops.
+
+    Flags override the settings in the --config file. Unless --listen or daemon.listen is set, the daemon listens on
+    your default Unix socket, or on DIR/ffd.sock if you specify a state directory. Set FFD_STATE=DIR to connect other
+    commands to that socket.
     """
     session.flags["state"] = state or ""
-    given = {
+    overrides = {
         "state_dir": state,
         "listen": listen,
         "http": http,
@@ -71,42 +88,45 @@ def run(
         "pretend": pretend,
         "accept_loss": accept_loss,
     }
-    settings = settings_of(session, config, {key: value for key, value in given.items() if value})
-    from ffd.daemon import bootstrap  # heavy: only once the settings are right
+    settings = settings_of(session, config, {key: value for key, value in overrides.items() if value})
+    from ffd.daemon import bootstrap  # slow import, deferred until the settings are loaded
 
     return run_async(lambda: bootstrap.run(settings))
 
 
 def settings_of(session: Session, config: str | None, given: dict[str, Any]) -> Settings:
-    """Settings of the file, with what was given on the command line over them, and with nothing left to guess."""
+    """Load the settings file `config` and apply the command-line overrides in `given`.
+
+    If the state directory or listen address is unset, fill in its default.
+    """
     import msgspec
 
     from ffd.contexts import state_address
 
     loaded = read_settings(config)
-    known = msgspec.structs.replace(loaded.daemon, **given)
+    daemon_settings = msgspec.structs.replace(loaded.daemon, **given)
     state = session.config.state
-    is_named = bool(known.state_dir) or state.origin != contexts.BUILT_IN
-    known = msgspec.structs.replace(known, state_dir=known.state_dir or state.text)
-    if not known.listen:
-        own = state_address(known.state_dir) if is_named else contexts.own_address()
-        known = msgspec.structs.replace(known, listen=(own,))
-    return msgspec.structs.replace(loaded, daemon=known)
+    has_explicit_state_dir = bool(daemon_settings.state_dir) or state.origin != contexts.BUILT_IN
+    daemon_settings = msgspec.structs.replace(daemon_settings, state_dir=daemon_settings.state_dir or state.text)
+    if not daemon_settings.listen:
+        default_address = state_address(daemon_settings.state_dir) if has_explicit_state_dir else contexts.own_address()
+        daemon_settings = msgspec.structs.replace(daemon_settings, listen=(default_address,))
+    return msgspec.structs.replace(loaded, daemon=daemon_settings)
 
 
 def read_settings(config: str | None) -> Settings:
-    """Settings of a file; those that are built in without one."""
+    """Load the settings file `config`, or return the default settings if no file is given."""
     from ffd import settings
 
     return settings.load(read_text(config), config) if config else settings.Settings()
 
 
 def read_text(path: str) -> str:
-    """A file that was named on the command line."""
+    """Read the --config file as UTF-8. Raise `Refusal` if it cannot be read or decoded."""
     try:
         return Path(path).read_text(encoding="utf-8")
     except UnicodeDecodeError:
-        raise Refusal(f"{path}: the text is not UTF-8", hint="save the file as UTF-8", field="--config") from None
+        raise Refusal(f"{path}: the file is not valid UTF-8", hint="save the file as UTF-8", field="--config") from None
     except OSError as error:
         raise Refusal(f"{path}: {error.strerror or error}", field="--config") from None
 
@@ -117,21 +137,23 @@ def read_text(path: str) -> str:
 def status(session: Session, form: str) -> None:
     """Show the daemon's role, store, runtime and load."""
     page = session.call(lambda client: client.status())
-    output.emit_object(page, form, lambda: _text(page, session.config.address.text), session.config.address.text)
+    output.emit_object(
+        page, form, lambda: _format_status(page, session.config.address.text), session.config.address.text
+    )
 
 
-def _text(page: DaemonPage, where: str) -> str:
+def _format_status(page: DaemonPage, address: str) -> str:
     since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(page.started_at_ms / 1000)) if page.started_at_ms else ""
-    leads = page.role == "leader"  # the others know nothing of the work
+    is_leader = page.role == "leader"  # only the leader knows the state of the workflows
     rows = [
-        ("Daemon", f"ffd {page.version} at {where}"),
+        ("Daemon", f"ffd {page.version} at {address}"),
         ("Role", f"{page.role}, epoch {page.epoch}"),
         ("Leader", page.leader_address),
         ("Runtime", page.runtime),
-        ("Store", f"{page.store}, commit {page.commit_number}" if leads else page.store),
+        ("Store", f"{page.store}, commit {page.commit_number}" if is_leader else page.store),
         ("Process", f"{page.pid}, since {since}" if page.pid else ""),
-        ("Workflows", f"{page.workflow_count} live" if leads else ""),
-        ("Items", f"{page.ready_count} ready, {page.running_count} running" if leads else ""),
+        ("Workflows", f"{page.workflow_count} active" if is_leader else ""),
+        ("Items", f"{page.ready_count} ready, {page.running_count} running" if is_leader else ""),
         ("Degraded", page.degraded),
     ]
     return "".join(f"{key + ':':<12}{terminal.cell(text)}\n" for key, text in rows if text)
@@ -140,7 +162,10 @@ def _text(page: DaemonPage, where: str) -> str:
 @daemon.command(cls=Verb)
 @pass_session
 def stop(session: Session) -> None:
-    """Stop the daemon. Running tasks continue; the next daemon takes them over."""
+    """Stop the daemon.
+
+    Running tasks continue, and the daemon reattaches to them when it starts again.
+    """
     session.call(lambda client: client.stop_daemon())
     terminal.say("the daemon is stopping; running tasks continue")
 
@@ -152,14 +177,15 @@ def stop(session: Session) -> None:
     "projects",
     metavar="PROJECT",
     multiple=True,
-    help='Access to this project and those below it; "*" = all. Repeatable.',
+    help='Grant access to this project and its subprojects. Use "*" for all projects. Can be repeated.',
 )
 @click.option(
     "--permission",
     "permissions",
     multiple=True,
     type=click.Choice(PERMISSIONS),
-    help="What it allows there: read; write (workflows, the default); operate (nodes); admin (everything). Repeatable.",
+    help="Grant a permission: read (view workflows), write (manage workflows, the default), "
+    "operate (manage nodes) or admin (full access). Can be repeated.",
 )
 @click.option("--admin", is_flag=True, help="Short for --permission admin.")
 @click.option(
@@ -167,9 +193,9 @@ def stop(session: Session) -> None:
     "groups",
     metavar="GROUP",
     multiple=True,
-    help="Member of this group: see `approve` in workflow files. Repeatable.",
+    help="Add the user to this group, which workflow files can list under `approve`. Can be repeated.",
 )
-@click.option("--config", metavar="FILE", envvar="FFD_CONFIG", help="The daemon's settings.")
+@click.option("--config", metavar="FILE", envvar="FFD_CONFIG", help="Path to the daemon's settings file.")
 def token(
     name: str,
     projects: tuple[str, ...],
@@ -178,14 +204,23 @@ def token(
     groups: tuple[str, ...],
     config: str | None,
 ) -> None:
-    """Create a bearer token and print it; it is not stored anywhere. A running daemon accepts it at once.
+    """Create and print a bearer token for the user NAME.
 
-    Its hash goes into daemon.tokens_file; once it is removed there, the token is worth nothing. Run this as the
-    daemon's user. Without --project and --admin it shows the cluster and the daemon's metrics, and no workflow.
+    Run this command as the operating system user that runs the daemon. A running daemon accepts the new token
+    immediately.
+
+    Only the token's hash is stored, in daemon.tokens_file, so the token cannot be shown again. To revoke the token,
+    remove its entry from that file.
+
+    Without --project or --admin, the token can read the cluster status and the daemon's metrics, but no workflows.
     """
     path = read_settings(config).daemon.tokens_file
     if not path:
-        raise Refusal("the settings have no daemon.tokens_file", field="--config", hint="set it, also for the daemon")
+        raise Refusal(
+            "daemon.tokens_file is not set",
+            field="--config",
+            hint="set it in the daemon's settings file and pass that file with --config",
+        )
     from ffd.plugins.auth.tokens import add_token
 
     output.write(add_token(Path(path), name, projects, admin, permissions, groups) + "\n")

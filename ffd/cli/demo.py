@@ -1,7 +1,4 @@
-"""The verb `demo`: a busy cluster to look at, in the dashboard or with the other verbs. It is gone when this ends.
-
-Never here: the cluster (`ffd.demo`), the dashboard (`ffd.tui`).
-"""
+"""The `ffd demo` command, which runs a temporary simulated cluster (`ffd.demo`) and opens the dashboard on it."""
 
 from __future__ import annotations
 
@@ -24,16 +21,16 @@ from ffd.view import terminal
 if TYPE_CHECKING:
     from ffd.demo.serve import Asked
 
-END_S = 5.0  # the cluster's process has so long to end by itself
+END_S = 5.0  # time allowed for the cluster process to exit before it is killed
 WHAT = """\
-A simulated cluster: {nodes:,} nodes of 8 GPUs, {speed:g} times as fast as real ones.
-Every other command works on it too. In another terminal, begin with
+Simulating a cluster of {nodes:,} nodes with 8 GPUs each, at {speed:g}x speed.
+To use other ffd commands with this cluster, run this in another terminal:
 """
 VERBS = """
   ffd ls                 list workflows
-  ffd queue              list what is waiting, in starting order
-  ffd why REF            see why it is waiting, and what would help
-  ffd logs REF -f        read what it prints
+  ffd queue              list pending items in scheduling order
+  ffd why REF            explain why a workflow is waiting
+  ffd logs REF -f        follow a workflow's logs
 """
 
 
@@ -43,7 +40,7 @@ VERBS = """
     type=click.FloatRange(1, 600),
     default=60,
     show_default=True,
-    help="How many times as fast as a real cluster: at 60, a task of an hour takes a minute.",
+    help="Simulation speed relative to real time. At 60, a one-hour task takes one minute.",
 )
 @click.option(
     "--nodes",
@@ -51,54 +48,62 @@ VERBS = """
     type=click.IntRange(16, 5_000),
     default=1_000,
     show_default=True,
-    help="Nodes of eight GPUs each.",
+    help="Number of simulated nodes. Each node has 8 GPUs.",
 )
 @click.option(
-    "--seed", type=click.IntRange(0, 1_000_000), default=1, show_default=True, help="Another seed gives other work."
+    "--seed",
+    type=click.IntRange(0, 1_000_000),
+    default=1,
+    show_default=True,
+    help="Random seed for the generated workload.",
 )
-@click.option("--no-tui", "is_plain", is_flag=True, help="Open no dashboard; print the address on stdout once it runs.")
+@click.option(
+    "--no-tui", "is_plain", is_flag=True, help="Print the cluster's address to stdout instead of opening the dashboard."
+)
 @click.pass_context
 def demo(ctx: click.Context, speed: float, nodes_count: int, seed: int, is_plain: bool) -> None:
-    """Open the dashboard on a busy simulated cluster. Needs no daemon and no GPU, and leaves nothing behind.
+    """Try ffd on a busy simulated cluster.
 
-    The scheduler is the real one: see why something is waiting, cancel it, drain a node, submit workflows of yours.
-    Without a terminal it is as with --no-tui.
+    The demo opens the dashboard and uses the real scheduler. You can see why a workflow is waiting, cancel it, drain a
+    node or submit your own workflows. No daemon or GPU is required, and all demo data is deleted on exit.
+
+    Outside a terminal, --no-tui is implied.
     """
     from ffd.demo.serve import Asked
 
-    asked = Asked(speed=speed, nodes_count=nodes_count, seed=seed)
-    folder = Path(tempfile.mkdtemp(prefix="ffd-demo-"))
+    options = Asked(speed=speed, nodes_count=nodes_count, seed=seed)
+    directory = Path(tempfile.mkdtemp(prefix="ffd-demo-"))
     try:
         if is_plain or not (sys.stdin.isatty() and sys.stdout.isatty()):
-            run_async(lambda: _serve(folder, asked))
+            run_async(lambda: _serve(directory, options))
         else:
-            _show(ctx, folder, asked)
+            _run_dashboard(ctx, directory, options)
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
 
 
-async def _serve(folder: Path, asked: Asked) -> None:
-    """In this process, until a signal or `ffd daemon stop`."""
+async def _serve(directory: Path, options: Asked) -> None:
+    """Run the simulated cluster in this process until a signal or `ffd daemon stop` stops it."""
     from ffd.daemon import bootstrap
     from ffd.demo.serve import cluster
 
     with bootstrap.ended_by_signals():
         bootstrap.tune()
-        async with cluster(folder, asked) as running:
-            terminal.say(WHAT.format(nodes=asked.nodes_count, speed=asked.speed))
+        async with cluster(directory, options) as running:
+            terminal.say(WHAT.format(nodes=options.nodes_count, speed=options.speed))
             print(f"  export FFD_ADDRESS={running.address}", flush=True)
-            terminal.say(f"{VERBS}\nPress ctrl+c to end it.")
+            terminal.say(f"{VERBS}\nPress ctrl+c to stop the demo.")
             await running.daemon.stopping.wait()
 
 
-def _show(ctx: click.Context, folder: Path, asked: Asked) -> None:
-    """The dashboard, while the cluster runs in a process of its own: neither makes the other wait."""
+def _run_dashboard(ctx: click.Context, directory: Path, options: Asked) -> None:
+    """Open the dashboard and run the simulated cluster in a subprocess, so that neither blocks the other."""
     import msgspec
 
-    address = state_address(str(folder))
-    what = WHAT.format(nodes=asked.nodes_count, speed=asked.speed)
-    terminal.say(f"{what}\n  export FFD_ADDRESS={address}\n{VERBS}\nStarting ...")
-    command = [sys.executable, "-m", "ffd.demo", str(folder), msgspec.json.encode(asked).decode()]
+    address = state_address(str(directory))
+    intro = WHAT.format(nodes=options.nodes_count, speed=options.speed)
+    terminal.say(f"{intro}\n  export FFD_ADDRESS={address}\n{VERBS}\nStarting ...")
+    command = [sys.executable, "-m", "ffd.demo", str(directory), msgspec.json.encode(options).decode()]
     with (
         tempfile.TemporaryFile("w+") as errors,
         subprocess.Popen(
@@ -107,13 +112,13 @@ def _show(ctx: click.Context, folder: Path, asked: Asked) -> None:
     ):
         assert process.stdin is not None and process.stdout is not None
         try:
-            import_module("ffd.tui.app")  # takes as long as the cluster's start: at the same time
+            import_module("ffd.tui.app")  # overlap this slow import with the cluster's startup
             if process.stdout.readline():
                 ctx.ensure_object(Session).flags["address"] = address
                 ctx.invoke(tui, is_demo=True)
         finally:
             process.terminate()
-            process.stdin.close()  # it reads there until the end
+            process.stdin.close()  # the subprocess reads stdin until EOF
             try:
                 process.wait(END_S)
             except subprocess.TimeoutExpired:
@@ -121,5 +126,5 @@ def _show(ctx: click.Context, folder: Path, asked: Asked) -> None:
                 process.wait()
         if process.returncode > 0:
             errors.seek(0)
-            raise PluginError(f"the simulated cluster has failed: {errors.read().strip()}")
-    terminal.say("The simulated cluster has ended.")
+            raise PluginError(f"the simulated cluster failed: {errors.read().strip()}")
+    terminal.say("The simulated cluster has stopped.")

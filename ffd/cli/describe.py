@@ -1,6 +1,6 @@
-"""The verb `describe`: everything about one workflow, task or item on one screen.
+"""The `ffd describe` command, which shows the details of a workflow, task or item.
 
-Several calls, one answer: `-o json` gives the pages that were read, under their names. Never here: lists (`show`).
+The command combines several API responses. With `-o json`, each response appears under its own key.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ffd.cli import events as event_verbs
+from ffd.cli import events as event_commands
 from ffd.cli import output, refs, show
 from ffd.cli.items import attempt_columns, columns
 from ffd.cli.session import Session, Verb, pass_session
@@ -24,17 +24,20 @@ if TYPE_CHECKING:
 TASKS_SHOWN = 50
 ITEMS_SHOWN = 50
 EVENTS_SHOWN = 10
-INTERNAL = ("KeyRemembered", "WorkflowForgotten", "SpecAdded", "ResultKept", "InputsRead")  # ffd's own business
-STORY_PAGES = 20  # a longer story is for `ffd events`
+# Bookkeeping events that are not shown to users.
+INTERNAL = ("KeyRemembered", "WorkflowForgotten", "SpecAdded", "ResultKept", "InputsRead")
+STORY_PAGES = 20  # users can read longer event logs with `ffd events`
 
 
 @click.command(cls=Verb)
 @click.argument("target", type=refs.TARGET, metavar="REF")
-@click.option("--document", "is_document", is_flag=True, help="Show the workflow file it runs by, with all defaults.")
+@click.option(
+    "--document", "is_document", is_flag=True, help="Show the workflow's definition, with defaults filled in."
+)
 @output.object_option
 @pass_session
 def describe(session: Session, target: refs.Target, is_document: bool, form: str) -> None:
-    """Show everything about a workflow, task (REF/task) or item (REF/task[item])."""
+    """Show the details of a workflow, task (REF/task) or item (REF/task[item])."""
     if is_document:
         spec = document.readable(session.read(lambda client: client.spec(target.workflow)))
         output.emit_object(spec, form, lambda: document.to_yaml(spec), target.workflow)
@@ -43,7 +46,7 @@ def describe(session: Session, target: refs.Target, is_document: bool, form: str
     async def work(client: Client) -> dict[str, Any]:
         if target.item >= 0:
             item = await refs.find_item(client, target)
-            return {"item": item, "attempts": [each.attempt for each in item.attempts]}
+            return {"item": item, "attempts": [attempt.attempt for attempt in item.attempts]}
         if target.task:
             task = await refs.find_task(client, target)
             return {"task": task, "items": await client.items(target.workflow, target.task)}
@@ -58,7 +61,7 @@ def describe(session: Session, target: refs.Target, is_document: bool, form: str
 
 
 async def _last_events(client: Client, workflow: str) -> list[EventPage]:
-    """The last events, or none when the story is too long to read for that."""
+    """Fetch a workflow's most recent events. Return an empty list if its event log is too long to scan."""
     last: deque[EventPage] = deque(maxlen=EVENTS_SHOWN)
     token = "0.0"
     for _ in range(STORY_PAGES):
@@ -78,10 +81,10 @@ def _text(parts: dict[str, Any]) -> str:
     return _item_text(parts["item"])
 
 
-def _head(rows: details.Facts) -> str:
-    """`Key:  value` lines."""
-    size = max(len(key) for key, _ in rows) + 3
-    return "".join(f"{key + ':':<{size}}{terminal.cell(text)}\n" for key, text in rows)
+def _format_fields(rows: details.Facts) -> str:
+    """Format the rows as aligned `Key:  value` lines."""
+    width = max(len(key) for key, _ in rows) + 3
+    return "".join(f"{key + ':':<{width}}{terminal.cell(text)}\n" for key, text in rows)
 
 
 def _cause(subject: refs.Target, cause: Cause, task: TaskPage | None = None) -> str:
@@ -92,38 +95,38 @@ def _section(title: str, body: str) -> str:
     return f"\n{title}\n{body}" if body else ""
 
 
-def _cut(shown: int, total: int, what: str) -> str:
-    return f"  ... {total - shown} more {what}; -o json shows all\n" if total > shown else ""
+def _truncation_note(shown: int, total: int, noun: str) -> str:
+    return f"  ... {total - shown} more {noun}; use -o json to see all\n" if total > shown else ""
 
 
 def _workflow_text(page: WorkflowPage, tasks: list[TaskPage], events: list[EventPage]) -> str:
-    text = _head(details.of_workflow(page, terminal.now_ms()))
+    text = _format_fields(details.of_workflow(page, terminal.now_ms()))
     if page.cause is not None:
         failed = next((task for task in tasks if task.name == page.cause.task), None)
         text += _cause(refs.Target(page.handle), page.cause, failed)
-    # what is still to come is more telling than what is done
-    order = (
+    # If the table must be truncated, list succeeded and skipped tasks last.
+    ordered = (
         sorted(tasks, key=lambda task: task.state in ("succeeded", "skipped")) if len(tasks) > TASKS_SHOWN else tasks
     )
-    table = output.table(order[:TASKS_SHOWN], show.task_columns(), indent="  ") if tasks else ""
-    text += _section("Tasks", table + _cut(TASKS_SHOWN, len(tasks), "tasks"))
-    return text + _section("Last events", "".join(f"  {event_verbs.event_line(event)}" for event in events))
+    table = output.table(ordered[:TASKS_SHOWN], show.task_columns(), indent="  ") if tasks else ""
+    text += _section("Tasks", table + _truncation_note(TASKS_SHOWN, len(tasks), "tasks"))
+    return text + _section("Last events", "".join(f"  {event_commands.event_line(event)}" for event in events))
 
 
 def _task_text(page: TaskPage, items: list[ItemPage]) -> str:
-    text = _head(details.of_task(page, items, terminal.now_ms()))
+    text = _format_fields(details.of_task(page, items, terminal.now_ms()))
     if page.cause is not None:
         text += _cause(refs.Target(page.workflow, page.name), page.cause, page)
     if not page.fanout:
         return text
-    order = sorted(items, key=lambda item: item.state == "succeeded") if len(items) > ITEMS_SHOWN else items
-    shown = order[:ITEMS_SHOWN]
+    ordered = sorted(items, key=lambda item: item.state == "succeeded") if len(items) > ITEMS_SHOWN else items
+    shown = ordered[:ITEMS_SHOWN]
     table = output.table(shown, [column for column in columns(shown) if not column.wide], indent="  ") if items else ""
-    return text + _section("Items", table + _cut(ITEMS_SHOWN, page.item_count, "items"))
+    return text + _section("Items", table + _truncation_note(ITEMS_SHOWN, page.item_count, "items"))
 
 
 def _item_text(page: ItemPage) -> str:
-    text = _head(details.of_item(page, terminal.now_ms()))
+    text = _format_fields(details.of_item(page, terminal.now_ms()))
     if page.cause is not None:
         text += _cause(refs.Target(page.workflow, page.task, page.item), page.cause)
     return text + _section("Attempts", output.table(page.attempts, attempt_columns(), "  ") if page.attempts else "")

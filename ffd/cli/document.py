@@ -1,6 +1,7 @@
-"""Verbs about documents alone: lint, explain, graph, schema. They need no daemon; `explain` asks one when it is there.
+"""Commands that inspect workflow files: `ffd lint`, `explain`, `graph` and `schema`.
 
-Never here: the rules of documents (`core.document`), reading files (`source`).
+These commands work without a daemon. If one is running, `explain` also checks whether the workflow fits its nodes. The
+validation rules are in `ffd.core.document`.
 """
 
 from __future__ import annotations
@@ -38,15 +39,27 @@ def _compile(source: Source, params: dict[str, str] | None = None) -> Compiled:
 
 @click.command()
 @FILES
-@click.option("-o", "--output", "form", type=click.Choice(("text", "json", "sarif")), default="text", show_default=True)
+@click.option(
+    "-o",
+    "--output",
+    "form",
+    type=click.Choice(("text", "json", "sarif")),
+    default="text",
+    show_default=True,
+    help="Output format.",
+)
 def lint(files: tuple[str, ...], form: str) -> int:
-    """Check workflow files and show every mistake with its line. Exit code 3 if there is one. FILE - reads stdin."""
+    """Check workflow files for errors.
+
+    Every error is reported with its line number. The exit code is 3 if any file is invalid. Pass - as FILE to read from
+    stdin.
+    """
     results = [(source, _compile(source)) for source in map(read_source, files)]
     if form == "text":
         for source, compiled in results:
             _lint_text(source, compiled)
     elif form == "json":
-        data = [_entry(source, fault, level) for source, fault, level in _all(results)]
+        data = [_json_entry(source, diagnostic, level) for source, diagnostic, level in _diagnostics(results)]
         output.write(output.encode(data, indent=2) + "\n")
     else:
         output.write(output.encode(sarif(results), indent=2) + "\n")
@@ -54,54 +67,60 @@ def lint(files: tuple[str, ...], form: str) -> int:
 
 
 def _lint_text(source: Source, compiled: Compiled) -> None:
-    """Faults are what was asked for, so they are data; the verdict is talk."""
+    """Print a file's errors and warnings to stdout, and a one-line summary to stderr."""
     for text in rendered(source, compiled.faults):
         output.write(terminal.accented(text, sys.stdout) + "\n")
     for text in rendered(source, compiled.warnings):
         output.write(terminal.accented(f"warning: {text}", sys.stdout) + "\n")
-    verdict = counted(len(compiled.faults), "fault") if compiled.faults else "valid"
+    verdict = counted(len(compiled.faults), "error") if compiled.faults else "valid"
     terminal.say(f"{source.filename}: {verdict}")
 
 
-def _all(results: list[tuple[Source, Compiled]]) -> list[tuple[Source, Fault, str]]:
-    found = []
+def _diagnostics(results: list[tuple[Source, Compiled]]) -> list[tuple[Source, Fault, str]]:
+    diagnostics = []
     for source, compiled in results:
-        found += [(source, fault, "error") for fault in compiled.faults]
-        found += [(source, fault, "warning") for fault in compiled.warnings]
-    return found
+        diagnostics += [(source, diagnostic, "error") for diagnostic in compiled.faults]
+        diagnostics += [(source, diagnostic, "warning") for diagnostic in compiled.warnings]
+    return diagnostics
 
 
-def _entry(source: Source, fault: Fault, level: str) -> dict[str, Any]:
-    return {"file": "", "level": level, **output.plain(fault)} | {"file": fault.file or source.filename}
+def _json_entry(source: Source, diagnostic: Fault, level: str) -> dict[str, Any]:
+    return {"file": "", "level": level, **output.plain(diagnostic)} | {"file": diagnostic.file or source.filename}
 
 
 def sarif(results: list[tuple[Source, Compiled]]) -> dict[str, Any]:
-    """SARIF 2.1.0, as code-scanning services read it."""
-    found = [
+    """Build a SARIF 2.1.0 report of the lint results, for use with code scanning services."""
+    entries = [
         {
-            "ruleId": fault.code,
+            "ruleId": diagnostic.code,
             "level": level,
-            "message": {"text": f"{fault.message}. {fault.hint}" if fault.hint else fault.message},
+            "message": {"text": f"{diagnostic.message}. {diagnostic.hint}" if diagnostic.hint else diagnostic.message},
             "locations": [
                 {
                     "physicalLocation": {
-                        "artifactLocation": {"uri": quote(fault.file or source.filename)},
-                        "region": {"startLine": max(fault.line, 1), "startColumn": max(fault.column, 1)},
+                        "artifactLocation": {"uri": quote(diagnostic.file or source.filename)},
+                        "region": {"startLine": max(diagnostic.line, 1), "startColumn": max(diagnostic.column, 1)},
                     },
-                    "logicalLocations": [{"fullyQualifiedName": fault.path}],
+                    "logicalLocations": [{"fullyQualifiedName": diagnostic.path}],
                 }
             ],
         }
-        for source, fault, level in _all(results)
+        for source, diagnostic, level in _diagnostics(results)
     ]
-    rules = [{"id": code} for code in sorted({str(result["ruleId"]) for result in found})]
+    rules = [{"id": code} for code in sorted({str(result["ruleId"]) for result in entries})]
     driver = {"name": "ffd lint", "version": __version__, "rules": rules}
-    return {"$schema": SARIF_SCHEMA, "version": "2.1.0", "runs": [{"tool": {"driver": driver}, "results": found}]}
+    return {"$schema": SARIF_SCHEMA, "version": "2.1.0", "runs": [{"tool": {"driver": driver}, "results": entries}]}
 
 
 @click.command()
 def schema() -> None:
-    """Print the JSON Schema of workflow files, for editors: # yaml-language-server: $schema=FILE."""
+    """Print the JSON Schema of workflow files.
+
+    To get completion and validation in your editor, save the schema to a file and add this line to your workflow file:
+
+    \b
+      # yaml-language-server: $schema=FILE
+    """
     from ffd.core.document import json_schema
 
     output.write(output.encode(json_schema(), indent=2) + "\n")
@@ -110,10 +129,13 @@ def schema() -> None:
 @click.command()
 @click.argument("file")
 def graph(file: str) -> int:
-    """Draw the tasks of a workflow file and what they need. FILE - reads stdin."""
+    """Draw the dependency graph of a workflow file.
+
+    Pass - as FILE to read from stdin.
+    """
     from ffd.core.document import render_graph
 
-    spec = _spec(read_source(file))
+    spec = _compile_or_report(read_source(file))
     if spec is None:
         return exit_codes.INVALID
     ascii_only = (sys.stdout.encoding or "").lower().replace("-", "") != "utf8"
@@ -123,63 +145,79 @@ def graph(file: str) -> int:
 
 @click.command(cls=Verb)
 @click.argument("file")
-@click.option("-p", "--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Set a parameter; repeatable.")
-@click.option("-o", "--output", "form", type=click.Choice(("text", "json", "yaml")), default="text", show_default=True)
+@click.option(
+    "-p", "--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Set a workflow parameter. Can be repeated."
+)
+@click.option(
+    "-o",
+    "--output",
+    "form",
+    type=click.Choice(("text", "json", "yaml")),
+    default="text",
+    show_default=True,
+    help="Output format.",
+)
 @pass_session
 def explain(session: Session, file: str, pairs: tuple[str, ...], form: str) -> int:
-    """Show a workflow file with all defaults filled in, and what it needs; with a daemon, also whether it fits there.
+    """Show a resolved workflow file and its resource needs.
 
-    What is at its default is left out, but for -o json and yaml. FILE - is stdin.
+    If a daemon is running, also check whether the workflow fits on its nodes.
+
+    Text output omits fields that have their default value. Use -o json or -o yaml to include them. Pass - as FILE to
+    read from stdin.
     """
     import msgspec
 
     from ffd.cli import fit_check
     from ffd.core.document import summary
 
-    spec = _spec(read_source(file), parse_params(pairs))
+    spec = _compile_or_report(read_source(file), parse_params(pairs))
     if spec is None:
         return exit_codes.INVALID
-    figures, verdict = summary(spec), fit_check.verdict(spec, _nodes(session))
+    totals, verdict = summary(spec), fit_check.verdict(spec, _fetch_nodes(session))
     if form == "text":
-        lines = [*_figures(figures), f"fits: {verdict}"]
+        lines = [*_summary_lines(totals), f"fits: {verdict}"]
         output.write(to_yaml(readable(msgspec.to_builtins(spec))))
         output.write("\n" + "".join(f"{terminal.cell(line)}\n" for line in lines))
         return exit_codes.OK
-    parts = {"document": readable(output.plain(spec)), "summary": output.plain(figures), "fits": verdict}
+    parts = {"document": readable(output.plain(spec)), "summary": output.plain(totals), "fits": verdict}
     output.write(output.encode(parts, indent=2) + "\n" if form == "json" else to_yaml(parts))
     return exit_codes.OK
 
 
-def _figures(figures: Summary) -> list[str]:
-    """What a document asks for, in words."""
-    least = "" if figures.is_exact else "at least "
-    finally_tasks = f" and {figures.finally_count} finally" if figures.finally_count else ""
+def _summary_lines(totals: Summary) -> list[str]:
+    """Format a workflow's size and resource needs as lines of text."""
+    qualifier = "" if totals.is_exact else "at least "
+    finally_tasks = f" and {totals.finally_count} finally" if totals.finally_count else ""
     lines = [
-        f"tasks: {figures.tasks_count}{finally_tasks}",
-        f"edges: {figures.edges_count}, at most {counted(figures.depth_count, 'task')} deep",
-        f"items: {least}{figures.items_count}",
-        f"GPUs, if all ran at once: {least}{figures.gpus_count}",
+        f"tasks: {totals.tasks_count}{finally_tasks}",
+        f"edges: {totals.edges_count}, at most {counted(totals.depth_count, 'task')} deep",
+        f"items: {qualifier}{totals.items_count}",
+        f"GPUs if all items ran at once: {qualifier}{totals.gpus_count}",
     ]
-    if figures.largest_gang_replicas_count > 1 or figures.largest_gang_gpus_count:
-        replicas = counted(figures.largest_gang_replicas_count, "replica")
-        gpus = counted(figures.largest_gang_gpus_count, "GPU")
-        lines.append(f"largest gang: {figures.largest_gang_task}, {replicas}, {gpus}")
+    if totals.largest_gang_replicas_count > 1 or totals.largest_gang_gpus_count:
+        replicas = counted(totals.largest_gang_replicas_count, "replica")
+        gpus = counted(totals.largest_gang_gpus_count, "GPU")
+        lines.append(f"largest gang: {totals.largest_gang_task}, {replicas}, {gpus}")
     return lines
 
 
-def _spec(source: Source, params: dict[str, str] | None = None) -> Spec | None:
-    """The document's Spec, or None with its faults told. Without a param that it requires some of it may be missing."""
+def _compile_or_report(source: Source, params: dict[str, str] | None = None) -> Spec | None:
+    """Compile a workflow file. If it is invalid, print the errors and return None.
+
+    The result omits fields that depend on a required parameter that is missing from `params`.
+    """
     compiled = _compile(source, params)
     say_faults(source, compiled.faults)
     if compiled.spec is not None and compiled.by_params:
-        lacking = [param.name for param in compiled.spec.params if param.required and param.name not in (params or {})]
-        if lacking:
-            terminal.say(f"not shown: fields that depend on {', '.join(lacking)}")
+        missing = [param.name for param in compiled.spec.params if param.required and param.name not in (params or {})]
+        if missing:
+            terminal.say(f"some fields are not shown because they depend on unset parameters: {', '.join(missing)}")
     return compiled.spec
 
 
-def _nodes(session: Session) -> list[NodePage] | None:
-    """The nodes of the daemon, or None when there is none to ask."""
+def _fetch_nodes(session: Session) -> list[NodePage] | None:
+    """Fetch the cluster's nodes. Return None if no daemon is running or the request fails."""
     if not embedded.is_listening(session.config.address.text):
         return None
     try:

@@ -1,8 +1,10 @@
-"""Commands where no daemon listens. `ffd run` and `ffd retry` bring one along that lives as long as the command; those
-that only read show the saved state, and start nothing.
+"""The embedded (in-process) daemon, which lets commands work when no daemon is running.
 
-What an embedded daemon started continues without it, and the next daemon on the same state adopts it. Never here: a
-daemon of its own (`daemon`), anything for an address that somebody named.
+`ffd run` and `ffd retry` start an embedded daemon that stops when the command exits. Its running tasks continue, and
+the next daemon that uses the same state directory adopts them. Read-only commands serve the saved state without
+starting any tasks.
+
+An embedded daemon is never used if the user has configured a daemon address.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ OTHERS_SHOWN = 3
 
 
 def is_listening(address: str) -> bool:
-    """Whether somebody accepts connections on this unix socket. Other addresses count as listened on."""
+    """Return whether the Unix socket at `address` accepts connections. Always return True for a network address."""
     path = address.removeprefix("unix:")
     if path == address:
         return True
@@ -36,19 +38,19 @@ def is_listening(address: str) -> bool:
         try:
             probe.connect(path)
         except TimeoutError:
-            return True  # it is there, and busy
+            return True  # a daemon is listening but busy
         except OSError:
             return False
     return True
 
 
 def has_state(config: Config) -> bool:
-    """Whether a daemon has ever kept its state there."""
+    """Return whether the configured state directory contains a database."""
     return (Path(config.state.text) / "ffd.db").exists()
 
 
 def settings_of(config: Config, address: str = "", pretend: str = "") -> Settings:
-    """Settings of an embedded daemon: all defaults, on the configured state, quiet."""
+    """Build the settings for an embedded daemon, which uses the configured state directory and logs only errors."""
     from ffd.settings import DaemonSettings, Settings, Telemetry
 
     listen = (address or config.address.text,)
@@ -60,33 +62,36 @@ def settings_of(config: Config, address: str = "", pretend: str = "") -> Setting
 
 @asynccontextmanager
 async def daemon(config: Config, pretend: str) -> AsyncIterator[None]:
-    """Run one until the end of the block, and say so."""
+    """Run an embedded daemon for the duration of the `async with` block, and print a notice to stderr."""
     from ffd.daemon.bootstrap import running
 
     async with running(settings_of(config, pretend=pretend)):
-        terminal.say(f"no daemon is running: this command brings its own, with its state in {config.state.text}")
+        terminal.say(f"no daemon is running; started a temporary daemon with its state in {config.state.text}")
         yield
 
 
 @asynccontextmanager
 async def saved(config: Config) -> AsyncIterator[Config]:
-    """Serve the saved state, read-only, on a socket that only this command knows; the Config that leads there."""
+    """Serve the saved state read-only on a private socket, and yield a client configuration for that socket."""
     from ffd.daemon.bootstrap import reading
 
-    with tempfile.TemporaryDirectory(prefix="ffd-") as folder:
-        address = f"unix:{folder}/ffd.sock"
+    with tempfile.TemporaryDirectory(prefix="ffd-") as directory:
+        address = f"unix:{directory}/ffd.sock"
         async with reading(settings_of(config, address)):
             yield config._replace(address=Value(address))
 
 
 async def say_unfinished(client: Client, config: Config) -> None:
-    """Name the workflows that have not ended, and the command that continues them."""
-    left = await client.list(states=LIVE, limit=OTHERS_SHOWN + 1)
-    if left:
-        named = formatting.some([page.handle for page in left], OTHERS_SHOWN)
-        terminal.say(f"not finished: {named}. To continue: {next_daemon(config)}")
+    """List any unfinished workflows on stderr, with the command that starts a daemon to continue them."""
+    unfinished = await client.list(states=LIVE, limit=OTHERS_SHOWN + 1)
+    if unfinished:
+        handles = formatting.some([page.handle for page in unfinished], OTHERS_SHOWN)
+        terminal.say(f"unfinished workflows: {handles}; to continue them, run: {next_daemon(config)}")
 
 
 def next_daemon(config: Config) -> str:
-    """How to start a daemon on this state. Naming the built-in one would move its socket, too."""
+    """Return the shell command that starts a daemon on the configured state directory.
+
+    The command omits --state for the default directory, because that flag would also change the socket path.
+    """
     return "ffd daemon run" + ("" if config.state.origin == BUILT_IN else f" --state {config.state.text}")

@@ -1,6 +1,6 @@
-"""The verbs `events` and `watch`: what happened, and what happens now.
+"""The `ffd events` and `ffd watch` commands, which print past and live events.
 
-Never here: how events look to other programs (`ffd.core.views.public_events`).
+The stable export format is defined in `ffd.core.views.public_events`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ffd.core.pages import EventPage, PublicEvent
 
 START = "0.0"  # the beginning of the event log
-PLACE = re.compile(r"[0-9]{1,18}(\.[0-9]{1,18})?")  # in it: the ID of an event, or a whole commit
+PLACE = re.compile(r"[0-9]{1,18}(\.[0-9]{1,18})?")  # an event ID or a commit number
 FORMATS = click.option(
     "-o",
     "--output",
@@ -31,12 +31,12 @@ FORMATS = click.option(
     type=click.Choice(("text", "jsonl")),
     default="text",
     show_default=True,
-    help="Output format, one event per line. jsonl is ffd's own form; for other systems use events --export.",
+    help="Output format. jsonl prints ffd's internal events; use `ffd events --export` for a stable format.",
 )
 
 
 def event_line(event: EventPage | PublicEvent, form: str = "text") -> str:
-    """One event as one line: when, of which workflow, what (its text names task, item and attempt)."""
+    """Format an event as one line of JSON, or as text with its time, workflow and description."""
     if form == "jsonl":
         return output.encode(event) + "\n"
     if form == "export":
@@ -51,13 +51,13 @@ def event_line(event: EventPage | PublicEvent, form: str = "text") -> str:
 @click.option(
     "--export",
     is_flag=True,
-    help="JSON lines in a stable form, for other systems; without REF, of all workflows that you may see.",
+    help="Print JSON Lines in a stable format for other systems. Without REF, include all workflows you can access.",
 )
-@click.option("--since", default=START, metavar="ID", help="Only events after the one with this ID.")
+@click.option("--since", default=START, metavar="ID", help="Show only events after this event ID.")
 @click.option(
     "--mark",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="Continue where the last call with this file stopped; the file keeps the position.",
+    help="Save the event log position in this file, and resume from that position on the next call.",
 )
 @click.option("--follow", is_flag=True, help="Keep printing events as they happen.")
 @FORMATS
@@ -65,20 +65,26 @@ def event_line(event: EventPage | PublicEvent, form: str = "text") -> str:
 def events(
     session: Session, target: refs.Target | None, export: bool, since: str, mark: Path | None, follow: bool, form: str
 ) -> None:
-    """Print the events of a workflow so far, oldest first. Without REF, those of the cluster: changes to nodes, tenants
-    and quotas, and who made them."""
+    """Print a workflow's past events, oldest first.
+
+    Without REF, print cluster events, which record changes to nodes, tenants and quotas and who made them.
+    """
     ref = target.workflow if target else ""
     if since and not PLACE.fullmatch(since):
-        raise Refusal(f"--since: {since!r:.80} is not the ID of an event", hint="as 12.3, from --export", field="since")
+        raise Refusal(
+            f"--since: {since!r:.80} is not a valid event ID",
+            hint="use an ID from the output of --export, such as 12.3",
+            field="since",
+        )
     token = _read_mark(mark) or since
 
     async def work(client: Client) -> None:
         read = client.events if export or form == "text" else client.watch
-        async for page in read(ref, token=token, project=_project(session, ref), follow=follow):
+        async for page in read(ref, token=token, project=_project_filter(session, ref), follow=follow):
             if page.gap:
-                terminal.say("-- some events are missing here: the daemon no longer has them --")
-            kept = [event for event in page.events if ref or export or is_of_cluster(event)]
-            output.write("".join(event_line(event, "export" if export else form) for event in kept))
+                terminal.say("-- some events are missing because the daemon no longer stores them --")
+            selected = [event for event in page.events if ref or export or is_of_cluster(event)]
+            output.write("".join(event_line(event, "export" if export else form) for event in selected))
             if mark is not None:
                 _write_mark(mark, page.token)
 
@@ -89,56 +95,65 @@ def events(
 
 
 def is_of_cluster(event: EventPage | PublicEvent) -> bool:
-    """Does it tell of nodes or tenants?"""
+    """Return whether the event concerns nodes or tenants rather than a workflow."""
     return not event.workflow and getattr(event, "kind", "") not in ("SpecAdded", "KeyRemembered")
 
 
-def _project(session: Session, ref: str) -> str:
-    """The one that was asked for on the command line: others only say where a REF is looked up."""
+def _project_filter(session: Session, ref: str) -> str:
+    """Return the project to filter events by, or "" for no filter.
+
+    Only an explicit --project flag filters events. A configured default project is used only to resolve a REF.
+    """
     return "" if ref else session.flags.get("project", "")
 
 
 def _read_mark(path: Path | None) -> str:
-    """The place that the file keeps; "" when there is none yet."""
+    """Read the event log position from a --mark file. Return "" if no position has been saved."""
     if path is None:
         return ""
     try:
-        place = path.read_text().strip()
+        position = path.read_text().strip()
     except FileNotFoundError:
         return ""
     except (OSError, UnicodeDecodeError) as error:
-        raise Refusal(f"cannot read the mark {path}: {error}", field="mark") from None
-    if place and not PLACE.fullmatch(place):
-        hint = "name another file, or remove it to start from the beginning"
-        raise Refusal(f"{path} is no mark: it holds no place in the event log", hint=hint, field="mark")
-    return place
+        raise Refusal(f"cannot read the --mark file {path}: {error}", field="mark") from None
+    if position and not PLACE.fullmatch(position):
+        hint = "use a different file, or delete this file to start from the beginning"
+        raise Refusal(f"{path} is not a valid --mark file: expected an event ID such as 12.3", hint=hint, field="mark")
+    return position
 
 
 def _write_mark(path: Path, token: str) -> None:
-    """At once or not at all. What was printed before a crash may come again, nothing is left out."""
-    beside = path.with_name(f".{path.name}.{os.getpid()}")
+    """Atomically save the event log position to a --mark file.
+
+    Call this after printing the events, so that a crash can repeat events but never skip them.
+    """
+    temporary = path.with_name(f".{path.name}.{os.getpid()}")
     try:
-        beside.write_text(f"{token}\n")
-        beside.replace(path)
+        temporary.write_text(f"{token}\n")
+        temporary.replace(path)
     except OSError as error:
-        raise Refusal(f"cannot write the mark {path}: {error.strerror}", field="mark") from None
+        raise Refusal(f"cannot write the --mark file {path}: {error.strerror}", field="mark") from None
 
 
 @click.command(cls=Verb)
 @click.argument("target", type=refs.WORKFLOW, metavar="[REF]", required=False)
-@click.option("--all", "from_start", is_flag=True, help="Start with the events so far.")
+@click.option("--all", "from_start", is_flag=True, help="Print past events before following new ones.")
 @FORMATS
 @pass_session
 def watch(session: Session, target: refs.Target | None, from_start: bool, form: str) -> None:
-    """Print events as they happen: of one workflow until it has ended, of a project with --project, or of all workflows
-    that you may see."""
+    """Print events as they happen.
+
+    With REF, follow one workflow until it finishes. Otherwise, follow all workflows you can access, or only those in
+    the project given by --project.
+    """
     ref = target.workflow if target else ""
 
     async def work(client: Client) -> None:
         read = client.events if form == "text" else client.watch
-        async for page in read(ref, token=START if from_start else "", project=_project(session, ref)):
+        async for page in read(ref, token=START if from_start else "", project=_project_filter(session, ref)):
             if page.gap:
-                terminal.say("-- some events are missing here: this command was too slow --")
+                terminal.say("-- some events were skipped because this client could not keep up --")
             output.write("".join(event_line(event, form) for event in page.events))
 
     session.call(work)

@@ -1,6 +1,6 @@
-"""The exit codes of ffd, on which scripts depend, and the one place that turns an error into a code and a message.
+"""The CLI's exit codes, and the conversion of errors to exit codes and messages.
 
-Called by `main` around every verb. Never here: tracebacks (an error that is none of ours is a bug: `main` says so).
+Scripts depend on these codes, so their values must not change.
 """
 
 from __future__ import annotations
@@ -8,9 +8,9 @@ from __future__ import annotations
 from ffd.errors import FfdError, PluginError, Refusal, WrongSettings
 
 OK = 0
-FAILED = 1  # the workflow failed; a check found faults
+FAILED = 1  # the workflow failed, or a check found errors
 USAGE = 2
-INVALID = 3  # a document with faults
+INVALID = 3  # the workflow file is invalid
 FORBIDDEN = 4
 UNREACHABLE = 5
 NOT_FOUND = 6
@@ -21,7 +21,7 @@ INTERRUPTED = 130
 
 BY_STATE = {"succeeded": OK, "failed": FAILED, "cancelled": CANCELLED}
 BY_REFUSAL = {
-    "invalid": USAGE,  # an argument; faults of documents are told apart by `faults`
+    "invalid": USAGE,  # an invalid argument; errors in workflow files have a `faults` attribute and map to INVALID
     "not_found": NOT_FOUND,
     "forbidden": FORBIDDEN,
     "unauthenticated": FORBIDDEN,
@@ -29,20 +29,23 @@ BY_REFUSAL = {
 
 
 def code_of(error: FfdError) -> int:
-    """The exit code for one of our errors."""
+    """Return the exit code for an ffd error."""
     if getattr(error, "faults", ()):
         return INVALID
     if isinstance(error, Refusal):
         return BY_REFUSAL.get(error.code, REFUSED)
     if isinstance(error, WrongSettings):
-        return USAGE  # what supervises a daemon need not start it again
+        return USAGE  # tells a service manager that restarting the daemon will not help
     if isinstance(error, PluginError):
         return REFUSED
-    return UNREACHABLE  # nobody there, or a daemon that could not answer: never the same as a workflow that failed
+    return UNREACHABLE  # scripts must be able to distinguish an unavailable daemon from a failed workflow
 
 
 def lines_of(error: FfdError, about: str = "") -> list[str]:
-    """What stderr says: the message, then what to do about it. `about`: one of several things that were asked for."""
+    """Format an error as an `error:` line and an optional `hint:` line.
+
+    If a command has several targets, `about` names the target that failed.
+    """
     message = error.message if about in error.message else f"{about}: {error.message}"
     if error.code in ("invalid", "limit") and error.field.rpartition(".")[2] not in message:
         message += f" ({error.field})"

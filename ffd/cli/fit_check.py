@@ -1,7 +1,7 @@
-"""Would a document's gangs fit the nodes: answered with the scheduler's own placement, on nodes as a client sees them.
+"""Check whether a workflow's tasks fit on the cluster, for `ffd explain`.
 
-A page of a node tells less than the daemon knows (no GPU memory, rdma, disk), so these are taken as there. Called by
-`ffd explain FILE`. What waits or runs already is `ffd why`'s to explain.
+The check runs the scheduler's placement algorithm on the node list from the API. That list omits GPU memory, RDMA and
+disk space, so these requirements are assumed to be met. For submitted workflows, see `ffd why`.
 """
 
 from __future__ import annotations
@@ -22,29 +22,35 @@ CLOSED = ("cordoned", "draining", "quarantined", "lost")
 
 
 def verdict(spec: Spec, nodes: Sequence[NodePage] | None) -> str:
-    """One sentence: now, later, or never; each gang for itself. `nodes` None: nobody to ask."""
+    """Describe whether the workflow's tasks fit on the nodes now, later or never.
+
+    Each task is checked independently. `nodes` is None if no daemon is running.
+    """
     if nodes is None:
         return "unknown: no daemon is running"
     tasks = spec.tasks + spec.finally_tasks
-    empty, now = _space(nodes, is_empty=True), _space(nodes, is_empty=False)
-    never = [task.name for task in tasks if not _fits(task, empty)]
-    if never:
-        return f"never here: no set of nodes is large enough for {', '.join(never)}"
-    later = [task.name for task in tasks if not _fits(task, now)]
-    return f"yes, but now there is no room for {', '.join(later)}" if later else "yes, now"
+    empty, current = _build_capacity(nodes, is_empty=True), _build_capacity(nodes, is_empty=False)
+    infeasible = [task.name for task in tasks if not _fits(task, empty)]
+    if infeasible:
+        return f"never here: no set of nodes is large enough for {', '.join(infeasible)}"
+    blocked = [task.name for task in tasks if not _fits(task, current)]
+    return f"yes, but now there is no room for {', '.join(blocked)}" if blocked else "yes, now"
 
 
-def _fits(task: Task, space: ClusterCapacity) -> bool:
-    """Whether one item of the task can be placed; an elastic gang at its floor."""
-    known = msgspec.structs.replace(task.resources, gpu_memory_bytes=0, disk_bytes=0, rdma=False)
+def _fits(task: Task, capacity: ClusterCapacity) -> bool:
+    """Return whether one item of the task can be placed, using the minimum size for an elastic gang."""
+    resources = msgspec.structs.replace(task.resources, gpu_memory_bytes=0, disk_bytes=0, rdma=False)
     replicas = task.gang.min_replicas or task.gang.replicas
-    return find_places(space, known, task.gang, replicas) is not None
+    return find_places(capacity, resources, task.gang, replicas) is not None
 
 
-def _space(nodes: Sequence[NodePage], is_empty: bool) -> ClusterCapacity:
-    """The nodes as they are, or as if nothing ran and none were closed, by us or by others."""
-    space = ClusterCapacity()
-    space.replace(
+def _build_capacity(nodes: Sequence[NodePage], is_empty: bool) -> ClusterCapacity:
+    """Build the scheduler's capacity index from a node list.
+
+    If `is_empty` is true, treat every node as idle and schedulable, even if it was cordoned outside ffd.
+    """
+    capacity = ClusterCapacity()
+    capacity.replace(
         tuple(
             Node(
                 name=page.name,
@@ -65,7 +71,7 @@ def _space(nodes: Sequence[NodePage], is_empty: bool) -> ClusterCapacity:
     for page in () if is_empty else nodes:
         gpus = page.gpu_free_millis
         slices = {profile: tuple(range(count)) for profile, count in page.mig_free.items()}
-        space.nodes[page.name].restore(
+        capacity.nodes[page.name].restore(
             (
                 page.slot_count - page.slot_used_count,
                 page.cpu_millis - page.cpu_used_millis,
@@ -78,4 +84,4 @@ def _space(nodes: Sequence[NodePage], is_empty: bool) -> ClusterCapacity:
                 0,
             )
         )
-    return space
+    return capacity

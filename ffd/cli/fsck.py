@@ -1,4 +1,4 @@
-"""The verb `fsck`: is what a daemon stored sound? Only while none runs on it. Changes nothing."""
+"""The `ffd fsck` command, a read-only integrity check of a stopped daemon's store."""
 
 from __future__ import annotations
 
@@ -19,39 +19,56 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@click.option("--config", metavar="FILE", envvar="FFD_CONFIG", help="The daemon's settings file.")
+@click.option("--config", metavar="FILE", envvar="FFD_CONFIG", help="Path to the daemon's settings file.")
 @click.option("--state", metavar="DIR", help="The daemon's state directory.")
-@click.option("--store", metavar="NAME", help="sqlite, postgres or memory.")
-@click.option("-o", "--output", "form", type=click.Choice(("text", "json")), default="text", show_default=True)
+@click.option("--store", metavar="NAME", help="Storage backend: sqlite, postgres or memory.")
+@click.option(
+    "-o",
+    "--output",
+    "form",
+    type=click.Choice(("text", "json")),
+    default="text",
+    show_default=True,
+    help="Output format.",
+)
 @pass_session
 def fsck(session: Session, config: str | None, state: str | None, store: str | None, form: str) -> int:
-    """Check the stored state: the chain of commits, each event in it, and that the rows follow from the events.
+    """Check the integrity of a stopped daemon's state.
 
-    Exit code 1 when there are faults. Stop the daemon first.
+    This verifies the chain of commits and each event, and checks that replaying the event log reproduces the stored
+    state. Nothing is modified.
+
+    Stop the daemon first. The exit code is 1 if any errors are found.
     """
     session.flags["state"] = state or ""
-    given = {key: value for key, value in (("state_dir", state), ("store", store)) if value}
-    settings = settings_of(session, config, given)
-    _refuse_nothing(settings.daemon)
-    from ffd.daemon import bootstrap  # heavy: only once the settings are right
+    overrides = {key: value for key, value in (("state_dir", state), ("store", store)) if value}
+    settings = settings_of(session, config, overrides)
+    _require_existing_state(settings.daemon)
+    from ffd.daemon import bootstrap  # slow import, deferred until the settings are validated
 
-    faults = run_async(lambda: bootstrap.check(settings))
+    errors = run_async(lambda: bootstrap.check(settings))
     if form == "json":
-        output.write(output.encode({"state": settings.daemon.state_dir, "faults": faults}, indent=2) + "\n")
+        output.write(output.encode({"state": settings.daemon.state_dir, "faults": errors}, indent=2) + "\n")
     else:
-        output.write("".join(f"{terminal.cell(fault)}\n" for fault in faults))
-        verdict = counted(len(faults), "fault") if faults else "sound"
+        output.write("".join(f"{terminal.cell(error)}\n" for error in errors))
+        verdict = counted(len(errors), "error") if errors else "no errors found"
         daemon = settings.daemon
-        place = daemon.state_dir if daemon.store == "sqlite" else f"the store {daemon.store}"
-        terminal.say(f"{place}: {verdict}")
-    return exit_codes.FAILED if faults else exit_codes.OK
+        location = daemon.state_dir if daemon.store == "sqlite" else f"{daemon.store} store"
+        terminal.say(f"{location}: {verdict}")
+    return exit_codes.FAILED if errors else exit_codes.OK
 
 
-def _refuse_nothing(daemon: DaemonSettings) -> None:
-    """Opening a store makes what is missing, and that is sound: a backup under another name must not pass for one."""
-    folder = Path(daemon.state_dir)
-    if not folder.is_dir():
-        raise Refusal(f"no state at {folder}", code="not_found", hint="name it with --state")
-    if daemon.store == "sqlite" and not (folder / "ffd.db").is_file():
-        hint = "name the directory that holds it with --state; a copy must be called ffd.db, too"
-        raise Refusal(f"no ffd.db in {folder}", code="not_found", hint=hint)
+def _require_existing_state(daemon: DaemonSettings) -> None:
+    """Raise `Refusal` if the state directory or its SQLite database does not exist.
+
+    Opening a missing store would create an empty one that passes the check. A backup with the wrong file name would
+    then appear valid without having been read.
+    """
+    directory = Path(daemon.state_dir)
+    if not directory.is_dir():
+        raise Refusal(
+            f"state directory {directory} not found", code="not_found", hint="specify the directory with --state"
+        )
+    if daemon.store == "sqlite" and not (directory / "ffd.db").is_file():
+        hint = "set --state to the directory that contains the database; a backup must also be named ffd.db"
+        raise Refusal(f"ffd.db not found in {directory}", code="not_found", hint=hint)

@@ -1,7 +1,8 @@
-"""ctrl+c while a workflow is followed: ask a person, else cancel and wait; the second one leaves at once.
+"""Handle ctrl+c (SIGINT) and SIGTERM while a command follows a workflow.
 
-A person may detach (the workflow goes on), cancel, or go on. Without one (no terminal, --no-input) the first ctrl+c or
-TERM cancels, because a build that is stopped wants its work stopped too.
+In an interactive session, ctrl+c asks whether to detach, cancel the workflow or keep watching. Without a terminal, or
+with --no-input, it cancels the workflow and waits for it to end, so that stopping a CI job also stops its tasks.
+SIGTERM always cancels without asking. A second signal exits immediately.
 """
 
 from __future__ import annotations
@@ -20,11 +21,16 @@ if TYPE_CHECKING:
     from ffd.cli.progress import Follower
     from ffd.client.client import Client
 
-QUESTION = "ctrl+c: [d]etach and leave it running, [c]ancel it, or press Enter to keep watching: "
+QUESTION = "ctrl+c: [d]etach and leave the workflow running, [c]ancel it, or press Enter to keep watching: "
 
 
 class Interrupts:
-    """Listens beside a Follower. `left` says how we left before the end: by choice, or by a second ctrl+c."""
+    """The signal handler that runs while a command follows a workflow.
+
+    Attributes:
+        exit_reason: "detached" if the user chose to detach, "interrupted" after a second signal, and otherwise "".
+        pressed: Whether a signal is already being handled.
+    """
 
     def __init__(self, may_ask: bool) -> None:
         self.may_ask = may_ask
@@ -32,21 +38,21 @@ class Interrupts:
         self.pressed = False
 
     async def listen(self, client: Client, follower: Follower, scope: anyio.CancelScope) -> None:
-        """Runs until cancelled. Cancels `scope` in order to leave."""
+        """Handle signals until cancelled. Cancel `scope` if the user detaches or sends a second signal."""
         async with anyio.create_task_group() as group:
             with anyio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
-                async for number in signals:
+                async for signum in signals:
                     if self.pressed:
-                        self._leave("interrupted", scope)
-                    elif self.may_ask and number == signal.SIGINT:
+                        self._stop_following("interrupted", scope)
+                    elif self.may_ask and signum == signal.SIGINT:
                         self.pressed = True
                         group.start_soon(self._ask, client, follower, scope)
                     else:
                         self.pressed = True
                         group.start_soon(self._cancel, client, follower)
 
-    def _leave(self, how: Literal["detached", "interrupted"], scope: anyio.CancelScope) -> None:
-        self.left = how
+    def _stop_following(self, reason: Literal["detached", "interrupted"], scope: anyio.CancelScope) -> None:
+        self.left = reason
         scope.cancel()
 
     async def _ask(self, client: Client, follower: Follower, scope: anyio.CancelScope) -> None:
@@ -55,7 +61,7 @@ class Interrupts:
         await anyio.wait_readable(sys.stdin)
         answer = sys.stdin.readline().strip().lower()[:1]
         if answer == "d":
-            self._leave("detached", scope)
+            self._stop_following("detached", scope)
             return
         follower.view.resume()
         if answer == "c":
@@ -64,8 +70,8 @@ class Interrupts:
             self.pressed = False
 
     async def _cancel(self, client: Client, follower: Follower) -> None:
-        """Ask for the cancel; the end is then seen as any other end is."""
-        terminal.say(f"cancelling {follower.handle}; press ctrl+c again to leave at once")
+        """Request cancellation of the workflow. The follower keeps running until the workflow ends."""
+        terminal.say(f"cancelling {follower.handle}; press ctrl+c again to exit immediately")
         try:
             await client.cancel(follower.ref)
         except (Refusal, Unavailable) as error:

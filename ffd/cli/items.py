@@ -1,6 +1,6 @@
-"""The verb `items`: a sweep as a table. One line an item: its values, how it went, what it found.
+"""The `ffd items` command, which lists a task's items with their values, states and outputs.
 
-Also the columns that `describe` shows of items and attempts. Never here: how pages are fetched or written (`output`).
+`ffd describe` also uses the item and attempt columns defined here.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from ffd.client.client import Client
     from ffd.core.pages import ItemPage
 
-HISTORY_COUNT = 10_000  # items of a task up to which the event log is read for where each ended one ran
+# For tasks with up to this many items, read the event log to find the nodes that finished items ran on.
+HISTORY_COUNT = 10_000
 SORTED_BY: dict[str, Callable[[ItemPage], Any]] = {
     "state": lambda page: page.state,
     "took": lambda page: page.ran_ms,
@@ -29,12 +30,12 @@ SORTED_BY: dict[str, Callable[[ItemPage], Any]] = {
 
 
 def found_by(page: ItemPage) -> dict[str, Any]:
-    """Its outputs, and what it last reported of its progress."""
+    """Return an item's outputs merged with its latest progress metrics."""
     return {**page.progress, **page.outputs}
 
 
 def columns(pages: Sequence[ItemPage]) -> list[Column]:
-    """Of items of one task: a column for each value and each output that any of them has."""
+    """Return the table columns for a task's items, including one column per fan-out variable and output."""
     values = list(dict.fromkeys(name for page in pages for name in formatting.values_of(page)))
     outputs = list(dict.fromkeys(name for page in pages for name in formatting.outputs(page)))
     progress = [Column("PROGRESS", lambda page: formatting.progress(page.progress))]
@@ -42,10 +43,10 @@ def columns(pages: Sequence[ItemPage]) -> list[Column]:
         progress = []
     return [
         Column("#", lambda page: str(page.item), right=True),
-        *(_named(name, formatting.values_of) for name in values),
+        *(_value_column(name, formatting.values_of) for name in values),
         Column("STATE", lambda page: formatting.shown(page.state), state=True),
-        *(_named(name, lambda page: page.outputs) for name in outputs),
-        *(_checksum(name) for name in outputs if any(_sha256(page, name) for page in pages)),
+        *(_value_column(name, lambda page: page.outputs) for name in outputs),
+        *(_checksum_column(name) for name in outputs if any(_sha256(page, name) for page in pages)),
         Column("TOOK", lambda page: formatting.ran(page, terminal.now_ms()), right=True),
         Column("TRIES", lambda page: str(page.attempt) if page.attempt else "", right=True),
         *progress,
@@ -55,7 +56,7 @@ def columns(pages: Sequence[ItemPage]) -> list[Column]:
 
 
 def attempt_columns() -> list[Column]:
-    """Of AttemptPage."""
+    """Return the columns of the attempt table, whose rows are `AttemptPage` objects."""
     return [
         Column("ATTEMPT", lambda page: str(page.attempt), right=True),
         Column("STATE", lambda page: page.state, state=True),
@@ -68,17 +69,17 @@ def attempt_columns() -> list[Column]:
     ]
 
 
-def _named(name: str, find: Callable[[ItemPage], dict[str, Any]]) -> Column:
+def _value_column(name: str, get_values: Callable[[ItemPage], dict[str, Any]]) -> Column:
     def text(page: ItemPage) -> str:
-        found = find(page)
-        value = found.get(name, "")
+        values = get_values(page)
+        value = values.get(name, "")
         return value if isinstance(value, str) else formatting.artifact(value) or output.encode(value)
 
     return Column(name, text, right=True)
 
 
-def _checksum(name: str) -> Column:
-    """Of an artifact: its place and size are said already."""
+def _checksum_column(name: str) -> Column:
+    """Return a column that shows an artifact's SHA-256 checksum with `-o wide`."""
     return Column(f"{name}.sha256", lambda page: _sha256(page, name), wide=True)
 
 
@@ -88,59 +89,73 @@ def _sha256(page: ItemPage, name: str) -> str:
 
 
 def in_order(pages: list[ItemPage], by: str, descending: bool) -> list[ItemPage]:
-    """Sorted by a value, an output, a metric, or `state`, `took`, `item`. Those that have none come last."""
+    """Sort items by a fan-out variable, an output, a metric, or one of `state`, `took` and `item`.
+
+    Items without that field come last. Raise `Refusal` if no item has it.
+    """
 
     def key(page: ItemPage) -> Any:
-        named = {**formatting.values_of(page), **found_by(page)}
-        return named[by] if by in named else SORTED_BY[by](page) if by in SORTED_BY else None
+        fields = {**formatting.values_of(page), **found_by(page)}
+        return fields[by] if by in fields else SORTED_BY[by](page) if by in SORTED_BY else None
 
-    known = {name for page in pages for name in (*formatting.values_of(page), *found_by(page))}
-    if pages and by not in known and by not in SORTED_BY:
+    field_names = {name for page in pages for name in (*formatting.values_of(page), *found_by(page))}
+    if pages and by not in field_names and by not in SORTED_BY:
         raise Refusal(
-            f"no item has {by!r}",
+            f"cannot sort by {by!r}: no item has this field",
             code="not_found",
             field="sort",
-            hint=f"there are: {', '.join(sorted(known | set(SORTED_BY)))}",
+            hint=f"available fields: {', '.join(sorted(field_names | set(SORTED_BY)))}",
         )
-    having = [page for page in pages if key(page) is not None]
+    sortable = [page for page in pages if key(page) is not None]
     try:
-        having.sort(key=key, reverse=descending)
-    except TypeError:  # numbers and texts among them
-        having.sort(key=lambda page: output.encode(key(page)), reverse=descending)
-    return having + [page for page in pages if key(page) is None]
+        sortable.sort(key=key, reverse=descending)
+    except TypeError:  # the values have mixed types, such as numbers and strings
+        sortable.sort(key=lambda page: output.encode(key(page)), reverse=descending)
+    return sortable + [page for page in pages if key(page) is None]
 
 
-async def _only_sweep(client: Client, workflow: str) -> str:
-    """The one task of a workflow that has several items."""
-    found = [page.name async for page in client.all_tasks(workflow) if page.fanout]
-    if len(found) != 1:
-        raise click.BadParameter(f"name the task: {workflow}/{found[0] if found else 'TASK'}", param_hint="REF/TASK")
-    return found[0]
+async def _only_fanout_task(client: Client, workflow: str) -> str:
+    """Return the name of the workflow's fan-out task. Raise `click.BadParameter` unless there is exactly one."""
+    names = [page.name async for page in client.all_tasks(workflow) if page.fanout]
+    if len(names) != 1:
+        raise click.BadParameter(
+            f"specify a task, e.g. {workflow}/{names[0] if names else 'TASK'}", param_hint="REF/TASK"
+        )
+    return names[0]
 
 
 @click.command(cls=Verb)
 @click.argument("target", type=refs.TARGET, metavar="REF[/TASK]")
 @click.option(
-    "--sort", "by", default="", metavar="NAME", help="Sort by a value, an output, a metric, or state, took, item."
+    "--sort",
+    "by",
+    default="",
+    metavar="NAME",
+    help="Sort by a fan-out variable, an output, a metric, or one of `state`, `took` and `item`.",
 )
-@click.option("--desc", "descending", is_flag=True, help="Largest first.")
+@click.option("--desc", "descending", is_flag=True, help="Sort in descending order.")
 @output.output_option
 @pass_session
 def items(session: Session, target: refs.Target, by: str, descending: bool, form: str) -> None:
-    """List the items of a task: their values, state and outputs. TASK may be left out if only one has several.
+    """List a task's items with their values, states and outputs.
 
-    The results of a sweep, best first: ffd items sweep/train --sort loss"""
+    You can omit TASK if the workflow has exactly one fan-out task. For example, to list the results of a sweep with the
+    lowest loss first:
+
+    \b
+      ffd items sweep/train --sort loss
+    """
 
     async def work(client: Client) -> tuple[list[ItemPage], str]:
-        """And what to say where there are none."""
+        """Return the items and the message to print if there are none."""
         if target.item >= 0:
             return [await refs.find_item(client, target)], ""
-        asked = target if target.task else target._replace(task=await _only_sweep(client, target.workflow))
-        task = await refs.find_task(client, asked)
+        task_target = target if target.task else target._replace(task=await _only_fanout_task(client, target.workflow))
+        task = await refs.find_task(client, task_target)
         history = task.item_count <= HISTORY_COUNT
-        found = [page async for page in client.all_items(asked.workflow, asked.task, history=history)]
-        names = [] if found else [page.name async for page in client.all_tasks(asked.workflow)]
-        return found, formatting.stands_for(asked.task, names) or "no items yet"
+        item_pages = [page async for page in client.all_items(task_target.workflow, task_target.task, history=history)]
+        names = [] if item_pages else [page.name async for page in client.all_tasks(task_target.workflow)]
+        return item_pages, formatting.stands_for(task_target.task, names) or "no items yet"
 
     pages, empty = session.read(work)
     pages = in_order(pages, by, descending) if by else pages

@@ -1,7 +1,8 @@
-"""The live view on a terminal, drawn in place with Rich: what runs, what failed, what waits and why, then counts.
+"""The live progress display for terminals, drawn in place with Rich.
 
-Redrawn at most five times a second, and only as many lines as fit: the cost does not grow with the workflow.
-Never here: what happened (`board`).
+It shows running, failed and waiting tasks, followed by totals. It redraws at most five times per second and renders
+only the rows that fit, so large workflows are as cheap to render as small ones. The task states come from
+`ffd.view.workflow_tracker`.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from ffd.client.client import Client
 
 REDRAW_SECONDS = 0.2
-ASKS_EVERY = 10  # redraws: what waits and what runs is asked about every two seconds
+ASKS_EVERY = 10  # fetch pending reasons and task progress every two seconds
 BAR_COLUMNS = 20
 ROWS_SHOWN = {"running": 10, "failed": 5, "waiting": 5}
 RUNNING = ("running", "stopping", "launching", "admitted", "ended", "backoff")
@@ -33,7 +34,7 @@ STYLES = {
 
 
 class Live:
-    """A View (see `progress`). It leaves a summary behind, and nothing of itself."""
+    """A progress view that updates in place and is replaced by a summary when the workflow ends."""
 
     is_raw = False
 
@@ -68,7 +69,8 @@ class Live:
             console=self.console,
             auto_refresh=False,
             transient=True,
-            redirect_stdout=sys.stdout.isatty(),  # what tasks print appears above; a pipe or file gets it as it is
+            # Show task logs above the display on a terminal, but leave redirected stdout unchanged.
+            redirect_stdout=sys.stdout.isatty(),
             get_renderable=lambda: self.draw(terminal.now_ms()),
         )
         self.live.start(refresh=True)
@@ -76,74 +78,75 @@ class Live:
     async def keep_fresh(self, client: Client) -> None:
         import anyio
 
-        turn = 0
+        redraw_count = 0
         while True:
             if self.live is not None:
                 self.live.refresh()
-            if turn % ASKS_EVERY == 0:
+            if redraw_count % ASKS_EVERY == 0:
                 self.reasons = await progress_text.reasons(client, self.board)
                 self.steps = await progress_text.steps(client, self.board)
                 self.sweeps = await progress_text.sweeps(client, self.board)
-            turn += 1
+            redraw_count += 1
             await anyio.sleep(REDRAW_SECONDS)
 
     # ------------------------------------------------------------------------------------------------------ drawing
 
     def draw(self, now_ms: int) -> Text:
-        """The whole view now."""
+        """Render the progress display for the time `now_ms`."""
         board = self.board
         is_waiting = board.state == "running" and not board.verdict and not board.in_state(*RUNNING)
-        head = f"{board.handle} {'waiting' if is_waiting else formatting.state(board.state, board.verdict)}"
-        head += f"  {terminal.duration(now_ms - board.accepted_at_ms)}" if board.accepted_at_ms else ""
-        text = Text(no_wrap=True, overflow="ellipsis").append(terminal.cell(head), "bold")
-        self._rows(text, board.in_state(*RUNNING), "running", now_ms)
-        self._rows(text, board.in_state("failed"), "failed", now_ms)
-        self._rows(text, board.in_state("unapproved", "ready", "waiting"), "waiting", now_ms)
+        headline = f"{board.handle} {'waiting' if is_waiting else formatting.state(board.state, board.verdict)}"
+        headline += f"  {terminal.duration(now_ms - board.accepted_at_ms)}" if board.accepted_at_ms else ""
+        text = Text(no_wrap=True, overflow="ellipsis").append(terminal.cell(headline), "bold")
+        self._append_rows(text, board.in_state(*RUNNING), "running", now_ms)
+        self._append_rows(text, board.in_state("failed"), "failed", now_ms)
+        self._append_rows(text, board.in_state("unapproved", "ready", "waiting"), "waiting", now_ms)
         text.append(f"\n  {formatting.counts(board.counts)}", "dim")
         return text
 
-    def _rows(self, text: Text, rows: list[Row], group: str, now_ms: int) -> None:
+    def _append_rows(self, text: Text, rows: list[Row], group: str, now_ms: int) -> None:
         limit = min(ROWS_SHOWN[group], max(self.console.height // 4, 1))
         for row in rows[:limit]:
-            line = f"\n  {formatting.shown(row.word):<10} {terminal.fit(row.name, 24):<24} {self._told(row, now_ms)}"
+            line = f"\n  {formatting.shown(row.word):<10} {terminal.fit(row.name, 24):<24} "
+            line += self._task_details(row, now_ms)
             text.append(terminal.fit(line, self.console.width), STYLES.get(row.word, ""))
             for item in self.sweeps.get(row.name, []) if group == "running" else []:
                 text.append(terminal.fit(f"\n{'':<13}{terminal.cell(item)}", self.console.width))
         if len(rows) > limit:
             text.append(f"\n  ... and {len(rows) - limit} more {group}", "dim")
 
-    def _told(self, row: Row, now_ms: int) -> str:
-        """What is said of one task: a bar for a fan-out, else where it runs, why it failed or what it waits for."""
-        since = terminal.duration(now_ms - row.since_at_ms) if row.since_at_ms else ""
+    def _task_details(self, row: Row, now_ms: int) -> str:
+        """Format a task's status details, such as its progress bar, nodes, failure cause or reason for waiting."""
+        elapsed = terminal.duration(now_ms - row.since_at_ms) if row.since_at_ms else ""
         if row.word == "unapproved":
-            return terminal.cell(f"`ffd approve {self.board.handle}/{row.name}`  {since}".strip())
+            return terminal.cell(f"`ffd approve {self.board.handle}/{row.name}`  {elapsed}".strip())
         if row.fanout and row.word not in ("waiting", "ready"):
-            return f"{bar(row)}  {since}"
+            return f"{bar(row)}  {elapsed}"
         if row.word == "backoff":
             return terminal.cell(
-                f"next try in {terminal.duration(row.retry_at_ms - now_ms)}, attempt {row.attempt} failed"
+                f"retrying in {terminal.duration(row.retry_at_ms - now_ms)}, attempt {row.attempt} failed"
             )
         if row.word == "failed" and row.cause is not None:
             return terminal.cell(formatting.ended_how(row.cause))
         if row.word == "ready":
-            return terminal.cell(f"{self.reasons.get(row.name, '')}  {since}".strip())
+            return terminal.cell(f"{self.reasons.get(row.name, '')}  {elapsed}".strip())
         if row.word == "waiting":
-            return self._needs(row)
-        where = ", ".join(row.nodes[:2]) + (f" +{len(row.nodes) - 2}" if len(row.nodes) > 2 else "")
-        tries = f"attempt {row.attempt}" if row.attempt > 1 else ""
-        return terminal.cell("  ".join(part for part in (since, self.steps.get(row.name), where, tries) if part))
+            return self._dependency_status(row)
+        nodes = ", ".join(row.nodes[:2]) + (f" +{len(row.nodes) - 2}" if len(row.nodes) > 2 else "")
+        attempt = f"attempt {row.attempt}" if row.attempt > 1 else ""
+        return terminal.cell("  ".join(part for part in (elapsed, self.steps.get(row.name), nodes, attempt) if part))
 
-    def _needs(self, row: Row) -> str:
-        left = [need for need in row.page.needs if self.board.rows[need].word not in ("succeeded", "skipped")]
-        if not left:
+    def _dependency_status(self, row: Row) -> str:
+        unmet = [need for need in row.page.needs if self.board.rows[need].word not in ("succeeded", "skipped")]
+        if not unmet:
             return "runs at the end" if row.page.finally_ else ""
-        return f"waits for {formatting.some(left, 3)}"
+        return f"waiting for {formatting.some(unmet, 3)}"
 
 
 def bar(row: Row) -> str:
-    """`━━━━━━──────────────  40/64  8 running, 1 failed`."""
+    """Format a fan-out's progress bar, e.g. `━━━━━━──────────────  20/64  8 running, 1 failed`."""
     filled = row.settled_count * BAR_COLUMNS // max(row.item_count, 1)
     others = formatting.counts(
-        {word: count for word, count in row.counts.items() if word not in ("succeeded", "ready")}
+        {state: count for state, count in row.counts.items() if state not in ("succeeded", "ready")}
     )
     return f"{'━' * filled}{'─' * (BAR_COLUMNS - filled)}  {row.settled_count}/{row.item_count}  {others}".rstrip()

@@ -1,7 +1,7 @@
-"""The verb `logs`: one stream per replica, from its first byte, merged as they come, without gap or duplicate.
+"""The `ffd logs` command, which merges the log streams of replicas as their output arrives.
 
-On a terminal lines are sanitised; into a pipe or file the bytes are as they were written. Prefixes only where there is
-more than one stream. Never here: where logs are kept, reconnecting (the client's).
+Lines are sanitized for a terminal, but pipes and files receive the original bytes. If there are several streams, each
+line is prefixed with its source. The client library handles reconnection without gaps or duplicates.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ if TYPE_CHECKING:
 
 LINE = re.compile(rb"[^\n]*\n|[^\n]+")
 FIRST_FAIL = "first-fail"
-LINE_BYTES = 64 << 10  # a longer line is given in pieces, so that no line is held without bound
-BAR_SECONDS = 1.0  # on a terminal, between two states of a progress bar
+LINE_BYTES = 64 << 10  # longer lines are printed in pieces to limit memory use
+BAR_SECONDS = 1.0  # minimum interval between progress bar updates on a terminal
 LINE_GUESS_BYTES = 256
 LINE_GUESS_GROWTH = 16
 COLOURS = ("36", "35", "33", "32", "34", "31")
 
 
 class Stream(NamedTuple):
-    """One replica's log."""
+    """The identifier of one replica's log stream."""
 
     task: str
     item: int
@@ -43,7 +43,7 @@ class Stream(NamedTuple):
 
 
 class RanksType(click.ParamType["tuple[int, ...] | str"]):
-    """`0,7` or `first-fail`."""
+    """A click parameter type for a list of replica ranks, such as `0,7`, or the keyword `first-fail`."""
 
     name = "RANKS"
 
@@ -53,12 +53,12 @@ class RanksType(click.ParamType["tuple[int, ...] | str"]):
         if not isinstance(value, str) or value == FIRST_FAIL:
             return value
         if not re.fullmatch(r"\d{1,6}(,\d{1,6})*", value):
-            raise click.BadParameter(f'expected numbers like 0,7 or {FIRST_FAIL}, got "{value}"')
+            raise click.BadParameter(f'expected comma-separated ranks (e.g. 0,7) or {FIRST_FAIL}, got "{value}"')
         return tuple(sorted({int(part) for part in value.split(",")}))
 
 
 class PatternType(click.ParamType["re.Pattern[bytes]"]):
-    """A regular expression over the bytes of a line."""
+    """A click parameter type for a regular expression that matches log lines as bytes."""
 
     name = "REGEX"
 
@@ -68,25 +68,34 @@ class PatternType(click.ParamType["re.Pattern[bytes]"]):
         try:
             return re.compile(value.encode()) if isinstance(value, str) else value
         except re.error as error:
-            raise click.BadParameter(f'"{value}" is not a regular expression: {error}') from None
+            raise click.BadParameter(f'"{value}" is not a valid regular expression: {error}') from None
 
 
 @click.command(cls=Verb)
 @click.argument("target", type=refs.TARGET, metavar="REF")
-@click.option("-f", "--follow", is_flag=True, help="Keep printing until it has ended.")
+@click.option("-f", "--follow", is_flag=True, help="Stream new output until the workflow or task finishes.")
 @click.option(
-    "--tail", type=click.IntRange(0, 1_000_000), default=None, help="Start with the last N lines of each replica."
+    "--tail",
+    type=click.IntRange(0, 1_000_000),
+    default=None,
+    help="Show only this many lines from the end of each replica's log.",
 )
 @click.option(
     "--since",
     "since_ms",
     type=DurationType(),
     default=None,
-    help="Only what was written in this time, e.g. 30s, 5m or 2h.",
+    help="Show only output newer than this duration, e.g. 30s, 5m or 2h.",
 )
-@click.option("--grep", type=PatternType(), default=None, help="Only lines that match.")
-@click.option("--rank", "ranks", type=RanksType(), default=None, help="Only these replicas: 0,7 or first-fail.")
-@click.option("--attempt", type=click.IntRange(1), default=None, help="Only this attempt.")
+@click.option("--grep", type=PatternType(), default=None, help="Show only lines that match this regular expression.")
+@click.option(
+    "--rank",
+    "ranks",
+    type=RanksType(),
+    default=None,
+    help="Show only replicas with these ranks, e.g. 0,7. Use first-fail for the replica that failed first.",
+)
+@click.option("--attempt", type=click.IntRange(1), default=None, help="Show only the attempt with this number.")
 @pass_session
 def logs(
     session: Session,
@@ -98,44 +107,51 @@ def logs(
     ranks: tuple[int, ...] | str | None,
     attempt: int | None,
 ) -> None:
-    """Print what a workflow, task (REF/task), item (REF/task[item]) or replica (REF/task[item].rank) wrote.
+    """Print the logs of a workflow, task, item or replica.
 
-    With more than one of them, each line begins with where it comes from. Pipes and files get the bytes unchanged; on a
-    terminal, control characters are made visible.
+    If there are several logs, each line is prefixed with its source. Control characters are escaped on a terminal, but
+    written unchanged to pipes and files.
+
+    \b
+    Examples:
+      ffd logs train                all tasks of a workflow
+      ffd logs train/eval           one task
+      ffd logs 'train/eval[2]'      one item
+      ffd logs 'train/eval[2].0'    one replica, by rank
     """
-    chosen = (target.rank,) if ranks is None and target.rank >= 0 else ranks
+    selected_ranks = (target.rank,) if ranks is None and target.rank >= 0 else ranks
     since_at_ms = 0 if since_ms is None else terminal.now_ms() - since_ms
 
     async def work(client: Client) -> None:
         query = Query(client, target, (), attempt or target.attempt, since_at_ms)
-        if isinstance(chosen, str):
+        if isinstance(selected_ranks, str):
             query = await _first_fail(query)
-        elif chosen:
-            query = query._replace(ranks=chosen)
+        elif selected_ranks:
+            query = query._replace(ranks=selected_ranks)
         tasks = {page.name: page async for page in client.all_tasks(target.workflow)}
         printer = Printer(tasks, query.is_one(tasks), grep)
         cursor = ""
         if tail is not None:
-            cursor = await _tail(query, tail, printer)
+            cursor = await _print_tail(query, tail, printer)
         if tail is None or follow:
             async for batch in query.batches(follow=follow, cursor=cursor):
                 printer.take(batch.lines)
         printer.end()
         if not printer.seen and grep is None and tail != 0:
-            origin = await _origin(client, tasks, target)
-            whole = formatting.stands_for(target.task, tasks)
-            if whole:
-                terminal.say(terminal.cell(f"-- no output: {whole} --"))
+            origin = await _cache_origin(client, tasks, target)
+            subworkflow_hint = formatting.stands_for(target.task, tasks)
+            if subworkflow_hint:
+                terminal.say(terminal.cell(f"-- no output: {subworkflow_hint} --"))
             elif origin:
-                terminal.say(terminal.cell(f"-- it did not run: it has the result of {origin}, which has a log --"))
+                terminal.say(terminal.cell(f"-- no output: a cached result was used; see the logs of {origin} --"))
             else:
-                terminal.say("-- no output --" if since_ms is None else "-- no output in that time --")
+                terminal.say("-- no output --" if since_ms is None else "-- no output in the requested period --")
 
     session.read(work)
 
 
-async def _origin(client: Client, tasks: Mapping[str, TaskPage], target: refs.Target) -> str:
-    """Whose earlier result it has, if it never ran (`cache`); "" = it did."""
+async def _cache_origin(client: Client, tasks: Mapping[str, TaskPage], target: refs.Target) -> str:
+    """Return a reference to the run whose cached result the target reused, or "" if it was not a cache hit."""
     page = tasks.get(target.task)
     if page is None or target.item < 0 or not page.reused_from:
         return page.reused_from if page is not None else ""
@@ -144,7 +160,13 @@ async def _origin(client: Client, tasks: Mapping[str, TaskPage], target: refs.Ta
 
 
 class Query(NamedTuple):
-    """Whose logs. `ranks` () and `attempt` 0 = all, `since_at_ms` 0 = from the first byte."""
+    """A selection of logs to read.
+
+    Attributes:
+        ranks: The replica ranks to include. An empty tuple selects all replicas.
+        attempt: The attempt number, or 0 for all attempts.
+        since_at_ms: The timestamp to start from, or 0 to read from the beginning.
+    """
 
     client: Client
     target: refs.Target
@@ -153,7 +175,10 @@ class Query(NamedTuple):
     since_at_ms: int = 0
 
     def batches(self, *, follow: bool, offset: int = 0, cursor: str = "") -> AsyncIterator[LogBatch]:
-        """What there is, from `offset` of each log (negative: before its end) or after `cursor`."""
+        """Stream batches of log data, starting at the byte `offset` in each log or resuming after `cursor`.
+
+        A negative offset counts from the end of the log.
+        """
         return self.client.follow_log(
             self.target.workflow,
             self.target.task,
@@ -167,7 +192,7 @@ class Query(NamedTuple):
         )
 
     def is_one(self, tasks: Mapping[str, TaskPage]) -> bool:
-        """Whether it is one replica, as far as can be told now, so that its lines need no head."""
+        """Return whether the query currently matches exactly one log stream, whose lines then need no prefix."""
         pages = [page for page in tasks.values() if self.target.task in ("", page.name)]
         return len(pages) == 1 and (
             (self.target.item >= 0 or not pages[0].fanout)
@@ -176,9 +201,12 @@ class Query(NamedTuple):
         )
 
 
-async def _tail(query: Query, count: int, printer: Printer) -> str:
-    """Print the last `count` lines of each log there is; the cursor behind them. Reads further back until it has them:
-    how long lines are, nobody knows before. Of what was written since some time, that is the whole of it."""
+async def _print_tail(query: Query, count: int, printer: Printer) -> str:
+    """Print the last `count` lines of each log, and return a cursor for following later output.
+
+    Line lengths are not known in advance, so this reads increasingly large chunks from the end until it has enough
+    lines. If the query has a start time, it reads all output since that time instead.
+    """
     back_bytes = 0 if query.since_at_ms else max(count * LINE_GUESS_BYTES, 1)
     while True:
         tails: dict[Stream, Tail] = {}
@@ -197,8 +225,10 @@ async def _tail(query: Query, count: int, printer: Printer) -> str:
 
 
 class Tail:
-    """The last lines of one log, read from `start`. What stands before the first newline is half a line, unless the
-    log begins there."""
+    """A buffer for the last `count` lines of a log that is read from the byte offset `start`.
+
+    Unless `start` is 0, the first line read may be incomplete.
+    """
 
     def __init__(self, start: int, count: int) -> None:
         self.start = start
@@ -210,7 +240,7 @@ class Tail:
         self.buffer = b"".join(lines[-self.count - 1 :])
 
     def is_whole(self) -> bool:
-        """Whether nothing further back is needed."""
+        """Return whether the buffer has enough complete lines, or the log was read from its beginning."""
         return self.start == 0 or self.buffer.count(b"\n") > self.count
 
     def kept(self) -> list[bytes]:
@@ -218,7 +248,7 @@ class Tail:
 
 
 def split(data: bytes) -> list[bytes]:
-    """Lines with their newlines; only those end a line. The last may have none."""
+    """Split bytes into lines, keeping the line endings. A carriage return does not end a line."""
     return LINE.findall(data)
 
 
@@ -227,7 +257,7 @@ def stream_of(lines: LogLines) -> Stream:
 
 
 async def _first_fail(query: Query) -> Query:
-    """The query for the replica that failed first. Refusal (not_found) when none did."""
+    """Narrow the query to the replica that failed first. Raise `Refusal` (not_found) if no replica failed."""
     client, target = query.client, query.target
     if target.item >= 0:
         cause = (await refs.find_item(client, target)).cause
@@ -237,26 +267,29 @@ async def _first_fail(query: Query) -> Query:
         cause = (await client.get(target.workflow)).cause
     if cause is None or cause.rank < 0:
         raise Refusal("no replica has failed", code="not_found", hint=f"ffd why {refs.shown(*target[:3])}")
-    where = target._replace(task=cause.task or target.task, item=cause.item if cause.item >= 0 else target.item)
-    return query._replace(target=where, ranks=(cause.rank,), attempt=query.attempt or cause.attempt)
+    failed_target = target._replace(task=cause.task or target.task, item=cause.item if cause.item >= 0 else target.item)
+    return query._replace(target=failed_target, ranks=(cause.rank,), attempt=query.attempt or cause.attempt)
 
 
 class Printer:
-    """Writes lines to stdout. An unfinished line is held until it is finished, long, or all is over, so that lines of
-    two replicas never run into each other."""
+    """A writer that merges the logs of several replicas on stdout.
+
+    To keep lines from different replicas apart, it buffers a partial line until the line is complete, reaches the size
+    limit, or the logs end.
+    """
 
     def __init__(self, tasks: Mapping[str, TaskPage], is_one: bool, grep: re.Pattern[bytes] | None = None) -> None:
         self.tasks = tasks
         self.grep = grep
         self.is_raw = not sys.stdout.isatty()
         self.colour = terminal.colours(sys.stdout)
-        self.has_heads = not is_one  # and as soon as there is a second one after all
+        self.has_heads = not is_one  # also enabled later if a second stream appears
         self.partial: dict[Stream, bytes] = {}
-        self.drawn_at_s: dict[Stream, float] = {}  # when a state of its progress bar was given last
-        self.seen: dict[Stream, str] = {}  # its colour
+        self.drawn_at_s: dict[Stream, float] = {}  # when each stream's progress bar was last printed
+        self.seen: dict[Stream, str] = {}  # the color of each stream that has printed output
 
     def take(self, batch: Iterable[LogLines]) -> None:
-        """Some bytes of some replicas, in order."""
+        """Print the complete lines in a batch of log data, and buffer any partial lines."""
         for lines in batch:
             stream = stream_of(lines)
             if lines.dropped_bytes:
@@ -264,20 +297,22 @@ class Printer:
                 sys.stdout.flush()
                 terminal.say(f"-- {lines.dropped_bytes} bytes of {self._name(stream)} dropped --")
             data = self.partial.pop(stream, b"") + lines.data
-            whole = data.rfind(b"\n") + 1
+            complete_end = data.rfind(b"\n") + 1
             if self.is_raw and not self.has_heads and self.grep is None:
-                whole = max(whole, data.rfind(b"\r") + 1)  # a progress bar moves on in a pipe, too
-            self.lines(stream, split(data[:whole]))
-            rest = data[whole:] if self.is_raw else self._drawn(stream, data[whole:])
+                complete_end = max(complete_end, data.rfind(b"\r") + 1)  # pass progress bar updates through to a pipe
+            self.lines(stream, split(data[:complete_end]))
+            rest = data[complete_end:] if self.is_raw else self._print_progress_bar(stream, data[complete_end:])
             if len(rest) >= LINE_BYTES:
                 self.lines(stream, [rest])
             elif rest:
                 self.partial[stream] = rest
         sys.stdout.flush()
 
-    def _drawn(self, stream: Stream, line: bytes) -> bytes:
-        """A progress bar draws over its line, and does not end it while it goes on: now and then its last whole state
-        is given. What is left of the line."""
+    def _print_progress_bar(self, stream: Stream, line: bytes) -> bytes:
+        """Print the latest state of a progress bar at a limited rate, and return the bytes to keep buffered.
+
+        A progress bar redraws its line with carriage returns, so waiting for a newline would hide it until it finishes.
+        """
         states, end, rest = line.rpartition(b"\r")
         state = states.rpartition(b"\r")[2]
         now_s = time.monotonic()
@@ -288,33 +323,33 @@ class Printer:
         return rest
 
     def end(self) -> None:
-        """Nothing follows: unfinished lines are given as they are."""
+        """Flush all buffered partial lines after the logs have ended."""
         for stream, data in self.partial.items():
             self.lines(stream, [data])
         self.partial = {}
         sys.stdout.flush()
 
     def lines(self, stream: Stream, lines: Iterable[bytes]) -> None:
-        """Whole lines of one replica."""
+        """Print lines from one replica, applying the --grep filter."""
         for line in lines:
             if line and (self.grep is None or self.grep.search(line)):
-                self._line(stream, line)
+                self._print_line(stream, line)
 
-    def _line(self, stream: Stream, line: bytes) -> None:
+    def _print_line(self, stream: Stream, line: bytes) -> None:
         if stream not in self.seen:
             self.seen[stream] = COLOURS[len(self.seen) % len(COLOURS)]
             self.has_heads |= len(self.seen) > 1
-        head = f"{self._name(stream)} | " if self.has_heads else ""
-        if head and self.colour:
-            head = f"\x1b[{self.seen[stream]}m{head}\x1b[0m"
+        prefix = f"{self._name(stream)} | " if self.has_heads else ""
+        if prefix and self.colour:
+            prefix = f"\x1b[{self.seen[stream]}m{prefix}\x1b[0m"
         if self.is_raw:
-            sys.stdout.buffer.write(head.encode() + line + (b"" if line.endswith(b"\n") or not head else b"\n"))
+            sys.stdout.buffer.write(prefix.encode() + line + (b"" if line.endswith(b"\n") or not prefix else b"\n"))
             return
-        shown = line.rstrip(b"\r\n").rpartition(b"\r")[2]  # of what was drawn over itself the last state is left
-        sys.stdout.write(f"{head}{terminal.sanitise(shown.decode(errors='backslashreplace'))}\n")
+        shown = line.rstrip(b"\r\n").rpartition(b"\r")[2]  # keep only the text after the last carriage return
+        sys.stdout.write(f"{prefix}{terminal.sanitise(shown.decode(errors='backslashreplace'))}\n")
 
     def _name(self, stream: Stream) -> str:
-        """`train[3]#2:5`, without what says nothing."""
+        """Format a stream name such as `train[3]#2:5`, omitting the item and rank if the task has only one."""
         page = self.tasks.get(stream.task)
         item = f"[{stream.item}]" if page is None or page.fanout else ""
         rank = f":{stream.rank}" if page is None or page.replicas > 1 else ""

@@ -1,6 +1,7 @@
-"""The entry point: which verbs there are, and how their errors end. Verbs are imported when they are called.
+"""The CLI entry point, with the command table and top-level error handling.
 
-Keep this module light: it is what `ffd --help` costs.
+Commands are imported lazily. Avoid heavy imports in this module, because they slow down every invocation, including
+`ffd --help`.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from ffd.view import terminal
 
 
 class Place(NamedTuple):
-    """Where a verb lives and what the list of verbs says of it."""
+    """A command's import path, with its section and summary in `ffd --help`."""
 
     section: str
     target: str  # module:command
@@ -33,49 +34,49 @@ class Place(NamedTuple):
 DAILY, DOCUMENTS, CLUSTER, SETUP = "Workflows", "Workflow files", "Cluster and daemon", "Setup"
 
 VERBS: dict[str, Place] = {
-    "run": Place(DAILY, "run:run", "Run a workflow and watch it until it ends."),
-    "submit": Place(DAILY, "submit:submit", "Submit workflows and return at once."),
+    "run": Place(DAILY, "run:run", "Run a workflow and follow its progress."),
+    "submit": Place(DAILY, "submit:submit", "Submit workflows without waiting for them to finish."),
     "ls": Place(DAILY, "show:ls", "List workflows, newest first."),
-    "get": Place(DAILY, "show:get", "Show one workflow, task or item in a line."),
-    "describe": Place(DAILY, "describe:describe", "Show everything about a workflow, task or item."),
-    "items": Place(DAILY, "items:items", "List the items of a sweep: values, state, outputs."),
-    "why": Place(DAILY, "why:why", "Say why something is waiting, or why it failed."),
-    "logs": Place(DAILY, "logs:logs", "Print what tasks wrote, and follow it."),
+    "get": Place(DAILY, "show:get", "Show a one-line summary of a workflow, task or item."),
+    "describe": Place(DAILY, "describe:describe", "Show the details of a workflow, task or item."),
+    "items": Place(DAILY, "items:items", "List a task's items with their values and outputs."),
+    "why": Place(DAILY, "why:why", "Explain why a workflow or task is waiting or has failed."),
+    "logs": Place(DAILY, "logs:logs", "Print or follow task logs."),
     "watch": Place(DAILY, "events:watch", "Print events as they happen."),
-    "events": Place(DAILY, "events:events", "Print past events, or export them."),
-    "tui": Place(DAILY, "tui:tui", "Open the dashboard: everything live, with keys to act."),
-    "wait": Place(DAILY, "control:wait", "Wait until workflows have ended."),
+    "events": Place(DAILY, "events:events", "Print or export past events."),
+    "tui": Place(DAILY, "tui:tui", "Open the interactive dashboard."),
+    "wait": Place(DAILY, "control:wait", "Wait for workflows to finish."),
     "cancel": Place(DAILY, "control:cancel", "Cancel workflows."),
-    "suspend": Place(DAILY, "control:suspend", "Stop starting new tasks; running tasks continue."),
-    "resume": Place(DAILY, "control:resume", "Continue a suspended workflow."),
-    "approve": Place(DAILY, "control:approve", "Let a task start that waits for a person, or reject it."),
-    "retry": Place(DAILY, "retry:retry", "Run again only what did not succeed."),
-    "set": Place(DAILY, "control:set_", "Change a running workflow, e.g. priority=700."),
-    "lint": Place(DOCUMENTS, "document:lint", "Check workflow files and show every mistake."),
-    "explain": Place(DOCUMENTS, "document:explain", "Show a workflow file in full, and what it needs."),
-    "graph": Place(DOCUMENTS, "document:graph", "Draw the tasks of a workflow file."),
+    "suspend": Place(DAILY, "control:suspend", "Suspend workflows so that no new tasks start."),
+    "resume": Place(DAILY, "control:resume", "Resume suspended workflows."),
+    "approve": Place(DAILY, "control:approve", "Approve or reject tasks that require manual approval."),
+    "retry": Place(DAILY, "retry:retry", "Rerun failed or cancelled tasks and their downstream tasks."),
+    "set": Place(DAILY, "control:set_", "Change the priority of an unfinished workflow."),
+    "lint": Place(DOCUMENTS, "document:lint", "Check workflow files for errors."),
+    "explain": Place(DOCUMENTS, "document:explain", "Show a resolved workflow file and its resource needs."),
+    "graph": Place(DOCUMENTS, "document:graph", "Draw the dependency graph of a workflow file."),
     "schema": Place(DOCUMENTS, "document:schema", "Print the JSON Schema of workflow files."),
-    "nodes": Place(CLUSTER, "cluster:nodes", "List nodes; cordon and drain them."),
-    "gpus": Place(CLUSTER, "cluster:gpus", "List GPUs by model: in use, free, what fits."),
-    "queue": Place(CLUSTER, "cluster:queue", "List what is waiting, in starting order."),
+    "nodes": Place(CLUSTER, "cluster:nodes", "List, cordon and drain nodes."),
+    "gpus": Place(CLUSTER, "cluster:gpus", "Show GPU usage and availability by model."),
+    "queue": Place(CLUSTER, "cluster:queue", "List pending items in scheduling order."),
     "demo": Place(CLUSTER, "demo:demo", "Try ffd on a busy simulated cluster."),
     "simulate": Place(CLUSTER, "simulate:simulate", "Simulate a workload to plan capacity and policy."),
-    "tenant": Place(CLUSTER, "tenants:tenant", "List and change tenants."),
-    "quota": Place(CLUSTER, "tenants:quota", "List and change quotas."),
-    "share": Place(CLUSTER, "tenants:share", "List fair shares and change their weights."),
+    "tenant": Place(CLUSTER, "tenants:tenant", "Manage tenants."),
+    "quota": Place(CLUSTER, "tenants:quota", "Manage resource quotas."),
+    "share": Place(CLUSTER, "tenants:share", "Show fair shares and set tenant weights."),
     "daemon": Place(CLUSTER, "daemon:daemon", "Run, inspect and stop the daemon."),
-    "store": Place(CLUSTER, "store:store", "Copy the saved state to another store."),
-    "fsck": Place(CLUSTER, "fsck:fsck", "Check the saved state while no daemon is running."),
+    "store": Place(CLUSTER, "store:store", "Copy the daemon's state between SQLite and Postgres."),
+    "fsck": Place(CLUSTER, "fsck:fsck", "Check the integrity of a stopped daemon's state."),
     "whoami": Place(SETUP, "about:whoami", "Show your user and permissions."),
     "doctor": Place(SETUP, "doctor:doctor", "Check this machine and suggest fixes."),
     "sdk": Place(SETUP, "sdk:sdk", "Copy the Python SDK next to a program."),
-    "ctx": Place(SETUP, "config:ctx", "Name daemons and switch between them."),
-    "config": Place(SETUP, "config:config", "Show the configuration and where it comes from."),
+    "ctx": Place(SETUP, "config:ctx", "Manage contexts (saved daemon connections)."),
+    "config": Place(SETUP, "config:config", "Show client and daemon settings."),
     "completion": Place(SETUP, "about:completion", "Print a shell completion script."),
     "version": Place(SETUP, "about:version", "Print the version."),
 }
 
-# What other tools call it.
+# Map command names from other tools to their ffd equivalents, for "did you mean" hints.
 ELSEWHERE = {
     "list": "ls", "ps": "ls", "show": "describe", "info": "describe", "tail": "logs",
     "status": "get, or daemon status", "start": "run, or daemon run", "stop": "cancel, or daemon stop",
@@ -87,24 +88,25 @@ ELSEWHERE = {
 
 
 EPILOG = {
-    "REF, in the commands": "A workflow: train.3, or train for the newest one, @latest, its ID, or the beginning of "
-    "its name. A task: train/eval. An item: 'train/eval[2]'.",
-    "Exit codes": "0 ok, 1 workflow failed, 2 usage, 3 invalid workflow file, 4 forbidden, 5 no daemon, 6 not found, "
-    "7 refused, 8 timed out, 9 cancelled, 130 interrupted.",
+    "References": "A REF argument identifies a workflow by its handle (train.3), ID, name or name prefix. "
+    "A name (train) selects its newest run, and @latest selects the newest workflow. "
+    "Use train/eval for a task and 'train/eval[2]' for an item.",
+    "Exit codes": "0 success, 1 workflow failed, 2 usage error, 3 invalid workflow file, 4 permission denied, "
+    "5 daemon unavailable, 6 not found, 7 request rejected, 8 timed out, 9 cancelled, 130 interrupted.",
 }
 
 
 class Verbs(click.Group):
-    """A group whose verbs are imported on first use. The list of verbs needs no import at all."""
+    """A click group that imports each command on first use and can list commands without importing them."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(VERBS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        place = VERBS.get(cmd_name)
-        if place is None:
+        entry = VERBS.get(cmd_name)
+        if entry is None:
             return None
-        module, _, name = place.target.partition(":")
+        module, _, name = entry.target.partition(":")
         command: click.Command = getattr(importlib.import_module(f"ffd.cli.{module}"), name)
         return command
 
@@ -123,69 +125,76 @@ class Verbs(click.Group):
                 formatter.write_text(text)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        for section in dict.fromkeys(place.section for place in VERBS.values()):
+        for section in dict.fromkeys(entry.section for entry in VERBS.values()):
             with formatter.section(section):
-                formatter.write_dl([(name, place.text) for name, place in VERBS.items() if place.section == section])
+                formatter.write_dl([(name, entry.text) for name, entry in VERBS.items() if entry.section == section])
 
     def invoke(self, ctx: click.Context) -> Any:
-        """As click's, but a reader that left is no error (click would make it exit code 1)."""
+        """Invoke the command, treating a broken pipe as success. By default, click would exit with code 1."""
         try:
             return super().invoke(ctx)
         except BrokenPipeError:
-            return _reader_left()
+            return _handle_broken_pipe()
 
-    def __call__(self, *arguments: Any, **more: Any) -> NoReturn:
-        """As the process `ffd`: what nobody foresaw is told too, and no text is too odd for the terminal's encoding."""
-        sys.excepthook = _bug
+    def __call__(self, *arguments: Any, **kwargs: Any) -> NoReturn:
+        """Run the CLI as the main program.
+
+        This installs a handler for uncaught exceptions. It also makes stdout and stderr escape characters that their
+        encoding cannot represent.
+        """
+        sys.excepthook = _report_bug
         for stream in (sys.stdout, sys.stderr):
             if isinstance(stream, io.TextIOWrapper):
                 stream.reconfigure(errors="backslashreplace")
-        self.main(*arguments, **more)
+        self.main(*arguments, **kwargs)
 
-    def main(self, *arguments: Any, **more: Any) -> NoReturn:
-        """Run, and leave with an exit code of `exits`. Errors of ours are one line and a hint on stderr."""
-        more["standalone_mode"] = False
-        more["prog_name"] = "ffd"
+    def main(self, *arguments: Any, **kwargs: Any) -> NoReturn:
+        """Run the command and exit with a code from `exit_codes`.
+
+        Expected errors are printed to stderr as a one-line message and an optional hint.
+        """
+        kwargs["standalone_mode"] = False
+        kwargs["prog_name"] = "ffd"
         try:
-            code = self._run(*arguments, **more)
+            code = self._run(*arguments, **kwargs)
             sys.stdout.flush()
         except BrokenPipeError:
-            code = _reader_left()
+            code = _handle_broken_pipe()
         sys.exit(code)
 
-    def _run(self, *arguments: Any, **more: Any) -> int:
+    def _run(self, *arguments: Any, **kwargs: Any) -> int:
         try:
-            result = super().main(*arguments, **more)
+            result = super().main(*arguments, **kwargs)
         except click.exceptions.NoArgsIsHelpError as error:
             terminal.say(error.format_message())
             return exit_codes.USAGE
         except click.ClickException as error:
-            return _usage(error)
+            return _report_usage_error(error)
         except (click.Abort, KeyboardInterrupt):
             return exit_codes.INTERRUPTED
         except FfdError as error:
-            return _said(error)
+            return _report_error(error)
         except BaseExceptionGroup as group:
             cause = only_error(group)
             if isinstance(cause, FfdError):
-                return _said(cause)
+                return _report_error(cause)
             if isinstance(cause, KeyboardInterrupt):
                 return exit_codes.INTERRUPTED
             raise cause from None
         except BrokenPipeError:
             raise
-        except UnicodeEncodeError as error:  # an argument, or the name of a file or directory, with other bytes
+        except UnicodeEncodeError as error:  # an argument or path contains bytes that are not valid UTF-8
             text = error.object[:200].encode(errors="backslashreplace").decode()
             terminal.say(f"error: {text} is not valid UTF-8")
             return exit_codes.USAGE
-        except OSError as error:  # a full disk behind stdout, a directory that may not be written
+        except OSError as error:  # e.g. stdout is redirected to a full disk, or a directory is not writable
             terminal.say(f"error: {error}")
             return exit_codes.REFUSED
         return result if isinstance(result, int) else exit_codes.OK
 
 
-def _usage(error: click.ClickException) -> int:
-    """A wrong call. click's own message, sanitised: it quotes what was typed."""
+def _report_usage_error(error: click.ClickException) -> int:
+    """Print a usage error and return its exit code. The message is sanitized because it quotes user input."""
     context = getattr(error, "ctx", None)
     if context is not None:
         terminal.say(context.get_usage())
@@ -195,17 +204,18 @@ def _usage(error: click.ClickException) -> int:
     return exit_codes.USAGE
 
 
-def _said(error: FfdError) -> int:
+def _report_error(error: FfdError) -> int:
+    """Print an error to stderr and return its exit code."""
     for line in exit_codes.lines_of(error):
         terminal.say(line)
     return exit_codes.code_of(error)
 
 
-def _reader_left() -> int:
-    """Whoever read our stdout has seen enough, as in `ffd logs | head`. Not an error."""
-    nowhere = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(nowhere, sys.stdout.fileno())
-    os.close(nowhere)
+def _handle_broken_pipe() -> int:
+    """Discard further output and return success after the reader closes stdout, as in `ffd logs | head`."""
+    devnull = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(devnull, sys.stdout.fileno())
+    os.close(devnull)
     return exit_codes.OK
 
 
@@ -213,13 +223,13 @@ def _reader_left() -> int:
 @click.version_option(__version__, message="ffd %(version)s")
 @click.pass_context
 def main(ctx: click.Context) -> None:
-    """Run workflows of tasks, on this machine or on a cluster.
+    """Run workflows on this machine or on a GPU cluster.
 
     \b
-      ffd run train.yaml    run a workflow and watch it
-      ffd logs train        read what it printed
-      ffd why train         see why it is waiting, or why it failed
-      ffd retry train       run again only what did not succeed
+      ffd run train.yaml    run a workflow and follow its progress
+      ffd logs train        print its logs
+      ffd why train         explain why it is waiting or has failed
+      ffd retry train       rerun its failed tasks and their downstream tasks
     """
     ctx.ensure_object(Session)
 
@@ -227,12 +237,12 @@ def main(ctx: click.Context) -> None:
 main.params.extend(shared_options())
 
 
-def _bug(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
-    """Last resort for an error that nobody foresaw: our bug, said in one line; the trace with FFD_DEBUG=1."""
+def _report_bug(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
+    """Report an uncaught exception as a bug in ffd. Print the traceback only if FFD_DEBUG is set."""
     if os.environ.get("FFD_DEBUG"):
         sys.__excepthook__(kind, error, trace)
-    terminal.say(f"error: a bug in ffd: {kind.__name__}: {error}")
-    terminal.say("hint: FFD_DEBUG=1 shows the trace; please report it")
+    terminal.say(f"error: internal error in ffd: {kind.__name__}: {error}")
+    terminal.say("hint: run again with FFD_DEBUG=1 to see the traceback, and please report this bug")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""How data is written to stdout: `-o table|wide|json|jsonl|yaml|name`. Tables are plain, sanitised text.
+"""Write command results to stdout in the format selected by `-o`: table, wide, json, jsonl, yaml or name.
 
-Verbs give pages and columns; this module gives bytes. Machine formats hold every field, also those at their default.
-Never here: which pages (the verbs), messages to people (`terminal.say`).
+Tables are sanitized plain text. Machine-readable formats include every field, even if it has its default value. Status
+messages go to stderr through `ffd.view.terminal` instead.
 """
 
 from __future__ import annotations
@@ -33,17 +33,17 @@ object_option = click.option(
 
 
 class Column(NamedTuple):
-    """One column of a table: its title, the text of a page in it, and when it is shown."""
+    """A table column, with a title and a function that returns the cell text for a row."""
 
     title: str
     text: Callable[[Any], str]
-    wide: bool = False  # only with -o wide
-    right: bool = False
-    state: bool = False  # painted by its word
+    wide: bool = False  # show the column only with -o wide
+    right: bool = False  # align the cells to the right
+    state: bool = False  # the cells are state names and are colored accordingly
 
 
 def write(text: str) -> None:
-    """Text to stdout, as it is."""
+    """Write text to stdout without sanitizing it, and flush."""
     sys.stdout.write(text)
     sys.stdout.flush()
 
@@ -51,7 +51,10 @@ def write(text: str) -> None:
 def emit_list(
     pages: Iterable[Any], columns: Sequence[Column], form: str, name: Callable[[Any], str], empty: str = ""
 ) -> None:
-    """All pages in one format. A table of nothing is nothing, with `empty` said on stderr."""
+    """Print a list of objects in the output format `form`.
+
+    If a table would have no rows, print the message `empty` to stderr instead.
+    """
     if form == "jsonl":
         for page in pages:
             write(encode(page) + "\n")
@@ -71,7 +74,10 @@ def emit_list(
 
 
 def emit_object(page: Any, form: str, text: Callable[[], str], name: str) -> None:
-    """One page in one format; `text` makes the one for people (already sanitised)."""
+    """Print one object in the output format `form`.
+
+    The `text` callback produces the human-readable form and must sanitize it.
+    """
     if form == "text":
         write(text())
     elif form == "yaml":
@@ -86,41 +92,47 @@ def emit_object(page: Any, form: str, text: Callable[[], str], name: str) -> Non
 
 
 def table(rows: Sequence[Any], columns: Sequence[Column], indent: str = "", is_whole: bool = False) -> str:
-    """A table with a head. On a terminal states are painted, and lines are cut to its width unless `is_whole`."""
+    """Format a table with a header row.
+
+    On a terminal, states are colored, and lines are truncated to the terminal width unless `is_whole` is true.
+    """
     limit = 0 if is_whole else terminal.columns(sys.stdout)
-    colour = terminal.colours(sys.stdout)
+    use_color = terminal.colours(sys.stdout)
     grid = [[terminal.cell(column.text(row)) or "-" for column in columns] for row in rows]
     widths = [
         max(terminal.width(cells[index]) for cells in (*grid, [c.title for c in columns]))
         for index in range(len(columns))
     ]
-    lines = [_line([column.title for column in columns], columns, widths, indent, limit, False)]
-    lines += [_line(cells, columns, widths, indent, limit, colour) for cells in grid]
+    lines = [_format_row([column.title for column in columns], columns, widths, indent, limit, False)]
+    lines += [_format_row(cells, columns, widths, indent, limit, use_color) for cells in grid]
     return "".join(lines)
 
 
-def _line(
-    cells: Sequence[str], columns: Sequence[Column], widths: Sequence[int], indent: str, limit: int, colour: bool
+def _format_row(
+    cells: Sequence[str], columns: Sequence[Column], widths: Sequence[int], indent: str, limit: int, use_color: bool
 ) -> str:
-    """One line. Cutting comes before painting, so that no escape sequence is cut in two."""
+    """Format one table row. Cells are truncated before they are colored, so escape sequences stay intact."""
     parts, used = [], len(indent)
     for index, (text, column, size) in enumerate(zip(cells, columns, widths, strict=True)):
         if limit and used >= limit:
             break
-        kept = terminal.fit(text, limit - used) if limit else text
+        truncated = terminal.fit(text, limit - used) if limit else text
         gap = " " * (size - terminal.width(text))
         last = index == len(cells) - 1
-        painted = terminal.paint(kept, text, colour and column.state)
+        painted = terminal.paint(truncated, text, use_color and column.state)
         parts.append(gap + painted if column.right else painted if last else painted + gap)
         used += size + 2
     return (indent + "  ".join(parts)).rstrip() + "\n"
 
 
-# ------------------------------------------------------------------------------------------------- machine formats
+# --------------------------------------------------------------------------------------------- machine-readable formats
 
 
 def plain(value: Any) -> Any:
-    """Structs, tuples and maps as plain data, with every field (a Page's own encoding leaves defaults out)."""
+    """Recursively convert structs and containers to plain dicts and lists.
+
+    Unlike the API's encoding, the result includes fields that have their default value.
+    """
     fields = getattr(value, "__struct_fields__", None)
     if fields is not None:
         return {field.rstrip("_"): plain(getattr(value, field)) for field in fields}
@@ -132,7 +144,7 @@ def plain(value: Any) -> Any:
 
 
 def encode(value: Any, indent: int = 0) -> str:
-    """One JSON text; with `indent`, over several lines."""
+    """Encode a value as JSON with all of its fields. A nonzero `indent` enables pretty-printing."""
     import msgspec
 
     encoded = msgspec.json.encode(plain(value))
@@ -140,7 +152,7 @@ def encode(value: Any, indent: int = 0) -> str:
 
 
 def encode_short(value: Any) -> str:
-    """One JSON text as the API gives it: fields with their defaults are left out."""
+    """Encode a value as JSON in the API's format, which omits fields that have their default value."""
     import msgspec
 
     return terminal.json_safe(msgspec.json.encode(value).decode())

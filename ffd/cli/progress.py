@@ -1,7 +1,7 @@
-"""Follow one workflow to its end, and tell how it goes: `--progress auto|tty|plain|json|quiet`.
+"""Follow a workflow and display its progress, for `ffd run`, `ffd retry` and `ffd submit --wait`.
 
-A Follower reads the tasks once and then lives on events alone; a View tells them. Called by `run` and `submit --wait`.
-Never here: the picture itself (`board`), the live drawing (`live`), ctrl+c (`interrupts`).
+A `Follower` fetches the task list once and then updates it from events, using `ffd.view.workflow_tracker`. It passes
+each change to the `View` selected by --progress. The terminal view is in `live`, and ctrl+c is handled in `interrupts`.
 """
 
 from __future__ import annotations
@@ -25,18 +25,26 @@ if TYPE_CHECKING:
     from ffd.client.client import Client
 
 MODES = ("auto", "tty", "plain", "json", "quiet")
-START = "0.0"  # the beginning of the story
-LOGS_SECONDS = 5  # after its end, for the last lines that its tasks printed
-SILENCE_SECONDS = 10  # after so long without any event the plain view says what waits
+START = "0.0"  # the beginning of the event log
+LOGS_SECONDS = 5  # how long to wait for the remaining log lines after the workflow ends
+SILENCE_SECONDS = 10  # after this long without events, the plain view prints why tasks are waiting
 
 progress_option = click.option(
-    "--progress", type=click.Choice(MODES), default="auto", show_default=True, help="How progress is shown."
+    "--progress",
+    type=click.Choice(MODES),
+    default="auto",
+    show_default=True,
+    help="Progress display. `auto` selects `tty` on a terminal and `plain` otherwise.",
 )
 
 
 class View(Protocol):
-    """Tells how a workflow goes. `told` is called for each event, in order, after the board took it in. `is_raw`: it
-    wants the daemon's own events, which no board takes in."""
+    """The interface for displaying a workflow's progress.
+
+    The `told` method is called for each event, in order, after the event has been applied to the workflow tracker
+    (`board`). If `is_raw` is true, the view receives the daemon's internal events instead, and the tracker is not
+    updated.
+    """
 
     is_raw: bool
 
@@ -45,22 +53,22 @@ class View(Protocol):
     def told(self, event: PublicEvent, changes: list[Change]) -> None: ...
 
     def ended(self, page: WorkflowPage, lines: list[str]) -> None:
-        """`lines`: how it ended, for people (`ending`)."""
+        """Show the workflow's final result. `lines` is the human-readable summary from `run_summary`."""
         ...
 
     def pause(self) -> None:
-        """Leave the terminal to somebody else, until `resume`."""
+        """Stop drawing until `resume` is called, so that other code can use the terminal."""
         ...
 
     def resume(self) -> None: ...
 
     async def keep_fresh(self, client: Client) -> None:
-        """Runs beside the events, until cancelled: for what no event tells (durations, reasons)."""
+        """Refresh information that events do not carry, such as durations and pending reasons, until cancelled."""
         ...
 
 
 class Quiet:
-    """Says nothing but why it failed."""
+    """A progress view that prints only the final summary, and only if the workflow does not succeed."""
 
     is_raw = False
 
@@ -85,7 +93,7 @@ class Quiet:
 
 
 class Json(Quiet):
-    """Each event as one JSON object per line on stdout; nothing else there."""
+    """A progress view that writes one JSON event per line to stdout."""
 
     is_raw = True  # existing scripts parse the raw event form
 
@@ -94,7 +102,11 @@ class Json(Quiet):
 
 
 class Plain(Quiet):
-    """One line per change of a task on stderr; fan-outs in tenths, each of their failures; why nothing goes on."""
+    """A progress view that prints one line to stderr for each task state change.
+
+    For a fan-out, it reports every 10% of progress and every failed item. If no events arrive for a while, it prints
+    why tasks are waiting.
+    """
 
     told_count = 0
 
@@ -109,16 +121,16 @@ class Plain(Quiet):
     async def keep_fresh(self, client: Client) -> None:
         import anyio
 
-        said: dict[str, str] = {}
+        previous_reasons: dict[str, str] = {}
         while True:
             before = self.told_count
             await anyio.sleep(SILENCE_SECONDS)
             if self.told_count == before:
-                fresh = await reasons(client, self.board)
-                for name, reason in fresh.items():
-                    if said.get(name) != reason:
-                        terminal.say(terminal.cell(f"{_clock(terminal.now_ms())} {name} waits: {reason}"))
-                said = fresh
+                current_reasons = await reasons(client, self.board)
+                for name, reason in current_reasons.items():
+                    if previous_reasons.get(name) != reason:
+                        terminal.say(terminal.cell(f"{_clock(terminal.now_ms())} {name} is waiting: {reason}"))
+                previous_reasons = current_reasons
 
 
 def _clock(at_ms: int) -> str:
@@ -126,7 +138,7 @@ def _clock(at_ms: int) -> str:
 
 
 def make_view(mode: str) -> View:
-    """The view for a mode; `auto`: live on a terminal, else plain."""
+    """Create the view for a --progress mode. `auto` selects `tty` on a terminal and `plain` otherwise."""
     if mode == "auto":
         mode = "tty" if sys.stderr.isatty() else "plain"
     if mode == "tty":
@@ -137,12 +149,17 @@ def make_view(mode: str) -> View:
 
 
 class Follower:
-    """Follows one workflow. `follow` may be called again, with another client, after it raised Unavailable: it
-    continues where it was, and tells nothing twice.
+    """A subscriber that streams one workflow's events to a progress view.
 
-    `document`: the file it was submitted from. `logs`: print what its tasks print; None = when it has one task.
-    `known`: the commit up to which everything was told before, as when it is retried. `pretend`: the nodes that were
-    simulated for it; a retry needs them again. `state`: where it is kept, if elsewhere than other commands look."""
+    If `follow` raises `Unavailable`, call it again with a new client to resume without repeating any output.
+
+    Args:
+        document: The path of the workflow file, for the suggested retry command.
+        logs: Whether to print task logs. None prints them only if the workflow has a single task and no fan-out.
+        known: The last commit whose events are hidden. A retry uses this to skip the earlier history.
+        pretend: The value of --pretend, for the suggested retry command.
+        state: The value of --state, which the suggested commands need in order to find the workflow.
+    """
 
     def __init__(
         self,
@@ -166,14 +183,17 @@ class Follower:
         self.token = START
         self._wants_logs = logs
         self._printer: Printer | None = None
-        self._cursor = ""  # of the logs
+        self._log_cursor = ""  # position from which to resume the log stream
 
     @property
     def ref(self) -> str:
         return str(self.workflow)
 
     async def follow(self, client: Client, interrupts: Interrupts | None = None) -> WorkflowPage | None:
-        """Tell everything until the workflow has ended; its last page. None: `interrupts` made us leave before."""
+        """Display progress until the workflow ends, and return its final status.
+
+        Return None if the user detaches or interrupts the command first.
+        """
         import anyio
 
         if self.board is None:
@@ -184,13 +204,13 @@ class Follower:
                 group.start_soon(self.view.keep_fresh, client)
                 if interrupts is not None:
                     group.start_soon(interrupts.listen, client, self, group.cancel_scope)
-                async with anyio.create_task_group() as told:
-                    told.start_soon(self._logs, client, self._printer)
+                async with anyio.create_task_group() as log_group:
+                    log_group.start_soon(self._stream_logs, client, self._printer)
                     if self.view.is_raw:
-                        await self._raw_events(client, cast(Json, self.view))
+                        await self._stream_raw_events(client, cast(Json, self.view))
                     else:
-                        await self._events(client, self.board)
-                    told.cancel_scope.deadline = anyio.current_time() + LOGS_SECONDS
+                        await self._stream_events(client, self.board)
+                    log_group.cancel_scope.deadline = anyio.current_time() + LOGS_SECONDS
                 group.cancel_scope.cancel()
         except BaseExceptionGroup as errors:
             self.view.pause()
@@ -199,29 +219,31 @@ class Follower:
             self.view.pause()
             return None
         page = await client.get(self.ref)
-        is_printed = self._printer is not None and bool(self._printer.seen)
-        again = {"--with": self.document, "--pretend": self.pretend}
-        self.view.ended(page, await run_summary.lines(client, self.board, page, again, is_printed, self.state))
+        logs_printed = self._printer is not None and bool(self._printer.seen)
+        retry_options = {"--with": self.document, "--pretend": self.pretend}
+        self.view.ended(
+            page, await run_summary.lines(client, self.board, page, retry_options, logs_printed, self.state)
+        )
         return page
 
     async def _begin(self, client: Client) -> None:
         tasks = {page.name: page async for page in client.all_tasks(self.ref)}
         self.board = Board(self.handle, tasks.values())
-        is_one = len(tasks) == 1 and not any(page.fanout for page in tasks.values())
-        if self._wants_logs or (self._wants_logs is None and is_one):
-            self._printer = Printer(tasks, is_one and all(page.replicas == 1 for page in tasks.values()))
+        is_single_task = len(tasks) == 1 and not any(page.fanout for page in tasks.values())
+        if self._wants_logs or (self._wants_logs is None and is_single_task):
+            self._printer = Printer(tasks, is_single_task and all(page.replicas == 1 for page in tasks.values()))
         self.view.begin(self.board)
 
-    async def _logs(self, client: Client, printer: Printer | None) -> None:
-        """What the tasks print, on stdout, until the workflow has ended."""
+    async def _stream_logs(self, client: Client, printer: Printer | None) -> None:
+        """Stream task logs to stdout until the workflow ends."""
         if printer is None:
             return
-        async for batch in client.follow_log(self.ref, cursor=self._cursor):
+        async for batch in client.follow_log(self.ref, cursor=self._log_cursor):
             printer.take(batch.lines)
-            self._cursor = batch.cursor
+            self._log_cursor = batch.cursor
         printer.end()
 
-    async def _events(self, client: Client, board: Board) -> None:
+    async def _stream_events(self, client: Client, board: Board) -> None:
         """Apply each event to the board and pass it to the view, until the workflow ends."""
         async for batch in client.events(self.ref, token=self.token):
             for event in batch.events:
@@ -231,7 +253,7 @@ class Follower:
                     self.view.told(event, changes)
             self.token = batch.token
 
-    async def _raw_events(self, client: Client, view: Json) -> None:
+    async def _stream_raw_events(self, client: Client, view: Json) -> None:
         """Pass each raw event to the view of `--progress json`. After a gap, resume from the last event received."""
         while True:
             async for page in client.watch(self.ref, token=self.token):

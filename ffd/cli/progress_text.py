@@ -11,64 +11,74 @@ from ffd.view.workflow_tracker import Board, Change
 if TYPE_CHECKING:
     from ffd.client.client import Client
 
-REASONS_COUNT = 3  # tasks at once that are asked why they wait
-STEPS_COUNT = 5  # tasks at once that are asked how far they are
-SWEEPS_COUNT = 2  # fan-outs at once whose items are shown
-ITEMS_COUNT = 100  # of a fan-out that are looked at
+REASONS_COUNT = 3  # maximum number of tasks whose pending reason is fetched per refresh
+STEPS_COUNT = 5  # maximum number of tasks whose progress is fetched per refresh
+SWEEPS_COUNT = 2  # maximum number of fan-outs whose items are shown
+ITEMS_COUNT = 100  # maximum number of items fetched per fan-out
 ITEMS_SHOWN = 8
 
 
 async def reasons(client: Client, board: Board) -> dict[str, str]:
-    """Why the first few tasks that could start do not. No event tells: the answer changes with what others do."""
-    found = {}
+    """Fetch the reasons why the first few pending tasks have not started, keyed by task name.
+
+    The reasons must be polled, because they depend on other workflows and change without an event.
+    """
+    by_task = {}
     for row in board.in_state("ready")[:REASONS_COUNT]:
         try:
-            found[row.name] = (await client.why(board.handle, row.name)).headline
+            by_task[row.name] = (await client.why(board.handle, row.name)).headline
         except (Refusal, Unavailable):
-            continue  # it has moved on meanwhile, or nobody can say now
-    return found
+            continue  # the task's state has changed, or the daemon is unavailable
+    return by_task
 
 
 async def steps(client: Client, board: Board) -> dict[str, str]:
-    """How far the first few running tasks say they are; of fan-outs the bar tells. No event does: it is not stored."""
-    found = {}
+    """Fetch the progress reported by the first few running tasks, keyed by task name.
+
+    Progress must be polled, because it is not stored in the event log. Fan-outs are skipped because they have a
+    progress bar.
+    """
+    by_task = {}
     for row in [row for row in board.in_state("running") if not row.fanout][:STEPS_COUNT]:
         try:
             pages = await client.items(board.handle, row.name, limit=1)
         except (Refusal, Unavailable):
             continue
-        found[row.name] = formatting.progress(pages[0].progress) if pages else ""
-    return found
+        by_task[row.name] = formatting.progress(pages[0].progress) if pages else ""
+    return by_task
 
 
 async def sweeps(client: Client, board: Board) -> dict[str, list[str]]:
-    """The items of the first fan-outs that run, by their values: `lr=0.001  loss 0.161`. Those that run come first."""
-    found = {}
+    """Fetch item summaries, such as `lr=0.001  loss 0.161`, for the first few running fan-outs.
+
+    The result is keyed by task name and lists running items first.
+    """
+    by_task = {}
     for row in [row for row in board.in_state("running") if row.fanout][:SWEEPS_COUNT]:
-        first = next((item for item, word in row.items.items() if word == "running"), 0)
+        first = next((item for item, state in row.items.items() if state == "running"), 0)
         after = -1 if row.item_count <= ITEMS_COUNT else first - 1
         try:
             pages = await client.items(board.handle, row.name, after=after, limit=ITEMS_COUNT)
         except (Refusal, Unavailable):
             continue
-        telling = [page for page in pages if page.state == "running" or page.outputs]
-        telling.sort(key=lambda page: page.state != "running")
-        found[row.name] = [formatting.item(page) for page in telling[:ITEMS_SHOWN]]
-    return found
+        relevant = [page for page in pages if page.state == "running" or page.outputs]
+        relevant.sort(key=lambda page: page.state != "running")
+        by_task[row.name] = [formatting.item(page) for page in relevant[:ITEMS_SHOWN]]
+    return by_task
 
 
 def sentence(change: Change, at_ms: int) -> str:
-    """One change as text: `train running on n1 (attempt 2)`."""
+    """Describe a state change in one line, e.g. `train running on n1 (attempt 2)`."""
     if change.row is None:
-        said = f"workflow {change.word}"
-        return f"{said}: {formatting.cause_line(change.cause)}" if change.cause else said
+        text = f"workflow {change.word}"
+        return f"{text}: {formatting.cause_line(change.cause)}" if change.cause else text
     row = change.row
     name = f"{row.name}[{change.item}]" if change.item >= 0 else row.name
-    said = f"{name} {change.detail} done" if change.word == "step" else f"{name} {change.word}"
+    text = f"{name} {change.detail} done" if change.word == "step" else f"{name} {change.word}"
     if change.detail and change.word != "step":
-        said += f" {change.detail}"
+        text += f" {change.detail}"
     if change.attempt > 1:
-        said += f" (attempt {change.attempt})"
+        text += f" (attempt {change.attempt})"
     if change.word == "backoff" and row.retry_at_ms:
-        said += f", next try in {terminal.duration(row.retry_at_ms - at_ms)}"
-    return terminal.cell(f"{said}: {formatting.ended_how(change.cause)}" if change.cause else said)
+        text += f", retrying in {terminal.duration(row.retry_at_ms - at_ms)}"
+    return terminal.cell(f"{text}: {formatting.ended_how(change.cause)}" if change.cause else text)

@@ -18,7 +18,7 @@ __all__ = ["TARGET", "WORKFLOW", "Target", "TargetType", "find_item", "find_task
 
 
 def parse(text: str) -> Target:
-    """As `ffd.view.refs.parse`; click.BadParameter says what forms there are."""
+    """Parse a REF argument. If it is invalid, raise `click.BadParameter` with the accepted forms."""
     try:
         return refs.parse(text)
     except Refusal as error:
@@ -26,7 +26,7 @@ def parse(text: str) -> Target:
 
 
 class TargetType(click.ParamType[Target]):
-    """A click argument type for Target; `only_workflow` refuses a task behind it."""
+    """A click parameter type for REF arguments. With `only_workflow`, it rejects references to tasks and items."""
 
     name = "REF"
 
@@ -36,7 +36,9 @@ class TargetType(click.ParamType[Target]):
     def convert(self, value: str | Target, param: click.Parameter | None, ctx: click.Context | None) -> Target:
         target = parse(value) if isinstance(value, str) else value
         if self.only_workflow and target.task:
-            raise click.BadParameter(f'"{value}" names a task; this command needs a whole workflow: {target.workflow}')
+            raise click.BadParameter(
+                f'"{value}" is a task, but this command requires a workflow; use {target.workflow}'
+            )
         return target
 
 
@@ -45,18 +47,20 @@ TARGET = TargetType()
 
 
 async def find_task(client: Client, target: Target) -> TaskPage:
-    """The page of one task; Refusal (not_found) names what tasks there are."""
-    near = []
+    """Fetch a task's status. If the task does not exist, raise `Refusal` with a list of the available tasks."""
+    names = []
     async for page in client.all_tasks(target.workflow):
         if page.name == target.task:
             return page
-        near.append(page.name)
-    known = ", ".join(near[:10]) + (", ..." if len(near) > 10 else "")
-    raise Refusal(f"{target.workflow} has no task {target.task!r}", code="not_found", hint=f"it has: {known}")
+        names.append(page.name)
+    available = ", ".join(names[:10]) + (", ..." if len(names) > 10 else "")
+    raise Refusal(
+        f"{target.workflow} has no task {target.task!r}", code="not_found", hint=f"available tasks: {available}"
+    )
 
 
 async def find_item(client: Client, target: Target) -> ItemPage:
-    """The page of one item; Refusal (not_found) when the fan-out has fewer."""
+    """Fetch an item's status and attempt history. Raise `Refusal` (not_found) if the item does not exist."""
     pages = await client.items(target.workflow, target.task, after=target.item - 1, limit=1, history=True)
     if not pages or pages[0].item != target.item:
         raise Refusal(f"{target.workflow}/{target.task} has no item {target.item}", code="not_found")

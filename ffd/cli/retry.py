@@ -1,6 +1,6 @@
-"""The verb `retry`: says first what will run again, then does it; perhaps with a mended document.
+"""The `ffd retry` command, which previews a retry and then starts it, optionally with an updated workflow file.
 
-Never here: what runs again (`ffd.core.workflow.retry_plan`).
+`ffd.core.workflow.retry_plan` decides which tasks run again.
 """
 
 from __future__ import annotations
@@ -26,12 +26,23 @@ if TYPE_CHECKING:
 
 @click.command(cls=Verb)
 @REFS
-@click.option("--with", "path", metavar="FILE", default=None, help="Use this corrected workflow file; - is stdin.")
 @click.option(
-    "-p", "--param", "pairs", multiple=True, metavar="NAME=VALUE", help="A parameter for that file; repeatable."
+    "--with",
+    "path",
+    metavar="FILE",
+    default=None,
+    help="Retry with an updated workflow file. Pass - to read from stdin.",
 )
-@click.option("--dry-run", is_flag=True, help="Only show what would run again.")
-@click.option("--yes", is_flag=True, help="Do not ask before results of changed tasks are discarded.")
+@click.option(
+    "-p",
+    "--param",
+    "pairs",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Set a parameter for the --with file. Can be repeated.",
+)
+@click.option("--dry-run", is_flag=True, help="Only show which tasks would run again.")
+@click.option("--yes", is_flag=True, help="Discard the results of changed tasks without asking.")
 @PRETEND
 @KEY
 @pass_session
@@ -45,21 +56,25 @@ def retry(
     pretend: str,
     key: str,
 ) -> int:
-    """Run again what failed or was cancelled, and the tasks that need it. What succeeded is kept.
+    """Rerun failed or cancelled tasks and their downstream tasks.
 
-    --with FILE continues with a corrected workflow file. Unchanged tasks keep their results; you are asked before
-    results of changed tasks are discarded. If no daemon is running, this command brings its own and watches the
-    workflow until it ends.
+    Downstream tasks, including `finally` tasks, run again even if they already succeeded, so their side effects are
+    repeated. All other tasks keep their results. Use --dry-run to see which tasks would run again.
+
+    Use --with to supply an updated workflow file. Changed tasks and their downstream tasks then run again too, and you
+    are asked before their results are discarded.
+
+    If no daemon is running, this command starts a temporary daemon and follows the workflow until it finishes.
     """
     if path is None and pairs:
-        raise click.UsageError("-p needs --with")
+        raise click.UsageError("-p requires --with")
     if path is not None and len(targets) > 1:
-        raise click.UsageError("--with works with a single REF")
+        raise click.UsageError("--with can only be used with a single REF")
     source = Source(b"", "") if path is None else read_source(path)
-    document = None if path is None else _document(source, pairs)
+    document = None if path is None else _submission(source, pairs)
 
-    async def one(client: Client, ref: str) -> tuple[Done | None, int]:
-        """What was done, None = nothing; and the exit code."""
+    async def retry_one(client: Client, ref: str) -> tuple[Done | None, int]:
+        """Retry one workflow. Return the daemon's response (None after a dry run or error) and the exit code."""
         try:
             return await _retry(client, session, ref, document, dry_run, yes, key), exit_codes.OK
         except Refusal as refusal:
@@ -70,30 +85,30 @@ def retry(
             return None, exit_codes.code_of(refusal)
 
     async def work(client: Client) -> int:
-        codes = [(await one(client, target.workflow))[1] for target in targets]
+        codes = [(await retry_one(client, target.workflow))[1] for target in targets]
         return next(filter(None, codes), exit_codes.OK)
 
     if dry_run:
         return session.read(work)
-    is_alone = session.is_alone()
-    if pretend and not is_alone:
+    needs_embedded = session.is_alone()
+    if pretend and not needs_embedded:
         raise no_pretending(session.config)
-    if not is_alone or not embedded.has_state(session.config):
+    if not needs_embedded or not embedded.has_state(session.config):
         return session.call(work)
 
     def follow(ref: str) -> int:
-        """There is no daemon that would run it: bring one, and stay until the workflow has ended."""
+        """Retry a workflow on an embedded daemon, follow it until it ends, and return the exit code."""
 
         async def begin(client: Client) -> Follower | int:
             page = None
             with suppress(Refusal):
                 page = await client.get(ref)
-            done, code = await one(client, ref)
+            done, code = await retry_one(client, ref)
             if done is None or page is None:
                 return code
-            changed = "" if path in (None, STDIN) else path or ""
+            updated_path = "" if path in (None, STDIN) else path or ""
             view = make_view("auto")
-            return Follower(done.workflow, done.handle, view, changed, None, known=page.number, pretend=pretend)
+            return Follower(done.workflow, done.handle, view, updated_path, None, known=page.number, pretend=pretend)
 
         return run_async(Run(session, begin, pretend).to_the_end)
 
@@ -101,7 +116,7 @@ def retry(
     return next(filter(None, codes), exit_codes.OK)
 
 
-def _document(source: Source, pairs: tuple[str, ...]) -> Submission:
+def _submission(source: Source, pairs: tuple[str, ...]) -> Submission:
     from ffd.client.client import Submission
 
     return Submission(
@@ -125,7 +140,7 @@ async def _retry(
         terminal.say(text)
         if page.lost and not yes and session.may_ask():
             yes = click.confirm("continue?", err=True)
-    # A key that was used before is answered as then, whatever became of the workflow.
+    # For a repeated idempotency key, the daemon returns the original response regardless of the workflow's state.
     done = await client.retry(ref, key=key, document=document, may_lose=yes)
     output.write(terminal.cell(f"{done.handle} {done.state}") + "\n")
     return done

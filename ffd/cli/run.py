@@ -1,6 +1,7 @@
-"""The verb `run`: submit one document, follow it to its end, exit with its result.
+"""The `ffd run` command, which submits a workflow, follows it, and exits with a code that reflects the result.
 
-Where nobody named an address and no daemon listens at the built-in one, a daemon runs inside this process (`embedded`).
+If no address is configured and no daemon listens on the default socket, the command starts an in-process daemon (see
+`embedded`).
 """
 
 from __future__ import annotations
@@ -28,20 +29,24 @@ if TYPE_CHECKING:
     from ffd.contexts import Config
     from ffd.core.pages import WorkflowPage
 
-OUTAGE_S = 30.0  # in which it is said once that the daemon cannot work
-TAKE_OVER_MS = 3_000  # without the daemon that was there; a restart takes less
+OUTAGE_S = 30.0  # minimum interval between messages about a daemon outage
+TAKE_OVER_MS = 3_000  # how long to wait for a lost daemon before replacing it; long enough for a restart
 PRETEND = click.option(
     "--pretend", metavar="NxG:MODEL", default="", help="Simulate GPU nodes, e.g. 16x8:H100, when no daemon is running."
 )
-Begin = Callable[["Client"], Awaitable[Follower | int]]  # an exit code when there is nothing to follow
+Begin = Callable[["Client"], Awaitable[Follower | int]]  # returns an exit code if there is no workflow to follow
 
 
 @click.command(cls=Verb)
 @click.argument("file")
 @params_options
-@click.option("--logs/--no-logs", default=None, help="Show what the tasks print. By default when there is one task.")
-@click.option("--detach", is_flag=True, help="Print the workflow's name and leave; needs a running daemon.")
-@click.option("--state", metavar="DIR", default="", help="Where to keep the state when no daemon is running.")
+@click.option(
+    "--logs/--no-logs", default=None, help="Print task logs. Enabled by default if the workflow has a single task."
+)
+@click.option(
+    "--detach", is_flag=True, help="Submit the workflow, print its handle and exit. Requires a running daemon."
+)
+@click.option("--state", metavar="DIR", default="", help="State directory to use when no daemon is running.")
 @PRETEND
 @progress_option
 @pass_session
@@ -58,30 +63,32 @@ def run(
     pretend: str,
     progress: str,
 ) -> int:
-    """Run a workflow and watch it until it ends. FILE - reads it from stdin.
+    """Run a workflow and follow its progress.
 
-    No daemon is needed: if none is running, this command brings its own. ctrl+c asks whether to leave the workflow
-    running or to cancel it; without a terminal it cancels. Press it again to leave at once.
+    If no daemon is running, this command starts a temporary one. Pass - as FILE to read the workflow from stdin.
 
-    Exit code: 0 succeeded, 1 failed, 9 cancelled.
+    Pressing ctrl+c asks whether to cancel the workflow or leave it running. Without a terminal, it cancels the
+    workflow. A second ctrl+c exits immediately.
+
+    The exit code is 0 if the workflow succeeds, 1 if it fails, and 9 if it is cancelled.
     """
     session.flags["state"] = state
     if state and session.config.chosen:
         raise click.UsageError(
-            f"--state is for runs without a daemon, but {session.config.address.origin} names a daemon"
+            f"--state cannot be used when a daemon address is configured (set by {session.config.address.origin})"
         )
     if logs and progress in ("json", "quiet"):
         raise click.UsageError(f"--logs cannot be combined with --progress {progress}")
-    order = Order(
+    request = Order(
         read_source(file), *given_params(pairs, params_file), priority, secrets.token_hex(16), no_cache=no_cache
     )
     wants_logs = False if progress in ("json", "quiet") else logs
 
     async def begin(client: Client) -> Follower | int:
         try:
-            result = await order.send(client, session)
+            result = await request.send(client, session)
         except Refusal as refusal:
-            return say_refusal(refusal, order.source)
+            return say_refusal(refusal, request.source)
         if detach:
             output.write(terminal.cell(result.handle) + "\n")
             return exit_codes.OK
@@ -97,13 +104,15 @@ def run(
 
 
 def no_pretending(config: Config) -> click.UsageError:
-    """The nodes are those of the daemon that is there."""
-    return click.UsageError(f"--pretend is for runs without a daemon, but a daemon is running at {config.address.text}")
+    """Build the usage error for passing --pretend while a daemon is running."""
+    return click.UsageError(f"--pretend cannot be used because a daemon is already running at {config.address.text}")
 
 
 class Run:
-    """One workflow that a command begins and follows to its end, with a daemon of its own where none runs. Survives the
-    loss of somebody else's embedded daemon: then it continues with its own. `must_stay`: only a lasting daemon will do.
+    """A runner that starts one workflow and follows it, using an embedded daemon if no daemon is running.
+
+    If the runner is connected to another command's embedded daemon and that daemon exits, the runner starts its own and
+    continues. With `must_stay`, it requires a running daemon and never starts one.
     """
 
     def __init__(self, session: Session, begin: Begin, pretend: str = "", must_stay: bool = False) -> None:
@@ -116,21 +125,28 @@ class Run:
         self.said_until_s = -math.inf
 
     async def to_the_end(self) -> int:
-        """Begin (once: an idempotency key sees to that), follow, and turn the end into an exit code."""
-        before = START  # how far we were when a daemon was lost
+        """Start the workflow, follow it until it ends, and return the exit code.
+
+        An idempotency key prevents a duplicate submission if the connection is lost.
+        """
+        previous_position = START  # the event log position at the last disconnect
         while True:
             is_embedded = self._must_embed()
             try:
                 return await self._with_daemon(is_embedded)
             except Unavailable:
-                reached = self.follower.token if self.follower else START
-                if is_embedded or self.session.config.chosen or (reached == before and not self._must_embed()):
-                    raise  # somebody is there, and of no use
-                before = reached
-                terminal.say("the daemon has stopped; looking for another one")
+                position = self.follower.token if self.follower else START
+                if (
+                    is_embedded
+                    or self.session.config.chosen
+                    or (position == previous_position and not self._must_embed())
+                ):
+                    raise  # reconnecting or starting an embedded daemon would not help
+                previous_position = position
+                terminal.say("the daemon has stopped; reconnecting or starting a temporary daemon")
             except PluginError as error:
                 if error.code != "conflict":
-                    raise  # else another `ffd run` was quicker to start one: that will do
+                    raise  # a conflict means that another `ffd run` started a daemon first, so use that daemon
 
     def _must_embed(self) -> bool:
         config = self.session.config
@@ -140,8 +156,8 @@ class Run:
             return False
         if self.must_stay:
             raise Unavailable(
-                "no daemon is running, and --detach needs one",
-                hint="start one with `ffd daemon run`, in another terminal",
+                "--detach requires a daemon, but no daemon is running",
+                hint="run `ffd daemon run` in another terminal to start a daemon",
             )
         return True
 
@@ -153,30 +169,34 @@ class Run:
             if not self.session.config.chosen:
                 client.look_for(TAKE_OVER_MS)
             if self.follower is None:
-                begun = await self.begin(client)
-                if isinstance(begun, int):
-                    return begun
-                self.follower = begun
-            client.tell_waits(self._say_outage)
+                follower_or_code = await self.begin(client)
+                if isinstance(follower_or_code, int):
+                    return follower_or_code
+                self.follower = follower_or_code
+            client.tell_waits(self._report_outage)
             page = await self.follower.follow(client, self.interrupts)
             if is_embedded and page is not None:
                 await embedded.say_unfinished(client, self.session.config)
-            return self._code(page, is_embedded)
+            return self._exit_code(page, is_embedded)
 
-    def _say_outage(self, error: FfdError, left_s: float) -> None:
-        """Once, although events and logs both wait. Not of what the picture of the progress asks in between."""
+    def _report_outage(self, error: FfdError, left_s: float) -> None:
+        """Report a daemon outage, at most once per `OUTAGE_S` seconds.
+
+        The event stream and the log stream both report the same outage. Calls with a finite `left_s` come from the
+        progress view's polling and are ignored.
+        """
         now_s = time.monotonic()
         if left_s == math.inf and now_s >= self.said_until_s:
             self.said_until_s = now_s + OUTAGE_S
             say_wait(error, left_s)
 
-    def _code(self, page: WorkflowPage | None, is_embedded: bool) -> int:
+    def _exit_code(self, page: WorkflowPage | None, is_embedded: bool) -> int:
         if page is not None:
             return exit_codes.BY_STATE[page.state]
         handle = self.follower.handle if self.follower else ""
         if is_embedded:
-            terminal.say(f"tasks of {handle} that are running continue; the others wait for a daemon")
-            terminal.say(f"continue it:  {embedded.next_daemon(self.session.config)}")
+            terminal.say(f"the running tasks of {handle} continue, but no new tasks will start without a daemon")
+            terminal.say(f"to continue the workflow, run: {embedded.next_daemon(self.session.config)}")
         else:
-            terminal.say(f"{handle} continues; wait for it with: ffd wait {handle}")
+            terminal.say(f"{handle} continues in the background; to wait for it, run: ffd wait {handle}")
         return exit_codes.INTERRUPTED

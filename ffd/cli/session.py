@@ -1,7 +1,7 @@
-"""What every verb gets: the options that all share, the resolved configuration, and calls to the daemon.
+"""The options, configuration and daemon connection that all commands share.
 
-One Session per invocation, as click's `ctx.obj`. `connect` is the only way to the network, so tests put another network
-there. Never here: what a verb does, how errors become exit codes (`main`).
+Each invocation has one `Session`, stored in click's `ctx.obj`. All API calls use its `connect` function, which tests
+replace.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ Connect = Callable[[contexts.Config], Awaitable["Client"]]
 
 
 async def connect(config: contexts.Config) -> Client:
-    """A client of the configured daemon; lazy, so an absent daemon shows at the first call."""
+    """Create a client for the configured daemon.
+
+    The client connects lazily, so an unreachable daemon causes an error only on the first call.
+    """
     from ffd.client.client import Client
 
     client = await Client.connect(config.address.text, project=config.project.text, token=config.token.text)
@@ -35,15 +38,15 @@ async def connect(config: contexts.Config) -> Client:
 
 
 def say_wait(error: FfdError, left_s: float) -> None:
-    """What is waited for; `left_s` is infinite for what goes on whenever the daemon works again."""
+    """Print why the client is waiting for the daemon. `left_s` is the remaining timeout, which may be infinite."""
     from ffd.view import terminal
 
-    most = "" if left_s == math.inf else f" for up to {terminal.duration(round(left_s) * 1000)}"
-    terminal.say(f"waiting{most}: {error.message}")
+    limit = "" if left_s == math.inf else f" for up to {terminal.duration(round(left_s) * 1000)}"
+    terminal.say(f"waiting{limit}: {error.message}")
 
 
 class Session:
-    """One invocation of the command line."""
+    """The configuration and daemon access for one CLI invocation."""
 
     def __init__(self, connect: Connect = connect) -> None:
         self.connect = connect
@@ -53,68 +56,68 @@ class Session:
 
     @property
     def config(self) -> contexts.Config:
-        """Resolved once, after all options were read."""
+        """The client configuration. It is resolved on first access, so read it only after all options are parsed."""
         if self._config is None:
             self._config = contexts.resolve(self.flags)
         return self._config
 
     def may_ask(self) -> bool:
-        """Whether a person is there to answer a question."""
+        """Return whether the command can prompt the user for input."""
         return not self.no_input and sys.stdin.isatty() and sys.stderr.isatty()
 
     @asynccontextmanager
     async def client(self, config: contexts.Config | None = None) -> AsyncIterator[Client]:
-        """A connected client, closed at the end."""
+        """Yield a client for the daemon, and close it when the block exits."""
         async with await self.connect(config or self.config) as client:
             yield client
 
     def call(self, work: Callable[[Client], Awaitable[T]]) -> T:
-        """Run one asynchronous piece of work with a client, and return what it returns."""
+        """Run the async function `work` with a client, and return its result."""
 
         async def body() -> T:
             async with self.client() as client:
                 return await work(client)
 
-        return run_async(lambda: self._or_alone(body, _no_daemon))
+        return run_async(lambda: self._with_fallback(body, _no_daemon))
 
     def read(self, work: Callable[[Client], Awaitable[T]]) -> T:
-        """As `call`, for work that changes nothing: where no daemon runs it reads the saved state."""
+        """Run the read-only function `work` with a client, using the saved state if no daemon is running."""
 
         async def body() -> T:
             async with self.client() as client:
                 return await work(client)
 
-        async def alone() -> T:
+        async def read_saved_state() -> T:
             from ffd.cli import embedded
 
             if not embedded.has_state(self.config):
                 await _no_daemon()
             async with embedded.saved(self.config) as config, self.client(config) as client:
-                found = await work(client)
+                result = await work(client)
                 await embedded.say_unfinished(client, self.config)
-                return found
+                return result
 
-        return run_async(lambda: self._or_alone(body, alone))
+        return run_async(lambda: self._with_fallback(body, read_saved_state))
 
-    async def _or_alone(self, body: Callable[[], Awaitable[T]], alone: Callable[[], Awaitable[T]]) -> T:
-        """What `body` returns; `alone` instead where nobody chose a daemon and none was there."""
-        is_alone = self.is_alone()
+    async def _with_fallback(self, body: Callable[[], Awaitable[T]], fallback: Callable[[], Awaitable[T]]) -> T:
+        """Run `body`, and call `fallback` if it fails because no daemon is running or configured."""
+        has_no_daemon = self.is_alone()
         try:
             return await body()
         except Unavailable:
-            if not is_alone:
+            if not has_no_daemon:
                 raise
-        return await alone()
+        return await fallback()
 
     def is_alone(self) -> bool:
-        """Whether no daemon runs where the user's own would, and nobody named another."""
+        """Return whether no daemon address is configured and no daemon listens on the default socket."""
         from ffd.cli import embedded
 
         return not self.config.chosen and not embedded.is_listening(self.config.address.text)
 
 
 async def _no_daemon() -> NoReturn:
-    raise Unavailable("no daemon is running", hint="start one with `ffd daemon run`, in another terminal")
+    raise Unavailable("no daemon is running", hint="run `ffd daemon run` in another terminal to start a daemon")
 
 
 def run_async(body: Callable[[], Awaitable[T]]) -> T:
@@ -127,8 +130,8 @@ def run_async(body: Callable[[], Awaitable[T]]) -> T:
 # ---------------------------------------------------------------------------------------------------- shared options
 
 
-def _flag(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
-    """Remember an option in the session; the one after the verb wins over the one before it."""
+def _store_flag(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
+    """Store an option's value in the session. A value after the command name overrides one before it."""
     if value and param.name:
         ctx.ensure_object(Session).flags[param.name] = value
 
@@ -139,54 +142,59 @@ def _no_input(ctx: click.Context, param: click.Parameter, value: bool) -> None:
 
 
 def shared_options() -> list[click.Option]:
-    """The options that go before the verb or behind it."""
+    """Create the global options, which are accepted both before and after the command name."""
 
-    def option(*names: str, **more: Any) -> click.Option:
-        return click.Option(names, expose_value=False, **more)
+    def option(*names: str, **kwargs: Any) -> click.Option:
+        return click.Option(names, expose_value=False, **kwargs)
 
     return [
         option(
             "--address",
             metavar="ADDR",
-            callback=_flag,
+            callback=_store_flag,
             help="Address of the daemon: unix:PATH, grpc://HOST:PORT or grpcs://HOST:PORT.",
         ),
-        option("--context", metavar="NAME", callback=_flag, help="Use the daemon saved under this name (see ffd ctx)."),
-        option("--project", metavar="PROJECT", callback=_flag, help="The project to work in."),
-        option("--no-input", is_flag=True, callback=_no_input, help="Never ask questions."),
+        option(
+            "--context", metavar="NAME", callback=_store_flag, help="Connect using this saved context (see `ffd ctx`)."
+        ),
+        option("--project", metavar="PROJECT", callback=_store_flag, help="The project to work in."),
+        option("--no-input", is_flag=True, callback=_no_input, help="Disable interactive prompts."),
     ]
 
 
 class Verb(click.Command):
-    """A verb that talks to a daemon: its own options, and the shared ones behind them."""
+    """A click command that connects to a daemon and accepts the global options in addition to its own."""
 
-    def __init__(self, *arguments: Any, **more: Any) -> None:
-        super().__init__(*arguments, **more)
+    def __init__(self, *arguments: Any, **kwargs: Any) -> None:
+        super().__init__(*arguments, **kwargs)
         self.params.extend(shared_options())
 
 
 pass_session = click.make_pass_decorator(Session, ensure=True)
 
-# --------------------------------------------------------------------------------------------- options of several verbs
+# ------------------------------------------------------------------------------------- options used by several commands
 
 KEY = click.option(
-    "--idempotency-key", "key", default="", help="Repeating a command with the same key has no further effect."
+    "--idempotency-key",
+    "key",
+    default="",
+    help="Unique key for this request. Repeating the command with the same key has no further effect.",
 )
 
 
 def read_labels(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:
-    """The callback of a repeatable option KEY=VALUE."""
-    found = {}
+    """Parse the values of a repeatable KEY=VALUE option into a dict. This is a click callback."""
+    labels = {}
     for text in given:
         key, equals, value = text.partition("=")
         if not key or not equals:
             raise click.BadParameter(f'"{text}": expected KEY=VALUE, such as rack=r7')
-        found[key] = value
-    return found
+        labels[key] = value
+    return labels
 
 
 class DurationType(click.ParamType[int]):
-    """A duration as text, in milliseconds; a bare number is seconds."""
+    """A click parameter type that converts a duration such as `5m` to milliseconds. A bare number means seconds."""
 
     name = "DURATION"
 
@@ -197,5 +205,5 @@ class DurationType(click.ParamType[int]):
 
         try:
             return duration_ms(f"{value}s" if value.isdecimal() else value)
-        except InvalidScalar as wrong:
-            raise click.BadParameter(f"{wrong.message}; {wrong.hint}" if wrong.hint else wrong.message) from None
+        except InvalidScalar as error:
+            raise click.BadParameter(f"{error.message}; {error.hint}" if error.hint else error.message) from None

@@ -1,7 +1,4 @@
-"""The verbs `ls` and `get`: workflows, tasks and items in a line each.
-
-One call per page; nothing is polled. Never here: how a page is computed, formats (`output`).
-"""
+"""The `ffd ls` and `ffd get` commands, which print one-line summaries of workflows, tasks and items."""
 
 from __future__ import annotations
 
@@ -21,13 +18,13 @@ if TYPE_CHECKING:
     from ffd.client.client import Client
     from ffd.core.pages import ItemPage, TaskPage, WorkflowPage
 
-REASONS_COUNT = 10  # waiting workflows of a list that are asked why
-PAGE_COUNT = 500  # workflows asked for at once
+REASONS_COUNT = 10  # maximum number of listed workflows whose pending reason is fetched
+PAGE_COUNT = 500  # workflows fetched per request
 STATES = ("accepted", "running", "suspended", "succeeded", "failed", "cancelled")
 
 
 def workflow_columns(reasons: Mapping[int, str] | None = None) -> list[Column]:
-    """Columns of WorkflowPage. `reasons`: why some of them wait, by id."""
+    """Return the columns of the workflow table. `reasons` maps workflow IDs to their reasons for waiting."""
 
     def why(page: WorkflowPage) -> str:
         return formatting.cause_line(page.cause) if page.cause else (reasons or {}).get(page.id, "")
@@ -50,7 +47,7 @@ def workflow_columns(reasons: Mapping[int, str] | None = None) -> list[Column]:
 
 
 def task_columns() -> list[Column]:
-    """Columns of TaskPage."""
+    """Return the columns of the task table, whose rows are `TaskPage` objects."""
     return [
         Column("TASK", lambda page: page.name + (" (finally)" if page.finally_ else "")),
         Column("STATE", lambda page: formatting.shown(page.state), state=True),
@@ -67,18 +64,18 @@ def task_columns() -> list[Column]:
 
 
 async def waits(client: Client, pages: Iterable[WorkflowPage]) -> dict[int, str]:
-    """Why the first few of these wait, in short, by id."""
-    found = {}
+    """Fetch a short reason for each of the first few waiting workflows, keyed by workflow ID."""
+    reasons = {}
     for page in list(filter(formatting.may_wait, pages))[:REASONS_COUNT]:
-        with suppress(Refusal):  # it has ended meanwhile
-            found[page.id] = formatting.short_reason(page, (await client.why(str(page.id))).headline)
-    return found
+        with suppress(Refusal):  # the workflow may have ended since it was listed
+            reasons[page.id] = formatting.short_reason(page, (await client.why(str(page.id))).headline)
+    return reasons
 
 
 @click.command(cls=Verb)
-@click.option("--state", "states", multiple=True, type=click.Choice(STATES), help="Only in this state; repeatable.")
-@click.option("--name", default="", help="Only of this name.")
-@click.option("--by", default="", help="Only submitted by this user.")
+@click.option("--state", "states", multiple=True, type=click.Choice(STATES), help="Filter by state. Can be repeated.")
+@click.option("--name", default="", help="Filter by workflow name.")
+@click.option("--by", default="", help="Filter by the user who submitted the workflow.")
 @click.option(
     "-l",
     "--label",
@@ -86,11 +83,16 @@ async def waits(client: Client, pages: Iterable[WorkflowPage]) -> dict[int, str]
     metavar="KEY=VALUE",
     multiple=True,
     callback=read_labels,
-    help="Only with this label of the document; repeatable.",
+    help="Filter by workflow label. Repeat to require several labels.",
 )
-@click.option("-A", "--all-projects", is_flag=True, help="Of all projects, not only the configured one.")
+@click.option("-A", "--all-projects", is_flag=True, help="List workflows in all projects.")
 @click.option(
-    "-n", "--limit", type=click.IntRange(1, 100_000), default=50, show_default=True, help="At most this many."
+    "-n",
+    "--limit",
+    type=click.IntRange(1, 100_000),
+    default=50,
+    show_default=True,
+    help="Maximum number of workflows to list.",
 )
 @output.output_option
 @pass_session
@@ -104,34 +106,37 @@ def ls(
     limit: int,
     form: str,
 ) -> None:
-    """List workflows, newest first. `--project research/` includes the projects below research."""
+    """List workflows, newest first.
+
+    To include subprojects, add a trailing slash to the project name, e.g. `--project research/`.
+    """
     project = "" if all_projects else session.config.project.text
 
     async def work(client: Client) -> tuple[list[WorkflowPage], dict[int, str]]:
         pages: list[WorkflowPage] = []
         before = 0
         while len(pages) < limit:
-            step = PAGE_COUNT if labels else min(limit - len(pages), PAGE_COUNT)
-            more = await client.list(project=project, name=name, states=states, by=by, before=before, limit=step)
-            pages += [page for page in more if labels.items() <= page.labels.items()]
-            if len(more) < step:
+            batch_size = PAGE_COUNT if labels else min(limit - len(pages), PAGE_COUNT)
+            batch = await client.list(project=project, name=name, states=states, by=by, before=before, limit=batch_size)
+            pages += [page for page in batch if labels.items() <= page.labels.items()]
+            if len(batch) < batch_size:
                 break
-            before = more[-1].id
+            before = batch[-1].id
         pages = pages[:limit]
         return pages, await waits(client, pages) if form in ("table", "wide") else {}
 
     def name_of(page: WorkflowPage) -> str:
-        """What names it alone, typed where this list was asked for."""
-        here = session.config.project.text
-        if page.project == here:
+        """Return a reference that uniquely identifies the workflow from within the current project."""
+        current_project = session.config.project.text
+        if page.project == current_project:
             return page.handle
-        return page.ref or page.handle if not here else str(page.id)
+        return page.ref or page.handle if not current_project else str(page.id)
 
     pages, reasons = session.read(work)
     empty = "no workflows"
     if project:
-        below = "" if project.endswith("/") else f"--project {project}/ includes those below it, "
-        empty = f"no workflows in project {project}; {below}-A lists all projects"
+        subproject_hint = "" if project.endswith("/") else f"--project {project}/ to include subprojects, or "
+        empty = f"no workflows in project {project}; use {subproject_hint}-A to include all projects"
     output.emit_list(pages, workflow_columns(reasons), form, name_of, empty)
 
 
@@ -140,7 +145,7 @@ def ls(
 @output.output_option
 @pass_session
 def get(session: Session, target: refs.Target, form: str) -> None:
-    """Show one workflow, task (REF/task) or item (REF/task[item])."""
+    """Show a one-line summary of a workflow, task (REF/task) or item (REF/task[item])."""
 
     async def work(client: Client) -> tuple[WorkflowPage | TaskPage | ItemPage, list[Column]]:
         if target.item >= 0:

@@ -1,7 +1,7 @@
-"""The verb `simulate`: what the scheduler would do with a workload, on a cluster that need not exist.
+"""The `ffd simulate` command, which runs the scheduler on a simulated cluster and workload.
 
-Reads options, fetches the snapshot, shows progress. Never here: simulating, figures (`ffd.simulate`), or how
-results are printed (`simulate_tables`).
+This module parses the options, fetches the daemon's snapshot and shows progress. `ffd.simulate` runs the simulation,
+and `simulate_tables` prints the results.
 """
 
 from __future__ import annotations
@@ -30,30 +30,30 @@ if TYPE_CHECKING:
     from ffd.simulate.result import Result
     from ffd.simulate.scenario import Run, Scenario
 
-# What stands behind the names of --policy; --set changes single settings of it.
+# The scheduling settings for each --policy value. --set overrides individual settings.
 PRESETS: dict[str, dict[str, Any]] = {
-    "default": {},  # as it is configured
-    "fifo": {"order": "fifo", "backfill": False, "preempt": "off"},  # stops at the first that does not fit
+    "default": {},  # use the configured settings
+    "fifo": {"order": "fifo", "backfill": False, "preempt": "off"},  # a gang that does not fit blocks the queue
     "backfill": {"order": "fifo", "backfill": True, "preempt": "off"},
-    "sjf": {"order": "sjf", "backfill": False, "preempt": "off"},  # shortest first, by what is known or learnt
+    "sjf": {"order": "sjf", "backfill": False, "preempt": "off"},  # shortest job first, by known or learned duration
     "fgd": {"placement": "fgd"},
     "bestfit": {"placement": "bestfit"},
 }
-FORMATS = ("csv", "jsonl", "yaml", "sacct", "swf", "alibaba")  # csv: any table that names its columns
-STEPS_COUNT = 200  # between two looks at the clock and at ctrl+c
-SHOWN_S = 0.2  # between two progress lines
+FORMATS = ("csv", "jsonl", "yaml", "sacct", "swf", "alibaba")  # csv accepts any table with a header row
+STEPS_COUNT = 200  # simulation steps between checks for ctrl+c and progress updates
+SHOWN_S = 0.2  # interval between progress updates
 Labelled = list[tuple[str, "Scenario"]]
 C = TypeVar("C", bound=Callable[..., Any])
 
 
 class Asked(NamedTuple):
-    """All options but those about output, as given."""
+    """The options of `ffd simulate`, except those that control output."""
 
     workload: str | None
     nodes: str | None
     live: bool
-    kind: str
-    knows: bool
+    kind: str  # --format
+    knows: bool  # --known-durations
     for_ms: int | None
     assumed_ms: int | None
     add_nodes: tuple[str, ...]
@@ -63,7 +63,7 @@ class Asked(NamedTuple):
     params: tuple[str, ...]
     config: str | None
     policy: str
-    pairs: tuple[str, ...]
+    pairs: tuple[str, ...]  # --set
     baseline: tuple[str, ...]
     check_every: int
 
@@ -79,34 +79,39 @@ def _options(*options: Any) -> Callable[[C], C]:
 
 SOURCES = _options(
     click.argument("workload", metavar="[FILE]", required=False),
-    click.option("--nodes", metavar="NODES", default=None, help="80x8:H100, or a YAML file with `nodes:`."),
-    click.option("--live", is_flag=True, help="Start from what the daemon has now (administrators only)."),
+    click.option("--nodes", metavar="NODES", default=None,
+                 help="Nodes to simulate, e.g. 80x8:H100, or a YAML file with a `nodes` key."),
+    click.option("--live", is_flag=True, help="Start from the daemon's current state. Requires the admin permission."),
     click.option("--format", "kind", type=click.Choice(FORMATS), default=None,
-                 help="Format of FILE, if its first lines do not tell."),
+                 help="Format of FILE. By default, it is detected from the first lines."),
     click.option("--known-durations", "knows", is_flag=True, help="Tell the scheduler how long each task will take."),
     click.option("--for", "for_ms", type=DurationType(), default=None,
-                 help="How long to simulate; what still waits or runs then is counted separately."),
+                 help="Stop after this much simulated time. Unfinished tasks are counted separately."),
     click.option("--assume", "assumed_ms", type=DurationType(), default=None,
-                 help="Duration of tasks that have none.  [default: 1h]"),
+                 help="Run time to assume for tasks whose duration is unknown.  [default: 1h]"),
 )  # fmt: skip
 CHANGES = _options(
-    click.option("--add-nodes", metavar="NODES", multiple=True, help="More nodes, written as for --nodes; repeatable."),
+    click.option("--add-nodes", metavar="NODES", multiple=True,
+                 help="Add nodes, using the same syntax as --nodes. Can be repeated."),
     click.option("--quota", "quotas", metavar="TENANT:RESOURCE=AMOUNT", multiple=True,
-                 help="Set a quota, e.g. research/llm:gpus=128, =+64 or :gpus.borrow=any; repeatable."),
-    click.option("--drain", "drains", metavar="NODE", multiple=True, help="A node's name, or LABEL=VALUE; repeatable."),
-    click.option("--submit", "submits", metavar="DOCUMENT", multiple=True, help="Submit it at the start; repeatable."),
-    click.option("-p", "--param", "params", metavar="NAME=VALUE", multiple=True, help="Set a parameter of these."),
+                 help="Change a quota, e.g. llm:gpus=128, llm:gpus=+64 or llm:gpus.borrow=any. Can be repeated."),
+    click.option("--drain", "drains", metavar="NODE", multiple=True,
+                 help="Drain a node by name, or all nodes that match LABEL=VALUE. Can be repeated."),
+    click.option("--submit", "submits", metavar="FILE", multiple=True,
+                 help="Submit this workflow file at the start of the simulation. Can be repeated."),
+    click.option("-p", "--param", "params", metavar="NAME=VALUE", multiple=True,
+                 help="Set a parameter for the --submit workflows. Can be repeated."),
 )  # fmt: skip
 POLICIES = _options(
-    click.option("--config", metavar="FILE", default=None, help="Use the policy and limits of this settings file."),
+    click.option("--config", metavar="FILE", default=None, help="Use the policy and limits from this settings file."),
     click.option("--policy", metavar="POLICY", type=click.Choice(list(PRESETS)), default="default", show_default=True,
-                 help=f"{', '.join(PRESETS)}."),
+                 help=f"Scheduling policy: {', '.join(PRESETS)}."),
     click.option("--set", "pairs", metavar="KEY=VALUE", multiple=True,
-                 help="Change a setting of [scheduling], e.g. scheduling.placement=fgd; repeatable."),
+                 help="Override a scheduling setting, e.g. scheduling.placement=fgd. Can be repeated."),
     click.option("--baseline", metavar="POLICY", multiple=True, type=click.Choice(list(PRESETS)),
-                 help="Also simulate this policy, and compare; repeatable."),
+                 help="Also simulate this policy for comparison. Can be repeated."),
     click.option("--check", "check_every", type=click.IntRange(0), default=0, metavar="N",
-                 help="Check all invariants every N steps."),
+                 help="Check the scheduler's invariants every N simulation steps."),
 )  # fmt: skip
 
 
@@ -114,76 +119,89 @@ POLICIES = _options(
 @SOURCES
 @CHANGES
 @POLICIES
-@click.option("--html", metavar="FILE", default=None, help="Also write a web page with plots to this file.")
-@click.option("-o", "--output", "form", type=click.Choice(("table", "json")), default="table", show_default=True)
+@click.option("--html", metavar="FILE", default=None, help="Also write an HTML report with plots to this file.")
+@click.option(
+    "-o",
+    "--output",
+    "form",
+    type=click.Choice(("table", "json")),
+    default="table",
+    show_default=True,
+    help="Output format.",
+)
 @pass_session
 def simulate(session: Session, /, html: str | None, form: str, **options: Any) -> int:
-    """Simulate a workload with the scheduler of the daemon: waits, utilisation, preemptions, of each project.
+    """Simulate a workload to plan capacity and scheduling policy.
 
-    FILE is a trace (a table with one job a row, the output of Slurm's sacct, a log in the Standard Workload Format, or
-    JSON lines with one workflow each) or a synthetic workload (YAML). With --live it begins with what the daemon has
-    now; with changes it is simulated with and without them. The daemon itself is left alone. ctrl+c ends early and
-    shows what was simulated so far.
+    The simulation uses the real scheduler and reports wait times, utilization and preemptions for each project.
+
+    FILE is a synthetic workload in YAML or a job trace. A trace can be a table with one job per row, output from
+    Slurm's sacct, a log in the Standard Workload Format, or JSON Lines with one workflow per line.
+
+    With --live, the simulation starts from a snapshot of the daemon's state and does not affect the daemon. If you also
+    specify changes, such as --add-nodes, it compares the results with and without them.
+
+    Press ctrl+c to stop early and show the partial results.
     """
     from ffd.simulate.diagnostics import InputFaults
 
-    asked = Asked(**{**options, "kind": options["kind"] or ""})
-    if not asked.live and asked.nodes is None:
-        raise click.UsageError("name the cluster to simulate: --nodes or --live")
-    if asked.live and asked.nodes is not None:
-        raise click.UsageError("--live uses the daemon's nodes; use --add-nodes to add more")
-    if not asked.live and asked.workload is None and not asked.submits:
-        raise click.UsageError("nothing to simulate: give FILE, --submit or --live")
+    args = Asked(**{**options, "kind": options["kind"] or ""})
+    if not args.live and args.nodes is None:
+        raise click.UsageError("specify the cluster to simulate with --nodes or --live")
+    if args.live and args.nodes is not None:
+        raise click.UsageError("--nodes cannot be combined with --live; use --add-nodes to add nodes")
+    if not args.live and args.workload is None and not args.submits:
+        raise click.UsageError("nothing to simulate: specify FILE, --submit or --live")
     try:
-        return finish(_scenarios(session, asked), form, html, with_starts=asked.live or bool(asked.submits))
-    except InputFaults as faults:
-        for text in faults.texts:
+        return finish(_scenarios(session, args), form, html, with_starts=args.live or bool(args.submits))
+    except InputFaults as errors:
+        for text in errors.texts:
             terminal.say(text)
         raise
 
 
-def _scenarios(session: Session, asked: Asked) -> Labelled:
-    """What to simulate, one after the other, with their labels."""
-    from ffd.simulate import scenario as one
+def _scenarios(session: Session, args: Asked) -> Labelled:
+    """Build the (label, scenario) pairs to simulate, in order."""
+    from ffd.simulate import scenario
     from ffd.simulate.estimate import ASSUMED_MS
     from ffd.simulate.inventory import read_nodes
     from ffd.simulate.live import Change, nodes_of
     from ffd.simulate.workload import Workload
 
-    snapshot = _snapshot(session) if asked.live else None
-    settings = read_settings(asked.config)
-    follows_daemon = snapshot is not None and asked.config is None
+    snapshot = _snapshot(session) if args.live else None
+    settings = read_settings(args.config)
+    follows_daemon = snapshot is not None and args.config is None
     scheduling = snapshot.policy if snapshot is not None and follows_daemon else settings.scheduling
     limits = snapshot.limits if snapshot is not None and follows_daemon else settings.limits
-    nodes = read_nodes(asked.nodes) if asked.nodes is not None else ()
+    nodes = read_nodes(args.nodes) if args.nodes is not None else ()
     change = Change(
-        add_nodes=asked.add_nodes,
-        quotas=asked.quotas,
-        drains=asked.drains,
-        submits=tuple(_submit(path, asked.params, session) for path in asked.submits),
+        add_nodes=args.add_nodes,
+        quotas=args.quotas,
+        drains=args.drains,
+        submits=tuple(_submit_command(path, args.params, session) for path in args.submits),
     )
     workload = Workload()
-    if asked.workload is not None:
-        there = nodes if snapshot is None else nodes_of(snapshot)
-        workload = one.read_workload(asked.workload, form=asked.kind, knows=asked.knows, nodes=there)
+    if args.workload is not None:
+        cluster_nodes = nodes if snapshot is None else nodes_of(snapshot)
+        workload = scenario.read_workload(args.workload, form=args.kind, knows=args.knows, nodes=cluster_nodes)
 
-    def made(policy: str, change: Change) -> Scenario:
-        return one.Scenario(
-            policy=one.policy_of(scheduling, PRESETS[policy], asked.pairs),
-            limits=one.limits_of(limits),
+    def build_scenario(policy: str, change: Change) -> Scenario:
+        return scenario.Scenario(
+            policy=scenario.policy_of(scheduling, PRESETS[policy], args.pairs),
+            limits=scenario.limits_of(limits),
             nodes=nodes,
             workload=workload,
             snapshot=snapshot,
             change=change,
-            for_ms=asked.for_ms,
-            assumed_ms=ASSUMED_MS if asked.assumed_ms is None else asked.assumed_ms,
-            check_every_count=asked.check_every,
+            for_ms=args.for_ms,
+            assumed_ms=ASSUMED_MS if args.assumed_ms is None else args.assumed_ms,
+            check_every_count=args.check_every,
         )
 
-    found = [(policy, made(policy, change)) for policy in dict.fromkeys((asked.policy, *asked.baseline))]
-    if asked.live and not change.is_nothing and not asked.baseline:
-        return [("as it is", made(asked.policy, Change())), ("changed", found[0][1])]
-    return found
+    scenarios = [(policy, build_scenario(policy, change)) for policy in dict.fromkeys((args.policy, *args.baseline))]
+    if args.live and not change.is_nothing and not args.baseline:
+        return [("as it is", build_scenario(args.policy, Change())), ("changed", scenarios[0][1])]
+    return scenarios
 
 
 def _snapshot(session: Session) -> Snapshot:
@@ -193,14 +211,14 @@ def _snapshot(session: Session) -> Snapshot:
     head, rows = session.call(lambda client: client.snapshot())
     if head.version != __version__:
         message = (
-            f"the daemon is ffd {head.version}, this is {__version__}: its state can be read by the same version only"
+            f"--live requires matching versions, but the daemon is ffd {head.version} and this client is {__version__}"
         )
         raise Refusal(message, code="unsupported")
     return snapshot_of(head.number, head.at_ms, head.policy, head.limits, rows)
 
 
-def _submit(path: str, pairs: tuple[str, ...], session: Session) -> Submit:
-    """A document as the command that starts it. InputFaults with all that is wrong with it."""
+def _submit_command(path: str, pairs: tuple[str, ...], session: Session) -> Submit:
+    """Compile a workflow file into a `Submit` command. If the file is invalid, raise `InputFaults` with all errors."""
     from hashlib import sha256
 
     import msgspec
@@ -226,7 +244,10 @@ def _submit(path: str, pairs: tuple[str, ...], session: Session) -> Submit:
 
 
 def finish(scenarios: Labelled, form: str, html: str | None, *, with_starts: bool) -> int:
-    """Run all, one after the other, and print what came out; after ctrl+c, what came out so far."""
+    """Run the scenarios in order, print their results and return the exit code.
+
+    If the user presses ctrl+c, print the partial results.
+    """
     from ffd.cli.simulate_tables import show
     from ffd.simulate.heap import Heap
     from ffd.simulate.result import result_of
@@ -239,52 +260,55 @@ def finish(scenarios: Labelled, form: str, html: str | None, *, with_starts: boo
             _run(run, label, is_interrupted, heap)
             notes = run.remarks()
             if is_interrupted():
-                so_far_ms = run.world.now_ms - run.recorder.begin_ms
-                notes.append(f"interrupted: simulated up to {terminal.duration(so_far_ms)}")
+                elapsed_ms = run.world.now_ms - run.recorder.begin_ms
+                notes.append(f"interrupted: simulated up to {terminal.duration(elapsed_ms)}")
             results.append(result_of(run.recorder, label, notes))
             if is_interrupted():
                 break
     show(results, form, with_starts=with_starts)
     if html is not None:
-        _write_page(html, results)
+        _write_html_report(html, results)
     return exit_codes.INTERRUPTED if is_interrupted() else exit_codes.OK
 
 
 def _run(run: Run, label: str, is_interrupted: Callable[[], bool], heap: Heap) -> None:
-    shows, world, recorder = sys.stderr.isatty(), run.world, run.recorder
+    show_progress, world, recorder = sys.stderr.isatty(), run.world, run.recorder
     next_s = time.monotonic() + SHOWN_S
     while world.run(run.until_ms, STEPS_COUNT) and not is_interrupted():
         heap.follow()
-        if shows and time.monotonic() >= next_s:
+        if show_progress and time.monotonic() >= next_s:
             total = recorder.total
-            told = f"{label}: {terminal.duration(world.now_ms - recorder.begin_ms)} simulated, "
-            told += f"{total.started_count:,} of {total.gang_count:,} gangs started, {total.waiting.level:,} wait"
-            sys.stderr.write(f"\r\x1b[K{terminal.fit(told, terminal.columns(sys.stderr) - 1)}")
+            status = f"{label}: {terminal.duration(world.now_ms - recorder.begin_ms)} simulated, "
+            status += f"{total.started_count:,} of {total.gang_count:,} gangs started, {total.waiting.level:,} waiting"
+            sys.stderr.write(f"\r\x1b[K{terminal.fit(status, terminal.columns(sys.stderr) - 1)}")
             sys.stderr.flush()
             next_s = time.monotonic() + SHOWN_S
-    if shows:
+    if show_progress:
         sys.stderr.write("\r\x1b[K")
         sys.stderr.flush()
 
 
 @contextmanager
 def _interruptible() -> Iterator[Callable[[], bool]]:
-    """ctrl+c and TERM are remembered instead of raised: a step is never cut in two. The second one is as usual."""
-    seen: list[int] = []
+    """Defer SIGINT and SIGTERM so that they cannot interrupt a simulation step.
 
-    def remember(number: int, frame: object) -> None:
-        seen.append(number)
-        signal.signal(number, signal.default_int_handler)
+    Yield a function that returns whether a signal has arrived. A repeated signal raises `KeyboardInterrupt`.
+    """
+    received: list[int] = []
 
-    before = {number: signal.signal(number, remember) for number in (signal.SIGINT, signal.SIGTERM)}
+    def remember(signum: int, frame: object) -> None:
+        received.append(signum)
+        signal.signal(signum, signal.default_int_handler)
+
+    previous_handlers = {signum: signal.signal(signum, remember) for signum in (signal.SIGINT, signal.SIGTERM)}
     try:
-        yield lambda: bool(seen)
+        yield lambda: bool(received)
     finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)
+        for signum, handler in previous_handlers.items():
+            signal.signal(signum, handler)
 
 
-def _write_page(path: str, results: list[Result]) -> None:
+def _write_html_report(path: str, results: list[Result]) -> None:
     from ffd.simulate.html_report import page
 
     try:

@@ -1,7 +1,4 @@
-"""How the results of simulations look on stdout: tables side by side, or JSON. Called by `simulate`.
-
-Never here: figures (`ffd.simulate.result`).
-"""
+"""Print simulation results as tables or JSON. The statistics are computed in `ffd.simulate.result`."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ if TYPE_CHECKING:
     from ffd.simulate.result import Result, Share, SizeWaits
 
 STARTS_SHOWN_COUNT = 20
-ALL = ""  # the name of the total
+ALL = ""  # the tenant name used for the row of totals
 
 
 class _Row(NamedTuple):
@@ -25,64 +22,69 @@ class _Row(NamedTuple):
 
 
 def show(results: list[Result], form: str, *, with_starts: bool) -> None:
-    """Several results of the same stand below each other, a line for each policy. `with_starts`: also when that starts
-    which was there at the start."""
+    """Print simulation results, with adjacent rows for the policies being compared.
+
+    If `with_starts` is true, also print the start times of the tasks that existed when the simulation began.
+    """
     if form == "json":
         output.write(output.encode(results[0] if len(results) == 1 else results, indent=2) + "\n")
         return
-    first, many = results[0], len(results) > 1
-    there = dict.fromkeys(f"{result.capacity:g} {result.unit}s" for result in results)
-    rooms = [f"{result.label}: {result.capacity:g} {result.unit}s" for result in results]
+    first, is_comparison = results[0], len(results) > 1
+    capacities = dict.fromkeys(f"{result.capacity:g} {result.unit}s" for result in results)
+    labeled_capacities = [f"{result.label}: {result.capacity:g} {result.unit}s" for result in results]
     length = terminal.duration(max(result.end_ms - result.begin_ms for result in results))
     output.write(
-        f"simulated {length}{'; ' if len(there) > 1 else ' on '}{', '.join(rooms if len(there) > 1 else there)}\n\n"
+        f"simulated {length}{'; ' if len(capacities) > 1 else ' on '}"
+        f"{', '.join(labeled_capacities if len(capacities) > 1 else capacities)}\n\n"
     )
     names = [*sorted({share.tenant for result in results for share in result.tenants}), ALL]
     shares = [_Row(result.label, share) for name in names for result in results for share in _shares(result, name)]
-    output.write(output.table(shares, _columns(first.unit, many)))
-    least = sorted({size.least for result in results for size in result.sizes})
-    sizes = [_Row(result.label, size) for low in least for result in results for size in _sizes(result, low)]
+    output.write(output.table(shares, _columns(first.unit, is_comparison)))
+    min_sizes = sorted({size.least for result in results for size in result.sizes})
+    sizes = [
+        _Row(result.label, size) for min_size in min_sizes for result in results for size in _sizes(result, min_size)
+    ]
     if sizes:
-        output.write("\n" + output.table(sizes, _size_columns(first.unit, many)))
+        output.write("\n" + output.table(sizes, _size_columns(first.unit, is_comparison)))
     if with_starts:
         for result in results:
-            _show_starts(result, many)
+            _show_starts(result, is_comparison)
     for result in results:
         for note in result.notes:
-            terminal.say(f"note: {result.label + ': ' if many else ''}{note}")
+            terminal.say(f"note: {result.label + ': ' if is_comparison else ''}{note}")
 
 
 def _shares(result: Result, tenant: str) -> list[Share]:
     return [share for share in (*result.tenants, result.total) if share.tenant == tenant]
 
 
-def _sizes(result: Result, least: int) -> list[SizeWaits]:
-    return [size for size in result.sizes if size.least == least]
+def _sizes(result: Result, min_size: int) -> list[SizeWaits]:
+    return [size for size in result.sizes if size.least == min_size]
 
 
-def _show_starts(result: Result, many: bool) -> None:
+def _show_starts(result: Result, is_comparison: bool) -> None:
     if not result.starts:
         return
-    title = f"STARTS, {result.label}" if many else "STARTS"
+    title = f"STARTS, {result.label}" if is_comparison else "STARTS"
     columns = [
         Column(title, lambda start: start.name),
         Column("PROJECT", lambda start: start.tenant),
-        Column("IN", lambda start: "not by then" if start.in_s < 0 else _seconds(start.in_s), right=True),
+        Column("IN", lambda start: "not started" if start.in_s < 0 else _seconds(start.in_s), right=True),
         Column("WAITED IN ALL", lambda start: _seconds(start.waited_s), right=True),
         Column("NODES", lambda start: start.nodes),
     ]
     output.write("\n" + output.table(result.starts[:STARTS_SHOWN_COUNT], columns))
-    more = len(result.starts) - STARTS_SHOWN_COUNT
-    if more > 0:
-        terminal.say(f"note: {more} more starts with -o json")
+    omitted_count = len(result.starts) - STARTS_SHOWN_COUNT
+    if omitted_count > 0:
+        terminal.say(f"note: use -o json to see all start times ({omitted_count} not shown)")
 
 
 def _seconds(value: float) -> str:
     return terminal.duration(round(value * 1_000))
 
 
-def _columns(unit: str, many: bool) -> list[Column]:
-    policy = [Column("POLICY", lambda row: row.policy)] if many else []
+def _columns(unit: str, is_comparison: bool) -> list[Column]:
+    policy = [Column("POLICY", lambda row: row.policy)] if is_comparison else []
     return [
         Column("PROJECT", lambda row: row.stats.tenant or "(all)"),
         *policy,
@@ -99,20 +101,23 @@ def _columns(unit: str, many: bool) -> list[Column]:
 
 
 def _wait_columns(*names: str) -> list[Column]:
-    """They are those of settled gangs: where there is none, no wait is told, not one of nothing."""
+    """Return columns with wait time statistics for finished gangs.
 
-    def told(name: str) -> Callable[[Any], str]:
+    If no gang has finished, the cells are empty rather than zero.
+    """
+
+    def formatter(name: str) -> Callable[[Any], str]:
         return lambda row: _seconds(getattr(row.stats.wait, f"{name}_s")) if row.stats.wait.count else ""
 
-    return [Column("MEAN WAIT" if name == "mean" else name.upper(), told(name), right=True) for name in names]
+    return [Column("MEAN WAIT" if name == "mean" else name.upper(), formatter(name), right=True) for name in names]
 
 
-def _size_columns(unit: str, many: bool) -> list[Column]:
+def _size_columns(unit: str, is_comparison: bool) -> list[Column]:
     def span(row: Any) -> str:
-        least, most = row.stats.least, row.stats.most
-        return f"{least}" if least == most else f"{least}-{most}" if most else f"{least}+"
+        min_size, max_size = row.stats.least, row.stats.most
+        return f"{min_size}" if min_size == max_size else f"{min_size}-{max_size}" if max_size else f"{min_size}+"
 
-    policy = [Column("POLICY", lambda row: row.policy)] if many else []
+    policy = [Column("POLICY", lambda row: row.policy)] if is_comparison else []
     return [
         Column(f"GANG {unit.upper()}S", span),
         *policy,

@@ -1,6 +1,6 @@
-"""Documents and parameters as they stand on disk, and how their faults are shown: place, line, caret, hint.
+"""Read workflow files and parameters, and print validation errors with their source locations.
 
-Used by every verb that takes a FILE. Never here: whether a document is valid (`core.document` decides).
+The validation itself is implemented in `ffd.core.document`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ PARAM_NAME = re.compile(r"[a-z][a-z0-9_]{0,62}")
 
 
 class Source(NamedTuple):
-    """One document as it was read. `documents`: those that it uses, by path."""
+    """The raw contents of a workflow file. `documents` holds the contents of its sub-workflow files, keyed by path."""
 
     data: bytes
     filename: str
@@ -35,7 +35,10 @@ class Source(NamedTuple):
 
 
 def read_source(path: str) -> Source:
-    """The bytes of a file; `-` is stdin. click.FileError when it cannot be read."""
+    """Read a workflow file and its sub-workflow files. The path `-` means stdin.
+
+    Raise `click.FileError` if a file cannot be read.
+    """
     if path == STDIN:
         data = sys.stdin.buffer.read()
         return Source(data, "<stdin>", used_files(data, ""))
@@ -43,34 +46,42 @@ def read_source(path: str) -> Source:
         data = Path(path).read_bytes()
         return Source(data, path, used_files(data, path))
     except OSError as error:
-        near = next((f"{path}{end}" for end in (".yaml", ".yml", ".json") if Path(f"{path}{end}").is_file()), "")
-        said = (error.strerror or str(error)) + (f"; did you mean {near}?" if near else "")
-        raise click.FileError(error.filename or path, said) from None  # perhaps one that it uses
+        suggestion = next(
+            (f"{path}{extension}" for extension in (".yaml", ".yml", ".json") if Path(f"{path}{extension}").is_file()),
+            "",
+        )
+        message = (error.strerror or str(error)) + (f"; did you mean {suggestion}?" if suggestion else "")
+        raise click.FileError(error.filename or path, message) from None  # the error may be about a sub-workflow file
 
 
 def parse_params(pairs: Iterable[str]) -> dict[str, str]:
-    """`k=v` options as a dict; the daemon gives each value its declared type."""
-    found = {}
+    """Parse NAME=VALUE options into a dict of strings. The daemon converts each value to its declared type."""
+    params = {}
     for pair in pairs:
         name, equals, value = pair.partition("=")
         if not equals:
             raise click.BadParameter(f'"{pair}": expected NAME=VALUE', param_hint="-p")
         if PARAM_NAME.fullmatch(name) is None:
-            said = "is not a parameter name: use lower-case letters, digits and _, starting with a letter"
-            raise click.BadParameter(f'"{name}" {said}', param_hint="-p")
-        found[name] = value
-    return found
+            message = "is not a valid parameter name: use lower-case letters, digits and _, starting with a letter"
+            raise click.BadParameter(f'"{name}" {message}', param_hint="-p")
+        params[name] = value
+    return params
 
 
 def given_params(pairs: Iterable[str], path: str | None) -> tuple[dict[str, Any], dict[str, str]]:
-    """Typed ones of the file, and `k=v` options, which win over it."""
+    """Return the typed parameters from the file at `path` and the string parameters from NAME=VALUE `pairs`.
+
+    A parameter in `pairs` overrides the same parameter in the file.
+    """
     texts = parse_params(pairs)
     return {name: value for name, value in read_params(path).items() if name not in texts}, texts
 
 
 def read_params(path: str | None) -> dict[str, Any]:
-    """Typed parameters from a YAML or JSON file that holds one map; {} without a file. click.UsageError says what is
-    wrong with it, and where."""
+    """Read a map of typed parameters from a YAML or JSON file. Return {} if `path` is None.
+
+    Raise `click.UsageError` if the file is invalid, after printing any syntax errors.
+    """
     if path is None:
         return {}
     from ffd.source import parse_source
@@ -79,40 +90,42 @@ def read_params(path: str | None) -> dict[str, Any]:
     parsed = parse_source(source.data, source.filename)
     if parsed.faults:
         say_faults(source, parsed.faults)
-        raise click.UsageError(f"{source.filename} cannot be read as parameters")
+        raise click.UsageError(f"{source.filename} is not a valid parameter file")
     if not isinstance(parsed.mapping, dict):
         raise click.UsageError(f"{source.filename}: expected a map of parameters")
     return parsed.mapping
 
 
 def say_refusal(refusal: Refusal, source: Source, about: str = "") -> int:
-    """A refusal on stderr, of a document with every fault; the exit code that goes with it. `about`: of several files
-    the one that it is of."""
-    faults = getattr(refusal, "faults", ())
-    if not faults:
+    """Print why a submission was rejected, including all validation errors, and return the exit code.
+
+    If several files were submitted, `about` names the rejected file.
+    """
+    errors = getattr(refusal, "faults", ())
+    if not errors:
         for line in exit_codes.lines_of(refusal, about):
             terminal.say(line)
         return exit_codes.code_of(refusal)
-    say_faults(source, faults)
-    terminal.say(f"error: {source.filename}: {counted(len(faults), 'fault')}; nothing was submitted")
+    say_faults(source, errors)
+    terminal.say(f"error: {source.filename}: {counted(len(errors), 'error')}; nothing was submitted")
     return exit_codes.INVALID
 
 
 def say_faults(source: Source, faults: Iterable[Fault]) -> None:
-    """Every fault on stderr, with its line and a caret."""
+    """Print each validation error to stderr, with its source line and a caret at its position."""
     for text in rendered(source, faults):
         terminal.say(text)
 
 
 def rendered(source: Source, faults: Iterable[Fault]) -> list[str]:
-    """Every fault as text of several lines."""
+    """Format each validation error as a multi-line string that includes its source line."""
     from ffd.core.document import render
     from ffd.source import source_lines
 
     faults = list(faults)
     texts = {file: source.documents.get(file, b"") if file else source.data for file in {f.file for f in faults}}
     lines = {file: source_lines(text) for file, text in texts.items()}
-    return [render(fault, lines[fault.file], source.filename) for fault in faults]
+    return [render(error, lines[error.file], source.filename) for error in faults]
 
 
 def counted(count: int, what: str) -> str:

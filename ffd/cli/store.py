@@ -1,4 +1,4 @@
-"""The verb `store copy`: what a daemon stored, from one store to another. Only while none runs on either."""
+"""The `ffd store copy` command, which copies data between two stores while no daemon is using either."""
 
 from __future__ import annotations
 
@@ -15,30 +15,41 @@ from ffd.view import terminal
 
 @click.group()
 def store() -> None:
-    """Copy the saved state to another store."""
+    """Copy the daemon's state between SQLite and Postgres."""
 
 
 @store.command()
 @click.argument("source", metavar="FROM")
 @click.argument("target", metavar="TO")
-@click.option("--config", metavar="FILE", envvar="FFD_CONFIG", help="The daemon's settings file.")
+@click.option("--config", metavar="FILE", envvar="FFD_CONFIG", help="Path to the daemon's settings file.")
 @click.option("--state", metavar="DIR", help="The daemon's state directory.")
-@click.option("--replace", is_flag=True, help="Give up what TO has of its own.")
+@click.option("--replace", is_flag=True, help="Delete all existing data in TO and replace it with the copy.")
 @pass_session
 def copy(session: Session, source: str, target: str, config: str | None, state: str | None, replace: bool) -> None:
-    """Copy everything from one store to another: sqlite or postgres.
+    """Copy all data from one store to another.
 
-    Stop the daemon first; running tasks continue. FROM stays as it is. If the copy is interrupted, begin it again.
-    The settings file says where both are. An earlier copy in TO is brought up to date.
+    FROM and TO are each `sqlite` or `postgres`. Their locations come from the settings file. Stop the daemon first;
+    running tasks will continue.
+
+    FROM is not modified. If TO contains an earlier copy, that copy is brought up to date. If the command is
+    interrupted, run it again.
     """
     if source == target:
-        raise Refusal(f"{source} is both FROM and TO", field="TO", hint="name sqlite and postgres")
+        raise Refusal(
+            f"FROM and TO must be different stores, but both are {source}",
+            field="TO",
+            hint="copy from sqlite to postgres, or from postgres to sqlite",
+        )
     session.flags["state"] = state or ""
     settings = settings_of(session, config, {"state_dir": state} if state else {})
     if not os.path.isdir(settings.daemon.state_dir):
-        raise Refusal(f"no state at {settings.daemon.state_dir}", code="not_found", hint="name it with --state")
-    from ffd.daemon import bootstrap  # heavy: only once the settings are right
+        raise Refusal(
+            f"state directory {settings.daemon.state_dir} not found",
+            code="not_found",
+            hint="specify the directory with --state",
+        )
+    from ffd.daemon import bootstrap  # slow import, deferred until the settings are validated
 
     head = run_async(lambda: bootstrap.copy(settings, source, target, replace))
     output.write(f"{source} and {target} both end at commit {head.number}, {head.digest.hex()[:16]}\n")
-    terminal.say(f'the daemon uses the copy with daemon.store = "{target}"')
+    terminal.say(f'to use the copy, set daemon.store = "{target}" in the settings file')

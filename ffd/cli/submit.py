@@ -1,7 +1,4 @@
-"""The verb `submit`, and what it shares with `run`: an order for one workflow, and its options.
-
-Never here: reading files (`source`), whether a document is valid (the daemon's business), following (`progress`).
-"""
+"""The `ffd submit` command, and the submission code and options that it shares with `ffd run`."""
 
 from __future__ import annotations
 
@@ -24,18 +21,18 @@ PRIORITY = click.IntRange(0, 1000)
 
 
 class Order(NamedTuple):
-    """What to submit, with all that was given beside the document."""
+    """A workflow file together with the parameters and options to submit it with."""
 
     source: Source
-    params: dict[str, Any]
-    params_text: dict[str, str]
+    params: dict[str, Any]  # typed values from --params-file
+    params_text: dict[str, str]  # unparsed values from -p
     priority: int | None = None
-    key: str = ""
+    key: str = ""  # idempotency key
     dry_run: bool = False
     no_cache: bool = False
 
     async def send(self, client: Client, session: Session) -> SubmitResult:
-        """Submit it. DocumentRefusal carries the faults."""
+        """Submit the workflow. If the file is invalid, raise `DocumentRefusal` with the validation errors."""
         config = session.config
         is_local = config.address.text.startswith("unix:")
         return await client.submit(
@@ -54,18 +51,28 @@ class Order(NamedTuple):
 
 
 def params_options(command: Any) -> Any:
-    """Options for parameters, project and priority, on `run` and `submit`."""
+    """Add the parameter, priority and cache options that `ffd run` and `ffd submit` share."""
     for option in (
-        click.option("--no-cache", is_flag=True, help="Run all tasks, also those whose result is known."),
-        click.option("--priority", type=PRIORITY, default=None, help="0-1000; higher starts first."),
+        click.option("--no-cache", is_flag=True, help="Run all tasks, even those that have a cached result."),
+        click.option(
+            "--priority",
+            type=PRIORITY,
+            default=None,
+            help="Scheduling priority. Within a project, workflows with a higher priority start first.",
+        ),
         click.option(
             "--params-file",
             metavar="FILE",
             default=None,
-            help="Parameters as a YAML or JSON map; - is stdin. -p overrides them.",
+            help="Read parameters from a YAML or JSON file (- for stdin). Values from -p take precedence.",
         ),
         click.option(
-            "-p", "--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Set a parameter; repeatable."
+            "-p",
+            "--param",
+            "pairs",
+            multiple=True,
+            metavar="NAME=VALUE",
+            help="Set a workflow parameter. Can be repeated.",
         ),
     ):
         command = option(command)
@@ -75,9 +82,14 @@ def params_options(command: Any) -> Any:
 @click.command(cls=Verb)
 @click.argument("files", nargs=-1, required=True, metavar="FILE...")
 @params_options
-@click.option("--dry-run", is_flag=True, help="Check the file with the daemon, and submit nothing.")
-@click.option("--wait", is_flag=True, help="Watch until the end, as run does.")
-@click.option("--idempotency-key", "key", default="", help="Submitting again with the same key has no effect.")
+@click.option("--dry-run", is_flag=True, help="Validate the files on the daemon without submitting them.")
+@click.option("--wait", is_flag=True, help="Follow the workflows until they finish, like `ffd run`.")
+@click.option(
+    "--idempotency-key",
+    "key",
+    default="",
+    help="Unique key for this request. Submitting again with the same key does not create another workflow.",
+)
 @progress_option
 @output.object_option
 @pass_session
@@ -94,47 +106,56 @@ def submit(
     progress: str,
     form: str,
 ) -> int:
-    """Submit workflows to the daemon and print the name of each. FILE - reads it from stdin."""
+    """Submit workflows without waiting for them to finish.
+
+    This prints the handle of each new workflow, such as train.3. It requires a running daemon. Pass - as FILE to read
+    from stdin.
+    """
     if key and len(files) > 1:
-        raise click.UsageError("--idempotency-key works with a single FILE")
+        raise click.UsageError("--idempotency-key can only be used with a single FILE")
     typed, texts = given_params(pairs, params_file)
-    orders = [Order(read_source(path), typed, texts, priority, key, dry_run, no_cache) for path in files]
+    requests = [Order(read_source(path), typed, texts, priority, key, dry_run, no_cache) for path in files]
 
     async def work(client: Client) -> int:
-        results, code = await _send_all(client, session, orders, form)
-        followed = await _follow_all(client, session, results, progress) if wait and not dry_run else exit_codes.OK
-        return code or followed
+        results, code = await _send_all(client, session, requests, form)
+        follow_code = await _follow_all(client, session, results, progress) if wait and not dry_run else exit_codes.OK
+        return code or follow_code
 
     return session.call(work)
 
 
-async def _send_all(client: Client, session: Session, orders: list[Order], form: str) -> tuple[list[SubmitResult], int]:
-    """Submit each; a refused one does not keep the others back. The first refusal's exit code."""
+async def _send_all(
+    client: Client, session: Session, requests: list[Order], form: str
+) -> tuple[list[SubmitResult], int]:
+    """Submit every workflow, even if some are rejected.
+
+    Return the results of the accepted submissions and the exit code of the first error, or 0.
+    """
     results, code = [], exit_codes.OK
-    for order in orders:
+    for request in requests:
         try:
-            result = await order.send(client, session)
+            result = await request.send(client, session)
         except Refusal as refusal:
-            about = order.source.filename if len(orders) > 1 else ""
-            refused = say_refusal(refusal, order.source, about)  # each is told, the first decides
-            code = code or refused
+            filename = request.source.filename if len(requests) > 1 else ""
+            error_code = say_refusal(refusal, request.source, filename)  # print every error, not only the first
+            code = code or error_code
         else:
-            _print(result, order, form)
+            _print_result(result, request, form)
             results.append(result)
     return results, code
 
 
-def _print(result: SubmitResult, order: Order, form: str) -> None:
+def _print_result(result: SubmitResult, request: Order, form: str) -> None:
     for warning in result.warnings:
         terminal.say(f"warning: {warning}")
-    if order.dry_run and form == "text":
-        terminal.say(f"{order.source.filename} is valid; nothing was submitted")
+    if request.dry_run and form == "text":
+        terminal.say(f"{request.source.filename} is valid; nothing was submitted")
         return
     output.emit_object(result, form, lambda: terminal.cell(result.handle) + "\n", result.handle)
 
 
 async def _follow_all(client: Client, session: Session, results: list[SubmitResult], mode: str) -> int:
-    """Follow one after the other; the first result that is not a success is the exit code."""
+    """Follow the workflows in order. Return the exit code of the first unsuccessful workflow, or 0."""
     from ffd.cli import progress
     from ffd.cli.interrupts import Interrupts
 
@@ -144,7 +165,7 @@ async def _follow_all(client: Client, session: Session, results: list[SubmitResu
         interrupts = Interrupts(session.may_ask())
         page = await follower.follow(client, interrupts)
         if page is None:
-            terminal.say(f"{result.handle} continues; ffd wait {result.handle} waits for it")
+            terminal.say(f"{result.handle} continues in the background; to wait for it, run: ffd wait {result.handle}")
             return exit_codes.INTERRUPTED
         code = code or exit_codes.BY_STATE[page.state]
     return code

@@ -1,7 +1,7 @@
-"""The groups `tenant`, `quota` and `share`: the tree of tenants, what each may hold, who comes first. The root is `/`.
+"""The `ffd tenant`, `ffd quota` and `ffd share` commands, which manage the tenant tree, quotas and fair shares.
 
-Reading shows what one's own projects are charged to; setting is for administrators. Never here: what an amount means
-(the daemon reads it as it was written).
+The root tenant is `/`. Users can view the tenants that their projects belong to, but only administrators can make
+changes. Quota amounts are interpreted by the daemon.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ BYTES = ("memory", "storage")
 TENANT = click.argument("name", metavar="TENANT")
 
 
-def _set(session: Session, act: Callable[[Client], Awaitable[TenantSet]], words: str) -> None:
+def _update_tenant(session: Session, act: Callable[[Client], Awaitable[TenantSet]], message: str) -> None:
     done = session.call(act)
-    output.write(terminal.cell(f"{done.tenant} {words}") + "\n")
+    output.write(terminal.cell(f"{done.tenant} {message}") + "\n")
 
 
-def _of(pages: list[Any], name: str) -> list[Any]:
-    """Those of one tenant. Refusal: not_found."""
-    found = [page for page in pages if page.tenant == name]
-    if not found:
-        raise Refusal(f'no tenant "{name}"', code="not_found", hint="`ffd tenant ls` lists them")
-    return found
+def _filter_by_tenant(pages: list[Any], name: str) -> list[Any]:
+    """Return the entries for the tenant `name`. Raise `Refusal` (not_found) if there are none."""
+    matching = [page for page in pages if page.tenant == name]
+    if not matching:
+        raise Refusal(f'tenant "{name}" not found', code="not_found", hint="run `ffd tenant ls` to list tenants")
+    return matching
 
 
 # ----------------------------------------------------------------------------------------------------------- tenant
@@ -46,7 +46,11 @@ def _of(pages: list[Any], name: str) -> list[Any]:
 
 @click.group()
 def tenant() -> None:
-    """List and change tenants."""
+    """Manage tenants.
+
+    Each level of a project path is a tenant with its own weight and quotas. For example, the project research/llm
+    belongs to the tenants research/llm, research and / (the root).
+    """
 
 
 def _tenant_columns() -> list[Column]:
@@ -71,7 +75,7 @@ def _state(page: Any) -> str:
 @output.output_option
 @pass_session
 def tenant_ls(session: Session, form: str) -> None:
-    """List tenants. Each level of a project's path is one."""
+    """List tenants."""
     pages = session.call(lambda client: client.tenants())
     output.emit_list(pages, _tenant_columns(), form, lambda page: str(page.tenant), "no tenants")
 
@@ -82,21 +86,24 @@ def tenant_ls(session: Session, form: str) -> None:
 @pass_session
 def tenant_get(session: Session, name: str, form: str) -> None:
     """Show one tenant."""
-    pages = _of(session.call(lambda client: client.tenants()), name)
+    pages = _filter_by_tenant(session.call(lambda client: client.tenants()), name)
     output.emit_list(pages, _tenant_columns(), form, lambda page: str(page.tenant))
 
 
 @tenant.command("set", cls=Verb)
 @TENANT
-@click.option("--weight", type=float, help="Its share compared with its siblings; 1 by default.")
+@click.option("--weight", type=float, help="Fair-share weight relative to sibling tenants. New tenants have weight 1.")
 @click.option(
-    "--enable/--disable", "enabled", default=None, help="While disabled, nothing new starts; running tasks continue."
+    "--enable/--disable",
+    "enabled",
+    default=None,
+    help="Allow or block new tasks for this tenant. Running tasks are not affected.",
 )
 @KEY
 @pass_session
 def tenant_set(session: Session, name: str, weight: float | None, enabled: bool | None, key: str) -> None:
-    """Add or change a tenant."""
-    _set(session, lambda client: client.set_tenant(name, weight=weight, enabled=enabled, key=key), "set")
+    """Create or update a tenant."""
+    _update_tenant(session, lambda client: client.set_tenant(name, weight=weight, enabled=enabled, key=key), "set")
 
 
 @tenant.command("move", cls=Verb)
@@ -105,8 +112,11 @@ def tenant_set(session: Session, name: str, weight: float | None, enabled: bool 
 @KEY
 @pass_session
 def tenant_move(session: Session, name: str, parent: str, key: str) -> None:
-    """Move a tenant and all below it to another parent. Names stay the same."""
-    _set(session, lambda client: client.set_tenant(name, parent=parent, key=key), f"moved under {parent}")
+    """Move a tenant and its descendants to another parent.
+
+    Tenant names do not change.
+    """
+    _update_tenant(session, lambda client: client.set_tenant(name, parent=parent, key=key), f"moved under {parent}")
 
 
 @tenant.command("rm", cls=Verb)
@@ -114,8 +124,11 @@ def tenant_move(session: Session, name: str, parent: str, key: str) -> None:
 @KEY
 @pass_session
 def tenant_rm(session: Session, name: str, key: str) -> None:
-    """Remove an unused tenant with its weight and quotas. Its ended workflows stay."""
-    _set(session, lambda client: client.remove_tenant(name, key=key), "removed")
+    """Remove an unused tenant, including its weight and quotas.
+
+    The tenant's finished workflows are kept.
+    """
+    _update_tenant(session, lambda client: client.remove_tenant(name, key=key), "removed")
 
 
 # ------------------------------------------------------------------------------------------------------------ quota
@@ -123,7 +136,10 @@ def tenant_rm(session: Session, name: str, key: str) -> None:
 
 @click.group()
 def quota() -> None:
-    """List and change quotas: how much each tenant may use at once."""
+    """Manage resource quotas.
+
+    A quota limits how much of a resource a tenant can use at one time.
+    """
 
 
 def _quota_columns() -> list[Column]:
@@ -150,14 +166,14 @@ def _amount(page: QuotaPage, field: str, unset: str) -> str:
 
 
 @quota.command("ls", cls=Verb)
-@click.option("--all", "everything", is_flag=True, help="Also show usage that no quota limits.")
+@click.option("--all", "everything", is_flag=True, help="Also show the usage of resources that have no quota.")
 @output.output_option
 @pass_session
 def quota_ls(session: Session, everything: bool, form: str) -> None:
-    """List quotas by tenant, with usage and what is borrowed."""
+    """List each tenant's quotas, usage and borrowed resources."""
     pages = session.call(lambda client: client.quotas())
-    kept = [page for page in pages if everything or page.nominal is not None]
-    output.emit_list(kept, _quota_columns(), form, _quota_name, "no quotas")
+    selected = [page for page in pages if everything or page.nominal is not None]
+    output.emit_list(selected, _quota_columns(), form, _quota_name, "no quotas")
 
 
 @quota.command("get", cls=Verb)
@@ -165,9 +181,9 @@ def quota_ls(session: Session, everything: bool, form: str) -> None:
 @output.output_option
 @pass_session
 def quota_get(session: Session, name: str, form: str) -> None:
-    """Show usage and quotas of one tenant."""
+    """Show a tenant's quotas and usage."""
     pages = session.call(lambda client: client.quotas(name))
-    output.emit_list(pages, _quota_columns(), form, _quota_name, f"{name} holds nothing and has no quota")
+    output.emit_list(pages, _quota_columns(), form, _quota_name, f"{name} uses no resources and has no quota")
 
 
 def _quota_name(page: QuotaPage) -> str:
@@ -180,30 +196,41 @@ def _quota_name(page: QuotaPage) -> str:
 @KEY
 @pass_session
 def quota_set(session: Session, name: str, changes: tuple[str, ...], key: str) -> None:
-    """Change quotas. They apply to what starts next; running tasks continue.
+    """Set or remove a tenant's quotas.
 
-    RESOURCE is gpus, gpus/MODEL, cpus, memory, storage, pods (replicas) or workflows. RESOURCE=64 is a plain bound:
-    nominal 64, nothing borrowed. FIELD is nominal, borrow (at most so much above it; any = no bound of its own) or lend
-    (at most so much of it while it lies idle; all). RESOURCE=none removes the quota.
+    Changes apply immediately to tasks that have not started. Running tasks continue.
+
+    RESOURCE is gpus, gpus/MODEL, cpus, memory, storage, pods (replicas) or workflows. FIELD is nominal, borrow or lend.
+
+    \b
+    Examples:
+      gpus=64          set a hard limit: nominal quota 64 and no borrowing
+      gpus.nominal=64  allow 64 GPUs before the tenant has to borrow
+      gpus.borrow=16   borrow at most 16 more GPUs (`any` for no limit)
+      gpus.lend=8      lend at most 8 idle GPUs (`all` for no limit)
+      gpus=none        remove the quota
     """
-    asked = read_changes(changes)
-    _set(session, lambda client: client.set_quota(name, asked, key=key), "set")
+    parsed = read_changes(changes)
+    _update_tenant(session, lambda client: client.set_quota(name, parsed, key=key), "set")
 
 
 def read_changes(changes: tuple[str, ...]) -> dict[str, Any]:
-    """`gpus=64 gpus.borrow=16 pods=none` as the API takes it; later words win. BadParameter: not of that form."""
+    """Convert arguments such as `gpus=64 gpus.borrow=16 pods=none` to quota changes for the API.
+
+    Later arguments override earlier ones. Raise `click.BadParameter` if an argument is malformed.
+    """
     pairs = []
     for change in changes:
-        word, _, value = change.partition("=")
-        if word.startswith(".") or not word or not value:
+        name, _, value = change.partition("=")
+        if name.startswith(".") or not name or not value:
             raise click.BadParameter(
-                f'"{change}": expected RESOURCE=AMOUNT or RESOURCE.FIELD=AMOUNT, as gpus.borrow=16'
+                f'"{change}": expected RESOURCE=AMOUNT or RESOURCE.FIELD=AMOUNT, e.g. gpus.borrow=16'
             )
-        pairs.append((word, value))
-    return quota_changes(pairs, lambda resource, field, value: _typed(value))
+        pairs.append((name, value))
+    return quota_changes(pairs, lambda resource, field, value: _parse_amount(value))
 
 
-def _typed(value: str) -> int | str:
+def _parse_amount(value: str) -> int | str:
     return int(value) if value.isascii() and value.isdecimal() and len(value) < 16 else value
 
 
@@ -212,17 +239,17 @@ def _typed(value: str) -> int | str:
 
 @click.group()
 def share() -> None:
-    """List fair shares of the cluster and change their weights."""
+    """Show fair shares and set tenant weights."""
 
 
 def _share_columns() -> list[Column]:
-    def part(page: SharePage) -> str:
+    def percentage(page: SharePage) -> str:
         return f"{page.share * 100:.2f}%"
 
     return [
         Column("TENANT", lambda page: page.tenant),
         Column("WEIGHT", lambda page: f"{page.weight:g}", right=True),
-        Column("SHARE", part, right=True),
+        Column("SHARE", percentage, right=True),
         Column("DOMINANT", lambda page: page.dominant),
         Column("PARENT", lambda page: page.parent, wide=True),
     ]
@@ -232,8 +259,11 @@ def _share_columns() -> list[Column]:
 @output.output_option
 @pass_session
 def share_ls(session: Session, form: str) -> None:
-    """List fair shares. A share is the part of its dominant resource that a tenant uses, divided by its
-    weight. The lowest goes first."""
+    """List the fair share of each tenant.
+
+    A tenant's share is the largest fraction of any one resource that it uses (its dominant resource), divided by its
+    weight. The tenant with the lowest share is scheduled first.
+    """
     pages = session.call(lambda client: client.shares())
     output.emit_list(pages, _share_columns(), form, lambda page: str(page.tenant), "no tenants")
 
@@ -243,8 +273,8 @@ def share_ls(session: Session, form: str) -> None:
 @output.output_option
 @pass_session
 def share_get(session: Session, name: str, form: str) -> None:
-    """Show the share of one tenant."""
-    pages = _of(session.call(lambda client: client.shares()), name)
+    """Show a tenant's fair share."""
+    pages = _filter_by_tenant(session.call(lambda client: client.shares()), name)
     output.emit_list(pages, _share_columns(), form, lambda page: str(page.tenant))
 
 
@@ -254,5 +284,8 @@ def share_get(session: Session, name: str, form: str) -> None:
 @KEY
 @pass_session
 def share_set(session: Session, name: str, weight: float, key: str) -> None:
-    """Set a tenant's weight. Twice the weight is twice the share, compared with its siblings."""
-    _set(session, lambda client: client.set_tenant(name, weight=weight, key=key), f"weight {weight:g}")
+    """Set a tenant's fair-share weight.
+
+    On a busy cluster, a tenant with twice the weight of a sibling gets twice the resources.
+    """
+    _update_tenant(session, lambda client: client.set_tenant(name, weight=weight, key=key), f"weight {weight:g}")

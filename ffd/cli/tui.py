@@ -1,4 +1,4 @@
-"""The verb `tui`: the dashboard. Everything else about it is in `ffd.tui`."""
+"""The `ffd tui` command, which opens the dashboard implemented in `ffd.tui`."""
 
 from __future__ import annotations
 
@@ -17,32 +17,41 @@ if TYPE_CHECKING:
 
 @click.command(cls=Verb)
 @click.argument("start", nargs=-1, metavar="[SCREEN [REF]]")
-@click.option("--readonly", is_flag=True, help="Offer no key that changes anything.")
-@click.option("--ascii", "is_ascii", is_flag=True, help="Draw with ASCII only. Default without a UTF-8 locale.")
-@click.option("--no-mouse", is_flag=True, help="Leave the mouse to the terminal, for selecting text.")
+@click.option("--readonly", is_flag=True, help="Disable all actions that make changes.")
+@click.option(
+    "--ascii",
+    "is_ascii",
+    is_flag=True,
+    help="Use only ASCII characters. This is the default if the locale is not UTF-8.",
+)
+@click.option("--no-mouse", is_flag=True, help="Disable mouse support so that you can select text in the terminal.")
 @pass_session
 def tui(
     session: Session, start: tuple[str, ...], readonly: bool, is_ascii: bool, no_mouse: bool, is_demo: bool = False
 ) -> None:
-    """Watch workflows, nodes and the queue live, see why something waits, and act on it. Press ? for the keys.
+    """Open the interactive dashboard.
 
-    SCREEN opens another screen first: workflows, queue, nodes, gpus, shares, quotas, daemon, or why, logs or describe
-    with a REF."""
-    if not (sys.stdin.isatty() and sys.stdout.isatty() and sys.stderr.isatty()):  # it draws on stderr
+    Use the dashboard to monitor and manage workflows, nodes and the queue, and to see why tasks are waiting. Press ? to
+    list the keyboard shortcuts.
+
+    SCREEN selects the initial screen: workflows, queue, nodes, gpus, shares, quotas or daemon. You can also open the
+    why, logs or describe screen for a REF, e.g. `ffd tui logs train`.
+    """
+    if not (sys.stdin.isatty() and sys.stdout.isatty() and sys.stderr.isatty()):  # the dashboard draws on stderr
         raise Refusal(
-            "the dashboard requires a terminal", hint="ffd ls, ffd queue and ffd nodes print the same as text"
+            "the dashboard requires a terminal", hint="use `ffd ls`, `ffd queue` or `ffd nodes` for text output"
         )
-    from ffd.tui.app import Dashboard  # takes longer than most verbs as a whole
+    from ffd.tui.app import Dashboard  # this import takes longer than most commands take to run
 
-    is_plain = is_ascii or locale.getencoding().lower() not in ("utf-8", "utf8")
+    use_ascii = is_ascii or locale.getencoding().lower() not in ("utf-8", "utf8")
 
     async def work(client: Client) -> None:
-        client.tell_waits(None)  # the screen is the dashboard's
+        client.tell_waits(None)  # status messages on stderr would corrupt the display
         config = session.config
-        is_named = config.address.origin == f"context {config.context.text}"
-        name = config.context.text if is_named else config.address.text if config.chosen else ""
+        uses_context = config.address.origin == f"context {config.context.text}"
+        name = config.context.text if uses_context else config.address.text if config.chosen else ""
         dashboard = Dashboard(
-            client, name=name, start=" ".join(start), is_readonly=readonly, is_ascii=is_plain, is_demo=is_demo
+            client, name=name, start=" ".join(start), is_readonly=readonly, is_ascii=use_ascii, is_demo=is_demo
         )
         await dashboard.run_async(mouse=not no_mouse)
 
