@@ -1,13 +1,22 @@
-"""The shell: everything that happens. It feeds the pure core, makes its decisions durable, and acts on them.
+"""The daemon, which feeds inputs to the pure core, stores the core's decisions and executes them.
 
     inbox -> controller -> launcher -> (runtime) -> watcher -> inbox
 
-Read: wire (what is put together) -> tree (the tasks) -> leader, tenure -> reign -> recovery -> inbox -> controller
--> launcher, timers -> watcher, poison; then engine, commits, reads, names, publisher, ephemeral for what clients see.
-Beside them retention and telemetry, and what has a store to itself (alone): fsck and copying; all of them get their
-parts, clock and failpoints from above.
-Laws of this room: persist, then act; nothing is shown before it is durable; time and chance come from `clock` only;
-`except Exception` stands in `roots` only; whatever grows has a limit with a name.
+Suggested reading order:
+
+1. Startup: `bootstrap`, `dependencies`, `app`.
+2. Leadership: `leader_election`, `lease_guard`, `leader_term`, `recovery`.
+3. The write path: `inbox`, `controller`, `launcher`, `timers`, `watcher`, `poison`.
+4. Serving clients: `engine`, `commits`, `reads`, `ref_resolver`, `publisher`, `ephemeral`.
+5. Background work: `retention`, `telemetry`.
+6. Offline tools that need exclusive access to the store: `offline_lease`, `fsck`, `store_copy`.
+
+Rules for this package:
+
+* A decision must be durable before it is executed or shown to clients (design rule 7).
+* Plugins, the clock and failpoints are injected. Only `clock` reads the system time or generates random numbers.
+* Only `error_boundary` may use `except Exception`.
+* Every collection that can grow has a named limit (design rule 12).
 """
 
 from ffd import moved

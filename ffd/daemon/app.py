@@ -1,14 +1,13 @@
-"""The daemon: its task tree, from start to clean stop.
+"""The daemon's tree of asyncio tasks, from startup to graceful shutdown.
 
     daemon
-    ├─ api         serves the engine; on a standby it refuses with the leader's address
-    ├─ leader      the lease; below it one reign after the other
-    │  └─ reign    recovery, then controller, launcher, watcher, timers
-    ├─ retention   removes what is old
-    └─ lag         samples how late the event loop is
+    ├─ api             serves requests; a standby rejects them with the leader's address
+    ├─ leader          acquires and renews the lease, and runs one leader term at a time
+    │  └─ leader term  runs recovery, then the controller, launcher, watcher and timers
+    ├─ retention       deletes expired workflows and logs
+    └─ lag             samples event loop lag
 
-Watchers of the event stream run in the tasks of their API calls. Put together by `wire`, by tests and by the
-simulation. Never here: what any of the parts does, reading settings, signals.
+Event subscriptions run in the tasks of their API calls. `bootstrap` creates the plugins and handles signals.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ from ffd.protocol.address import parse_address
 
 
 class Api(Protocol):
-    """What serves the engine: `ffd.api.server.ApiServer`."""
+    """The API server interface that the daemon needs, implemented by `ffd.api.server.ApiServer`."""
 
     @property
     def addresses(self) -> list[str]: ...
@@ -50,9 +49,16 @@ MakeApi = Callable[[Engine, Callable[[], None]], Api]
 
 
 class Daemon:
-    """One daemon, run once. `make_api(engine, stop)`; None = it serves nobody but this process (`engine`).
-    Events: `settled` when it leads or stands by for the first time, or will do neither; `entered` when it leads for
-    the first time; `stopping` when it is to end."""
+    """A daemon instance, which can be run only once.
+
+    `make_api(engine, stop)` creates the API server. If it is None, the daemon is reachable only in-process, through
+    `engine`.
+
+    Attributes:
+        settled: Set when the daemon first becomes the leader or a standby, or exits without becoming either.
+        entered: Set when the daemon first becomes the leader.
+        stopping: Set when shutdown is requested.
+    """
 
     def __init__(self, parts: Dependencies, make_api: MakeApi | None = None) -> None:
         self.metrics = Metrics()
@@ -62,33 +68,37 @@ class Daemon:
         self.failure: Exception | None = None
         self.addresses: list[str] = []
         self._task_address = ""
-        self._parts = parts
+        self._deps = parts
         self._make_api = make_api
         self.stopping = asyncio.Event()
 
     def stop(self) -> None:
-        """Ask for a clean stop; `run` returns soon. Running tasks go on. Idempotent."""
+        """Request a graceful shutdown, leaving running tasks untouched. Safe to call more than once."""
         self.engine.hang_up()
         self.stopping.set()
 
     async def run(self) -> None:
-        """Until stopped. Raises what ended it: PluginError, or a bug. Closes neither store nor logs."""
+        """Run the daemon until it is stopped or fails.
+
+        A fatal error, either a PluginError or an unexpected exception, is re-raised. The caller must close the store
+        and the log store.
+        """
         api = self._make_api(self.engine, self.stop) if self._make_api else None
         try:
             if api is not None:
                 await api.start()
                 self.addresses = list(api.addresses)
-            daemon = self._parts.settings.daemon
-            self.engine.address = self._advertised("advertise_to_clients", daemon.advertise_to_clients)
-            self._task_address = self._advertised("advertise_to_tasks", daemon.advertise_to_tasks)
-            self._say_who()
+            daemon = self._deps.settings.daemon
+            self.engine.address = self._advertised_address("advertise_to_clients", daemon.advertise_to_clients)
+            self._task_address = self._advertised_address("advertise_to_tasks", daemon.advertise_to_tasks)
+            self._log_startup()
             async with anyio.create_task_group() as group:
                 for name, work in self._tasks():
-                    group.start_soon(root, name, work, self._failed)
+                    group.start_soon(root, name, work, self._on_failure)
                 await self.stopping.wait()
-                self._parts.log.info("stopping", **self._left_running())
+                self._deps.log.info("stopping", **self._running_tasks_notice())
                 if api is not None:
-                    await api.aclose()  # calls under way are answered first: the leader still works
+                    await api.aclose()  # finish in-flight calls while the leader term is still running
                 group.cancel_scope.cancel()
         finally:
             if api is not None:
@@ -98,39 +108,42 @@ class Daemon:
         if self.failure is not None:
             raise self.failure
 
-    def _left_running(self) -> dict[str, Any]:
-        """What a person who presses ctrl+c must know: tasks keep their GPUs."""
-        reign = self.engine.reign
-        count = reign.state.reserved_count if reign is not None else 0
-        note = "running tasks continue; `ffd daemon run` takes them over again, `ffd cancel` then stops them"
+    def _running_tasks_notice(self) -> dict[str, Any]:
+        """Return log fields that warn the user if tasks will keep running, and holding GPUs, after shutdown."""
+        term = self.engine.reign
+        count = term.state.reserved_count if term is not None else 0
+        note = "running tasks continue; to stop them, restart the daemon with `ffd daemon run` and use `ffd cancel`"
         return {"running_count": count, "note": note} if count else {}
 
-    def _advertised(self, name: str, own: str) -> str:
-        """What tasks, or clients, are told to call: `own`, else what both are. A unix socket needs neither a name nor a
-        certificate."""
-        settings = self._parts.settings.daemon
-        listen = self.addresses[: max(len(settings.listen), 1)]  # the others speak HTTP
-        usual = next((one for one in listen if one.startswith("unix:")), next(iter(listen), ""))
-        told, field = own or settings.advertise or usual, f"daemon.{name if own else 'advertise'}"
+    def _advertised_address(self, name: str, configured: str) -> str:
+        """Return the address to advertise to tasks or clients.
+
+        `configured` is the value of the setting `daemon.<name>`. If it is empty, fall back to `daemon.advertise` and
+        then to a gRPC listener. A Unix socket is preferred because it needs no host name or certificate.
+        """
+        settings = self._deps.settings.daemon
+        listen = self.addresses[: max(len(settings.listen), 1)]  # the remaining addresses are HTTP listeners
+        default = next((listener for listener in listen if listener.startswith("unix:")), next(iter(listen), ""))
+        address, field = configured or settings.advertise or default, f"daemon.{name if configured else 'advertise'}"
         try:
-            if told:  # a daemon without a listener has none to tell
-                parse_address(told)
+            if address:  # empty if the daemon has no listener
+                parse_address(address)
         except Refusal as error:
             raise WrongSettings(error.message, hint=error.hint, field=field) from None
-        if "://0.0.0.0:" in told or "://[::]:" in told:
+        if "://0.0.0.0:" in address or "://[::]:" in address:
             raise WrongSettings(
-                f"tasks and clients cannot call {told}",
+                f"tasks and clients cannot connect to the wildcard address {address}",
                 field=field,
-                hint="listen on a unix socket too (unix:PATH), or name an address in daemon.advertise",
+                hint="also listen on a Unix socket (unix:PATH), or set daemon.advertise to a reachable address",
             )
-        return told
+        return address
 
-    def _say_who(self) -> None:
-        settings = self._parts.settings.daemon
-        self._parts.log.info(
+    def _log_startup(self) -> None:
+        settings = self._deps.settings.daemon
+        self._deps.log.info(
             "started",
             version=ffd.__version__,
-            process=self._parts.owner,
+            process=self._deps.owner,
             addresses=self.addresses,
             state_dir=settings.state_dir,
             store=settings.store,
@@ -138,33 +151,35 @@ class Daemon:
         )
 
     def _tasks(self) -> list[tuple[str, Callable[[], Awaitable[None]]]]:
-        parts = self._parts
+        parts = self._deps
         lag = LagSampler(parts.clock, parts.settings.telemetry.loop_lag_ms, parts.log)
         self.metrics.show_lag(lag)
-        serves = "\n".join(dict.fromkeys((self.engine.address, *self.addresses)))
-        leader = Leader(parts, serves, self._new_reign, self._stands_by)
+        addresses = "\n".join(dict.fromkeys((self.engine.address, *self.addresses)))
+        leader = Leader(parts, addresses, self._new_term, self._on_standby)
         return [("leader", leader.run), ("retention", Retention(parts, self.engine).run), ("lag", lag.run)]
 
-    def _new_reign(self, tenure: LeaseGuard, poison: Poison) -> LeaderTerm:
-        return LeaderTerm(self._parts, tenure, poison, self.metrics, self._task_address, self._enters, self._leaves)
+    def _new_term(self, lease_guard: LeaseGuard, poison: Poison) -> LeaderTerm:
+        return LeaderTerm(
+            self._deps, lease_guard, poison, self.metrics, self._task_address, self._on_term_start, self._on_term_end
+        )
 
-    def _enters(self, reign: LeaderTerm) -> None:
-        self.engine.reign, self.engine.leader, self.engine.obstacle = reign, None, ""
+    def _on_term_start(self, term: LeaderTerm) -> None:
+        self.engine.reign, self.engine.leader, self.engine.obstacle = term, None, ""
         self.entered.set()
         self.settled.set()
 
-    def _leaves(self) -> None:
+    def _on_term_end(self) -> None:
         self.engine.reign = None
 
-    def _stands_by(self, who: LeaseInfo | str) -> None:
-        if isinstance(who, str):
-            self.engine.obstacle = who
+    def _on_standby(self, leader_or_reason: LeaseInfo | str) -> None:
+        if isinstance(leader_or_reason, str):
+            self.engine.obstacle = leader_or_reason
         else:
-            self.engine.leader, self.engine.obstacle = who, ""
+            self.engine.leader, self.engine.obstacle = leader_or_reason, ""
             self.settled.set()
 
-    def _failed(self, name: str, error: Exception) -> None:
+    def _on_failure(self, name: str, error: Exception) -> None:
         self.failure = self.failure or error
         bug = None if isinstance(error, FfdError) else error
-        self._parts.log.error("the daemon stops", part=name, reason=str(error), exc_info=bug)
+        self._deps.log.error("the daemon stops", part=name, reason=str(error), exc_info=bug)
         self.stop()

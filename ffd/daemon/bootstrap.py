@@ -1,8 +1,8 @@
-"""The composition root: settings -> plugins -> one daemon. Nobody else chooses what a daemon is made of.
+"""The composition root, which creates plugins from the settings and assembles a daemon from them.
 
-`run` is the process `ffd daemon run`; `running` is a daemon inside another program (`ffd run` without one, tests);
-`reading` shows what is stored, without a daemon (`ffd ls` after that).
-Never here: what the parts do.
+* `run` implements `ffd daemon run`.
+* `running` embeds a daemon in another program, such as a test or `ffd run` when no daemon is running.
+* `reading` serves the stored state without a daemon, for commands such as `ffd ls`.
 """
 
 from __future__ import annotations
@@ -46,19 +46,27 @@ from ffd.plugins.ports import Auth, Capabilities, Head, Store
 from ffd.protocol.address import default_address, default_state_dir, state_address
 from ffd.settings import Settings
 
-TOKEN_LIFE_S = 400 * 86_400.0  # of a task's token: it is a name, not a lease; superseded attempts are refused anyway
-PASSWORD_MS, PASSWORD_PAUSE_MS = 300_000.0, 2_000.0  # a store may refuse the password for so long; between two tries
-SWITCH_S = 0.0005  # the writer thread gives the interpreter lock up often; 5 ms to get it back is too long
-# Rows and messages hold no cycles: look for some seldom, and at few objects at a time. Running 100,000 tasks, Python's
-# own policy (700, 10, 10) made 2,400 collections that took 1 s together and up to 96 ms each.
+# Task tokens can be long-lived because they only identify an attempt, and calls from superseded attempts are rejected.
+TOKEN_LIFE_S = 400 * 86_400.0
+PASSWORD_MS = 300_000.0  # how long to keep retrying when the store rejects the password
+PASSWORD_PAUSE_MS = 2_000.0  # delay between those retries
+# GIL switch interval. The store's writer thread releases the GIL often and cannot afford the default 5 ms to regain it.
+SWITCH_S = 0.0005
+# Rows and messages have no reference cycles, so collect garbage rarely and scan few objects at a time. With Python's
+# default thresholds (700, 10, 10), a run of 100,000 tasks caused 2,400 collections, which took 1 s in total and up to
+# 96 ms each.
 GC_THRESHOLD = (10_000, 5, 1_000)
 SHUTDOWN = (signal.SIGTERM, signal.SIGINT)
 Change = Callable[[Dependencies], Awaitable[Dependencies]]
 
 
 class Running(msgspec.Struct, frozen=True):
-    """A daemon that leads, or stands by. `address` is where its first gRPC listener is, with the real port;
-    `http_address` likewise, "" = none."""
+    """A handle to a started daemon, which is either the leader or a standby.
+
+    Attributes:
+        address: The address of the first gRPC listener, with the port that was actually bound.
+        http_address: The address of the first HTTP listener, or "" if HTTP is disabled.
+    """
 
     daemon: Daemon
     engine: Engine
@@ -66,13 +74,16 @@ class Running(msgspec.Struct, frozen=True):
     http_address: str
 
     def stop(self) -> None:
-        """Ask for a clean stop; leaving the `running` block does so too."""
+        """Request a graceful shutdown. Leaving the `running` block has the same effect."""
         self.daemon.stop()
 
 
 async def run(settings: Settings) -> int:
-    """A daemon until TERM, INT or `ffd daemon stop`; tasks go on. Returns 0. PluginError: the operator must act.
-    A second signal ends the process at once."""
+    """Run a daemon until SIGTERM, SIGINT or `ffd daemon stop`, then return exit code 0.
+
+    Running tasks continue after shutdown. A second signal exits the process immediately. Raises PluginError for a
+    problem that the operator must fix.
+    """
     faulthandler.enable()
     tune()
     clock, log = SystemClock(), make_log(settings.telemetry.log_level)
@@ -86,15 +97,19 @@ async def run(settings: Settings) -> int:
 
 
 def tune() -> None:
-    """Python as a process wants it that does little else than run a daemon."""
+    """Tune garbage collection and thread switching for a process that mainly runs a daemon."""
     gc.set_threshold(*GC_THRESHOLD)
     sys.setswitchinterval(SWITCH_S)
 
 
 @contextmanager
 def ended_by_signals() -> Iterator[None]:
-    """What runs in this block is cancelled by TERM and INT, also while it starts; the second signal ends the process.
-    HUP is a closed terminal, or asks a service to read its files again, which we do without being asked."""
+    """Cancel the enclosed block on SIGTERM or SIGINT, and exit the process immediately on a second signal.
+
+    SIGHUP is handled the same way if stderr is a terminal, because it then means that the terminal was closed.
+    Otherwise SIGHUP is a request to reload files. It is ignored, because the daemon reloads changed files
+    automatically.
+    """
     loop, scope = asyncio.get_running_loop(), anyio.CancelScope()
 
     def end(number: int) -> None:
@@ -119,38 +134,41 @@ def ended_by_signals() -> Iterator[None]:
 
 @asynccontextmanager
 async def running(settings: Settings, change: Change | None = None) -> AsyncIterator[Running]:
-    """A daemon for as long as the block; it leads or stands by when the block begins. `change` may put other parts in,
-    before it starts. PluginError: it cannot start, or could not go on."""
-    async with _closing() as stack:
-        parts, tokens = await _open(settings, stack)
+    """Run a daemon for the duration of the `async with` block.
+
+    The daemon is the leader or a standby by the time the block is entered. `change` can replace dependencies before
+    startup. Raises PluginError if the daemon cannot start or continue.
+    """
+    async with _shielded_exit_stack() as stack:
+        deps, tokens = await _open(settings, stack)
         if change is not None:
-            parts = await change(parts)
-        daemon = Daemon(parts, lambda engine, stop: _api(settings, engine, tokens, stop))
+            deps = await change(deps)
+        daemon = Daemon(deps, lambda engine, stop: _api(settings, engine, tokens, stop))
         failure: list[Exception] = []
         scope = anyio.CancelScope()
 
         def failed(name: str, error: Exception) -> None:
             failure.append(error)
             daemon.settled.set()
-            scope.cancel()  # who runs in the block cannot go on either
+            scope.cancel()  # the caller's block cannot continue without the daemon
 
-        life = asyncio.create_task(root("daemon", daemon.run, failed), name="ffd daemon")
+        daemon_task = asyncio.create_task(root("daemon", daemon.run, failed), name="ffd daemon")
         try:
             with scope:
                 await daemon.settled.wait()
-                await anyio.lowlevel.checkpoint()  # a start that failed ends here
+                await anyio.lowlevel.checkpoint()  # if startup failed, the cancellation is delivered here
                 yield Running(daemon, daemon.engine, *_addresses(settings, daemon))
         finally:
             daemon.stop()
             with anyio.CancelScope(shield=True):
-                await life
+                await daemon_task
         if failure:
             raise failure[0]
 
 
 @asynccontextmanager
-async def _closing() -> AsyncIterator[AsyncExitStack]:
-    """What is put on the stack is closed to the end, also when who waits for that is cancelled."""
+async def _shielded_exit_stack() -> AsyncIterator[AsyncExitStack]:
+    """Yield an exit stack whose cleanup is shielded from cancellation."""
     stack = AsyncExitStack()
     try:
         yield stack
@@ -161,10 +179,10 @@ async def _closing() -> AsyncIterator[AsyncExitStack]:
 
 @asynccontextmanager
 async def reading(settings: Settings) -> AsyncIterator[DaemonEngine]:
-    """The stored state, served read-only where `settings` say, for as long as the block: no daemon, no lease."""
-    async with _closing() as stack:
-        parts, tokens = await _open(settings, stack)
-        engine = await offline_reader.engine(parts)
+    """Serve the stored state read-only at the configured addresses, without starting a daemon or taking the lease."""
+    async with _shielded_exit_stack() as stack:
+        deps, tokens = await _open(settings, stack)
+        engine = await offline_reader.engine(deps)
         api = _api(settings, engine, tokens, lambda: None)
         stack.push_async_callback(api.aclose)
         await api.start()
@@ -177,57 +195,65 @@ def _addresses(settings: Settings, daemon: Daemon) -> tuple[str, str]:
 
 
 async def check(settings: Settings) -> list[str]:
-    """`ffd fsck`: faults of the stored state, in words; empty = sound. Refusal (conflict) while a daemon leads on it:
-    rows and story must not move meanwhile, so this holds the lease itself."""
+    """Check the store's integrity for `ffd fsck` and return a description of each problem found.
+
+    The check holds the lease so that the rows and the event log cannot change. Raises Refusal (conflict) if a daemon
+    holds the lease.
+    """
     async with AsyncExitStack() as stack:
-        store, held = await _alone(stack, settings, settings.daemon.store, "fsck")
-        faults = await fsck.check(store, settings.limits)
-        await held.renew()
-        return faults
+        store, lease = await _open_exclusively(stack, settings, settings.daemon.store, "fsck")
+        problems = await fsck.check(store, settings.limits)
+        await lease.renew()
+        return problems
 
 
 async def copy(settings: Settings, source: str, target: str, replace: bool) -> Head:
-    """`ffd store copy`, between stores that the settings describe. Refusal (conflict) while a daemon leads on one."""
+    """Copy one configured store to another for `ffd store copy`.
+
+    Raises Refusal (conflict) if a daemon holds the lease of either store.
+    """
     async with AsyncExitStack() as stack:
-        stores = [await _alone(stack, settings, name, "copy") for name in (source, target)]
-        (source_store, held), (target_store, held_target) = stores
+        stores = [await _open_exclusively(stack, settings, name, "copy") for name in (source, target)]
+        (source_store, lease), (target_store, target_lease) = stores
         return await store_copy.copy(
-            optional.copied(source_store, source), held, optional.copied(target_store, target), held_target, replace
+            optional.copied(source_store, source), lease, optional.copied(target_store, target), target_lease, replace
         )
 
 
-async def _alone(stack: AsyncExitStack, settings: Settings, name: str, purpose: str) -> tuple[Store, OfflineLease]:
-    """A store of that name, with its lease."""
-    store: Store = await _entered(stack, registry.make("store", name, _offered_to(settings, name)))
+async def _open_exclusively(
+    stack: AsyncExitStack, settings: Settings, name: str, purpose: str
+) -> tuple[Store, OfflineLease]:
+    """Open the named store and hold its lease until `stack` is closed."""
+    store: Store = await _enter_plugin(stack, registry.make("store", name, _plugin_args(settings, name)))
     owner, ttl_ms = f"{purpose} {_owner(SystemEntropy())}", settings.daemon.lease_ttl_ms
     return store, await stack.enter_async_context(alone(store, owner, ttl_ms, SystemClock()))
 
 
-# ------------------------------------------------------------------------------------------------------------ parts
+# ----------------------------------------------------------------------------------------------------- dependencies
 
 
 async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies, TokenMinter]:
-    """Everything that is injected, opened; closed with the stack."""
+    """Open the daemon's dependencies and register them with `stack` for cleanup."""
     clock, entropy, log = SystemClock(), SystemEntropy(), make_log(settings.telemetry.log_level)
-    offered = _offered(settings)
-    _make_state_dir(offered["state_dir"])
+    plugin_args = _common_plugin_args(settings)
+    _make_state_dir(plugin_args["state_dir"])
     runtime_name = settings.daemon.runtime
-    store = await _store(settings, stack, clock, log)
-    capabilities = _capabilities(settings)  # a wrong name is refused now, not when it first leads
+    store = await _open_store(settings, stack, clock, log)
+    capabilities = _capabilities(settings)  # reject an unknown runtime at startup instead of at the first election
     refuse_shared(settings, store, capabilities)
-    for_logs = {
-        **_offered_to(settings, capabilities.logs),
-        "is_apart": _keeps_logs_apart(settings, store, capabilities),
+    logs_args = {
+        **_plugin_args(settings, capabilities.logs),
+        "is_apart": _has_unshared_logs(settings, store, capabilities),
     }
-    logs = await _entered(stack, registry.make("logs", capabilities.logs, for_logs))
-    for_runtime = {**_offered_to(settings, runtime_name), "logs": logs}
-    key, *older = token_keys(offered["state_dir"], settings.daemon.token_keys_file, entropy)
-    tokens = TokenMinter(key, lambda: clock.wall_ms() / 1000, older)
+    logs = await _enter_plugin(stack, registry.make("logs", capabilities.logs, logs_args))
+    runtime_args = {**_plugin_args(settings, runtime_name), "logs": logs}
+    key, *older_keys = token_keys(plugin_args["state_dir"], settings.daemon.token_keys_file, entropy)
+    tokens = TokenMinter(key, lambda: clock.wall_ms() / 1000, older_keys)
 
     def mint(attempt: AttemptId) -> str:
         return tokens.mint(attempt, clock.wall_ms() / 1000 + TOKEN_LIFE_S)
 
-    parts = Dependencies(
+    deps = Dependencies(
         settings=settings,
         store=store,
         logs=logs,
@@ -235,36 +261,38 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies
         entropy=entropy,
         failpoints=Failpoints(),
         mint=mint,
-        make_runtime=lambda: registry.make("runtime", runtime_name, for_runtime),
+        make_runtime=lambda: registry.make("runtime", runtime_name, runtime_args),
         owner=_owner(entropy),
         log=log,
         authority=Authority(settings.daemon.tls_ca, log) if settings.daemon.tls_ca else None,
-        accepted_loss=_accepted_loss(offered["state_dir"], settings.daemon.accept_loss),
+        accepted_loss=_loss_marker(plugin_args["state_dir"], settings.daemon.accept_loss),
     )
-    return parts, tokens
+    return deps, tokens
 
 
-async def _store(settings: Settings, stack: AsyncExitStack, clock: Clock, log: Any) -> Store:
-    """The store, opened. One that refuses our password is asked again for a while: somebody may be changing it, in the
-    database first and then in the file that has it."""
+async def _open_store(settings: Settings, stack: AsyncExitStack, clock: Clock, log: Any) -> Store:
+    """Open the store, retrying for a few minutes if it rejects the password.
+
+    During a password rotation, the database may be updated before the password file.
+    """
     name, until_ms = settings.daemon.store, clock.monotonic_ms() + PASSWORD_MS
-    is_said = False
+    has_warned = False
     while True:
         try:
-            store: Store = await _entered(stack, registry.make("store", name, _offered_to(settings, name)))
+            store: Store = await _enter_plugin(stack, registry.make("store", name, _plugin_args(settings, name)))
             return store
         except WrongSettings as error:
             if error.code != "wrong_password" or clock.monotonic_ms() >= until_ms:
                 raise
-            if not is_said:
-                told = {"reason": error.message, "hint": error.hint, "most_s": PASSWORD_MS / 1000}
-                log.warning("waiting for the right password", **told)
-                is_said = True
+            if not has_warned:
+                fields = {"reason": error.message, "hint": error.hint, "most_s": PASSWORD_MS / 1000}
+                log.warning("waiting for the right password", **fields)
+                has_warned = True
         await clock.sleep_ms(PASSWORD_PAUSE_MS)
 
 
-async def _entered(stack: AsyncExitStack, plugin: Any) -> Any:
-    """Plugins that are context managers are opened; all are closed at the end."""
+async def _enter_plugin(stack: AsyncExitStack, plugin: Any) -> Any:
+    """Enter the plugin if it is an async context manager, and register its cleanup with `stack`."""
     if hasattr(plugin, "__aenter__"):
         return await stack.enter_async_context(plugin)
     if hasattr(plugin, "close"):
@@ -272,8 +300,8 @@ async def _entered(stack: AsyncExitStack, plugin: Any) -> Any:
     return plugin
 
 
-def _offered(settings: Settings) -> dict[str, Any]:
-    """What a plugin's constructor may ask for, by name: these, and every setting of [local] and [limits]."""
+def _common_plugin_args(settings: Settings) -> dict[str, Any]:
+    """Return the keyword arguments available to plugin constructors, including all [local] and [limits] settings."""
     daemon = settings.daemon
     return {
         **msgspec.structs.asdict(settings.limits),
@@ -287,9 +315,9 @@ def _offered(settings: Settings) -> dict[str, Any]:
     }
 
 
-def _offered_to(settings: Settings, plugin: str) -> dict[str, Any]:
-    """The same for one plugin: with `settings`, those of its own table (None when it declares none)."""
-    return {**_offered(settings), "settings": settings.of_plugin(plugin)}
+def _plugin_args(settings: Settings, plugin: str) -> dict[str, Any]:
+    """Return the common constructor arguments plus `settings`, the plugin's own table (None if it declares none)."""
+    return {**_common_plugin_args(settings), "settings": settings.of_plugin(plugin)}
 
 
 def _capabilities(settings: Settings) -> Capabilities:
@@ -298,34 +326,37 @@ def _capabilities(settings: Settings) -> Capabilities:
 
 
 def refuse_shared(settings: Settings, store: Store, capabilities: Capabilities) -> None:
-    """What runs on one machine cannot be taken over by a daemon on another."""
+    """Reject a single-machine runtime with a shared store, because a standby elsewhere could not adopt its tasks."""
     if optional.is_shared(store) and capabilities.is_of_one_machine and not settings.local.allow_shared_store:
         daemon = settings.daemon
         raise WrongSettings(
-            f"the runtime {daemon.runtime} runs tasks on this machine only, and the store {daemon.store} is shared with"
-            " daemons on others: they could not take over what runs here",
+            f"the {daemon.runtime} runtime cannot be used with the shared {daemon.store} store, because daemons on"
+            " other machines could not take over the tasks running on this machine",
             field="daemon.runtime",
-            hint="choose another runtime or store; if all daemons share this machine and one state directory, set"
-            " local.allow_shared_store",
+            hint="choose another runtime or store, or set local.allow_shared_store if all daemons run on this machine"
+            " with the same state directory",
         )
 
 
-def _keeps_logs_apart(settings: Settings, store: Store, capabilities: Capabilities) -> bool:
-    """Are logs that the daemon collects on its own disk, where the next one to lead cannot read them? Refuses a place
-    for them that cannot be used: making it would hide that nothing is mounted there."""
-    place = settings.daemon.logs_dir
-    if not place:
+def _has_unshared_logs(settings: Settings, store: Store, capabilities: Capabilities) -> bool:
+    """Return whether task logs are collected on this daemon's own disk, where the next leader cannot read them.
+
+    Raises WrongSettings if `daemon.logs_dir` is unusable. A missing directory is not created, because that would hide a
+    missing mount.
+    """
+    logs_dir = settings.daemon.logs_dir
+    if not logs_dir:
         return capabilities.keeps_logs and optional.is_shared(store)
-    why = hint = ""
+    message = hint = ""
     if capabilities.is_of_one_machine:
-        why = f"the runtime {settings.daemon.runtime} keeps logs beside its tasks, in the state directory"
-        hint = "remove the setting"
-    elif not os.path.isdir(place):
-        why, hint = f"there is no directory {place}", "mount or make it"
-    elif not os.access(place, os.R_OK | os.W_OK | os.X_OK):
-        why, hint = f"may not write to {place}", "give it to the user of the daemon"
-    if why:
-        raise WrongSettings(why, field="daemon.logs_dir", hint=hint)
+        message = f"the {settings.daemon.runtime} runtime always stores task logs in the state directory"
+        hint = "remove the daemon.logs_dir setting"
+    elif not os.path.isdir(logs_dir):
+        message, hint = f"the log directory {logs_dir} does not exist", "mount or create the directory"
+    elif not os.access(logs_dir, os.R_OK | os.W_OK | os.X_OK):
+        message, hint = f"no permission to write to {logs_dir}", "give the daemon's user read and write access"
+    if message:
+        raise WrongSettings(message, field="daemon.logs_dir", hint=hint)
     return False
 
 
@@ -334,25 +365,30 @@ def _make_state_dir(path: Path) -> None:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise PluginError(
-            f"cannot make the state directory {path}: {error.strerror}", hint="choose another with --state"
+            f"cannot create the state directory {path}: {error.strerror}", hint="choose another directory with --state"
         ) from None
 
 
-def _accepted_loss(state_dir: Path, is_accepted_now: bool) -> Path:
-    """The daemon that accepts a loss may stop before it leads. The next one must still skip the ids of lost workflows,
-    or a new workflow would be given the results that the runtime has kept for a lost one."""
+def _loss_marker(state_dir: Path, is_accepted_now: bool) -> Path:
+    """Return the path of the marker file for `--accept-loss`, creating the file if the flag was given.
+
+    The daemon may stop before it becomes the leader. The marker tells the next daemon that it must still skip the IDs
+    of the lost workflows. Otherwise a new workflow could get the results that the runtime kept for a lost one.
+    """
     path = state_dir / "accepted-loss"
     if is_accepted_now:
         try:
             with path.open("w") as file:
                 os.fsync(file)
         except OSError as error:
-            raise PluginError(f"cannot write {path}: {error.strerror}", hint="make it writable") from None
+            raise PluginError(
+                f"cannot write {path}: {error.strerror}", hint="make the state directory writable"
+            ) from None
     return path
 
 
 def _owner(entropy: Entropy) -> str:
-    """Unique, and of use to people: which machine, which process."""
+    """Return a unique lease owner name that includes the host name and process ID."""
     return f"{socket.gethostname()}:{os.getpid()}:{entropy.random_bytes(4).hex()}"
 
 
@@ -360,7 +396,10 @@ def _owner(entropy: Entropy) -> str:
 
 
 def _listen(settings: Settings) -> tuple[str, ...]:
-    """Nothing said: the socket of a named state directory, else the user's own."""
+    """Return the gRPC listen addresses.
+
+    The default is the socket in `daemon.state_dir` if that is set, and otherwise the user's default socket.
+    """
     state_dir = settings.daemon.state_dir
     return settings.daemon.listen or (state_address(state_dir) if state_dir else default_address({}),)
 
@@ -383,9 +422,9 @@ def _api(settings: Settings, engine: Engine, tokens: TokenMinter, stop: Any) -> 
 
 
 def _auth(settings: Settings) -> Auth:
-    """The owner of the unix socket; with a tokens file also those it lists."""
-    own: Auth = registry.make("auth", "local", {})
+    """Create an authenticator that accepts the Unix socket's owner and any tokens in `daemon.tokens_file`."""
+    local_auth: Auth = registry.make("auth", "local", {})
     if not settings.daemon.tokens_file:
-        return own
-    found: Auth = registry.make("auth", "tokens", {"path": settings.daemon.tokens_file, "fallback": own})
-    return found
+        return local_auth
+    token_auth: Auth = registry.make("auth", "tokens", {"path": settings.daemon.tokens_file, "fallback": local_auth})
+    return token_auth

@@ -1,7 +1,7 @@
-"""Time and chance: the two Protocols the shell gets them through, and the real ones. No other line of the product reads
-a clock or draws a random number; tests and the simulation put their own here.
+"""Injectable sources of time and randomness, and exponential backoff.
 
-Called by everything in this room. Never here: deciding what an instant means.
+The daemon reads clocks and random numbers only through `Clock` and `Entropy`, so that tests and the simulation can
+substitute deterministic implementations.
 """
 
 from __future__ import annotations
@@ -16,39 +16,46 @@ import anyio
 
 
 class Alarm(Protocol):
-    """A call that has been asked for."""
+    """A handle to a scheduled callback."""
 
     def cancel(self) -> None:
-        """Do not call. No-op when it was called already."""
+        """Cancel the callback. Does nothing if it has already run."""
         ...
 
 
 class Clock(Protocol):
-    """Two clocks. `monotonic_ms` orders, waits and leases; `wall_ms` is for people and never orders anything (S18)."""
+    """A source of monotonic time and wall-clock time.
+
+    Use `monotonic_ms` for ordering, delays and leases. `wall_ms` provides timestamps and must never determine ordering
+    (invariant S18).
+    """
 
     def wall_ms(self) -> int:
-        """Milliseconds since the Unix epoch; may jump."""
+        """Return the milliseconds since the Unix epoch. The value jumps if the system clock is adjusted."""
         ...
 
     def monotonic_ms(self) -> float:
-        """Milliseconds since some fixed instant; never jumps, goes on while the process is paused."""
+        """Return the milliseconds since an arbitrary fixed point.
+
+        This clock never jumps, and it keeps running while the process is paused.
+        """
         ...
 
     def call_at(self, monotonic_ms: float, call: Callable[[], None]) -> Alarm:
-        """Call from the event loop at that instant, or as soon as possible when it is past."""
+        """Schedule `call` on the event loop at the given time, or as soon as possible if that time has passed."""
         ...
 
     async def sleep_ms(self, duration_ms: float) -> None: ...
 
 
 class Entropy(Protocol):
-    """Chance. Used for names and keys that must not repeat, and to spread retries; never for a decision."""
+    """A source of random bytes for unique names, keys and retry jitter. Scheduling decisions never use it."""
 
     def random_bytes(self, count: int) -> bytes: ...
 
 
 class SystemClock:
-    """The machine's clocks and the running event loop."""
+    """A `Clock` backed by the system clocks and the running event loop."""
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
@@ -65,25 +72,28 @@ class SystemClock:
 
 
 class SystemEntropy:
-    """The machine's randomness."""
+    """An `Entropy` source backed by `os.urandom`."""
 
     def random_bytes(self, count: int) -> bytes:
         return os.urandom(count)
 
 
 class Backoff:
-    """Delays between tries: doubling from `first_ms` to `most_ms`, each shortened by up to a half by chance, so that
-    many who failed together do not come back together."""
+    """Exponential backoff with jitter.
+
+    The delay starts at `first_ms` and doubles up to `most_ms`. Each delay is randomly shortened by up to half, so that
+    callers that failed together do not retry together.
+    """
 
     def __init__(self, entropy: Entropy, first_ms: float, most_ms: float) -> None:
         self._entropy = entropy
         self._first_ms = first_ms
-        self._most_ms = most_ms
+        self._max_ms = most_ms
         self._tries = 0
 
     def next_ms(self) -> float:
-        """How long to wait before the next try."""
-        delay_ms = min(self._first_ms * 2.0 ** min(self._tries, 30), self._most_ms)
+        """Return the delay before the next retry and advance the backoff."""
+        delay_ms = min(self._first_ms * 2.0 ** min(self._tries, 30), self._max_ms)
         self._tries += 1
         return delay_ms * (1 - self._entropy.random_bytes(1)[0] / 512)
 

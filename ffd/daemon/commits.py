@@ -1,7 +1,7 @@
-"""How far commits are: what was decided is shown only when it is durable. The controller tells, readers wait. Also for
-the end of a step that is made in a thread: until then nobody else may look at the state.
+"""Track commit progress so that readers see only durable state.
 
-Never here: what is read.
+The controller reports each commit, and readers wait for it. Readers also wait here while a long step modifies the state
+in a worker thread.
 """
 
 from __future__ import annotations
@@ -19,19 +19,24 @@ T = TypeVar("T")
 
 
 class Commits:
-    """Of one reign. `stepped` is the number of the last commit that was decided, `durable` of the last one that is."""
+    """The commit progress of one leader term.
+
+    Attributes:
+        stepped: The number of the latest commit that was applied to the in-memory state.
+        durable: The number of the latest commit that the store has confirmed.
+    """
 
     def __init__(self, number: int) -> None:
         self.stepped = number
         self.durable = number
-        self._stuck = False
+        self._is_storage_full = False
         self._closed: FfdError | None = None
-        self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()  # ascending by number
+        self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()  # sorted by commit number
         self._at_rest = asyncio.Event()
         self._at_rest.set()
 
     async def step_apart(self, step: Callable[[], T]) -> T:
-        """Make a long step in a thread, while the loop goes on."""
+        """Run a long state update in a worker thread so that it does not block the event loop."""
         self._at_rest.clear()
         try:
             return await anyio.to_thread.run_sync(step)
@@ -39,18 +44,21 @@ class Commits:
             self._at_rest.set()
 
     async def at_rest(self) -> None:
-        """Wait until the state is not being changed in a thread. It is right until the caller waits for something."""
+        """Wait until no worker thread is modifying the state. The state is then safe to read until the next `await`."""
         while not self._at_rest.is_set():
             await self._at_rest.wait()
 
     async def settled(self) -> bool:
-        """Wait until everything decided so far is durable: True. False at once while the storage is full: what is in
-        memory then is ahead of the store, for nobody knows how long. Raises the reason when the reign ends first."""
+        """Wait until all decisions made so far are durable, then return True.
+
+        Return False without waiting if the storage is full, because memory may then stay ahead of the store
+        indefinitely. If the leader term ends first, raise the error that was passed to `close`.
+        """
         number = self.stepped
         while self.durable < number:
             if self._closed is not None:
                 raise copy_of(self._closed)
-            if self._stuck:
+            if self._is_storage_full:
                 return False
             waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiting.append((number, waiter))
@@ -58,19 +66,19 @@ class Commits:
         return True
 
     def reach(self, number: int) -> None:
-        """Commit `number` is durable."""
+        """Mark commit `number` as durable and wake the readers that are waiting for it."""
         self.durable = number
-        self._stuck = False
+        self._is_storage_full = False
         while self._waiting and self._waiting[0][0] <= number:
             _wake(self._waiting.popleft()[1])
 
     def stick(self) -> None:
-        """The storage is full: nobody waits until the next commit is durable."""
-        self._stuck = True
+        """Record that the storage is full and unblock all readers. The next successful commit clears this status."""
+        self._is_storage_full = True
         self._wake_all()
 
     def close(self, reason: FfdError) -> None:
-        """The reign is over."""
+        """Fail waiting readers with `reason` when the leader term ends."""
         self._closed = reason
         self._wake_all()
 

@@ -1,12 +1,14 @@
-"""The controller: the one writer. Takes inputs from the inbox, steps the core, makes the decision durable, then acts.
+"""The single writer, which runs the core on batches of inputs, commits each decision and then dispatches it.
 
-Two tasks in a row, so that throughput grows with load while an idle daemon waits for one fsync only:
+Two pipelined tasks implement group commit. Batches grow under load, while an idle daemon responds after one fsync:
 
-    step_all    inbox -> step -> Prepared ──(one place)──>  commit_all    commit -> effects, answers, views
+    step_all:    inbox -> step -> Prepared
+                                     │ (one slot)
+    commit_all:                    commit -> effects, responses, views
 
-While commit N is under way, inputs gather in the inbox; when they are worth it, they are stepped and wait as N+1.
-State in memory may therefore be ahead of the store; readers wait for it (`commits`). Never here: what a batch means
-(core), or doing anything outside (`release` hands effects on). Called by `reign`.
+While commit N is in flight, inputs accumulate in the inbox. Once there are enough of them, the controller processes
+them and queues the result as commit N+1. The in-memory state can therefore be ahead of the store, so readers use
+`commits` to wait for the store to catch up.
 """
 
 from __future__ import annotations
@@ -31,22 +33,28 @@ from ffd.daemon.telemetry import Metrics
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins.ports import Batch
 
-STEP_MS = 10.0  # what a step aims at: twice that still leaves the event loop's lag well below 50 ms
-GATHER_MS = 2.0  # of stepping: less than this is not worth a commit of its own while another is under way
-LEAST_INPUTS = 8  # of a step, however slow the last one was
-LONG_TASKS_COUNT = 1_000  # of an ended workflow: with more it is opened again in a thread
+STEP_MS = 10.0  # target step duration; even twice this keeps event loop lag well below 50 ms
+GATHER_MS = 2.0  # while a commit is in flight, wait until the queued inputs amount to this much processing time
+LEAST_INPUTS = 8  # lower bound of the adaptive batch size, however slow the previous step was
+LONG_TASKS_COUNT = 1_000  # retrying a finished workflow with more tasks than this runs in a thread
 RETRY_FIRST_MS, RETRY_MOST_MS = 50.0, 2_000.0
-CLOSE_COMMIT_S = 10.0  # how long a commit may go on after the reign was told to end
+CLOSE_COMMIT_S = 10.0  # grace period for an in-flight commit when the leader term ends
 
 
-def _is_long(entry: Entry) -> bool:
-    """A step over it takes too long for the event loop: it opens many tasks again. Their items follow in portions."""
+def _is_large_retry(entry: Entry) -> bool:
+    """Return whether the input is a retry that reopens too many tasks to process on the event loop.
+
+    Only tasks are counted, because their items are processed incrementally in later steps.
+    """
     loaded = entry.given.rows if isinstance(entry.given, Retry) else None
     return isinstance(loaded, State) and any(len(live.tasks) > LONG_TASKS_COUNT for live in loaded.workflows.values())
 
 
 class Prepared(msgspec.Struct, frozen=True):
-    """A decision on its way. `batch` None: nothing to make durable, but its place in the order counts."""
+    """The result of a step, waiting to be committed.
+
+    `batch` is None if there is nothing to store. The effects and responses must still wait for earlier commits.
+    """
 
     entries: list[Entry]
     decision: Decision
@@ -55,11 +63,11 @@ class Prepared(msgspec.Struct, frozen=True):
 
 
 class Pace:
-    """How many inputs the next step takes, so that it takes about STEP_MS."""
+    """An adaptive batch size that keeps the duration of each step close to `STEP_MS`."""
 
     def __init__(self, limit_count: int) -> None:
         self._limit_count = limit_count
-        self._input_ms = 0.05  # what one input costs, smoothed
+        self._input_ms = 0.05  # moving average of the processing time per input
 
     @property
     def most(self) -> int:
@@ -67,17 +75,24 @@ class Pace:
 
     @property
     def gather(self) -> int:
-        """How many must wait before it is worth to step them while a commit is under way."""
+        """The number of queued inputs needed to start a step while a commit is in flight."""
         return max(1, min(self.most, int(GATHER_MS / self._input_ms)))
 
     def took(self, count: int, duration_ms: float) -> None:
+        """Update the time estimate with a step that processed `count` inputs in `duration_ms`."""
         self._input_ms += (duration_ms / count - self._input_ms) * 0.3
         self._input_ms = max(self._input_ms, 1e-4)
 
 
 class Controller:
-    """Of one reign. `release` gets each decision, in order, once it is durable. `suspects` are the inputs of the step
-    that is being made: if it raises, one of them hit a bug."""
+    """The pipeline that processes inputs and commits the results during one leader term.
+
+    `release` is called with each decision, in order, once the decision is durable.
+
+    Attributes:
+        degraded: The reason why commands are being rejected, or "" during normal operation.
+        suspects: The inputs of the current step. If the step raises, one of them triggered a bug.
+    """
 
     def __init__(
         self,
@@ -92,23 +107,23 @@ class Controller:
         self.state = state
         self.degraded = ""
         self.suspects: list[Entry] = []
-        self._parts = parts
+        self._deps = parts
         self._epoch = epoch
         self._commits = commits
         self._inbox = inbox
         self._metrics = metrics
         self._release = release
-        self._pace = Pace(parts.settings.limits.batch_count)
+        self._batch_sizer = Pace(parts.settings.limits.batch_count)
         self._backoff = Backoff(parts.entropy, RETRY_FIRST_MS, RETRY_MOST_MS)
-        self._open: list[Prepared] = []  # decided, callers not yet answered: one under way, one that waits
-        self._place: Prepared | None = None  # the one that waits
-        self._filled = asyncio.Event()
-        self._freed = asyncio.Event()
+        self._unacknowledged: list[Prepared] = []  # unacknowledged decisions: at most one in flight and one queued
+        self._queued: Prepared | None = None  # the queued decision
+        self._slot_filled = asyncio.Event()
+        self._slot_freed = asyncio.Event()
         self._committing = anyio.CancelScope()
 
     def close(self, reason: FfdError) -> None:
-        """The reign is over: who still waits for an answer gets the reason."""
-        for prepared in self._open:
+        """Fail all unanswered requests with `reason` when the leader term ends."""
+        for prepared in self._unacknowledged:
             for entry in prepared.entries:
                 settle(entry.waiter, reason)
         for entry in self.suspects:
@@ -116,17 +131,17 @@ class Controller:
         self._commits.close(reason)
 
     def hurry(self) -> None:
-        """The reign is to end: a commit that is under way is waited for, but not for ever."""
+        """Set a deadline for the in-flight commit so that it cannot block the end of the leader term."""
         self._committing.deadline = anyio.current_time() + CLOSE_COMMIT_S
 
     # ------------------------------------------------------------------------------------------------------ stepping
 
     async def step_all(self) -> None:
-        """Until cancelled, or a step raises."""
+        """Process batches of inputs from the inbox until cancelled or until a step raises."""
         while True:
-            entries = await self._inbox.take(self._pace.most, self._pace.gather, self._is_free)
-            await self._parts.failpoints.reach("step.before")
-            if any(map(_is_long, entries)):
+            entries = await self._inbox.take(self._batch_sizer.most, self._batch_sizer.gather, self._is_store_idle)
+            await self._deps.failpoints.reach("step.before")
+            if any(map(_is_large_retry, entries)):
                 prepared = await self._commits.step_apart(partial(self.prepare, entries))
             else:
                 prepared = self.prepare(entries)
@@ -135,92 +150,101 @@ class Controller:
             else:
                 await anyio.lowlevel.checkpoint()
 
-    def _is_free(self) -> bool:
-        """Nothing is on its way to the store. Until then a few inputs wait for more: stepped at once they would be a
-        commit of their own, and those behind them would wait for one commit more."""
-        return not self._open
+    def _is_store_idle(self) -> bool:
+        """Return whether no commit is in flight or queued.
+
+        While the store is busy, a small batch waits for more inputs. Processing it immediately would create an extra
+        commit that delays all later inputs.
+        """
+        return not self._unacknowledged
 
     async def hand_over(self, prepared: Prepared) -> None:
-        """Returns when it is being committed: at most one waits."""
-        self._place = prepared
-        self._filled.set()
-        while self._place is not None:
-            self._freed.clear()
-            await self._freed.wait()
+        """Queue a decision and wait until the commit loop takes it, so that at most one decision is queued."""
+        self._queued = prepared
+        self._slot_filled.set()
+        while self._queued is not None:
+            self._slot_freed.clear()
+            await self._slot_freed.wait()
 
     def prepare(self, entries: list[Entry]) -> Prepared | None:
-        """Step the core over these inputs; None when nothing follows. Raises on a bug of ours: then the state is lost,
-        and `suspects` holds what led there."""
-        clock = self._parts.clock
-        began_ms = clock.monotonic_ms()
+        """Run one step of the core on `entries`. Return None if it produces no events, effects or responses.
+
+        An exception indicates a bug in ffd. The in-memory state is then unusable, and `suspects` holds the inputs of
+        the failed step.
+        """
+        clock = self._deps.clock
+        started_ms = clock.monotonic_ms()
         now_ms = clock.wall_ms()
         self.suspects = entries
-        is_usual = not self.state.unfinished and not any(map(_is_long, entries))
+        is_typical = not self.state.unfinished and not any(map(_is_large_retry, entries))
         decision = step(self.state, [entry.given for entry in entries], now_ms)
         self.suspects = []
-        step_ms = clock.monotonic_ms() - began_ms
-        if is_usual and not self.state.unfinished:  # else most of it was for a large workflow
-            self._pace.took(len(entries), step_ms)
+        step_ms = clock.monotonic_ms() - started_ms
+        if is_typical and not self.state.unfinished:  # work on a large workflow would distort the estimate
+            self._batch_sizer.took(len(entries), step_ms)
         batch = None
         if decision.events:
             number = self._commits.stepped = self._commits.stepped + 1
             batch = Batch(self._epoch, number, now_ms, decision.events, decision.rows, decision.listings)
         elif not decision.effects and not decision.answers:
-            self._stepped(len(entries), step_ms)
+            self._record_step(len(entries), step_ms)
             return None
         prepared = Prepared(entries, decision, batch, step_ms)
-        self._open.append(prepared)
+        self._unacknowledged.append(prepared)
         return prepared
 
     # ---------------------------------------------------------------------------------------------------- committing
 
     async def commit_all(self) -> None:
-        """Until cancelled, or a commit is refused for good (Fenced, PluginError)."""
+        """Commit queued decisions until cancelled or until a commit fails permanently with Fenced or PluginError."""
         while True:
             prepared = await self._next()
             commit_ms = 0.0
             if prepared.batch is not None:
-                await self._parts.failpoints.reach("commit.before")
+                await self._deps.failpoints.reach("commit.before")
                 commit_ms = await self._commit(prepared.batch)
-                await self._parts.failpoints.reach("commit.after")
-            await self._parts.failpoints.reach("effects.before")
+                await self._deps.failpoints.reach("commit.after")
+            await self._deps.failpoints.reach("effects.before")
             self._finish(prepared)
-            self._stepped(len(prepared.entries), prepared.step_ms)  # counted last: nothing waits for it
+            self._record_step(len(prepared.entries), prepared.step_ms)  # record metrics last to keep latency low
             if prepared.batch is not None:
-                self._committed(prepared.batch, commit_ms)
+                self._record_commit(prepared.batch, commit_ms)
 
     async def _next(self) -> Prepared:
-        while self._place is None:
-            self._filled.clear()
-            await self._filled.wait()
-        prepared, self._place = self._place, None
-        self._freed.set()
+        while self._queued is None:
+            self._slot_filled.clear()
+            await self._slot_filled.wait()
+        prepared, self._queued = self._queued, None
+        self._slot_freed.set()
         return prepared
 
     async def _commit(self, batch: Batch) -> float:
-        """Until it is durable. The same batch may be given again: its number says whether it already is. Returns how
-        long the last try took, in milliseconds."""
+        """Commit `batch`, retrying until it is durable, and return the duration of the last try in milliseconds.
+
+        Retrying is safe because the store detects duplicates by commit number.
+        """
         while True:
-            began_ms = self._parts.clock.monotonic_ms()
+            started_ms = self._deps.clock.monotonic_ms()
             try:
                 with anyio.CancelScope(shield=True) as self._committing:
-                    await self._parts.store.commit(batch)
-                    return self._parts.clock.monotonic_ms() - began_ms
-                raise Unavailable("the store did not answer in time")  # told to end: nobody gets an answer from here
+                    await self._deps.store.commit(batch)
+                    return self._deps.clock.monotonic_ms() - started_ms
+                # The shutdown deadline expired. Clients never see this error.
+                raise Unavailable("the store did not respond in time")
             except Unavailable as error:
-                self._parts.log.warning("the store is away, trying again", reason=error.message)
+                self._deps.log.warning("the store is away, trying again", reason=error.message)
             except Refusal as error:
                 if error.code != "storage_full":
                     raise
                 self._degrade(error)
             self._metrics.retries.labels("commit").inc()
-            await self._parts.clock.sleep_ms(self._backoff.next_ms())
+            await self._deps.clock.sleep_ms(self._backoff.next_ms())
 
-    def _stepped(self, input_count: int, step_ms: float) -> None:
+    def _record_step(self, input_count: int, step_ms: float) -> None:
         self._metrics.step_s.observe(step_ms / 1000)
         self._metrics.inputs.inc(input_count)
 
-    def _committed(self, batch: Batch, commit_ms: float) -> None:
+    def _record_commit(self, batch: Batch, commit_ms: float) -> None:
         self._backoff.reset()
         self._metrics.commit_s.observe(commit_ms / 1000)
         self._metrics.commits.inc()
@@ -228,23 +252,29 @@ class Controller:
         if self.degraded:
             self.degraded = ""
             self._inbox.refuse_commands(None)
-            self._parts.log.info("the storage has room again", commit=batch.number)
+            self._deps.log.info("the storage has room again", commit=batch.number)
 
     def _degrade(self, error: Refusal) -> None:
-        """Nothing can be decided any more; what is durable stays readable. Reports gather until the inbox is full."""
+        """Switch to read-only mode because the storage is full.
+
+        Commands are rejected, and reports accumulate until the inbox is full.
+        """
         if self.degraded:
             return
-        self.degraded = f"storage full: commands are refused ({error.message})"
-        hint = "free some disk space for the daemon's state directory; it then continues by itself"
+        self.degraded = f"storage full: the daemon is rejecting changes ({error.message})"
+        hint = "free disk space for the state directory; the daemon will resume automatically"
         self._inbox.refuse_commands(Refusal("the daemon's storage is full", code="storage_full", hint=hint))
         self._commits.stick()
-        self._parts.log.error("the storage is full, trying again", reason=error.message)
+        self._deps.log.error("the storage is full, trying again", reason=error.message)
 
     def _finish(self, prepared: Prepared) -> None:
-        """It is durable: effects go out first (someone's GPUs wait for them), then answers."""
-        self._open.remove(prepared)
+        """Dispatch the effects of a committed decision, then respond to the callers.
+
+        Effects go first because allocated GPUs stay idle until their tasks are launched.
+        """
+        self._unacknowledged.remove(prepared)
         self._release(prepared.decision, prepared.batch)
-        self._inbox.wake()  # what starts now comes before what is decided next
+        self._inbox.wake()  # wake the step loop after the launcher so that launches run before the next step
         for index, answer in prepared.decision.answers:
             settle(prepared.entries[index].waiter, answer)
         if prepared.batch is not None:

@@ -1,6 +1,7 @@
-"""Tells a runtime that wants to know what waits for room, whenever that changed; at most once a second.
+"""Notify an autoscaling runtime of the tasks that are waiting for capacity.
 
-One task of a reign, there only for such runtimes. Never here: what counts as waiting (`core.scheduler.demand`).
+The runtime is notified when the demand changes, at most once per second. This loop runs only for runtimes that support
+it. `core.scheduler.demand` computes the demand.
 """
 
 from __future__ import annotations
@@ -19,28 +20,28 @@ INTERVAL_MS = 1_000.0
 
 class Demand:
     def __init__(self, parts: Dependencies, state: State, tell: TellDemand) -> None:
-        self._parts = parts
+        self._deps = parts
         self._state = state
-        self._tell = tell
+        self._notify = tell
         self._stepped = asyncio.Event()
-        self._stepped.set()  # it is told once at the beginning
+        self._stepped.set()  # always send the initial demand
 
     def stepped(self) -> None:
-        """Something was decided: what waits may be another now."""
+        """Signal that the state has changed, so the demand must be recomputed."""
         self._stepped.set()
 
     async def run(self) -> None:
-        """Until cancelled."""
-        told: tuple[Waiting, ...] | None = None
+        """Send demand changes to the runtime until cancelled."""
+        last_sent: tuple[Waiting, ...] | None = None
         while True:
             await self._stepped.wait()
             self._stepped.clear()
             waiting = demand(self._state)
-            if waiting != told:
+            if waiting != last_sent:
                 try:
-                    await self._tell(waiting)
-                    told = waiting
+                    await self._notify(waiting)
+                    last_sent = waiting
                 except Unavailable as error:
-                    self._parts.log.warning("the runtime cannot be told what waits", reason=error.message)
+                    self._deps.log.warning("the runtime cannot be told what waits", reason=error.message)
                     self._stepped.set()
-            await self._parts.clock.sleep_ms(INTERVAL_MS)
+            await self._deps.clock.sleep_ms(INTERVAL_MS)

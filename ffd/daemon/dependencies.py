@@ -1,5 +1,6 @@
-"""What a daemon is made of: everything that is injected into the shell, in one struct. `wire` makes the real one; tests
-and the simulation make others. Never here: choosing or opening any of it.
+"""Dependency injection for the daemon.
+
+`bootstrap` creates the production dependencies. Tests and the simulation supply their own.
 """
 
 from __future__ import annotations
@@ -19,9 +20,18 @@ from ffd.settings import Settings
 
 
 class Dependencies(msgspec.Struct, frozen=True):
-    """`make_runtime` is called once per reign, because a standby must not touch what the leader runs; the daemon closes
-    what it returns. `owner` names this daemon in the lease: unique, also among daemons of one process.
-    `mint` makes the token a task presents. `log` is a structlog logger."""
+    """The settings, plugins and services that are injected into a daemon.
+
+    Attributes:
+        make_runtime: Creates a runtime, which the daemon later closes. It is called once per leader term, because a
+            standby must not touch the leader's tasks.
+        mint: Creates the token that a task uses to authenticate.
+        owner: This daemon's name in the lease. It must be unique, even among daemons in the same process.
+        log: A structlog logger.
+        authority: The CA certificate that tasks use to verify the daemon.
+        accepted_loss: A marker file that `--accept-loss` creates. It is deleted once a leader has skipped the IDs of
+            the lost workflows.
+    """
 
     settings: Settings
     store: Store
@@ -33,5 +43,5 @@ class Dependencies(msgspec.Struct, frozen=True):
     mint: Callable[[AttemptId], str]
     owner: str
     log: Any
-    authority: Authority | None = None  # vouches for the daemon's certificate in tasks
-    accepted_loss: Path | None = None  # exists from --accept-loss until a leader has skipped the lost workflows' ids
+    authority: Authority | None = None
+    accepted_loss: Path | None = None

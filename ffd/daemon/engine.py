@@ -1,7 +1,7 @@
-"""The engine: what the API asks of this daemon (`ffd.api.engine.Engine`). Thin: it finds the reign, the workflow and
-the task, and hands on. On a standby every call is refused with the leader's address.
+"""The daemon's implementation of `ffd.api.engine.Engine`, the interface that the API servers call.
 
-Never here: deciding anything (core), making pages (views), what a caller may see (`api.access`).
+This thin layer looks up the current leader term, workflow and task, and delegates to the core and its views. A standby
+rejects calls with the leader's address. Authorization happens earlier, in `api.access`.
 """
 
 from __future__ import annotations
@@ -56,111 +56,127 @@ from ffd.plugins.ports import LeaseInfo, ListQuery, LogStore
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, TaskInputs, WatchPage
 
 T = TypeVar("T")
-LOOP_ROWS_COUNT = 500  # of an ended workflow that is retried; with more it is loaded in a thread
+LOOP_ROWS_COUNT = 500  # a retry loads a finished workflow in a thread if it has more rows than this
 
 
 class DaemonEngine:
-    """Of one daemon, through all its reigns. `sweeping` is held by who removes, or opens again, ended workflows."""
+    """The backend of the API servers, which forwards each call to the daemon's current leader term.
+
+    Hold the `sweeping` lock while deleting or reopening finished workflows.
+    """
 
     def __init__(self, parts: Dependencies, metrics: Metrics) -> None:
         self.logs: LogStore = parts.logs
         self.sweeping = asyncio.Lock()
         self.reign: LeaderTerm | None = None
-        self.leader: LeaseInfo | None = None  # somebody else
-        self.obstacle = ""  # why nobody can lead, as a full disk
+        self.leader: LeaseInfo | None = None  # the current leader, if it is another daemon
+        self.obstacle = ""  # why the lease cannot be acquired, e.g. a full disk
         self.is_stopping = False
-        self.address = ""  # where this daemon serves
-        self._parts = parts
+        self.address = ""  # the address advertised to clients
+        self._deps = parts
         self._metrics = metrics
         self._started_at_ms = parts.clock.wall_ms()
-        self._show_gauges()
+        self._register_gauges()
 
     def lead(self) -> LeaderTerm:
-        """The reign of this daemon. Unavailable, with the leader's addresses, one a line, when it does not lead."""
+        """Return the current leader term, or raise Unavailable if this daemon is not the leader.
+
+        On a standby, the error's hint lists the leader's addresses, one per line.
+        """
         if self.reign is not None:
             return self.reign
         if self.is_stopping:
-            raise Unavailable("the daemon is stopping", hint="try again when it is back")
+            raise Unavailable("the daemon is stopping", hint="try again after it restarts")
         if self.leader is not None:
-            reason = self.obstacle or "another one leads"
+            reason = self.obstacle or "another daemon is the leader"
             raise Unavailable(f"this daemon is a standby; {reason}", hint=self.leader.address)
         if self.obstacle:
             raise Unavailable(
-                f"the daemon cannot take over: {self.obstacle}", hint="it continues by itself once that is fixed"
+                f"the daemon cannot become the leader: {self.obstacle}",
+                hint="the daemon will resume automatically once the problem is fixed",
             )
         raise Unavailable("the daemon is starting", hint="try again in a moment")
 
     def hang_up(self) -> None:
-        """The daemon stops: nobody need wait at a barrier for it."""
+        """Mark the daemon as stopping and fail pending barrier calls so that they do not delay shutdown."""
         self.is_stopping = True
         if self.reign is not None:
-            self.reign.ephemeral.close(Unavailable("the daemon is stopping", hint="try again when it is back"))
+            self.reign.ephemeral.close(Unavailable("the daemon is stopping", hint="try again after it restarts"))
 
-    # ------------------------------------------------------------------------------------------ commands and facts
+    # ---------------------------------------------------------------------------------------- commands and reports
 
     async def ask(self, command: AnyCommand) -> Answer:
         if isinstance(command, Retry):
             return await self._retry(command)
-        reign = self.lead()
+        term = self.lead()
         try:
-            answer = await reign.inbox.ask(command)
+            answer = await term.inbox.ask(command)
         except Refusal as refusal:
             if isinstance(command, Approve) and refusal.code == "conflict":
-                await self._refuse_late(command)
+                await self._reject_late_approval(command)
             raise
         if not isinstance(answer, Accepted | Done) or answer.handle:
             return answer
-        return await self._with_handle(reign, answer)  # a repeated key of a workflow that has ended
+        return await self._with_handle(term, answer)  # a repeated idempotency key for a finished workflow
 
-    async def _refuse_late(self, command: Approve) -> None:
-        """Only the rows of a workflow that has ended tell what was decided in it."""
-        reign, now_ms = self.lead(), self._parts.clock.wall_ms()
-        if command.workflow not in reign.state.workflows:
-            raise await reign.reads.read(
+    async def _reject_late_approval(self, command: Approve) -> None:
+        """If the workflow has already finished, reject the approval with an explanation from its stored rows."""
+        term, now_ms = self.lead(), self._deps.clock.wall_ms()
+        if command.workflow not in term.state.workflows:
+            raise await term.reads.read(
                 command.workflow, lambda state: too_late(state.workflows[command.workflow], command, now_ms)
             )
 
     async def _retry(self, command: Retry) -> Answer:
-        """Ended workflows are not in memory: their rows go along. One at a time, so that no other retry or sweep can
-        change the rows between reading and deciding."""
+        """Submit a retry, attaching the workflow's stored rows if it has finished and is no longer in memory.
+
+        The lock prevents another retry or a retention sweep from changing the rows before the core has processed them.
+        """
         async with self.sweeping:
-            reign = self.lead()
-            if command.workflow not in reign.state.workflows:
-                await reign.commits.settled()
+            term = self.lead()
+            if command.workflow not in term.state.workflows:
+                await term.commits.settled()
                 rows = await self._read_ended(command.workflow)
-                digests = await self._digests_now(rows, command) | await self._lost_now(rows, command)
+                digests = await self._current_file_digests(rows, command) | await self._current_stale_artifacts(
+                    rows, command
+                )
                 command = msgspec.structs.replace(command, rows=rows, file_digests=digests)
-            answer = await reign.inbox.ask(command)
+            answer = await term.inbox.ask(command)
         assert isinstance(answer, Done)
-        return answer if answer.handle else await self._with_handle(reign, answer)
+        return answer if answer.handle else await self._with_handle(term, answer)
 
     async def file_digests(self, folder: str, paths: Sequence[str]) -> dict[str, str]:
-        return await anyio.to_thread.run_sync(digests_of, folder, paths, self._parts.settings.limits)
+        return await anyio.to_thread.run_sync(digests_of, folder, paths, self._deps.settings.limits)
 
     async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
         rows = [row for _, row in self.lead().state.results]
         return await anyio.to_thread.run_sync(lost_artifacts, rows, tasks) if rows and tasks else {}
 
-    async def _digests_now(self, rows: Rows | State, command: Retry) -> dict[str, str]:
-        """Files may have been mended since. What cannot be read has none: tasks that name it run."""
+    async def _current_file_digests(self, rows: Rows | State, command: Retry) -> dict[str, str]:
+        """Recompute the `cache.files` digests for a retry, because the files may have changed since submission.
+
+        An unreadable file gets an empty digest, so the tasks that list it run again.
+        """
         if isinstance(rows, State):
-            found = rows.workflows.get(command.workflow)
-            row = found.row if found is not None else None
+            live = rows.workflows.get(command.workflow)
+            row = live.row if live is not None else None
         else:
             blob = rows.workflows.get(command.workflow)
             row = None if blob is None else msgspec.msgpack.decode(blob, type=Workflow)
         if row is None or not row.base_dir:
             return {}
-        now: dict[str, str] = {}
-        named = [path for path in row.file_digests if not os.path.isabs(path)]  # the others are lost artifacts
-        for path in named if command.mended is None else files_named(command.mended):
+        digests: dict[str, str] = {}
+        cache_files = [
+            path for path in row.file_digests if not os.path.isabs(path)
+        ]  # absolute paths are stale artifacts
+        for path in cache_files if command.mended is None else files_named(command.mended):
             try:
-                now |= await self.file_digests(row.base_dir, [path])
+                digests |= await self.file_digests(row.base_dir, [path])
             except Refusal:
-                now[path] = ""
-        return now
+                digests[path] = ""
+        return digests
 
-    async def _lost_now(self, rows: Rows | State, command: Retry) -> dict[str, str]:
+    async def _current_stale_artifacts(self, rows: Rows | State, command: Retry) -> dict[str, str]:
         spec = command.mended
         if spec is None and isinstance(rows, State):
             spec = next((live.dag.spec for live in rows.workflows.values()), None)
@@ -170,22 +186,22 @@ class DaemonEngine:
         return {} if spec is None else await self.lost_artifacts(tasks_with_files(spec))
 
     async def _read_ended(self, workflow: int) -> Rows | State:
-        """As a retry takes it."""
-        rows = await self._parts.store.read_workflow(workflow)
+        """Read a finished workflow for a retry. Return its rows or, if it is large, a State loaded in a thread."""
+        rows = await self._deps.store.read_workflow(workflow)
         if len(rows.tasks) + len(rows.items) <= LOOP_ROWS_COUNT:
             return rows
         return await anyio.to_thread.run_sync(load_ended, rows, self.lead().state.limits)
 
-    async def _with_handle(self, reign: LeaderTerm, answer: Accepted | Done) -> Answer:
+    async def _with_handle(self, term: LeaderTerm, answer: Accepted | Done) -> Answer:
         if isinstance(answer, Accepted):
-            return msgspec.structs.replace(answer, handle=await reign.names.handle(answer.workflow))
+            return msgspec.structs.replace(answer, handle=await term.names.handle(answer.workflow))
         page = await self.workflow(answer.workflow)
         return Done(answer.workflow, page.handle, page.state, answer.duplicate)
 
     async def tell(self, report: OutputsReported | CheckpointReported) -> None:
-        reign = self.lead()
-        reign.ephemeral.alive(report.attempt, self._parts.clock.wall_ms())
-        await reign.inbox.tell(report)
+        term = self.lead()
+        term.ephemeral.alive(report.attempt, self._deps.clock.wall_ms())
+        await term.inbox.tell(report)
 
     async def identify(self, token: str) -> AttemptId:
         return await self.lead().identify(token)
@@ -197,8 +213,10 @@ class DaemonEngine:
 
     async def shared_handles(self, pages: Sequence[WorkflowPage], *projects: str) -> frozenset[int]:
         names = self.lead().names
-        found = (page.id for page in pages if names.is_shared(page.name, int(page.handle.rpartition(".")[2]), projects))
-        return frozenset(found)
+        shared_ids = (
+            page.id for page in pages if names.is_shared(page.name, int(page.handle.rpartition(".")[2]), projects)
+        )
+        return frozenset(shared_ids)
 
     async def projects(self) -> Sequence[str]:
         return self.lead().names.projects()
@@ -207,15 +225,15 @@ class DaemonEngine:
         return await self.lead().reads.workflow(workflow)
 
     async def workflows(self, query: ListQuery) -> list[WorkflowPage]:
-        reign = self.lead()
-        return await reign.reads.pages(await self._parts.store.list_workflows(query))
+        term = self.lead()
+        return await term.reads.pages(await self._deps.store.list_workflows(query))
 
     async def live_workflows(
         self, query: ListQuery, projects: tuple[str, ...], order: str, skip: int
     ) -> list[WorkflowPage]:
         scope = Scope(0, projects)
 
-        def is_asked(row: Workflow) -> bool:
+        def matches(row: Workflow) -> bool:
             return (
                 (not projects or scope.holds(row.project))
                 and query.name in ("", row.name)
@@ -224,7 +242,7 @@ class DaemonEngine:
             )
 
         return await self.lead().reads.cluster(
-            lambda state: workflows.live_workflow_pages(state, is_asked, order, skip, query.limit)
+            lambda state: workflows.live_workflow_pages(state, matches, order, skip, query.limit)
         )
 
     async def tasks(self, workflow: int, after: str = "", limit: int = 1000) -> list[TaskPage]:
@@ -233,10 +251,10 @@ class DaemonEngine:
         )
         if not any(page.state == "launching" for page in pages):
             return pages
-        told = {attempt.task: said for attempt, said in self.lead().obstacles(workflow).items()}
+        reasons = {attempt.task: reason for attempt, reason in self.lead().obstacles(workflow).items()}
         return [
-            msgspec.structs.replace(page, reason=f"cannot start yet: {told[page.name]}")
-            if page.state == "launching" and page.name in told
+            msgspec.structs.replace(page, reason=f"cannot start yet: {reasons[page.name]}")
+            if page.state == "launching" and page.name in reasons
             else page
             for page in pages
         ]
@@ -251,14 +269,14 @@ class DaemonEngine:
         return await self._with_history(workflow, task, pages) if history and pages else pages
 
     async def _with_history(self, workflow: int, task: str, pages: list[ItemPage]) -> list[ItemPage]:
-        """What their attempts left in the event log, which is read from the beginning of the workflow."""
-        found = Histories(task, range(pages[0].item, pages[-1].item + 1))
+        """Add each item's attempt history to `pages` by reading the workflow's entire event log."""
+        histories = Histories(task, range(pages[0].item, pages[-1].item + 1))
         after = (0, 0)
-        while entries := await self._parts.store.read_story(after, workflow):
+        while entries := await self._deps.store.read_story(after, workflow):
             for entry in entries:
-                found.note(entry.at_ms, entry.events)
+                histories.note(entry.at_ms, entry.events)
             after = (entries[-1].number, entries[-1].index + len(entries[-1].events))
-        return [found.added_to(page) for page in pages]
+        return [histories.added_to(page) for page in pages]
 
     async def attempts(self, workflow: int, task: str, item: int) -> list[AttemptId]:
         return await self._read_task(workflow, task, lambda state: workflows.attempt_ids(state, workflow, task, item))
@@ -281,7 +299,7 @@ class DaemonEngine:
         projects: frozenset[str] | None = None,
         what_if: Sequence[str] = (),
     ) -> Explain:
-        now_ms = self._parts.clock.wall_ms()
+        now_ms = self._deps.clock.wall_ms()
 
         def explain(state: State) -> Explain:
             live = state.workflows[workflow]
@@ -292,22 +310,25 @@ class DaemonEngine:
         page = await self._read_task(workflow, task, explain, may_be_none=item < 0)
         degraded = self.lead().degraded
         if not degraded:
-            return self._with_obstacle(page, workflow, task, item)
-        stuck = Check(name="storage", verdict="wait", detail=degraded)
+            return self._with_start_blocker(page, workflow, task, item)
+        storage_check = Check(name="storage", verdict="wait", detail=degraded)
         return msgspec.structs.replace(
-            page, headline=f"nothing starts: {degraded}", reason="storage", checks=(stuck, *page.checks)
+            page, headline=f"no tasks can start: {degraded}", reason="storage", checks=(storage_check, *page.checks)
         )
 
-    def _with_obstacle(self, page: Explain, workflow: int, task: str, item: int) -> Explain:
-        """What was launched may wait for something that only the runtime knows of."""
-        for attempt, said in self.lead().obstacles(workflow).items():
+    def _with_start_blocker(self, page: Explain, workflow: int, task: str, item: int) -> Explain:
+        """Append to the explanation's headline the runtime's reason, if any, why a launched task has not started."""
+        for attempt, reason in self.lead().obstacles(workflow).items():
             if task in ("", attempt.task) and item in (-1, attempt.item):
-                headline = f"{page.headline}; {attempt.task} cannot start yet: {said}"
+                headline = f"{page.headline}; {attempt.task} cannot start yet: {reason}"
                 return msgspec.structs.replace(page, headline=headline)
         return page
 
     async def _read_task(self, workflow: int, task: str, view: Callable[[State], T], *, may_be_none: bool = False) -> T:
-        """As `read`. Refusal (not_found) when the workflow has no such task; "" may be none."""
+        """Apply `view` to the workflow's state after checking that `task` exists.
+
+        Raises Refusal (not_found) for an unknown task. An empty task name is accepted if `may_be_none` is true.
+        """
 
         def checked(state: State) -> T:
             live = state.workflows[workflow]
@@ -327,7 +348,7 @@ class DaemonEngine:
         return await self.lead().reads.cluster(cluster.gpu_pages)
 
     async def preview_drain(self, nodes: Sequence[str], labels: Mapping[str, str], grace_ms: int | None) -> DrainPage:
-        now_ms = self._parts.clock.wall_ms()
+        now_ms = self._deps.clock.wall_ms()
         return await self.lead().reads.cluster(lambda state: cluster.drain_page(state, nodes, labels, grace_ms, now_ms))
 
     async def queue(self, project: str = "") -> list[QueuePage]:
@@ -344,13 +365,13 @@ class DaemonEngine:
 
     async def snapshot(self) -> tuple[SnapshotHead, Rows]:
         await self.lead().commits.settled()
-        loaded = await self._parts.store.load(None)
-        settings = self._parts.settings
+        loaded = await self._deps.store.load(None)
+        settings = self._deps.settings
         limits = CoreLimits(**{name: getattr(settings.limits, name) for name in CoreLimits.__struct_fields__})
         head = SnapshotHead(
             ffd.__version__,
             loaded.head.number,
-            self._parts.clock.wall_ms(),
+            self._deps.clock.wall_ms(),
             msgspec.msgpack.encode(settings.scheduling),
             msgspec.msgpack.encode(limits),
         )
@@ -372,107 +393,113 @@ class DaemonEngine:
         return self._watch(EventBatch, self.lead(), Scope(workflow, projects), position_of(token), follow)
 
     async def _watch(
-        self, kind: type[P], reign: LeaderTerm, scope: Scope, after: Position | None, follow: bool
+        self, kind: type[P], term: LeaderTerm, scope: Scope, after: Position | None, follow: bool
     ) -> AsyncGenerator[P, None]:
-        """The token was read before: a wrong one is refused before a stream is begun."""
+        """Stream pages of events that follow the position `after`.
+
+        Callers parse the resume token outside this generator so that an invalid token is rejected before the stream
+        starts.
+        """
         workflow = scope.workflow
         if workflow:
-            await self._check_exists(reign, workflow)
-        if after is not None and after[0] > reign.publisher.number:  # what it saw was lost (`--accept-loss`)
-            token = str(reign.publisher.number)
+            await self._check_exists(term, workflow)
+        if after is not None and after[0] > term.publisher.number:
+            # The client has seen commits that the store has since lost (`--accept-loss`).
+            token = str(term.publisher.number)
             yield kind(token, gap=True)
             after = position_of(token)
 
         async def has_ended() -> bool:
-            return bool(workflow) and workflow not in reign.state.workflows and await reign.commits.settled()
+            return bool(workflow) and workflow not in term.state.workflows and await term.commits.settled()
 
-        async with aclosing(reign.publisher.watch(kind, scope, after, has_ended, follow=follow)) as pages:
+        async with aclosing(term.publisher.watch(kind, scope, after, has_ended, follow=follow)) as pages:
             async for page in pages:
                 yield page
 
     async def story(self, workflow: int, token: str = "", limit: int = 1000) -> WatchPage:
-        return await self._story(WatchPage, workflow, token, limit)
+        return await self._read_event_log(WatchPage, workflow, token, limit)
 
     async def past_events(self, workflow: int, token: str = "", limit: int = 1000) -> EventBatch:
-        return await self._story(EventBatch, workflow, token, limit)
+        return await self._read_event_log(EventBatch, workflow, token, limit)
 
-    async def _story(self, kind: type[P], workflow: int, token: str, limit: int) -> P:
-        reign, after = self.lead(), position_of(token) or (0, 0)
+    async def _read_event_log(self, kind: type[P], workflow: int, token: str, limit: int) -> P:
+        term, after = self.lead(), position_of(token) or (0, 0)
         if workflow:
-            await self._check_exists(reign, workflow)
-        return await reign.publisher.story(kind, Scope(workflow), after, limit)
+            await self._check_exists(term, workflow)
+        return await term.publisher.story(kind, Scope(workflow), after, limit)
 
     @staticmethod
-    async def _check_exists(reign: LeaderTerm, workflow: int) -> None:
-        if not await reign.names.handle(workflow):
+    async def _check_exists(term: LeaderTerm, workflow: int) -> None:
+        if not await term.names.handle(workflow):
             raise Refusal(f"there is no workflow {workflow}", code="not_found", field="ref")
 
     # --------------------------------------------------------------------------------------------------- for tasks
 
     async def check(self, attempt: AttemptId) -> None:
-        reign = self.lead()
-        await reign.commits.at_rest()
-        if not reign.state.is_live(attempt):
-            await reign.commits.settled()  # a decision that may still be lost must not end a running program
+        term = self.lead()
+        await term.commits.at_rest()
+        if not term.state.is_live(attempt):
+            await term.commits.settled()  # do not stop a running program for a decision that is not durable yet
             raise _superseded(attempt)
 
     async def inputs(self, attempt: AttemptId) -> TaskInputs:
         await self.check(attempt)
-        reign = self.lead()
-        if workflows.has_cache(reign.state, attempt):
-            await reign.inbox.tell(InputsRead(attempt))  # first: what it knows counts, whatever happens
-        found = TaskInputs(**workflows.task_inputs(reign.state, attempt))
-        await reign.commits.settled()
-        return found
+        term = self.lead()
+        if workflows.has_cache(term.state, attempt):
+            # Reading the inputs affects the cache key, so record the read before the task can see them.
+            await term.inbox.tell(InputsRead(attempt))
+        inputs = TaskInputs(**workflows.task_inputs(term.state, attempt))
+        await term.commits.settled()
+        return inputs
 
     async def checkpoint(self, attempt: AttemptId, restart: int = 0) -> dict[str, Any] | None:
         await self.check(attempt)
-        reign = self.lead()
-        found = reign.state.current(attempt)
-        if found is None:
+        term = self.lead()
+        current = term.state.current(attempt)
+        if current is None:
             raise _superseded(attempt)
-        _, _, item, _ = found
+        _, _, item, _ = current
         saved = item.checkpoint
-        await reign.commits.settled()
-        return reign.ephemeral.agree(attempt, restart, saved) if restart else saved
+        await term.commits.settled()
+        return term.ephemeral.agree(attempt, restart, saved) if restart else saved
 
     async def progress(self, attempt: AttemptId, rank: int, values: dict[str, Any]) -> None:
         await self.check(attempt)
-        self.lead().ephemeral.progressed(attempt, rank, values, self._parts.clock.wall_ms())
+        self.lead().ephemeral.progressed(attempt, rank, values, self._deps.clock.wall_ms())
 
     async def heartbeat(self, attempt: AttemptId, rank: int) -> str:
         await self.check(attempt)
-        reign = self.lead()
-        reign.ephemeral.alive(attempt, self._parts.clock.wall_ms())
-        found = reign.state.current(attempt)
-        if found is None:
+        term = self.lead()
+        term.ephemeral.alive(attempt, self._deps.clock.wall_ms())
+        current = term.state.current(attempt)
+        if current is None:
             return ""
-        _, _, _, running = found
+        _, _, _, running = current
         cause = running.stop_cause
         if cause is None:
             return ""
-        await reign.commits.settled()
+        await term.commits.settled()
         return cause.kind
 
     async def barrier(self, attempt: AttemptId, rank: int, name: str) -> BarrierState:
         await self.check(attempt)
-        reign = self.lead()
-        found = reign.state.current(attempt)
-        if found is None:
+        term = self.lead()
+        current = term.state.current(attempt)
+        if current is None:
             raise _superseded(attempt)
-        _, _, _, running = found
+        _, _, _, running = current
         replicas = len(running.places)
         if not 0 <= rank < replicas:
-            raise Refusal(f"rank {rank} of {replicas} replicas", field="rank")
-        barrier, is_new = reign.ephemeral.arrive(attempt, rank, name, replicas, running.exited)
-        if is_new:  # ranks that wait arrive again and again: that is no sign of life
-            reign.ephemeral.alive(attempt, self._parts.clock.wall_ms())
+            raise Refusal(f"rank {rank} is out of range: the gang's ranks are 0 to {replicas - 1}", field="rank")
+        barrier, is_new = term.ephemeral.arrive(attempt, rank, name, replicas, running.exited)
+        if is_new:  # waiting ranks repeat this call, and the repeats must not count as activity
+            term.ephemeral.alive(attempt, self._deps.clock.wall_ms())
         return await barrier.passed()
 
     # ---------------------------------------------------------------------------------------------------- the daemon
 
     async def status(self) -> DaemonPage:
-        reign, settings = self.reign, self._parts.settings.daemon
+        term, settings = self.reign, self._deps.settings.daemon
         page = DaemonPage(
             version=ffd.__version__,
             role=self._role(),
@@ -484,17 +511,17 @@ class DaemonEngine:
             started_at_ms=self._started_at_ms,
             degraded=self.obstacle,
         )
-        if reign is None:
+        if term is None:
             return page
         return msgspec.structs.replace(
             page,
-            epoch=reign.epoch,
+            epoch=term.epoch,
             leader_address=self.address,
-            commit_number=reign.commits.durable,
-            workflow_count=len(reign.state.workflows),
-            ready_count=reign.ready_count(),
-            running_count=reign.state.reserved_count,
-            degraded=reign.degraded,
+            commit_number=term.commits.durable,
+            workflow_count=len(term.state.workflows),
+            ready_count=term.ready_count(),
+            running_count=term.state.reserved_count,
+            degraded=term.degraded,
         )
 
     def _role(self) -> Any:
@@ -507,28 +534,32 @@ class DaemonEngine:
     def metrics(self) -> str:
         return self._metrics.text()
 
-    def _show_gauges(self) -> None:
-        def spaces(reign: LeaderTerm) -> list[NodeSpace]:
-            return reign.state.space.order
+    def _register_gauges(self) -> None:
+        def spaces(term: LeaderTerm) -> list[NodeSpace]:
+            return term.state.space.order
 
         def gauge(name: str, text: str, read: Callable[[LeaderTerm], int]) -> None:
             self._metrics.gauge(name, text, lambda: read(self.reign) if self.reign else 0)
 
-        gauge("ffd_leading", "1 while this daemon leads", lambda reign: 1)
-        gauge("ffd_degraded", "1 while the storage is full", lambda reign: int(bool(reign.degraded)))
-        gauge("ffd_inbox_depth", "Inputs that wait for the writer", lambda reign: len(reign.inbox))
-        gauge("ffd_live_workflows", "Workflows in memory", lambda reign: len(reign.state.workflows))
-        gauge("ffd_live_items", "Live items and waiting tasks", lambda reign: reign.state.item_count)
-        gauge("ffd_ready_items", "Items that wait for room", lambda reign: reign.ready_count())
-        gauge("ffd_reserved_attempts", "Attempts that hold room", lambda reign: reign.state.reserved_count)
-        gauge("ffd_nodes", "Nodes of the inventory", lambda reign: len(reign.state.space.nodes))
-        gauge("ffd_closed_nodes", "Nodes that take no new work", lambda reign: reign.state.space.shut_count)
-        gauge("ffd_gpus", "GPUs of the inventory", lambda reign: sum(one.node.gpu_count for one in spaces(reign)))
-        gauge("ffd_free_gpus", "GPUs wholly free", lambda reign: sum(max(one.whole_count, 0) for one in spaces(reign)))
-        gauge("ffd_stale_reports", "Reports of superseded attempts", lambda reign: reign.state.stale_count)
-        gauge("ffd_watchers", "Open watch streams", lambda reign: len(reign.publisher))
-        gauge("ffd_timers", "Timers set", lambda reign: len(reign.timers))
-        gauge("ffd_launch_backlog", "Attempts that wait for a launcher", lambda reign: len(reign.launcher))
+        gauge("ffd_leading", "1 while this daemon is the leader", lambda term: 1)
+        gauge("ffd_degraded", "1 while the storage is full", lambda term: int(bool(term.degraded)))
+        gauge("ffd_inbox_depth", "Commands and reports waiting to be processed", lambda term: len(term.inbox))
+        gauge("ffd_live_workflows", "Workflows in memory", lambda term: len(term.state.workflows))
+        gauge("ffd_live_items", "Items and waiting tasks in active workflows", lambda term: term.state.item_count)
+        gauge("ffd_ready_items", "Pending items in the ready queue", lambda term: term.ready_count())
+        gauge("ffd_reserved_attempts", "Attempts with allocated resources", lambda term: term.state.reserved_count)
+        gauge("ffd_nodes", "Nodes in the cluster", lambda term: len(term.state.space.nodes))
+        gauge("ffd_closed_nodes", "Nodes that accept no new tasks", lambda term: term.state.space.shut_count)
+        gauge("ffd_gpus", "GPUs in the cluster", lambda term: sum(space.node.gpu_count for space in spaces(term)))
+        gauge(
+            "ffd_free_gpus",
+            "GPUs with no allocations",
+            lambda term: sum(max(space.whole_count, 0) for space in spaces(term)),
+        )
+        gauge("ffd_stale_reports", "Reports received from superseded attempts", lambda term: term.state.stale_count)
+        gauge("ffd_watchers", "Open watch streams", lambda term: len(term.publisher))
+        gauge("ffd_timers", "Active timers", lambda term: len(term.timers))
+        gauge("ffd_launch_backlog", "Attempts waiting for a launcher worker", lambda term: len(term.launcher))
 
 
 def _superseded(attempt: AttemptId) -> Refusal:

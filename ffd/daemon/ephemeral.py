@@ -1,7 +1,8 @@
-"""What tasks say that is never stored: signs of life, progress, barriers. Lost with the daemon, and told again.
+"""In-memory state of running attempts: heartbeats, progress metrics and barriers.
 
-Kept per live attempt, dropped when it is settled or its workflow leaves memory; so bounded by what is live. Filled and
-read by the engine. Never here: whether an attempt is the live one.
+This state is not stored. It is lost when the daemon restarts, and tasks then re-send it. An attempt's entry is deleted
+when the attempt ends or its workflow leaves memory, so the size is bounded by the number of active attempts. Callers
+must check that an attempt is current before they record anything for it.
 """
 
 from __future__ import annotations
@@ -15,67 +16,79 @@ from ffd.errors import FfdError, Refusal, copy_of
 from ffd.protocol.shapes import BarrierState
 
 NO_EXITS: Mapping[int, int] = {}
-PROGRESS_COUNT = 100  # names a replica may tell progress of, kept together
+PROGRESS_COUNT = 100  # metric names accumulated per replica; beyond this, only the latest report is kept
 
 
 class Barrier:
-    """Who arrived, and the others that wait. `broken`: not all will come."""
+    """A synchronization point at which the replicas of a gang wait for each other.
 
-    __slots__ = ("_over", "arrived", "broken", "replicas")
+    Attributes:
+        arrived: The ranks that have reached the barrier.
+        broken: The error to raise in waiters if the barrier can no longer complete.
+    """
+
+    __slots__ = ("_done", "arrived", "broken", "replicas")
 
     def __init__(self, replicas: int) -> None:
         self.replicas = replicas
         self.arrived: dict[int, None] = {}
         self.broken: FfdError | None = None
-        self._over = asyncio.Event()
+        self._done = asyncio.Event()
 
     @property
     def is_passed(self) -> bool:
         return len(self.arrived) >= self.replicas
 
     def arrive(self, rank: int) -> bool:
-        """True the first time."""
+        """Record that `rank` has reached the barrier, and return whether this is its first arrival."""
         is_new = rank not in self.arrived
         self.arrived[rank] = None
         if self.is_passed:
-            self._over.set()
+            self._done.set()
         return is_new
 
     def end(self, rank: int, exit_code: int) -> None:
-        """Who ended in success keeps nobody waiting: it may have passed before this daemon began."""
+        """Handle a replica's exit, aborting the barrier if the replica failed before it arrived.
+
+        A successful exit counts as an arrival, because the replica may have passed the barrier before this daemon
+        started.
+        """
         if exit_code == 0:
             self.arrive(rank)
         elif rank not in self.arrived:
-            self.break_up(Refusal(f"replica {rank} has ended and can no longer arrive at the barrier", code="conflict"))
+            self.break_up(Refusal(f"replica {rank} exited before it reached the barrier", code="conflict"))
 
     def break_up(self, reason: FfdError) -> None:
         if not self.is_passed:
             self.broken = reason
-            self._over.set()
+            self._done.set()
 
     async def passed(self) -> BarrierState:
-        """Wait until all are there. Raises the reason when that cannot be any more."""
-        await self._over.wait()
+        """Wait until all replicas have arrived. If the barrier is aborted, raise the error that aborted it."""
+        await self._done.wait()
         if self.broken is not None:
             raise copy_of(self.broken)
         return BarrierState(len(self.arrived), self.replicas, self.is_passed)
 
 
 class AttemptLiveness:
-    """Of one attempt."""
+    """The last activity time, progress metrics and barriers of one attempt."""
 
     __slots__ = ("active_at_ms", "barriers", "exit_codes", "progress", "resumed")
 
     def __init__(self) -> None:
         self.active_at_ms = 0
-        self.progress: dict[int, dict[str, Any]] = {}  # by rank, the latest
+        self.progress: dict[int, dict[str, Any]] = {}  # rank -> latest metrics
         self.barriers: dict[str, Barrier] = {}
-        self.exit_codes: dict[int, int] = {}  # by rank, of those that have ended
+        self.exit_codes: dict[int, int] = {}  # rank -> exit code, for replicas that have exited
         self.resumed: tuple[int, dict[str, Any] | None] = (0, None)  # the latest restart and its checkpoint
 
 
 class Ephemeral:
-    """Of one reign. `barriers_count`: kept of one attempt (`limits.barriers_count`)."""
+    """The in-memory state of all running attempts in one leader term.
+
+    `barriers_count` is the maximum number of barriers kept per attempt (`limits.barriers_count`).
+    """
 
     def __init__(self, barriers_count: int) -> None:
         self._barriers_count = barriers_count
@@ -84,77 +97,87 @@ class Ephemeral:
     def __len__(self) -> int:
         return sum(len(attempts) for attempts in self._workflows.values())
 
-    def _of(self, attempt: AttemptId) -> AttemptLiveness:
+    def _get_or_create(self, attempt: AttemptId) -> AttemptLiveness:
         attempts = self._workflows.setdefault(attempt.workflow, {})
-        found = attempts.get(attempt)
-        if found is None:
-            found = attempts[attempt] = AttemptLiveness()
-        return found
+        liveness = attempts.get(attempt)
+        if liveness is None:
+            liveness = attempts[attempt] = AttemptLiveness()
+        return liveness
 
     def alive(self, attempt: AttemptId, at_ms: int) -> None:
-        self._of(attempt).active_at_ms = at_ms
+        self._get_or_create(attempt).active_at_ms = at_ms
 
     def progressed(self, attempt: AttemptId, rank: int, values: dict[str, Any], at_ms: int) -> None:
-        signs = self._of(attempt)
-        signs.active_at_ms = at_ms
-        merged = {**signs.progress.get(rank, {}), **values}
-        signs.progress[rank] = merged if len(merged) <= PROGRESS_COUNT else values
+        liveness = self._get_or_create(attempt)
+        liveness.active_at_ms = at_ms
+        merged = {**liveness.progress.get(rank, {}), **values}
+        liveness.progress[rank] = merged if len(merged) <= PROGRESS_COUNT else values
 
     def active_at_ms(self, attempt: AttemptId) -> int:
-        """The last sign of life; 0 = none."""
-        found = self._workflows.get(attempt.workflow, {}).get(attempt)
-        return found.active_at_ms if found else 0
+        """Return the time of the attempt's last recorded activity, or 0 if there was none."""
+        liveness = self._workflows.get(attempt.workflow, {}).get(attempt)
+        return liveness.active_at_ms if liveness else 0
 
     def progress(self, workflow: int) -> dict[AttemptId, dict[str, Any]]:
-        """What each live attempt of a workflow told last: its lowest rank speaks for the gang."""
+        """Return the latest metrics of each running attempt in a workflow, taken from its lowest reporting rank."""
         attempts = self._workflows.get(workflow, {})
-        return {attempt: signs.progress[min(signs.progress)] for attempt, signs in attempts.items() if signs.progress}
+        return {
+            attempt: liveness.progress[min(liveness.progress)]
+            for attempt, liveness in attempts.items()
+            if liveness.progress
+        }
 
     def metrics(self, attempt: AttemptId) -> dict[str, Any]:
-        """What one live attempt told last, as in `progress`; {} = nothing."""
-        signs = self._workflows.get(attempt.workflow, {}).get(attempt)
-        return signs.progress[min(signs.progress)] if signs is not None and signs.progress else {}
+        """Return the latest metrics from the attempt's lowest reporting rank, or {} if there are none."""
+        liveness = self._workflows.get(attempt.workflow, {}).get(attempt)
+        return liveness.progress[min(liveness.progress)] if liveness is not None and liveness.progress else {}
 
     def arrive(
         self, attempt: AttemptId, rank: int, name: str, replicas: int, exited: Mapping[int, int] = NO_EXITS
     ) -> tuple[Barrier, bool]:
-        """Rank `rank` is at the barrier `name` (idempotent); True the first time. Refusal (limit): too many. `exited`:
-        replicas that are known to have ended, with their exit codes."""
-        signs = self._of(attempt)
-        barriers = signs.barriers
-        found = barriers.get(name)
-        if found is None:
+        """Record that `rank` has reached the barrier `name`. Repeating the call is safe.
+
+        `exited` maps the ranks that have already exited to their exit codes. Returns the barrier and whether this is
+        the rank's first arrival. Raises Refusal (limit) if the attempt has too many incomplete barriers.
+        """
+        liveness = self._get_or_create(attempt)
+        barriers = liveness.barriers
+        barrier = barriers.get(name)
+        if barrier is None:
             if len(barriers) >= self._barriers_count:
-                _make_room(barriers)
-            found = barriers[name] = Barrier(replicas)
-            for other, exit_code in {**exited, **signs.exit_codes}.items():
-                found.end(other, exit_code)
-        return found, found.arrive(rank)
+                _evict_completed_barrier(barriers)
+            barrier = barriers[name] = Barrier(replicas)
+            for exited_rank, exit_code in {**exited, **liveness.exit_codes}.items():
+                barrier.end(exited_rank, exit_code)
+        return barrier, barrier.arrive(rank)
 
     def end_replica(self, attempt: AttemptId, rank: int, exit_code: int) -> None:
-        """Nobody need wait for it at a barrier, or nobody need wait at all."""
-        signs = self._workflows.get(attempt.workflow, {}).get(attempt)
-        if signs is not None:
-            signs.exit_codes[rank] = exit_code
-            for barrier in signs.barriers.values():
+        """Notify the attempt's barriers that a replica has exited, so that the other replicas stop waiting for it."""
+        liveness = self._workflows.get(attempt.workflow, {}).get(attempt)
+        if liveness is not None:
+            liveness.exit_codes[rank] = exit_code
+            for barrier in liveness.barriers.values():
                 barrier.end(rank, exit_code)
 
     def agree(self, attempt: AttemptId, restart: int, saved: dict[str, Any] | None) -> dict[str, Any] | None:
-        """From what the processes of this restart resume: from what was `saved` when the first of them asked. The
-        quickest may have saved again when the slowest asks."""
-        signs = self._of(attempt)
-        latest, checkpoint = signs.resumed
+        """Return the checkpoint from which all processes must resume after restart number `restart`.
+
+        The first caller's `saved` value is returned to all later callers. Otherwise a fast process could save a new
+        checkpoint before a slow one asks, and they would resume from different points.
+        """
+        liveness = self._get_or_create(attempt)
+        latest, checkpoint = liveness.resumed
         if restart > latest:
-            signs.resumed = (restart, saved)
+            liveness.resumed = (restart, saved)
             return saved
         return checkpoint
 
     def settle(self, attempt: AttemptId) -> None:
-        """The attempt is over."""
+        """Delete the state of an attempt that has ended, and abort its barriers."""
         attempts = self._workflows.get(attempt.workflow, {})
-        signs = attempts.pop(attempt, None)
-        if signs is not None:
-            _break_up(signs, Refusal(f"{attempt.label()} is no longer the current attempt", code="superseded"))
+        liveness = attempts.pop(attempt, None)
+        if liveness is not None:
+            _abort_barriers(liveness, Refusal(f"{attempt.label()} is no longer the current attempt", code="superseded"))
             if not attempts:
                 del self._workflows[attempt.workflow]
 
@@ -163,26 +186,26 @@ class Ephemeral:
             self.settle(attempt)
 
     def close(self, reason: FfdError) -> None:
-        """The reign is over: who waits at a barrier arrives again at the next one's."""
+        """Abort all barriers when the leader term ends. Waiting replicas repeat their call with the next leader."""
         for attempts in self._workflows.values():
-            for signs in attempts.values():
-                _break_up(signs, reason)
+            for liveness in attempts.values():
+                _abort_barriers(liveness, reason)
 
 
-def _break_up(signs: AttemptLiveness, reason: FfdError) -> None:
-    for barrier in signs.barriers.values():
+def _abort_barriers(liveness: AttemptLiveness, reason: FfdError) -> None:
+    for barrier in liveness.barriers.values():
         barrier.break_up(reason)
 
 
-def _make_room(barriers: dict[str, Barrier]) -> None:
-    """Drop the oldest barrier that everybody passed."""
+def _evict_completed_barrier(barriers: dict[str, Barrier]) -> None:
+    """Delete the oldest completed barrier, or raise Refusal (limit) if none has completed."""
     for name, barrier in barriers.items():
         if barrier.is_passed:
             del barriers[name]
             return
     raise Refusal(
-        f"{len(barriers)} barriers of this attempt are waited at, more are not kept",
+        f"this attempt has reached the limit of {len(barriers)} incomplete barriers",
         code="limit",
         field="limits.barriers_count",
-        hint="use fewer names",
+        hint="use fewer barrier names at the same time",
     )

@@ -1,8 +1,7 @@
-"""The roots of the daemon's tasks: the only place that catches any exception, whatever it is.
+"""Error boundaries for the daemon's asyncio tasks. No other daemon module may catch `Exception`.
 
-Every long-lived task runs as `root(...)`: leader, retention, lag, and of a reign controller, launcher, watcher and
-timers. A fault is never swallowed: it goes to the parent, which ends the reign or the daemon with it. Cancellation, and
-a crash in the simulation, pass through.
+Every long-lived task runs inside `run_guarded`. An exception is never swallowed. It is passed to the parent, which ends
+the leader term or stops the daemon. Cancellation and simulated crashes are not caught.
 """
 
 from __future__ import annotations
@@ -13,16 +12,19 @@ Failed = Callable[[str, Exception], None]
 
 
 async def outcome_of(work: Callable[[], Awaitable[None]]) -> Exception | None:
-    """Run `work`; what it raised, None when it went well. For work on behalf of one object that must stop no other."""
+    """Run `work` and return the exception that it raised, or None if it succeeded.
+
+    Use this when a failure for one object must not stop the processing of others.
+    """
     try:
         await work()
-    except Exception as error:  # noqa: BLE001 - see above
+    except Exception as error:  # noqa: BLE001 - the caller handles the error
         return error
     return None
 
 
 async def root(name: str, work: Callable[[], Awaitable[None]], failed: Failed) -> None:
-    """Run `work`; tell the parent if it fails."""
+    """Run `work`, and call `failed(name, error)` if it raises an exception."""
     error = await outcome_of(work)
     if error is not None:
         failed(name, error)

@@ -1,7 +1,7 @@
-"""Failpoints: named sites where a test, or the simulation, makes a daemon crash, pause or err. No-ops in production.
+"""Fault injection: named points at which tests and the simulation can crash, pause or fail a daemon.
 
-One Failpoints per daemon, handed down like the clock: several daemons in one process are armed one by one. The names
-are all in NAMES; a test holds that they are exactly those used.
+Failpoints do nothing in production. Each daemon has its own `Failpoints` instance, so daemons in the same process can
+be controlled separately. A test checks that `NAMES` lists exactly the failpoints in use.
 """
 
 from __future__ import annotations
@@ -9,21 +9,21 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 NAMES = (
-    "lease.acquire",  # before a lease is asked for
+    "lease.acquire",  # before the lease is requested
     "lease.renew",  # before a renewal is sent
-    "lease.release",  # before a clean stop gives it up
-    "recovery.load",  # leading, nothing loaded yet
-    "recovery.loaded",  # state is in memory, the runtime not yet asked
-    "inbox.accepted",  # a command waits for the writer
-    "step.before",  # a batch was taken from the inbox, nothing decided
-    "commit.before",  # decided, nothing durable
-    "commit.after",  # durable; nobody was told and nothing done
-    "effects.before",  # as above, once more before effects are queued
-    "launch.before",  # an order was taken up, the runtime not yet told
-    "launch.after",  # the runtime was told
+    "lease.release",  # before the lease is released on graceful shutdown
+    "recovery.load",  # the lease is held, but the state is not loaded yet
+    "recovery.loaded",  # the state is loaded, but the runtime has not been queried yet
+    "inbox.accepted",  # a command is queued for the controller
+    "step.before",  # a batch was taken from the inbox but not processed yet
+    "commit.before",  # a decision was made but is not durable yet
+    "commit.after",  # the decision is durable, but no response or effect has been sent
+    "effects.before",  # immediately before the effects are queued
+    "launch.before",  # a worker has taken a launch request but not sent it to the runtime
+    "launch.after",  # the runtime has accepted the launch request
     "stop.before",
     "forget.before",
-    "report.before",  # the runtime reported, the inbox does not have it
+    "report.before",  # the runtime has sent reports that are not in the inbox yet
     "retention.before",
 )
 
@@ -31,25 +31,28 @@ Action = Callable[[], Awaitable[None]]
 
 
 class Crash(BaseException):
-    """Raised by an action to end a daemon as kill -9 would: no handler of ours stops it."""
+    """An exception that simulates `kill -9`. Failpoint actions raise it, and the daemon never catches it."""
 
 
 class Failpoints:
-    """What is armed, by name."""
+    """The fault injection actions that are enabled for one daemon, by failpoint name."""
 
     def __init__(self) -> None:
         self._armed: dict[str, Action] = {}
 
     def arm(self, name: str, action: Action) -> None:
-        """`await action()` whenever the site is reached, until disarmed. ValueError for a name that is not a site."""
+        """Run `action` each time the failpoint is reached, until it is disarmed.
+
+        Raises ValueError if `name` is not a known failpoint.
+        """
         if name not in NAMES:
-            raise ValueError(f"no failpoint {name!r}")
+            raise ValueError(f"unknown failpoint {name!r}")
         self._armed[name] = action
 
     def disarm(self, name: str) -> None:
         self._armed.pop(name, None)
 
     async def reach(self, name: str) -> None:
-        """The site `name`: returns at once unless it is armed."""
+        """Run the action registered for the failpoint `name`, if there is one."""
         if self._armed and name in self._armed:
             await self._armed[name]()

@@ -1,7 +1,6 @@
-"""What the files hold that `cache.files` names: a digest for each file, and for each directory with all in it.
+"""Hash the files and directories listed in `cache.files`, for use in cache keys (`core.cache.cache_key`).
 
-Looked up when a workflow is submitted, and again for a retry; blocking, so in a thread. Never here: what a digest means
-(`core.cache.cache_key`).
+The digests are computed at submission and again for a retry. The I/O is blocking, so call this module from a thread.
 """
 
 from __future__ import annotations
@@ -15,65 +14,74 @@ from ffd.errors import Refusal
 from ffd.settings import Limits
 
 PIECE_BYTES = 1 << 20
-LEFT_OUT = "__pycache__"  # in directories, beside all whose names begin with a dot
+LEFT_OUT = "__pycache__"  # skipped when hashing a directory, as are names that start with a dot
 
 
 def digests_of(folder: str, paths: Iterable[str], limits: Limits) -> dict[str, str]:
-    """By path, as given. Refusal: there is no such file, it cannot be read, or all are too many or too large."""
-    reader = _Reader(limits)
+    """Return the SHA-256 digest of each path, keyed by the path as given. Paths are relative to `folder`.
+
+    Raises Refusal if a file is missing or unreadable, or if the files exceed the limit on their number or total size.
+    """
+    reader = _Hasher(limits)
     return {path: reader.digest(folder, path) for path in paths}
 
 
-class _Reader:
-    """Counts what it reads."""
+class _Hasher:
+    """A file hasher that enforces the limits on the total number of files and bytes read."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self._count = 0
         self._bytes = 0
 
-    def digest(self, folder: str, path: str) -> str:
-        found = os.path.join(folder, path)
-        whole = sha256()
+    def digest(self, directory: str, path: str) -> str:
+        full_path = os.path.join(directory, path)
+        hasher = sha256()
         try:
-            if not os.path.isdir(found):
-                return self._file(found)
-            for name in _names(found):
-                whole.update(f"{name}\0{self._file(os.path.join(found, name))}\n".encode(errors="surrogateescape"))
+            if not os.path.isdir(full_path):
+                return self._hash_file(full_path)
+            for name in _walk_files(full_path):
+                hasher.update(
+                    f"{name}\0{self._hash_file(os.path.join(full_path, name))}\n".encode(errors="surrogateescape")
+                )
         except OSError as error:
-            message = f"`cache.files` names {path}, which cannot be read in {folder}: {error.strerror}"
-            hint = "paths are those of the directory from which you submit"
+            message = f"cannot read the `cache.files` entry {path} in {directory}: {error.strerror}"
+            hint = "paths are relative to the directory from which you submit the workflow"
             raise Refusal(message, field="cache.files", hint=hint) from None
-        return whole.hexdigest()
+        return hasher.hexdigest()
 
-    def _file(self, path: str) -> str:
+    def _hash_file(self, path: str) -> str:
         self._count += 1
         if self._count > self._limits.cache_files_count:
-            raise _too_much("cache_files_count", f"more than {self._limits.cache_files_count:,} files")
-        found = sha256()
+            raise _limit_error("cache_files_count", f"more than {self._limits.cache_files_count:,} files")
+        hasher = sha256()
         if not stat.S_ISREG(os.stat(path).st_mode):
-            return ""  # a pipe, a socket: it holds nothing
+            return ""  # special files, such as pipes and sockets, have no content to hash
         with open(path, "rb", buffering=0) as file:
-            while piece := file.read(PIECE_BYTES):
-                self._bytes += len(piece)
+            while chunk := file.read(PIECE_BYTES):
+                self._bytes += len(chunk)
                 if self._bytes > self._limits.cache_files_bytes:
-                    raise _too_much("cache_files_bytes", f"more than {self._limits.cache_files_bytes:,} bytes")
-                found.update(piece)
-        return found.hexdigest()
+                    raise _limit_error("cache_files_bytes", f"more than {self._limits.cache_files_bytes:,} bytes")
+                hasher.update(chunk)
+        return hasher.hexdigest()
 
 
-def _names(folder: str) -> Iterator[str]:
-    """All files below it, in a fixed order. What links to other directories lead to is not looked at."""
-    for place, folders, files in os.walk(folder, onerror=_raise):
-        folders[:] = sorted(name for name in folders if name != LEFT_OUT and not name.startswith("."))
-        inside = os.path.relpath(place, folder)
-        yield from (os.path.normpath(os.path.join(inside, name)) for name in sorted(files) if not name.startswith("."))
+def _walk_files(directory: str) -> Iterator[str]:
+    """Yield the relative paths of the files under `directory` in a fixed order, skipping directory symlinks."""
+    for parent, subdirectories, files in os.walk(directory, onerror=_raise):
+        subdirectories[:] = sorted(name for name in subdirectories if name != LEFT_OUT and not name.startswith("."))
+        relative = os.path.relpath(parent, directory)
+        yield from (
+            os.path.normpath(os.path.join(relative, name)) for name in sorted(files) if not name.startswith(".")
+        )
 
 
 def _raise(error: OSError) -> None:
     raise error
 
 
-def _too_much(limit: str, what: str) -> Refusal:
-    hint = "name fewer, such as the directory of your programs without that of the data"
-    return Refusal(f"`cache.files` names {what} (limits.{limit})", code="limit", field=f"limits.{limit}", hint=hint)
+def _limit_error(limit: str, amount: str) -> Refusal:
+    hint = "list fewer files, for example only your source code and not your data"
+    return Refusal(
+        f"`cache.files` includes {amount} (limits.{limit})", code="limit", field=f"limits.{limit}", hint=hint
+    )

@@ -1,7 +1,7 @@
-"""The offline check: is what is stored sound, and do the stored rows follow from the story (S22)?
+"""The offline integrity check for `ffd fsck`.
 
-Reads a store that nobody writes; changes nothing. Called by `wire.check` for `ffd fsck`, and by
-tests. Never here: repairs.
+It verifies the store and checks that replaying the event log reproduces the stored rows (invariant S22). The check is
+read-only and repairs nothing. The store must not be modified while it runs.
 """
 
 from __future__ import annotations
@@ -17,28 +17,35 @@ from ffd.core.model import Item, Rows, Task, Workflow
 from ffd.core.state.apply import State
 from ffd.plugins.ports import Store, StoryEntry
 
-ENTRIES_COUNT = 500  # read at once
-FAULTS_COUNT = 100  # told; more are not looked for
+ENTRIES_COUNT = 500  # event log entries per read
+FAULTS_COUNT = 100  # the replay stops after this many problems
 
 
 async def check(store: Store, limits: Limits | None = None) -> list[str]:
-    """Faults in words; empty = sound. First the store's own check of its chain, then a replay of all that is kept."""
-    faults = list((await store.verify()).faults)
-    return faults or await Replay(store, limits or Limits()).run()
+    """Check the store and return a description of each problem found.
+
+    The store first verifies its own hash chain. If that succeeds, the retained event log is replayed.
+    """
+    problems = list((await store.verify()).faults)
+    return problems or await Replay(store, limits or Limits()).run()
 
 
 class Replay:
-    """Folds the story into a fresh State and compares what comes out with the stored rows. Workflows that retention
-    removed have no story any more; that of the others is whole. What workflows leave behind (numbers, keys, learnt
-    durations) is compared only while nothing was removed yet."""
+    """A replay of the event log into an empty State, whose result is compared with the stored rows.
+
+    Retention deletes all events of an expired workflow and leaves those of other workflows intact. Data that outlives a
+    workflow (run numbers, idempotency keys, cached results and duration estimates) can therefore be compared only if no
+    workflow has been deleted yet.
+    """
 
     def __init__(self, store: Store, limits: Limits) -> None:
         self._store = store
         self._limits = limits
         self._state = State(limits)
-        self._ended: dict[int, Rows] = {}  # rows at their end, where the store has others: a retry must explain it
-        self._faults: list[str] = []
-        self._end = (0, 0)  # of the story so far: commit, events of it
+        # Replayed rows of finished workflows that differ from the stored rows. Only a later retry can explain that.
+        self._mismatched: dict[int, Rows] = {}
+        self._problems: list[str] = []
+        self._position = (0, 0)  # replay position: the commit number and the number of its events read so far
         self._has_gaps = False
         self._accepted_count = 0
 
@@ -49,25 +56,27 @@ class Replay:
                     await self._apply(event, entry.at_ms)
                 except (IllegalTransition, KeyError, AssertionError, msgspec.MsgspecError) as error:
                     kind = type(event).__name__
-                    self._faults.append(f"commit {entry.number}, event {index} ({kind}) cannot be replayed: {error}")
-                    return self._faults  # nothing after it means anything
-            self._state.take_rows()  # they are compared at the end of each workflow instead
-            if len(self._faults) >= FAULTS_COUNT:
-                return self._faults
+                    self._problems.append(f"commit {entry.number}, event {index} ({kind}) cannot be replayed: {error}")
+                    return self._problems  # later events cannot be checked without this one
+            self._state.take_rows()  # discard the changed rows; each workflow is compared when it ends
+            if len(self._problems) >= FAULTS_COUNT:
+                return self._problems
         for workflow in list(self._state.workflows):
             await self._compare(workflow, self._state.rows_of(workflow))
-        self._faults += [f"workflow {workflow}: its rows do not follow from its story" for workflow in self._ended]
+        self._problems += [
+            f"workflow {workflow}: the stored rows do not match the event log" for workflow in self._mismatched
+        ]
         await self._compare_meta()
-        return self._faults
+        return self._problems
 
     async def _entries(self) -> AsyncIterator[StoryEntry]:
         after = (0, 0)
         while page := await self._store.read_story(after, limit=ENTRIES_COUNT):
             for entry in page:
-                commit, count = self._end
+                commit, count = self._position
                 is_next = (entry.number, entry.index) in ((commit, count), (commit + 1, 0))
                 self._has_gaps = self._has_gaps or not is_next
-                self._end = entry.number, entry.index + len(entry.events)
+                self._position = entry.number, entry.index + len(entry.events)
                 yield entry
             after = (page[-1].number, page[-1].index + len(page[-1].events) - 1)
 
@@ -75,7 +84,7 @@ class Replay:
         if isinstance(event, ev.WorkflowAccepted):
             self._accepted_count += 1
         elif isinstance(event, ev.WorkflowReopened):
-            rows = self._ended.pop(event.workflow, None) or await self._store.read_workflow(event.workflow)
+            rows = self._mismatched.pop(event.workflow, None) or await self._store.read_workflow(event.workflow)
             self._state.adopt(rows)
         elif isinstance(event, ev.WorkflowForgotten):
             await self._forget(event.workflow)
@@ -83,70 +92,77 @@ class Replay:
 
     async def _forget(self, workflow: int) -> None:
         rows = self._state.rows_of(workflow)
-        if not await self._is_stored(workflow, rows):
-            self._ended[workflow] = rows
+        if not await self._matches_store(workflow, rows):
+            self._mismatched[workflow] = rows
 
     async def _compare(self, workflow: int, rows: Rows) -> None:
-        if not await self._is_stored(workflow, rows):
-            self._faults.append(f"workflow {workflow}: its rows do not follow from its story")
+        if not await self._matches_store(workflow, rows):
+            self._problems.append(f"workflow {workflow}: the stored rows do not match the event log")
 
-    async def _is_stored(self, workflow: int, rows: Rows) -> bool:
-        """Do these rows mean the same as the stored ones? Rows that equal the default may be there or not."""
+    async def _matches_store(self, workflow: int, rows: Rows) -> bool:
+        """Return whether `rows` are equivalent to the workflow's stored rows, ignoring rows with default values."""
         stored = await self._store.read_workflow(workflow)
         if workflow not in stored.workflows:
             return False
         try:
-            held = State.load(stored, self._limits).rows_of(workflow)
+            normalized = State.load(stored, self._limits).rows_of(workflow)
         except (KeyError, msgspec.MsgspecError):
             return False
-        return held == rows or held == _as_old(rows, held)
+        return normalized == rows or normalized == _to_legacy_rows(rows, normalized)
 
     async def _compare_meta(self) -> None:
         stored = (await self._store.load(None)).rows.meta
-        is_whole = not self._has_gaps and self._accepted_count == self._state.next_workflow - 1
-        told = meta_of(self._state, is_whole)
+        is_log_complete = not self._has_gaps and self._accepted_count == self._state.next_workflow - 1
+        replayed = meta_of(self._state, is_log_complete)
         try:
-            held = meta_of(State.load(Rows(meta=stored), self._limits), is_whole)
+            loaded = meta_of(State.load(Rows(meta=stored), self._limits), is_log_complete)
         except msgspec.MsgspecError as error:
-            self._faults.append(f"the rows of tenants, nodes, keys or counters cannot be read: {error}")
+            self._problems.append(f"cannot decode the stored tenants, nodes, idempotency keys or counters: {error}")
             return
-        names = sorted(name for name in {**told, **held} if told.get(name) != held.get(name))
-        self._faults += [f"{name}: what is stored does not follow from the story" for name in names]
+        names = sorted(name for name in {**replayed, **loaded} if replayed.get(name) != loaded.get(name))
+        self._problems += [f"{name}: the stored value does not match the event log" for name in names]
 
 
-def _as_old(rows: Rows, held: Rows) -> Rows:
-    """The rows as an older version would have left them; those of what has ended stay so for good. It did not sum up
-    workflows, nor note how long items ran, and a task that was retried kept the instant when it was opened first."""
+def _to_legacy_rows(rows: Rows, stored: Rows) -> Rows:
+    """Adjust replayed rows to match stored rows that an older version of ffd wrote.
+
+    The rows of finished work are never migrated. Older versions stored no workflow summary or item run time, and they
+    did not update `opened_at_ms` when a task was retried.
+    """
     workflows, tasks, items = dict(rows.workflows), dict(rows.tasks), dict(rows.items)
-    for number in rows.workflows.keys() & held.workflows.keys():
-        if msgspec.msgpack.decode(held.workflows[number], type=Workflow).summary is None:
+    for number in rows.workflows.keys() & stored.workflows.keys():
+        if msgspec.msgpack.decode(stored.workflows[number], type=Workflow).summary is None:
             row = msgspec.msgpack.decode(rows.workflows[number], type=Workflow)
             workflows[number] = msgspec.msgpack.encode(msgspec.structs.replace(row, summary=None))
-    for name in rows.tasks.keys() & held.tasks.keys():
-        task, old = (msgspec.msgpack.decode(blob, type=Task) for blob in (rows.tasks[name], held.tasks[name]))
+    for name in rows.tasks.keys() & stored.tasks.keys():
+        task, old = (msgspec.msgpack.decode(blob, type=Task) for blob in (rows.tasks[name], stored.tasks[name]))
         if 0 < old.opened_at_ms < task.opened_at_ms:
             tasks[name] = msgspec.msgpack.encode(msgspec.structs.replace(task, opened_at_ms=old.opened_at_ms))
-    for key in rows.items.keys() & held.items.keys():
+    for key in rows.items.keys() & stored.items.keys():
         item = msgspec.msgpack.decode(rows.items[key], type=Item)
-        if item.ran_ms and not msgspec.msgpack.decode(held.items[key], type=Item).ran_ms:
+        if item.ran_ms and not msgspec.msgpack.decode(stored.items[key], type=Item).ran_ms:
             items[key] = msgspec.msgpack.encode(msgspec.structs.replace(item, ran_ms=0))
     return msgspec.structs.replace(rows, workflows=workflows, tasks=tasks, items=items)
 
 
 def meta_of(state: State, is_whole: bool) -> dict[str, object]:
-    """What outlives workflows, by what it is of. `is_whole`: also what they leave behind."""
+    """Return the state that outlives individual workflows, keyed by a human-readable label.
+
+    Nodes and tenants are always included. If `is_whole` is true, meaning that the event log is complete, the result
+    also includes data derived from workflows, such as run numbers and cached results.
+    """
     tenants = state.tenancy.nodes.values()
-    lasting = {
-        "the inventory": state.nodes,
-        **{f"the mark of node {name}": mark for name, mark in state.health.marks.items()},
+    cluster_data = {
+        "the node inventory": state.nodes,
+        **{f"the health status of node {name}": mark for name, mark in state.health.marks.items()},
         **{f"tenant {node.label}": node.row for node in tenants if node.declared},
     }
-    left = {
-        "the number of the next workflow": state.next_workflow,
-        "the count of idempotency keys": state.key_count,
-        **{f"the numbers of {name}": number for name, number in state.numbers.items()},
-        **{f"idempotency key {scope}": found for scope, found in state.keys.items()},
-        **{f"the known result {key}": row for key, row in state.results},
-        **{f"the learnt duration of {learnt[1]}": learnt for learnt in state.forecast},
+    workflow_data = {
+        "the next workflow ID": state.next_workflow,
+        "the number of idempotency keys": state.key_count,
+        **{f"the latest run number of {name}": number for name, number in state.numbers.items()},
+        **{f"idempotency key {scope}": entry for scope, entry in state.keys.items()},
+        **{f"the cached result {key}": row for key, row in state.results},
+        **{f"the duration estimate for {estimate[1]}": estimate for estimate in state.forecast},
     }
-    return lasting | left if is_whole else lasting
+    return cluster_data | workflow_data if is_whole else cluster_data

@@ -1,9 +1,12 @@
-"""The inbox: commands and reports that wait for the writer, each in the order they came; as many of each as
-`limits.inbox_count`. Commands go first: who cancels a workflow need not wait for all that its tasks report meanwhile.
+"""The controller's bounded input queues, which provide backpressure.
 
-A full inbox refuses commands (Unavailable: safe to retry, names the limit) and makes reporters wait: the watcher then
-stops reading, and the runtime holds on to what it saw. Filled by the engine, the watcher and the timers; emptied by the
-controller alone. Never here: what an input means.
+Commands and reports have separate FIFO queues, each limited to `limits.inbox_count` entries. Commands are taken first,
+so a cancellation does not wait behind a backlog of task reports.
+
+When the command queue is full, new commands are rejected with Unavailable and can safely be retried. When the report
+queue is full, senders block. The watcher then stops reading, and the runtime keeps its undelivered reports.
+
+The engine, the watcher and the timers add inputs. The controller is the only consumer.
 """
 
 from __future__ import annotations
@@ -22,14 +25,19 @@ Waiter = asyncio.Future[Answer | None]
 
 
 class Entry(NamedTuple):
-    """One input, and who waits for its answer (None: nobody)."""
+    """A queued input.
+
+    Attributes:
+        given: The command or report.
+        waiter: The future that receives the response, or None if no response is expected.
+    """
 
     given: AnyCommand | AnyReport
     waiter: Waiter | None
 
 
 class Inbox:
-    """One per reign: what was not taken when it closes is answered with the reason."""
+    """The queues of commands and reports that the controller has yet to process in one leader term."""
 
     def __init__(self, limit_count: int, failpoints: Failpoints) -> None:
         self._limit_count = limit_count
@@ -37,25 +45,32 @@ class Inbox:
         self._commands: deque[Entry] = deque()
         self._reports: deque[Entry] = deque()
         self._filled = asyncio.Event()
-        self._room = asyncio.Event()
+        self._not_full = asyncio.Event()
         self._is_poked = False
-        self._refusal: FfdError | None = None
+        self._command_error: FfdError | None = None
         self._closed: FfdError | None = None
 
     def __len__(self) -> int:
         return len(self._commands) + len(self._reports)
 
-    # ---------------------------------------------------------------------------------------------- who fills it
+    # ---------------------------------------------------------------------------------------------- producers
 
     async def ask(self, command: AnyCommand) -> Answer:
-        """The answer, once durable. A caller that goes away meanwhile changes nothing: the command is carried out.
-        Raises what the core refused with; Unavailable when full or closed; the reason given to `refuse_commands`."""
-        reason = self._closed or self._refusal
+        """Queue a command and return its response once the result is durable.
+
+        A queued command is executed even if the caller is cancelled.
+
+        Raises:
+            Refusal: The core rejected the command.
+            Unavailable: The inbox is full or closed.
+            FfdError: Commands are disabled, and this is the error passed to `refuse_commands`.
+        """
+        reason = self._closed or self._command_error
         if reason is not None:
             raise copy_of(reason)
         if len(self._commands) >= self._limit_count:
             raise Unavailable(
-                f"{len(self._commands)} commands wait for the daemon (limits.inbox_count)",
+                f"the daemon is overloaded: {len(self._commands)} commands are already queued (limits.inbox_count)",
                 field="limits.inbox_count",
                 hint="try again in a moment",
             )
@@ -68,24 +83,30 @@ class Inbox:
         return answer
 
     async def tell(self, report: AnyReport) -> None:
-        """Hand over a fact of the SDK, waiting for room; returns once durable, raises what the core refused with."""
-        await self._wait_for_room()
+        """Queue a report from the task SDK and wait until it is durable.
+
+        Blocks while the queue is full. If the core responds with an error, that error is raised.
+        """
+        await self._wait_until_not_full()
         waiter: Waiter = asyncio.get_running_loop().create_future()
         self._put(Entry(report, waiter))
         await waiter
 
     async def report(self, reports: Sequence[AnyReport]) -> None:
-        """Hand over facts, waiting for room as often as needed. Returns when all are in; nobody waits for them."""
+        """Queue reports without waiting for them to be processed. Blocks while the queue is full."""
         start = 0
         while start < len(reports):
-            await self._wait_for_room()
-            room = self._limit_count - len(self._reports)
-            self._reports.extend(Entry(report, None) for report in reports[start : start + room])
+            await self._wait_until_not_full()
+            free_slots = self._limit_count - len(self._reports)
+            self._reports.extend(Entry(report, None) for report in reports[start : start + free_slots])
             self._filled.set()
-            start += room
+            start += free_slots
 
     def poke(self) -> None:
-        """Ask for one more step, behind what waits now. Never refused, and never more than one waits."""
+        """Request an extra controller step after the inputs that are already queued.
+
+        The request is accepted even if the queue is full. At most one such request is queued at a time.
+        """
         if not self._is_poked:
             self._is_poked = True
             self._put(Entry(Poke(), None))
@@ -94,52 +115,58 @@ class Inbox:
         self._reports.append(entry)
         self._filled.set()
 
-    async def _wait_for_room(self) -> None:
+    async def _wait_until_not_full(self) -> None:
         while len(self._reports) >= self._limit_count and not self._closed:
-            self._room.clear()
-            await self._room.wait()
+            self._not_full.clear()
+            await self._not_full.wait()
         if self._closed:
             raise copy_of(self._closed)
 
-    # --------------------------------------------------------------------------------------------- who empties it
+    # --------------------------------------------------------------------------------------------- consumer
 
     async def take(self, most: int, gather: int = 1, is_free: Callable[[], bool] = lambda: True) -> list[Entry]:
-        """Up to `most` entries, oldest first, half of them commands if reports wait, too. Waits for one, and for
-        `gather` while what they are for is not free (`wake` tells when it may be)."""
+        """Wait for inputs, then remove and return up to `most` of them, oldest first.
+
+        If both queues have a backlog, commands get half of the batch. While `is_free()` is false, wait for `gather`
+        entries instead of just one. Call `wake` when the result of `is_free()` may have changed.
+        """
         while not len(self) or (len(self) < gather and not is_free()):
             self._filled.clear()
             await self._filled.wait()
         commands, reports = self._commands, self._reports
-        first = min(len(commands), max(most - len(reports), (most + 1) // 2))
-        taken = [commands.popleft() for _ in range(first)]
-        taken += [reports.popleft() for _ in range(min(most - first, len(reports)))]
+        command_count = min(len(commands), max(most - len(reports), (most + 1) // 2))
+        taken = [commands.popleft() for _ in range(command_count)]
+        taken += [reports.popleft() for _ in range(min(most - command_count, len(reports)))]
         if self._is_poked and any(type(entry.given) is Poke for entry in taken):
             self._is_poked = False
-        self._room.set()
+        self._not_full.set()
         return taken
 
     def wake(self) -> None:
-        """Have `take` ask again whether it is free."""
+        """Make a waiting `take` call check its `is_free` condition again."""
         self._filled.set()
 
     def refuse_commands(self, reason: FfdError | None) -> None:
-        """While `reason` is set no command gets in, and those that wait are answered with it. Reports go on."""
-        self._refusal = reason
+        """Reject queued and future commands with `reason`, or accept commands again if it is None.
+
+        Reports are not affected.
+        """
+        self._command_error = reason
         if reason is not None:
             while self._commands:
                 settle(self._commands.popleft().waiter, reason)
 
     def close(self, reason: FfdError) -> None:
-        """The reign is over: nothing gets in any more; who waits gets the reason."""
+        """Fail all queued and future inputs with `reason` when the leader term ends."""
         self._closed = reason
-        self._room.set()
+        self._not_full.set()
         for waiting in (self._commands, self._reports):
             while waiting:
                 settle(waiting.popleft().waiter, reason)
 
 
 def settle(waiter: Waiter | None, answer: Answer | FfdError | None) -> None:
-    """Give the answer, if somebody waits for it and is still there."""
+    """Complete `waiter` with a result or an error. Do nothing if it is None or already done."""
     if waiter is None or waiter.done():
         return
     if isinstance(answer, FfdError):

@@ -1,7 +1,8 @@
-"""The launcher: effects -> runtime. Bounded workers, retry with backoff; results come back as reports by the watcher.
+"""Execute launch and stop effects on the runtime, using a bounded worker pool and retries with backoff.
 
-Effects of one attempt are carried out in order (a Stop never overtakes its Launch), those of different attempts side by
-side. None starts when our lease has run out (S13). Never here: what a failed launch means, or which attempts there are.
+The effects of one attempt run in order, so a Stop never overtakes its Launch. Different attempts are handled
+concurrently. No launch or stop begins after the lease has expired (invariant S13). The outcomes come back as reports
+through the watcher.
 """
 
 from __future__ import annotations
@@ -25,16 +26,21 @@ from ffd.plugins import optional
 from ffd.plugins.ports import Runtime
 
 RETRY_FIRST_MS, RETRY_MOST_MS = 100.0, 30_000.0
-TURN_MS = 5.0  # a worker that never had to wait gives way after this
-FORGET_MS = 50.0  # what is over waits so long to be forgotten: nothing waits for it, and many at once cost less each
-FORGET_COUNT = 1_000  # attempts forgotten in one call
+TURN_MS = 5.0  # a busy worker yields to the event loop after this long
+FORGET_MS = 50.0  # delay for batching `Runtime.forget` calls, which are not urgent and are cheaper in bulk
+FORGET_COUNT = 1_000  # maximum number of attempts per `Runtime.forget` call
 
 Order = Launch | Stop | Settled
 
 
 class Chain:
-    """What is to be done about one attempt, in order. `alarm`: it waits before trying its first again; `is_full`: until
-    the disk has space."""
+    """The pending effects of one attempt.
+
+    Attributes:
+        orders: The effects, in execution order.
+        alarm: The timer for retrying the first effect, or None if no retry is scheduled.
+        is_full: Whether the last failure was caused by a full disk.
+    """
 
     __slots__ = ("alarm", "backoff", "is_full", "orders")
 
@@ -46,63 +52,66 @@ class Chain:
 
 
 class Launcher:
-    """Of one reign. `address` is what tasks are told to call."""
+    """The worker pool that starts and stops attempts during one leader term.
+
+    `address` is the daemon address that tasks receive in FFD_ADDRESS.
+    """
 
     def __init__(
         self, parts: Dependencies, runtime: Runtime, tenure: LeaseGuard, metrics: Metrics, address: str
     ) -> None:
-        self._parts = parts
+        self._deps = parts
         self._runtime = runtime
-        self._tenure = tenure
+        self._lease_guard = tenure
         self._metrics = metrics
         self.address = address
-        self._chains: dict[AttemptId, Chain] = {}  # attempts that have something to do; bounded by the live ones
-        self._ready: deque[AttemptId] = deque()  # of these, the ones no worker has yet
-        self._idle: deque[asyncio.Future[None]] = deque()  # workers that have nothing to do
-        self._settled: list[AttemptId] = []
-        self._settled_woken = asyncio.Event()
-        self._is_full_told = False
+        self._queues: dict[AttemptId, Chain] = {}  # bounded by the number of active attempts
+        self._ready: deque[AttemptId] = deque()  # attempts with pending effects and no worker yet
+        self._idle: deque[asyncio.Future[None]] = deque()  # one wake-up future per idle worker
+        self._to_forget: list[AttemptId] = []
+        self._forget_wakeup = asyncio.Event()
+        self._has_logged_full_disk = False
 
     @property
     def degraded(self) -> str:
-        """Why nothing can be started now; "" when it can."""
-        is_full = any(chain.is_full for chain in self._chains.values())
-        return "storage full: tasks wait to be started" if is_full else ""
+        """The reason why tasks cannot be launched, or "" during normal operation."""
+        is_full = any(queue.is_full for queue in self._queues.values())
+        return "storage full: task launches are paused" if is_full else ""
 
     def __len__(self) -> int:
-        """Attempts that wait for a worker."""
+        """Return the number of attempts that are waiting for a worker."""
         return len(self._ready)
 
     def tasks(self) -> list[Callable[[], Awaitable[None]]]:
-        """The loops of the launcher, each to be run as a task until cancelled."""
-        return [*[self._work] * self._parts.settings.limits.launches_count, self._forget]
+        """Return the launcher's loops. The caller must run each in its own asyncio task until the leader term ends."""
+        return [*[self._run_worker] * self._deps.settings.limits.launches_count, self._forget]
 
     def close(self) -> None:
-        """The reign is over: nothing is tried again."""
-        for chain in self._chains.values():
-            if chain.alarm is not None:
-                chain.alarm.cancel()
+        """Cancel all scheduled retries when the leader term ends."""
+        for queue in self._queues.values():
+            if queue.alarm is not None:
+                queue.alarm.cancel()
 
     # ------------------------------------------------------------------------------------------------------ effects
 
     def perform(self, order: Order) -> None:
-        """Take it on. Returns at once."""
-        chain = self._chains.get(order.attempt)
-        if chain is None:
+        """Queue an effect for execution and return immediately."""
+        queue = self._queues.get(order.attempt)
+        if queue is None:
             if type(order) is Settled:
-                self._settle(order.attempt)
+                self._schedule_forget(order.attempt)
                 return
-            self._chains[order.attempt] = Chain(order)
+            self._queues[order.attempt] = Chain(order)
             self._enqueue(order.attempt)
             return
-        chain.orders.append(order)
-        if chain.alarm is not None:  # what it waits to try again is out of date
-            chain.alarm.cancel()
+        queue.orders.append(order)
+        if queue.alarm is not None:  # the new effect supersedes the one waiting for a retry, so skip the delay
+            queue.alarm.cancel()
             self._resume(order.attempt)
 
-    def _settle(self, attempt: AttemptId) -> None:
-        self._settled.append(attempt)
-        self._settled_woken.set()
+    def _schedule_forget(self, attempt: AttemptId) -> None:
+        self._to_forget.append(attempt)
+        self._forget_wakeup.set()
 
     def _enqueue(self, attempt: AttemptId) -> None:
         self._ready.append(attempt)
@@ -113,110 +122,113 @@ class Launcher:
                 return
 
     def _resume(self, attempt: AttemptId) -> None:
-        self._chains[attempt].alarm = None
+        self._queues[attempt].alarm = None
         self._enqueue(attempt)
 
     # ------------------------------------------------------------------------------------------------------ workers
 
-    async def _work(self) -> None:
-        """One worker: the chains of one attempt after the other."""
-        turn_ms = 0.0
+    async def _run_worker(self) -> None:
+        """Run one worker, which executes the pending effects of one attempt at a time."""
+        last_yield_ms = 0.0
         while True:
             while not self._ready:
                 waiter = asyncio.get_running_loop().create_future()
                 self._idle.append(waiter)
                 await waiter
-                turn_ms = self._parts.clock.monotonic_ms()
-            await self._work_off(self._ready.popleft())
-            if self._parts.clock.monotonic_ms() - turn_ms > TURN_MS:
+                last_yield_ms = self._deps.clock.monotonic_ms()
+            await self._drain(self._ready.popleft())
+            if self._deps.clock.monotonic_ms() - last_yield_ms > TURN_MS:
                 await anyio.lowlevel.checkpoint()
-                turn_ms = self._parts.clock.monotonic_ms()
+                last_yield_ms = self._deps.clock.monotonic_ms()
 
-    async def _work_off(self, attempt: AttemptId) -> None:
-        """All that is to be done about one attempt, as far as it can be done now."""
-        chain = self._chains[attempt]
-        while chain.orders:
-            failure = await outcome_of(partial(self._carry_out, chain.orders[0]))
+    async def _drain(self, attempt: AttemptId) -> None:
+        """Execute an attempt's pending effects until none remain or one must be retried later."""
+        queue = self._queues[attempt]
+        while queue.orders:
+            failure = await outcome_of(partial(self._execute, queue.orders[0]))
             if failure is None:
-                chain.orders.popleft()
-            elif not self._got_over(failure, attempt, chain):
-                return  # tried again later; the worker is free meanwhile
-        del self._chains[attempt]
+                queue.orders.popleft()
+            elif not self._handle_failure(failure, attempt, queue):
+                return  # a retry is scheduled, so free the worker
+        del self._queues[attempt]
 
-    def _got_over(self, error: Exception, attempt: AttemptId, chain: Chain) -> bool:
-        """What to do about a failed order. Raises what the whole daemon must know. True: go on with the chain; False:
-        its first order is tried again later. A bug that one attempt hits stops no other (R6): what may have started of
-        it is stopped, and the reports of that say how it ended."""
-        order = chain.orders[0]
+    def _handle_failure(self, error: Exception, attempt: AttemptId, queue: Chain) -> bool:
+        """Handle a failed effect. Return True to continue with the queue, or False if a retry was scheduled.
+
+        PluginError and Fenced affect the whole daemon and are re-raised. A bug that affects one attempt must not stop
+        the others (invariant R6). If a launch raises an unexpected exception, any replicas that it started are stopped,
+        and the resulting reports determine the attempt's outcome.
+        """
+        effect = queue.orders[0]
         if isinstance(error, PluginError | Fenced):
             raise error
         if not isinstance(error, Unavailable):
-            self._parts.log.error("a call to the runtime hit a bug", attempt=attempt.label(), exc_info=error)
-            if isinstance(order, Launch):
-                chain.orders[0] = Stop(attempt, len(order.places), 0, "launch", order.project)
+            self._deps.log.error("a call to the runtime hit a bug", attempt=attempt.label(), exc_info=error)
+            if isinstance(effect, Launch):
+                queue.orders[0] = Stop(attempt, len(effect.places), 0, "launch", effect.project)
                 return True
-        elif len(chain.orders) > 1:
-            chain.orders.popleft()  # what follows replaces it
+        elif len(queue.orders) > 1:
+            queue.orders.popleft()  # the next effect supersedes the failed one
             return True
-        chain.is_full = isinstance(error, Unavailable) and error.code == "storage_full"
-        if chain.is_full and not self._is_full_told:
-            self._is_full_told = True
-            self._parts.log.error("the storage is full, tasks wait to be started", reason=str(error))
-        self._try_later(attempt, chain, str(error))
+        queue.is_full = isinstance(error, Unavailable) and error.code == "storage_full"
+        if queue.is_full and not self._has_logged_full_disk:
+            self._has_logged_full_disk = True
+            self._deps.log.error("the storage is full, tasks wait to be started", reason=str(error))
+        self._schedule_retry(attempt, queue, str(error))
         return False
 
-    def _try_later(self, attempt: AttemptId, chain: Chain, reason: str) -> None:
-        chain.backoff = chain.backoff or Backoff(self._parts.entropy, RETRY_FIRST_MS, RETRY_MOST_MS)
-        at_ms = self._parts.clock.monotonic_ms() + chain.backoff.next_ms()
-        chain.alarm = self._parts.clock.call_at(at_ms, lambda: self._resume(attempt))
+    def _schedule_retry(self, attempt: AttemptId, queue: Chain, reason: str) -> None:
+        queue.backoff = queue.backoff or Backoff(self._deps.entropy, RETRY_FIRST_MS, RETRY_MOST_MS)
+        at_ms = self._deps.clock.monotonic_ms() + queue.backoff.next_ms()
+        queue.alarm = self._deps.clock.call_at(at_ms, lambda: self._resume(attempt))
         self._metrics.retries.labels("runtime").inc()
-        self._parts.log.debug("the runtime is away, trying again", attempt=attempt.label(), reason=reason)
+        self._deps.log.debug("the runtime is away, trying again", attempt=attempt.label(), reason=reason)
 
-    def _go_on(self) -> None:
-        """There is space again: who waits for that need not wait any longer."""
-        self._is_full_told = False
-        for attempt, chain in self._chains.items():
-            if chain.is_full and chain.alarm is not None:
-                chain.alarm.cancel()
+    def _resume_after_full_disk(self) -> None:
+        """Immediately retry the effects that failed on a full disk, now that space is available again."""
+        self._has_logged_full_disk = False
+        for attempt, queue in self._queues.items():
+            if queue.is_full and queue.alarm is not None:
+                queue.alarm.cancel()
                 self._resume(attempt)
 
-    async def _carry_out(self, order: Order) -> None:
-        if type(order) is Settled:
-            self._settle(order.attempt)
+    async def _execute(self, effect: Order) -> None:
+        if type(effect) is Settled:
+            self._schedule_forget(effect.attempt)
             return
-        await self._parts.failpoints.reach("launch.before" if type(order) is Launch else "stop.before")
-        if not self._tenure.is_valid():
-            await self._tenure.valid()
-        if isinstance(order, Launch):
+        await self._deps.failpoints.reach("launch.before" if type(effect) is Launch else "stop.before")
+        if not self._lease_guard.is_valid():
+            await self._lease_guard.valid()
+        if isinstance(effect, Launch):
             self._metrics.launches.inc()
-            await self._runtime.launch(order, partial(self._credentials, order.attempt))
-            if self._is_full_told:
-                self._go_on()
-            await self._parts.failpoints.reach("launch.after")
-        elif isinstance(order, Stop):
+            await self._runtime.launch(effect, partial(self._credentials, effect.attempt))
+            if self._has_logged_full_disk:
+                self._resume_after_full_disk()
+            await self._deps.failpoints.reach("launch.after")
+        elif isinstance(effect, Stop):
             self._metrics.stops.inc()
-            await optional.stop(self._runtime, order)
+            await optional.stop(self._runtime, effect)
 
     def _credentials(self, attempt: AttemptId) -> dict[str, str]:
-        found = {"FFD_ADDRESS": self.address, "FFD_TOKEN": self._parts.mint(attempt)}
-        authority = self._parts.authority
-        return found if authority is None else {**found, "FFD_CA": authority.text()}
+        env = {"FFD_ADDRESS": self.address, "FFD_TOKEN": self._deps.mint(attempt)}
+        authority = self._deps.authority
+        return env if authority is None else {**env, "FFD_CA": authority.text()}
 
-    # ------------------------------------------------------------------------------------------------- what is over
+    # ---------------------------------------------------------------------------------------------- attempt cleanup
 
     async def _forget(self) -> None:
-        """Tell the runtime, many at once, whose end is durable."""
-        backoff = Backoff(self._parts.entropy, RETRY_FIRST_MS, RETRY_MOST_MS)
+        """Tell the runtime, in batches, to discard its records of attempts whose outcome is committed."""
+        backoff = Backoff(self._deps.entropy, RETRY_FIRST_MS, RETRY_MOST_MS)
         while True:
-            while not self._settled:
-                self._settled_woken.clear()
-                await self._settled_woken.wait()
-            await self._parts.clock.sleep_ms(FORGET_MS)
-            batch, self._settled = self._settled[:FORGET_COUNT], self._settled[FORGET_COUNT:]
-            await self._parts.failpoints.reach("forget.before")
+            while not self._to_forget:
+                self._forget_wakeup.clear()
+                await self._forget_wakeup.wait()
+            await self._deps.clock.sleep_ms(FORGET_MS)
+            batch, self._to_forget = self._to_forget[:FORGET_COUNT], self._to_forget[FORGET_COUNT:]
+            await self._deps.failpoints.reach("forget.before")
             try:
                 await self._runtime.forget(batch)
                 backoff.reset()
             except Unavailable:
-                self._settled = [*batch, *self._settled]
-                await self._parts.clock.sleep_ms(backoff.next_ms())
+                self._to_forget = [*batch, *self._to_forget]
+                await self._deps.clock.sleep_ms(backoff.next_ms())

@@ -1,9 +1,10 @@
-"""A reign: one epoch, one cancel scope. Puts together what leads, recovers, and runs it until the lease is lost, a part
-fails, or the daemon stops.
+"""A leader term: the period during which this daemon is the leader under one epoch.
 
-    recovery -> controller (two tasks) -> launcher (n workers), timers -> watcher -> controller
+A term recovers the state and then runs these components in one cancel scope:
 
-Made by `leader`; the engine reaches what it holds through here. Never here: what any of the parts does.
+    controller (two tasks) -> launcher (worker pool), timers -> watcher -> controller
+
+It ends when the lease is lost, a component fails or the daemon stops. `leader_election` creates each term.
 """
 
 from __future__ import annotations
@@ -39,11 +40,15 @@ from ffd.plugins import optional
 from ffd.plugins.ports import Batch, Runtime
 
 CLOSE_S = 10.0
-PROGRESS_COUNT = 2  # commits after which a reign counts as having worked
+PROGRESS_COUNT = 2  # a term has made progress once it has completed this many commits
 
 
 class LeaderTerm:
-    """What is declared here exists once `run` has recovered; `entered` is called then, and `left` when it is over."""
+    """The state and components that exist only while this daemon is the leader.
+
+    The annotated attributes are set once `run` has recovered the state, and the `entered` callback is then called. The
+    `left` callback is called when the term ends.
+    """
 
     state: State
     commits: Commits
@@ -54,7 +59,7 @@ class LeaderTerm:
     publisher: Publisher
     names: Names
     reads: Reads
-    demand: Demand | None  # only for a runtime that wants to know
+    demand: Demand | None  # None unless the runtime accepts demand notifications for autoscaling
 
     def __init__(
         self,
@@ -69,16 +74,16 @@ class LeaderTerm:
         self.epoch = tenure.epoch
         self.failure: Exception | None = None
         self.ephemeral = Ephemeral(parts.settings.limits.barriers_count)
-        self._parts = parts
-        self._tenure = tenure
+        self._deps = parts
+        self._lease_guard = tenure
         self._poison = poison
         self._metrics = metrics
         self._address = address
-        self._entered = entered
-        self._left = left
+        self._on_start = entered
+        self._on_end = left
         self._runtime: Runtime | None = None
-        self._first: list[Entry] = []
-        self._started_number = 0
+        self._recovery_inputs: list[Entry] = []
+        self._initial_commit = 0
         self._scope = anyio.CancelScope()
 
     @property
@@ -86,57 +91,59 @@ class LeaderTerm:
         return self.controller.degraded or self.launcher.degraded
 
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
-        """What keeps launched attempts of a workflow from starting."""
+        """Return the runtime's reason for each launched attempt of the workflow that cannot start yet."""
         return optional.obstacles_of(self._runtime, workflow) if self._runtime is not None else {}
 
     async def identify(self, token: str) -> AttemptId:
-        """Whose token this is, of those that the runtime gives to tasks."""
+        """Return the attempt that a runtime-issued task token belongs to."""
         return await optional.identify(self._runtime, token)
 
     @property
     def has_progressed(self) -> bool:
-        return hasattr(self, "commits") and self.commits.durable >= self._started_number + PROGRESS_COUNT
+        return hasattr(self, "commits") and self.commits.durable >= self._initial_commit + PROGRESS_COUNT
 
     def ready_count(self) -> int:
-        """Items in the ready queue, stale entries included."""
+        """Return the number of items in the ready queue, including stale entries."""
         return sum(lane.count for lane in tuple(self.state.lanes.lanes.values()))
 
-    # ---------------------------------------------------------------------------------------------------- its life
+    # --------------------------------------------------------------------------------------------------- lifecycle
 
     async def run(self) -> None:
-        """Until cancelled or something fails: `failure` says what. Raises nothing of its own."""
+        """Run the term until it is cancelled or a component fails. An error is stored in `failure`, not raised."""
         try:
-            await root("recovery", self._recover, self._failed)
+            await root("recovery", self._recover, self._on_failure)
             if self.failure is None:
                 await self._lead()
         finally:
             await self._close(Unavailable("this daemon is no longer the leader", hint="try again in a moment"))
 
     async def _recover(self) -> None:
-        parts = self._parts
-        state, head = await recovery.load(parts, self._tenure.lease)
-        self._started_number = head.number
+        parts = self._deps
+        state, head = await recovery.load(parts, self._lease_guard.lease)
+        self._initial_commit = head.number
         self._runtime = runtime = parts.make_runtime()
-        has_forgotten = not head.number and (not optional.is_durable(parts.store) or optional.outlives_store(runtime))
-        self._loss = parts.accepted_loss if parts.accepted_loss and parts.accepted_loss.exists() else None
-        is_after_loss = parts.settings.daemon.accept_loss or self._loss is not None or has_forgotten
-        self._first = await recovery.look(runtime, is_after_loss)
+        may_have_lost_state = not head.number and (
+            not optional.is_durable(parts.store) or optional.outlives_store(runtime)
+        )
+        self._loss_marker = parts.accepted_loss if parts.accepted_loss and parts.accepted_loss.exists() else None
+        is_after_loss = parts.settings.daemon.accept_loss or self._loss_marker is not None or may_have_lost_state
+        self._recovery_inputs = await recovery.look(runtime, is_after_loss)
         self.open_books(state, head.number)
-        self.timers = Timers(parts.clock, self.inbox, self._last_sign)
-        self.launcher = Launcher(parts, runtime, self._tenure, self._metrics, self._address)
+        self.timers = Timers(parts.clock, self.inbox, self._last_activity_ms)
+        self.launcher = Launcher(parts, runtime, self._lease_guard, self._metrics, self._address)
         self.watcher = Watcher(parts, runtime, self.inbox, self._poison, self.ephemeral)
         self.controller = Controller(
-            parts, self.epoch, self.state, self.commits, self.inbox, self._metrics, self._release
+            parts, self.epoch, self.state, self.commits, self.inbox, self._metrics, self._dispatch
         )
-        tell = optional.demand_of(runtime)
-        self.demand = Demand(parts, self.state, tell) if tell is not None else None
-        self._perform = self._effect_table()
+        notify_demand = optional.demand_of(runtime)
+        self.demand = Demand(parts, self.state, notify_demand) if notify_demand is not None else None
+        self._effect_handlers = self._effect_table()
         self._metrics.reigns.inc()
-        self._entered(self)
+        self._on_start(self)
 
     def open_books(self, state: State, number: int) -> None:
-        """What readers need, over a state that was loaded at this commit."""
-        parts, store, limits = self._parts, self._parts.store, self._parts.settings.limits
+        """Create the inbox and the components that serve reads, for a state loaded at commit `number`."""
+        parts, store, limits = self._deps, self._deps.store, self._deps.settings.limits
         self.state = state
         self.inbox = Inbox(limits.inbox_count, parts.failpoints)
         self.commits = Commits(number)
@@ -158,42 +165,45 @@ class LeaderTerm:
         async with anyio.create_task_group() as group:
             self._scope = group.cancel_scope
             for name, work in tasks:
-                group.start_soon(root, name, work, self._failed)
+                group.start_soon(root, name, work, self._on_failure)
             try:
                 await anyio.sleep_forever()
             finally:
                 self.controller.hurry()
 
     async def _control(self) -> None:
-        """The stepping half of the controller: first what was found, then what may be poisoned, one by one."""
-        await self._offer(self._first)
-        if self._loss is not None and await self.commits.settled():
-            self._loss.unlink(missing_ok=True)
+        """Process the recovery reports, replay suspected poison inputs one at a time, then run the step loop."""
+        await self._process(self._recovery_inputs)
+        if self._loss_marker is not None and await self.commits.settled():
+            self._loss_marker.unlink(missing_ok=True)
         suspects = self._poison.suspects
         while suspects:
-            await self._offer([suspects.pop(0)])
+            await self._process([suspects.pop(0)])
         await self.controller.step_all()
 
-    async def _offer(self, entries: list[Entry]) -> None:
+    async def _process(self, entries: list[Entry]) -> None:
         prepared = self.controller.prepare(entries)
         if prepared is not None:
             await self.controller.hand_over(prepared)
 
-    def _failed(self, name: str, error: Exception) -> None:
-        """A part failed: the first failure ends the reign. One of a step tells which inputs to suspect."""
+    def _on_failure(self, name: str, error: Exception) -> None:
+        """End the term because a component failed, keeping only the first error.
+
+        If a step raised an unexpected exception, its inputs are recorded as suspected poison inputs.
+        """
         if self.failure is None:
             self.failure = error
-            self._parts.log.error("a part of the reign failed", part=name, reason=str(error))
+            self._deps.log.error("a part of the reign failed", part=name, reason=str(error))
             if name == "controller" and not isinstance(error, FfdError) and self.controller.suspects:
                 entries, self.controller.suspects = self.controller.suspects, []
                 if self._poison.step_failed(entries):
                     self._metrics.poisoned.inc()
                     kind = type(entries[0].given).__name__
-                    self._parts.log.error("dropped an input that hits a bug", kind=kind)
+                    self._deps.log.error("dropped an input that hits a bug", kind=kind)
         self._scope.cancel()
 
     async def _close(self, reason: Unavailable) -> None:
-        self._left()
+        self._on_end()
         if hasattr(self, "controller"):
             self.controller.close(reason)
             self.inbox.close(reason)
@@ -204,10 +214,10 @@ class LeaderTerm:
             with anyio.move_on_after(CLOSE_S, shield=True):
                 await self._runtime.close()
 
-    # ------------------------------------------------------------------------------------------- what is durable now
+    # ------------------------------------------------------------------------------------------- committed decisions
 
-    def _release(self, decision: Decision, batch: Batch | None) -> None:
-        perform = self._perform
+    def _dispatch(self, decision: Decision, batch: Batch | None) -> None:
+        perform = self._effect_handlers
         for effect in decision.effects:
             perform[type(effect)](effect)
         if self.demand is not None:
@@ -216,22 +226,22 @@ class LeaderTerm:
             self.names.learn(batch.listings)
             self.reads.learn(batch.listings)
             self.publisher.publish(batch)
-            for found in batch.listings:
-                if not found.live:
-                    self._metrics.ended.labels(found.state).inc()
+            for listing in batch.listings:
+                if not listing.live:
+                    self._metrics.ended.labels(listing.state).inc()
 
     def _effect_table(self) -> dict[type, Callable[[Any], None]]:
         return {
             effects.Launch: self.launcher.perform,
             effects.Stop: self.launcher.perform,
-            effects.Settled: self._settle,
+            effects.Settled: self._end_attempt,
             effects.SetTimer: self.timers.set,
             effects.ClearTimers: self.timers.clear,
             effects.Forget: self._forget,
             effects.Again: lambda effect: self.inbox.poke(),
         }
 
-    def _settle(self, effect: effects.Settled) -> None:
+    def _end_attempt(self, effect: effects.Settled) -> None:
         self.ephemeral.settle(effect.attempt)
         self.launcher.perform(effect)
 
@@ -239,6 +249,6 @@ class LeaderTerm:
         self.ephemeral.forget(effect.workflow)
         self.timers.forget(effect.workflow)
 
-    async def _last_sign(self, attempt: AttemptId) -> int:
-        """When an attempt last gave a sign of life: through the SDK, or by a line in its log."""
-        return max(self.ephemeral.active_at_ms(attempt), await self._parts.logs.touched_at_ms(attempt))
+    async def _last_activity_ms(self, attempt: AttemptId) -> int:
+        """Return the time of the attempt's latest SDK activity or log output."""
+        return max(self.ephemeral.active_at_ms(attempt), await self._deps.logs.touched_at_ms(attempt))

@@ -1,6 +1,6 @@
-"""Our hold on the lease, as our own monotonic clock sees it (S13): no effect starts when it has run out.
+"""Track lease expiry on the local monotonic clock, so that no effect starts after it (invariant S13).
 
-Made and renewed by `leader`, asked by `launcher`. Never here: the store.
+`leader_election` creates and renews the guard, and `launcher` checks it before each launch or stop.
 """
 
 from __future__ import annotations
@@ -12,12 +12,15 @@ from ffd.plugins.ports import Lease
 
 
 class LeaseGuard:
-    """One lease. It counts from the instant *before* it was asked for, so it ends here before it ends elsewhere."""
+    """The local view of when a lease expires.
+
+    The TTL is counted from just before the request was sent, so the lease expires here before it expires in the store.
+    """
 
     def __init__(self, lease: Lease, asked_at_ms: float, clock: Clock) -> None:
         self.lease = lease
         self._clock = clock
-        self._until_ms = asked_at_ms + lease.ttl_ms
+        self._expires_at_ms = asked_at_ms + lease.ttl_ms
         self._renewed = asyncio.Event()
 
     @property
@@ -25,15 +28,15 @@ class LeaseGuard:
         return self.lease.epoch
 
     def is_valid(self) -> bool:
-        return self._clock.monotonic_ms() < self._until_ms
+        return self._clock.monotonic_ms() < self._expires_at_ms
 
     def renew(self, asked_at_ms: float) -> None:
-        """The store granted a renewal that was asked for at this instant."""
-        self._until_ms = asked_at_ms + self.lease.ttl_ms
+        """Extend the lease after the store has granted a renewal that was requested at `asked_at_ms`."""
+        self._expires_at_ms = asked_at_ms + self.lease.ttl_ms
         self._renewed.set()
 
     async def valid(self) -> None:
-        """Return while it is valid; waits for a renewal otherwise (the reign ends when none comes)."""
+        """Wait until the lease is valid. If it is never renewed, the leader term ends and cancels the wait."""
         while not self.is_valid():
             self._renewed.clear()
             await self._renewed.wait()

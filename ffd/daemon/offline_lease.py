@@ -1,7 +1,4 @@
-"""The lease of a store, held by who checks or copies what no daemon may change meanwhile.
-
-Called by `wire`, for `ffd fsck` and `ffd store copy`. Never here: what they do with the store.
-"""
+"""Hold a store's lease so that no daemon can modify the store during `ffd fsck` or `ffd store copy`."""
 
 from __future__ import annotations
 
@@ -16,55 +13,63 @@ from ffd.plugins import optional
 from ffd.plugins.ports import Lease, LeaseInfo, Store
 
 RELEASE_S = 5.0
-LOOKS_COUNT = 10  # at a lease, within the time it lasts
-PATIENCE = 1.2  # times that: by then a holder that is dead has lost it
+LOOKS_COUNT = 10  # acquisition attempts per lease TTL
+PATIENCE = 1.2  # how long to wait, in lease TTLs; a dead holder's lease has expired by then
 
 
 class OfflineLease:
-    """`keep` is to be called now and then, and at the end; it raises Refusal (conflict) when a daemon leads."""
+    """A lease held by an offline tool.
+
+    Call `renew_if_due` regularly and `renew` at the end. Both raise Refusal (conflict) if they find that a daemon has
+    taken the lease.
+    """
 
     def __init__(self, store: Store, lease: Lease, clock: Clock, asked_at_ms: float) -> None:
         self.lease = lease
         self._store = store
         self._clock = clock
-        self._kept_at_ms = asked_at_ms
+        self._renewed_at_ms = asked_at_ms
 
     async def keep(self) -> None:
         now_ms = self._clock.monotonic_ms()
-        if now_ms - self._kept_at_ms > self.lease.ttl_ms / 3:
+        if now_ms - self._renewed_at_ms > self.lease.ttl_ms / 3:
             await self.renew()
 
     async def renew(self) -> None:
-        self._kept_at_ms = now_ms = self._clock.monotonic_ms()
+        self._renewed_at_ms = now_ms = self._clock.monotonic_ms()
         lease = self.lease
-        found = await self._store.hold(lease.owner, "", lease.ttl_ms, int(now_ms), lease.epoch)
-        if isinstance(found, LeaseInfo):
-            raise _taken(found)
-        self.lease = found
+        response = await self._store.hold(lease.owner, "", lease.ttl_ms, int(now_ms), lease.epoch)
+        if isinstance(response, LeaseInfo):
+            raise _in_use_error(response)
+        self.lease = response
 
 
 @asynccontextmanager
 async def alone(store: Store, owner: str, ttl_ms: int, clock: Clock) -> AsyncIterator[OfflineLease]:
-    """Refusal (conflict) while a daemon leads. Where daemons of other machines may lead, one that was killed counts as
-    one that leads for as long as its lease lasts: this waits for its end."""
-    began_ms = now_ms = clock.monotonic_ms()
-    while isinstance(found := await store.hold(owner, "", ttl_ms, int(now_ms)), LeaseInfo):
-        if not optional.is_shared(store) or now_ms - began_ms > ttl_ms * PATIENCE:
-            raise _taken(found)
+    """Hold the store's lease for the duration of the block. Raises Refusal (conflict) if a daemon holds it.
+
+    On a store shared between machines, a killed daemon appears to be the leader until its lease expires. In that case,
+    wait slightly longer than one TTL before giving up.
+    """
+    started_ms = now_ms = clock.monotonic_ms()
+    while isinstance(response := await store.hold(owner, "", ttl_ms, int(now_ms)), LeaseInfo):
+        if not optional.is_shared(store) or now_ms - started_ms > ttl_ms * PATIENCE:
+            raise _in_use_error(response)
         await clock.sleep_ms(ttl_ms / LOOKS_COUNT)
         now_ms = clock.monotonic_ms()
-    held = OfflineLease(store, found, clock, now_ms)
+    offline_lease = OfflineLease(store, response, clock, now_ms)
     try:
-        yield held
+        yield offline_lease
     finally:
-        with anyio.move_on_after(RELEASE_S, shield=True), suppress(Unavailable, Refusal):  # else it runs out by itself
-            await store.release(held.lease)
+        # If the release fails, the lease simply expires.
+        with anyio.move_on_after(RELEASE_S, shield=True), suppress(Unavailable, Refusal):
+            await store.release(offline_lease.lease)
 
 
-def _taken(found: LeaseInfo) -> Refusal:
-    where = f" at {found.told}" if found.told else ""
+def _in_use_error(holder: LeaseInfo) -> Refusal:
+    where = f" at {holder.told}" if holder.told else ""
     return Refusal(
-        f"a daemon runs on this state: {found.owner}{where}",
+        f"the store is in use by a running daemon: {holder.owner}{where}",
         code="conflict",
-        hint="stop it first, and each that stands by: `ffd daemon stop`",
+        hint="first stop that daemon and any standbys with `ffd daemon stop`",
     )

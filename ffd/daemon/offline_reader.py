@@ -1,7 +1,7 @@
-"""Reading without a daemon: the stored state as it was left, for `ffd ls` and `ffd logs` after `ffd run`.
+"""Read-only access to the stored state when no daemon is running, e.g. for `ffd ls` and `ffd logs` after `ffd run`.
 
-Holds no lease, asks no runtime, starts nothing and writes nothing: what still runs is shown as it was noted last.
-Any number may read at once, also while a daemon starts. Called by `wire.reading`.
+The reader takes no lease and does not contact the runtime, so running tasks are shown in their last recorded state. Any
+number of readers can run at once, even while a daemon is starting.
 """
 
 from __future__ import annotations
@@ -16,15 +16,17 @@ from ffd.daemon.telemetry import Metrics
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Lease
 
-NOBODY_LEADS = Unavailable("no daemon is running: the saved state can only be read", hint="`ffd daemon run` starts one")
+NOBODY_LEADS = Unavailable(
+    "no daemon is running, so the saved state is read-only", hint="start a daemon with `ffd daemon run`"
+)
 
 
 class Saved(LeaderTerm):
-    """What readers find in a reign, and nothing that acts. Commands are refused."""
+    """A stand-in for a leader term that serves reads, rejects commands and runs no background tasks."""
 
     def __init__(self, parts: Dependencies, metrics: Metrics) -> None:
         never_held = LeaseGuard(Lease(epoch=0, owner="", ttl_ms=0), 0, parts.clock)
-        super().__init__(parts, never_held, Poison(), metrics, "", lambda reign: None, lambda: None)
+        super().__init__(parts, never_held, Poison(), metrics, "", lambda term: None, lambda: None)
 
     @property
     def degraded(self) -> str:
@@ -32,12 +34,12 @@ class Saved(LeaderTerm):
 
 
 async def engine(parts: Dependencies) -> DaemonEngine:
-    """An engine that answers from what is stored now."""
+    """Load the stored state and return a read-only engine for it."""
     metrics = Metrics()
-    saved = Saved(parts, metrics)
+    term = Saved(parts, metrics)
     state, head = await recovery.load(parts, None)
-    saved.open_books(state, head.number)
-    saved.inbox.refuse_commands(NOBODY_LEADS)
-    found = DaemonEngine(parts, metrics)
-    found.reign = saved
-    return found
+    term.open_books(state, head.number)
+    term.inbox.refuse_commands(NOBODY_LEADS)
+    reader = DaemonEngine(parts, metrics)
+    reader.reign = term
+    return reader

@@ -1,10 +1,15 @@
-"""The publisher: durable commits -> watchers. Ordered, unique, atomic per commit, or an explicit gap (S19).
+"""Stream committed events to subscribers.
 
-`publish` only hands a commit to those who watch, and costs nothing while nobody does; pages are made by each watcher in
-its own task. The first commit after a pause is told at once, what follows within PACE_MS together: watching costs by
-the time that passes, not by the commit. One that falls behind by more than `limits.watch_backlog_count` events catches
-up from the story; one that is ten times as far behind gets one gap marker and goes on from there: a slow reader never
-slows the writer, nor fills memory. A watcher of one workflow, or of projects, sees only those (S23).
+A subscriber receives its events in order, exactly once and in whole commits, or else gets an explicit gap marker
+(invariant S19). A subscription to a workflow or to a set of projects receives only their events (invariant S23).
+
+`publish` only appends a commit to each subscriber's buffer, and it does no work if there are no subscribers. Each
+subscriber builds its pages in its own task. The first commit after a quiet period is sent immediately. Further commits
+within `PACE_MS` are sent together, so the overhead depends on elapsed time instead of the number of commits.
+
+A slow subscriber never blocks the controller or exhausts memory. If it falls more than `limits.watch_backlog_count`
+events behind, it catches up from the event log. If it falls ten times that far behind, it gets a gap marker and skips
+the missed events.
 """
 
 from __future__ import annotations
@@ -26,20 +31,20 @@ from ffd.errors import FfdError, Refusal, copy_of
 from ffd.plugins.ports import Batch, Store, StoryEntry, is_within
 from ffd.protocol.shapes import EventBatch, WatchPage
 
-Position = tuple[int, int]  # of an event: commit number, index in the commit
-Numbered = tuple[int, ev.AnyEvent]  # an event and its index in the commit
-LAST = 1 << 62  # an index after every event of a commit
-CATCH_UP_TIMES = 10  # how many backlogs a watcher may have lost and still catch up from the story
+Position = tuple[int, int]  # an event's commit number and its index in that commit
+Numbered = tuple[int, ev.AnyEvent]  # an event's index in its commit, and the event
+LAST = 1 << 62  # an index that sorts after every event in a commit
+CATCH_UP_TIMES = 10  # a subscriber that missed more than this many full buffers gets a gap marker
 HasEnded = Callable[[], Awaitable[bool]]
-STORY_ENTRIES_COUNT = 500  # read from the store at once
-TURN_COUNT = 200  # pages of events made before others have their turn
-PACE_MS = 10.0  # between two pages for a watcher; the end of a workflow does not wait for it
-PAGE_EVENTS_COUNT = 200  # of several commits in one page; one commit alone may have more
+STORY_ENTRIES_COUNT = 500  # event log entries per read
+TURN_COUNT = 200  # yield to the event loop after converting this many events
+PACE_MS = 10.0  # minimum interval between a subscriber's pages; the end of a workflow is sent immediately
+PAGE_EVENTS_COUNT = 200  # maximum events per page, unless a single commit has more
 
 
 P = TypeVar("P", WatchPage, EventBatch)
 
-# The two forms in which events are given, by the page that holds them: how one of its events is made.
+# Page type -> function that converts a stored event to the format used in that page.
 MAKE: dict[type, Callable[[Commit, int, ev.AnyEvent, Owner], Any]] = {
     WatchPage: lambda commit, index, event, owner: event_page(commit.number, index, commit.at_ms, event, owner.handle),
     EventBatch: lambda commit, index, event, owner: public_event(commit.number, index, commit.at_ms, event, *owner),
@@ -47,22 +52,26 @@ MAKE: dict[type, Callable[[Commit, int, ev.AnyEvent, Owner], Any]] = {
 
 
 class Scope(NamedTuple):
-    """Whose events: of one workflow; or, with workflow 0, of all in `projects` (as in ports.is_within); or everything,
-    also what happens to nodes and tenants."""
+    """An event filter for a subscription. The default selects all events, including node and tenant events.
+
+    Attributes:
+        workflow: If nonzero, select only this workflow.
+        projects: If `workflow` is 0, select the workflows within these projects (see `ports.is_within`).
+    """
 
     workflow: int = 0
     projects: tuple[str, ...] = ()
 
     def holds(self, project: str) -> bool:
-        """Is a workflow of this project in it? Only asked of a scope of projects."""
-        return bool(project) and any(is_within(project, one) for one in self.projects)
+        """Return whether `project` is within one of the scope's projects. Only valid for a scope with `projects`."""
+        return bool(project) and any(is_within(project, ancestor) for ancestor in self.projects)
 
 
 EVERYTHING = Scope()
 
 
 class Commit(NamedTuple):
-    """What a watcher may see of one commit: its events, each with its index."""
+    """The events of one commit that are visible to a subscriber, each with its index in the commit."""
 
     number: int
     at_ms: int
@@ -70,7 +79,11 @@ class Commit(NamedTuple):
 
 
 class Subscription:
-    """What waits for one watcher. `since` is the last commit before it; commits after that are here, or were lost."""
+    """A bounded buffer of commits for one subscriber.
+
+    `since` is the last commit published before the subscription began. Later commits are buffered here, and they are
+    dropped if the buffer overflows.
+    """
 
     def __init__(self, scope: Scope, since: int, limit_count: int, clock: Clock) -> None:
         self.scope = scope
@@ -82,13 +95,15 @@ class Subscription:
         self._clock = clock
         self._commits: deque[Commit] = deque()
         self._count = 0
-        self._due_ms = 0.0  # monotonic: the next page is not made before
+        self._due_ms = 0.0  # earliest monotonic time at which to send the next page
         self._alarm: Alarm | None = None
         self._woken = asyncio.Event()
 
     def push(self, commit: Commit) -> None:
-        """One more commit; when there are too many events, all that wait are dropped. One commit alone is never too
-        large, else a large one could not be watched at all."""
+        """Buffer a commit, first dropping all buffered commits if the event limit would be exceeded.
+
+        An empty buffer accepts a commit of any size, because a large commit could otherwise never be delivered.
+        """
         if self._commits and self._count + len(commit.events) > self._limit_count:
             last = self._commits[-1]
             self.lost = (last.number, last.events[-1][0])
@@ -108,19 +123,19 @@ class Subscription:
         self._woken.set()
 
     def pop(self) -> list[Commit]:
-        """What waits, oldest first; no more than fits one page."""
+        """Remove and return the oldest buffered commits that fit in one page."""
         taken: list[Commit] = []
-        room = PAGE_EVENTS_COUNT
-        while self._commits and (not taken or len(self._commits[0].events) <= room):
+        remaining = PAGE_EVENTS_COUNT
+        while self._commits and (not taken or len(self._commits[0].events) <= remaining):
             taken.append(self._commits.popleft())
-            room -= len(taken[-1].events)
-        self._count -= PAGE_EVENTS_COUNT - room
+            remaining -= len(taken[-1].events)
+        self._count -= PAGE_EVENTS_COUNT - remaining
         if not self._commits:
-            self._rest()
+            self._throttle()
         return taken
 
-    def _rest(self) -> None:
-        """All is told: no page for a while."""
+    def _throttle(self) -> None:
+        """Delay the next page by `PACE_MS` after the buffer has been emptied."""
         self._woken.clear()
         self._due_ms = self._clock.monotonic_ms() + PACE_MS
         if self._alarm is not None:
@@ -128,7 +143,10 @@ class Subscription:
             self._alarm = None
 
     async def wait(self) -> None:
-        """Until something waits, and it is time for it. Raises the reason when nothing will come any more."""
+        """Wait until there are events to send and the next page is due.
+
+        Once the subscription has ended and its buffer is empty, raise the error that was passed to `end`.
+        """
         while not (self._woken.is_set() and (self._commits or self.lost is not None)):
             if self.closed is not None and not self._commits:
                 raise copy_of(self.closed)
@@ -137,29 +155,29 @@ class Subscription:
 
 
 class Changes:
-    """Says that there was a commit with events of a scope, and gives none of them. See `api.engine.Changes`."""
+    """A subscription that signals new commits in a scope without delivering their events. See `api.engine.Changes`."""
 
     def __init__(self, publisher: Publisher, scope: Scope) -> None:
         self.scope = scope
         self.number = publisher.number
         self._publisher = publisher
         self._reason: FfdError | None = None
-        self._moved = asyncio.Event()
+        self._changed = asyncio.Event()
 
     def push(self, commit: Commit) -> None:
         self.number = commit.number
-        self._moved.set()
+        self._changed.set()
 
     def end(self, reason: FfdError) -> None:
         self._reason = reason
-        self._moved.set()
+        self._changed.set()
 
     async def after(self, number: int) -> int:
         while self.number <= number:
             if self._reason is not None:
                 raise copy_of(self._reason)
-            self._moved.clear()
-            await self._moved.wait()
+            self._changed.clear()
+            await self._changed.wait()
         return self.number
 
     def close(self) -> None:
@@ -167,7 +185,10 @@ class Changes:
 
 
 class Publisher:
-    """Of one reign. `number` is the last commit that was published; `settled` waits until all that was decided is."""
+    """The distributor of committed events to subscribers during one leader term.
+
+    `number` is the number of the last published commit.
+    """
 
     def __init__(
         self, store: Store, names: Names, number: int, limit_count: int, clock: Clock, metrics: Metrics
@@ -181,94 +202,105 @@ class Publisher:
         self._subscriptions: dict[Scope, list[Subscription | Changes]] = {}
 
     def __len__(self) -> int:
-        return sum(len(found) for found in self._subscriptions.values())
+        return sum(len(subscriptions) for subscriptions in self._subscriptions.values())
 
     # ------------------------------------------------------------------------------------------------------ commits
 
     def publish(self, batch: Batch) -> None:
-        """This commit is durable."""
+        """Deliver the events of a durable commit to the matching subscriptions."""
         self.number = batch.number
         if not self._subscriptions:
             return
-        everything = list(enumerate(batch.events))
+        all_events = list(enumerate(batch.events))
         by_workflow: dict[int, list[Numbered]] = {}
         if any(scope != EVERYTHING for scope in self._subscriptions):
-            for numbered in everything:
+            for numbered in all_events:
                 _, event = numbered
                 by_workflow.setdefault(ev.subject_of(event).workflow, []).append(numbered)
         for scope, subscriptions in self._subscriptions.items():
-            events = everything if scope == EVERYTHING else self._within(scope, by_workflow)
+            events = all_events if scope == EVERYTHING else self._events_in_scope(scope, by_workflow)
             if events:
                 commit = Commit(batch.number, batch.at_ms, events)
                 for subscription in subscriptions:
                     subscription.push(commit)
 
-    def _within(self, scope: Scope, by_workflow: dict[int, list[Numbered]]) -> list[Numbered]:
-        """The events of a scope, in order."""
+    def _events_in_scope(self, scope: Scope, by_workflow: dict[int, list[Numbered]]) -> list[Numbered]:
+        """Return the events that match `scope`, in commit order."""
         if scope.workflow:
             return by_workflow.get(scope.workflow, [])
-        found = [
+        matching = [
             numbered
             for workflow, events in by_workflow.items()
             if scope.holds(self._names.known_owner(workflow).project)
             for numbered in events
         ]
-        return sorted(found, key=lambda numbered: numbered[0])
+        return sorted(matching, key=lambda numbered: numbered[0])
 
     def close(self, reason: FfdError) -> None:
-        """No further commits: watchers are told why, once they have read what waits."""
-        for found in self._subscriptions.values():
-            for subscription in found:
+        """End all subscriptions. Each subscriber gets the error `reason` after it has read its buffered events."""
+        for subscriptions in self._subscriptions.values():
+            for subscription in subscriptions:
                 subscription.end(reason)
 
-    # ----------------------------------------------------------------------------------------------------- watchers
+    # -------------------------------------------------------------------------------------------------- subscribers
 
     async def watch(
         self, kind: type[P], scope: Scope, after: Position | None, has_ended: HasEnded, *, follow: bool = True
     ) -> AsyncGenerator[P, None]:
-        """Pages of this kind from after `after` (None = from now), first from the story, then live. Ends when the
-        workflow has ended and all was given; without `follow` when all is given that there is, with an empty page whose
-        token says so. `has_ended` is asked once, when nothing can be missed any more: has it ended, and was its end
-        published?"""
+        """Yield pages of events, first from the event log and then as they are committed.
+
+        A stream for one workflow ends once the workflow has finished and all its events have been delivered.
+
+        Args:
+            kind: The page type to yield.
+            scope: The events to include.
+            after: The position to resume after, or None to receive only new events.
+            has_ended: Returns whether the workflow's end has already been published. It is called once, after
+                subscribing, so the end cannot be missed.
+            follow: If false, stop after the existing events, with an empty page that carries the resume token.
+        """
         subscription = self._subscribe(scope)
-        given, is_behind = after or (subscription.since, LAST), after is not None
+        position, is_behind = after or (subscription.since, LAST), after is not None
         try:
-            is_over = await has_ended()
+            is_finished = await has_ended()
             while True:
                 while is_behind:
-                    async for past in _gathered(self._replay(scope, given, subscription.since)):
-                        for commit in past:
-                            is_over = ended_after(commit, scope.workflow, is_over)
-                        page = await self._page(kind, past)
+                    async for replayed in _group_into_pages(self._replay(scope, position, subscription.since)):
+                        for commit in replayed:
+                            is_finished = ended_after(commit, scope.workflow, is_finished)
+                        page = await self._page(kind, replayed)
                         if page.events:
                             yield page
-                    given = (subscription.since, LAST)
+                    position = (subscription.since, LAST)
                     is_behind = subscription.lost is not None and follow
-                    subscription = self._renew(subscription) if is_behind else subscription
+                    subscription = self._resubscribe(subscription) if is_behind else subscription
                 if not follow:
                     yield kind(str(subscription.since))
                     return
-                if not is_over:
+                if not is_finished:
                     await subscription.wait()
                 if subscription.lost is not None:
                     if subscription.lost_count <= CATCH_UP_TIMES * self._limit_count:
-                        subscription, is_behind = self._renew(subscription), True
+                        subscription, is_behind = self._resubscribe(subscription), True
                         continue
                     yield self._gap(kind, subscription)
                 live = subscription.pop()
                 for commit in live:
-                    given, is_over = (commit.number, LAST), ended_after(commit, scope.workflow, is_over)
+                    position, is_finished = (commit.number, LAST), ended_after(commit, scope.workflow, is_finished)
                 if live:
                     page = await self._page(kind, live)
                     if page.events:
                         yield page
-                elif is_over:
+                elif is_finished:
                     return
         finally:
             self.leave(subscription)
 
     async def story(self, kind: type[P], scope: Scope, after: Position, limit: int) -> P:
-        """Whole commits after a position, as one page of at least one commit and about `limit` events."""
+        """Read one page of events that follow the position `after` from the event log.
+
+        Commits are never split, so the page can contain more than `limit` events.
+        """
         events: list[Any] = []
         async for commit in self._replay(scope, after, self.number):
             events.extend((await self._page(kind, [commit])).events)
@@ -287,17 +319,17 @@ class Publisher:
         self._subscriptions.setdefault(scope, []).append(subscription)
         return subscription
 
-    def _renew(self, subscription: Subscription) -> Subscription:
-        """Begin again from the last commit: what came before is to be read from the story."""
+    def _resubscribe(self, subscription: Subscription) -> Subscription:
+        """Replace a subscription with one that starts now. The caller must read missed events from the event log."""
         self.leave(subscription)
         return self._subscribe(subscription.scope)
 
     def leave(self, subscription: Subscription | Changes) -> None:
-        """Nothing more for it. Idempotent."""
-        found = self._subscriptions.get(subscription.scope, [])
-        if subscription in found:
-            found.remove(subscription)
-        if not found:
+        """Remove a subscription. Does nothing if it was already removed."""
+        subscriptions = self._subscriptions.get(subscription.scope, [])
+        if subscription in subscriptions:
+            subscriptions.remove(subscription)
+        if not subscriptions:
             self._subscriptions.pop(subscription.scope, None)
 
     def _gap(self, kind: type[P], subscription: Subscription) -> P:
@@ -308,7 +340,7 @@ class Publisher:
         return page
 
     async def _page(self, kind: type[P], commits: list[Commit]) -> P:
-        make = MAKE[kind]
+        convert = MAKE[kind]
         events: list[Any] = []
         owners = {0: NOBODY}
         for commit in commits:
@@ -319,13 +351,13 @@ class Publisher:
                 owner = owners.get(workflow)
                 if owner is None:
                     owner = owners[workflow] = await self._names.owner(workflow)
-                made = make(commit, index, event, owner)
-                if made is not None:
-                    events.append(made)
+                converted = convert(commit, index, event, owner)
+                if converted is not None:
+                    events.append(converted)
         return kind(token_of((commits[-1].number, commits[-1].events[-1][0])), tuple(events))
 
     async def _replay(self, scope: Scope, after: Position, until: int) -> AsyncIterator[Commit]:
-        """Whole commits of the story, oldest first, up to commit `until`."""
+        """Yield whole commits from the event log, oldest first, up to and including commit `until`."""
         limit, pending = STORY_ENTRIES_COUNT, Commit(0, 0, [])
         while after[0] <= until:
             entries = await self._store.read_story(after, scope.workflow, limit)
@@ -336,7 +368,7 @@ class Publisher:
                     if pending.events:
                         yield pending
                     pending = Commit(entry.number, entry.at_ms, [])
-                if not scope.projects or await self._is_of(scope, entry):
+                if not scope.projects or await self._is_in_scope(scope, entry):
                     pending.events.extend(_numbered(entry))
             if len(entries) < limit or entries[-1].number > until:
                 break
@@ -344,24 +376,27 @@ class Publisher:
         if pending.events:
             yield pending
 
-    async def _is_of(self, scope: Scope, entry: StoryEntry) -> bool:
-        """Is this entry of a workflow in the scope's projects? The events of an entry are all of one workflow."""
+    async def _is_in_scope(self, scope: Scope, entry: StoryEntry) -> bool:
+        """Return whether an event log entry belongs to one of the scope's projects.
+
+        All events in an entry belong to the same workflow, so only the first is checked.
+        """
         workflow = ev.subject_of(entry.events[0]).workflow
         return scope.holds((await self._names.owner(workflow)).project)
 
 
-async def _gathered(commits: AsyncIterator[Commit]) -> AsyncIterator[list[Commit]]:
-    """As many together as fit one page."""
-    found: list[Commit] = []
-    room = PAGE_EVENTS_COUNT
+async def _group_into_pages(commits: AsyncIterator[Commit]) -> AsyncIterator[list[Commit]]:
+    """Group consecutive commits into lists that each fit in one page."""
+    group: list[Commit] = []
+    remaining = PAGE_EVENTS_COUNT
     async for commit in commits:
-        if found and len(commit.events) > room:
-            yield found
-            found, room = [], PAGE_EVENTS_COUNT
-        found.append(commit)
-        room -= len(commit.events)
-    if found:
-        yield found
+        if group and len(commit.events) > remaining:
+            yield group
+            group, remaining = [], PAGE_EVENTS_COUNT
+        group.append(commit)
+        remaining -= len(commit.events)
+    if group:
+        yield group
 
 
 def _numbered(entry: StoryEntry) -> list[Numbered]:
@@ -369,7 +404,10 @@ def _numbered(entry: StoryEntry) -> list[Numbered]:
 
 
 def ended_after(commit: Commit, workflow: int, is_over: bool) -> bool:
-    """Is the watched workflow over after this commit? A user's retry opens it again."""
+    """Return whether the workflow is finished after `commit`, given whether it was finished before (`is_over`).
+
+    A manual retry can reopen a finished workflow.
+    """
     if workflow:
         for _, event in commit.events:
             if isinstance(event, ev.WorkflowForgotten):
@@ -388,11 +426,15 @@ def token_of(position: Position) -> str:
 
 
 def position_of(token: str) -> Position | None:
-    """The position a token names; "" = none. A number alone = after the whole of that commit. Refusal (invalid)."""
+    """Parse a resume token of the form "COMMIT.INDEX". Return None if the token is empty.
+
+    A commit number without an index refers to the end of that commit. Raises Refusal (invalid) for a malformed token.
+    """
     if not token:
         return None
     number, dot, index = token.partition(".")
     digits = number + index
     if not (digits.isascii() and digits.isdecimal() and number) or (dot and not index) or len(digits) > 36:
-        raise Refusal("not a token of this API", field="token", hint='"0.0" starts at the beginning, "" now')
+        hint = 'use "0.0" to start from the beginning, or an empty token to receive only new events'
+        raise Refusal("invalid resume token", field="token", hint=hint)
     return int(number), int(index) if dot else LAST

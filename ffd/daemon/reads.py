@@ -1,8 +1,8 @@
-"""Reading: state -> pages, for live workflows from memory, for ended ones from their stored rows; durable facts only.
+"""The read path, which serves active workflows from memory and finished workflows from their stored rows.
 
-A page of a live workflow is made at once and given when what it reflects is durable. While the storage is full memory
-is ahead of the store, and everything is read from stored rows. Called by the engine. Never here: the shape of a page
-(`core.views.workflows`), names (`names`).
+Clients see only durable workflow state. The response for an active workflow is built immediately, but it is returned
+only once the state that it reflects is committed. While the storage is full, memory is ahead of the store, so all
+workflows are read from their stored rows. `core.views.workflows` builds the responses.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ from ffd.errors import Refusal
 from ffd.plugins.ports import Store
 
 T = TypeVar("T")
-ENDED_COUNT = 8  # ended workflows kept loaded: who looks at one looks again
-ENDED_BYTES = 4 << 20  # rows of one that is kept
-ENDED_PAGES_COUNT = 10_000  # pages of ended workflows kept
-MANY_COUNT = 50_000  # rows
-INLINE_BYTES = 64 << 10  # rows that are decoded in the loop; more go to a thread
-INLINE_COUNT = 10_000  # tasks and items of an ended workflow that are looked at in the loop
+ENDED_COUNT = 8  # size of the LRU cache of finished workflows, which are often read several times in a row
+ENDED_BYTES = 4 << 20  # a finished workflow is cached only if its rows fit in this size
+ENDED_PAGES_COUNT = 10_000  # number of cached summary pages of finished workflows
+MANY_COUNT = 50_000  # a workflow with more rows than this is assumed to be too large to cache
+INLINE_BYTES = 64 << 10  # a workflow whose rows exceed this size is decoded in a thread
+INLINE_COUNT = 10_000  # views of an uncached workflow with more tasks and items than this are built in a thread
 
 _decode_workflow = msgspec.msgpack.Decoder(Workflow).decode
 
 
 class Reads:
-    """Of one reign."""
+    """Read access to workflow and cluster state during one leader term, with caches for finished workflows."""
 
     def __init__(self, state: State, commits: Commits, store: Store, limits: Limits) -> None:
         self._state = state
@@ -48,86 +48,94 @@ class Reads:
         self._loading: dict[int, object] = {}
 
     def learn(self, listings: Sequence[Listing]) -> None:
-        """These rows are durable now: what was, or is being, loaded of them is out of date."""
-        for found in listings:
-            self.drop(found.workflow)
+        """Invalidate the cached data of the workflows that a commit has changed."""
+        for listing in listings:
+            self.drop(listing.workflow)
 
     def drop(self, workflow: int) -> None:
-        """Forget what was, or is being, loaded of it."""
+        """Remove a workflow from the caches, and prevent loads in progress from caching an outdated copy."""
         self._ended.pop(workflow, None)
         self._pages.pop(workflow, None)
         self._loading.pop(workflow, None)
 
     async def read(self, workflow: int, view: Callable[[State], T]) -> T:
-        """`view` of a state that holds this workflow. Refusal (not_found): no such workflow."""
+        """Apply `view` to a state that contains the workflow. Raises Refusal (not_found) if it does not exist."""
         await self._commits.at_rest()
         if workflow in self._state.workflows:
             page = view(self._state)
             if await self._commits.settled():
                 return page
         else:
-            await self._commits.settled()  # its end must be stored before its rows are read
-        state = await self._stored(workflow)
+            await self._commits.settled()  # the workflow's final commit must be durable before its rows are read
+        state = await self._load_stored(workflow)
         if workflow in self._ended or state.item_count <= INLINE_COUNT:
             return view(state)
-        return await anyio.to_thread.run_sync(look_once, view, state)  # nobody else has it
+        return await anyio.to_thread.run_sync(look_once, view, state)  # safe because this state is not shared
 
     async def cluster(self, view: Callable[[State], T]) -> T:
-        """`view` of the whole state; while the storage is full it may be ahead of what is stored."""
+        """Apply `view` to the whole in-memory state. While the storage is full, it may include uncommitted changes."""
         await self._commits.at_rest()
         page = view(self._state)
         await self._commits.settled()
         return page
 
     async def pages(self, listings: Sequence[Listing]) -> list[WorkflowPage]:
-        """A page for each, in order; those removed meanwhile are left out."""
-        await self._sum_up([listing.workflow for listing in listings if not listing.live])
-        found = []
+        """Return the summary page of each listed workflow, in order, skipping any that have since been deleted."""
+        await self._load_summaries([listing.workflow for listing in listings if not listing.live])
+        pages = []
         for listing in listings:
             try:
-                found.append(await self.workflow(listing.workflow))
+                pages.append(await self.workflow(listing.workflow))
             except Refusal:
                 continue
-        return found
+        return pages
 
     async def workflow(self, workflow: int) -> WorkflowPage:
-        """What the page says is durable, so watching may start from the commit it names."""
+        """Return a workflow's summary page.
+
+        The page reflects durable state, so a client can watch for events starting from the page's commit number.
+        """
         if workflow not in self._state.workflows:
-            await self._sum_up([workflow])
-            known = self._pages.get(workflow)
-            if known is not None:
-                return known
+            await self._load_summaries([workflow])
+            cached = self._pages.get(workflow)
+            if cached is not None:
+                return cached
         return await self.read(workflow, lambda state: self._page(state, workflow))
 
-    async def _sum_up(self, workflows: Sequence[int]) -> None:
-        """Make pages of ended workflows from what they left in their own rows, however many tasks they had. Those that
-        ended under an older version left nothing."""
-        unknown = [workflow for workflow in workflows if workflow not in self._pages]
-        if not unknown:
+    async def _load_summaries(self, workflows: Sequence[int]) -> None:
+        """Cache the pages of finished workflows using their stored summaries, without loading their tasks.
+
+        Workflows that finished under an older version of ffd have no stored summary and are skipped.
+        """
+        uncached = [workflow for workflow in workflows if workflow not in self._pages]
+        if not uncached:
             return
-        await self._commits.settled()  # their ends must be stored
-        mark = object()
-        self._loading.update(dict.fromkeys(unknown, mark))
-        heads = await self._store.read_heads(unknown)
-        for workflow in unknown:
-            if self._loading.get(workflow) is not mark:
-                continue  # there is something newer
+        await self._commits.settled()  # the workflows' final commits must be durable
+        load_marker = object()
+        self._loading.update(dict.fromkeys(uncached, load_marker))
+        heads = await self._store.read_heads(uncached)
+        for workflow in uncached:
+            if self._loading.get(workflow) is not load_marker:
+                continue  # this load was invalidated or superseded during the read
             del self._loading[workflow]
             row = _decode_workflow(heads[workflow]) if workflow in heads else None
             if row is not None and row.summary is not None:
-                _keep(self._pages, workflow, page_of(row, row.summary, self._commits.durable), ENDED_PAGES_COUNT)
+                _cache_put(self._pages, workflow, page_of(row, row.summary, self._commits.durable), ENDED_PAGES_COUNT)
 
     def _page(self, state: State, workflow: int) -> WorkflowPage:
         return workflow_page(state, workflow, self._commits.stepped if state is self._state else self._commits.durable)
 
-    async def _stored(self, workflow: int) -> State:
-        """A state of this one workflow, from its rows. Kept when it has ended: then it changes no more, unless a retry
-        opens it again, which `learn` tells, also while it is being loaded."""
-        found = self._ended.get(workflow)
-        if found is not None:
+    async def _load_stored(self, workflow: int) -> State:
+        """Load a State that contains only this workflow from its stored rows.
+
+        A finished workflow is cached because only a retry can change it. The retry's commit invalidates both the cache
+        entry and any load in progress.
+        """
+        cached = self._ended.get(workflow)
+        if cached is not None:
             self._ended.move_to_end(workflow)
-            return found
-        loading = self._loading[workflow] = object()
+            return cached
+        load_marker = self._loading[workflow] = object()
         rows = await self._store.read_workflow(workflow)
         if workflow not in rows.workflows:
             raise Refusal(f"there is no workflow {workflow}", code="not_found", field="ref")
@@ -137,16 +145,16 @@ class Reads:
         else:
             is_ended = _decode_workflow(rows.workflows[workflow]).state in TERMINAL
             state = await anyio.to_thread.run_sync(load_ended if is_ended else State.load, rows, self._limits)
-        if self._loading.get(workflow) is loading:
+        if self._loading.get(workflow) is load_marker:
             del self._loading[workflow]
             if state.workflows[workflow].row.state in TERMINAL:
-                _keep(self._pages, workflow, self._page(state, workflow), ENDED_PAGES_COUNT)
+                _cache_put(self._pages, workflow, self._page(state, workflow), ENDED_PAGES_COUNT)
                 if size <= ENDED_BYTES:
-                    _keep(self._ended, workflow, state, ENDED_COUNT)
+                    _cache_put(self._ended, workflow, state, ENDED_COUNT)
         return state
 
 
-def _keep(cache: OrderedDict[int, T], workflow: int, value: T, count: int) -> None:
+def _cache_put(cache: OrderedDict[int, T], workflow: int, value: T, count: int) -> None:
     cache[workflow] = value
     cache.move_to_end(workflow)
     if len(cache) > count:
@@ -154,7 +162,7 @@ def _keep(cache: OrderedDict[int, T], workflow: int, value: T, count: int) -> No
 
 
 def _size_bytes(rows: Rows) -> int:
-    """More than is kept, if there are so many that to add them up takes a while."""
+    """Return the total size of the rows, or a value above the cache limit if there are too many to sum quickly."""
     if len(rows.tasks) + len(rows.items) > MANY_COUNT:
         return ENDED_BYTES + 1
     groups = (rows.workflows, rows.tasks, rows.items, rows.specs)

@@ -1,7 +1,8 @@
-"""Recovery: how a reign starts. Live rows from the store become State; what the runtime really runs becomes the first
-reports; the core then says again what must be true outside. Its time follows what is live, not history.
+"""Crash recovery at the start of each leader term.
 
-Called once per reign, before anything else of it. Never here: what follows from a difference (`core.launch.recovered`).
+Recovery loads the active workflows from the store and asks the runtime which replicas exist. The core reconciles the
+two (`core.handlers.launch.recovered`) and emits any outstanding effects again. Recovery time depends on the amount of
+active work, not on the size of the history.
 """
 
 from __future__ import annotations
@@ -18,10 +19,12 @@ from ffd.plugins.ports import Head, Lease, Runtime
 
 
 async def load(parts: Dependencies, lease: Lease | None) -> tuple[State, Head]:
-    """State as it is stored, and the commit it reflects; without a lease, only to be read. Raises Fenced, Unavailable,
-    PluginError; msgspec's errors when a row is not ours."""
+    """Load the stored state and return it with the latest commit. Without a lease, the state is for reading only.
+
+    Raises Fenced, Unavailable or PluginError from the store, or a msgspec error if a row cannot be decoded.
+    """
     await parts.failpoints.reach("recovery.load")
-    began_ms = parts.clock.monotonic_ms()
+    started_ms = parts.clock.monotonic_ms()
     with unscanned():
         loaded = await parts.store.load(lease)
         state = State.load(loaded.rows, parts.settings.limits, parts.settings.scheduling)
@@ -30,7 +33,7 @@ async def load(parts: Dependencies, lease: Lease | None) -> tuple[State, Head]:
         commit=loaded.head.number,
         workflows=len(state.workflows),
         items=state.item_count,
-        duration_ms=round(parts.clock.monotonic_ms() - began_ms),
+        duration_ms=round(parts.clock.monotonic_ms() - started_ms),
     )
     await parts.failpoints.reach("recovery.loaded")
     return state, loaded.head
@@ -38,8 +41,10 @@ async def load(parts: Dependencies, lease: Lease | None) -> tuple[State, Head]:
 
 @contextmanager
 def unscanned() -> Iterator[None]:
-    """Load without garbage collection, then exempt what was loaded from it for good: rows hold no cycles, and scanning
-    millions of them again and again would make the loop lag."""
+    """Disable garbage collection in the block, then exclude all existing objects from future collections.
+
+    Rows have no reference cycles, and repeatedly scanning millions of them would stall the event loop.
+    """
     was_enabled = gc.isenabled()
     gc.disable()
     try:
@@ -51,8 +56,11 @@ def unscanned() -> Iterator[None]:
 
 
 async def look(runtime: Runtime, is_after_loss: bool) -> list[Entry]:
-    """What the runtime has, as the first inputs of the reign. Also adopts it: exits come from `watch` from now on."""
-    found = await runtime.list()
+    """Return reports of the runtime's nodes and existing replicas, to be processed first in a new leader term.
+
+    Listing the replicas also adopts them, so `runtime.watch` reports their exits from now on.
+    """
+    replicas = await runtime.list()
     nodes = await runtime.inventory()
-    living = tuple((replica.attempt, replica.rank) for replica in found)
+    living = tuple((replica.attempt, replica.rank) for replica in replicas)
     return [Entry(InventoryReported(nodes), None), Entry(Recovered(living, is_after_loss), None)]

@@ -1,11 +1,13 @@
-"""Names: what people type -> workflow numbers. `name.N`, `name`, `name@latest`, `@latest`, a number, a unique prefix.
+"""Resolve the workflow references that users type to workflow IDs.
 
-Reading may guess: `etl` is the newest `etl` of all projects. Changing may not: where two projects have an `etl`,
-cancelling `etl` is refused, with the numbers to choose from.
+A reference is `name.N`, `name`, `name@latest`, `@latest`, a numeric ID or a unique name prefix.
 
-Live workflows are found in an index that follows durable commits, ended ones in the store; which numbers a name has
-given out is known for all. Called by the engine. Never here: who may see what (`api.access`); near names are given only
-within the project that was asked for.
+For a read, `etl` means the newest workflow of that name in any project. A change needs an unambiguous reference. If two
+projects have an `etl`, cancelling `etl` is rejected with a list of IDs to choose from.
+
+Active workflows are looked up in an index that is updated after each commit, and finished workflows in the store. The
+latest run number of every name is always in memory. Spelling suggestions come only from the requested projects, and
+`api.access` decides which projects a caller may see.
 """
 
 from __future__ import annotations
@@ -23,13 +25,13 @@ from ffd.plugins.ports import ListQuery, Store, is_within
 
 HANDLE = re.compile(r"(?P<name>.+)\.(?P<number>[1-9]\d{0,17})")
 LATEST = "@latest"
-HANDLES_COUNT = 10_000  # of ended workflows whose owner is remembered
-NEAR_COUNT = 5  # candidates that a refusal names
-NEAR_AMONG_COUNT = 2_000  # names that are compared for "did you mean"
+HANDLES_COUNT = 10_000  # number of finished workflows whose project and handle are cached
+NEAR_COUNT = 5  # maximum number of candidates listed for an ambiguous reference
+NEAR_AMONG_COUNT = 2_000  # maximum number of names searched for a "did you mean" suggestion
 
 
 class Candidate(NamedTuple):
-    """One of several workflows that a name fits."""
+    """One of the workflows that match an ambiguous reference."""
 
     workflow: int
     handle: str
@@ -37,7 +39,10 @@ class Candidate(NamedTuple):
 
 
 class Owner(NamedTuple):
-    """Whose an event is: the project and the handle of its workflow; both "" = of no workflow, or it was removed."""
+    """The project and handle of the workflow that an event belongs to.
+
+    Both are "" if the event has no workflow or the workflow was deleted.
+    """
 
     project: str = ""
     handle: str = ""
@@ -47,175 +52,200 @@ NOBODY = Owner()
 
 
 class Names:
-    """Of one reign. Live workflows and lately ended ones need no look into the store."""
+    """A resolver between workflow references and IDs for one leader term.
+
+    It keeps the handles of active and recently finished workflows in memory to avoid store queries.
+    """
 
     def __init__(self, state: State, store: Store) -> None:
         self._state = state
         self._store = store
         self._owners: dict[int, Owner] = {}
         self._ended: dict[int, Owner] = {}
-        self._live: dict[tuple[str, str], int] = {}  # (project, handle)
+        self._live: dict[tuple[str, str], int] = {}  # (project, handle) -> workflow ID
         self._projects: dict[str, None] = {}
         self._projects_of: dict[str, dict[str, None]] = {}  # name -> projects that ever used it
         for label in state.numbers:
-            self._used(*label.rpartition("/")[::2])
+            self._record_name(*label.rpartition("/")[::2])
         for workflow, live in state.workflows.items():
-            self._enter(workflow, live.row.project, live.row.handle)
+            self._add_live(workflow, live.row.project, live.row.handle)
 
     def learn(self, listings: Sequence[Listing]) -> None:
-        """These rows are durable now."""
-        for found in listings:
-            self._used(found.project, found.name)  # also when its first workflow ended in the commit that accepted it
-            handle = f"{found.name}.{found.number}"
-            if found.live:
-                if found.workflow not in self._owners:
-                    self._enter(found.workflow, found.project, handle)
+        """Update the index with the workflows that a commit has changed."""
+        for listing in listings:
+            # Record the name even for a finished workflow, which may have been accepted in this same commit.
+            self._record_name(listing.project, listing.name)
+            handle = f"{listing.name}.{listing.number}"
+            if listing.live:
+                if listing.workflow not in self._owners:
+                    self._add_live(listing.workflow, listing.project, handle)
             else:
-                self._owners.pop(found.workflow, None)
-                self._live.pop((found.project, handle), None)
-                self._remember(found.workflow, Owner(found.project, handle))
+                self._owners.pop(listing.workflow, None)
+                self._live.pop((listing.project, handle), None)
+                self._cache_ended(listing.workflow, Owner(listing.project, handle))
 
     def drop(self, workflow: int) -> None:
-        """It was removed from the store."""
+        """Forget a workflow that was deleted from the store."""
         self._ended.pop(workflow, None)
 
-    def _enter(self, workflow: int, project: str, handle: str) -> None:
+    def _add_live(self, workflow: int, project: str, handle: str) -> None:
         self._owners[workflow] = Owner(project, handle)
         self._live[(project, handle)] = workflow
 
-    def _used(self, project: str, name: str) -> None:
+    def _record_name(self, project: str, name: str) -> None:
         self._projects[project] = None
         self._projects_of.setdefault(name, {})[project] = None
 
-    def _remember(self, workflow: int, owner: Owner) -> None:
+    def _cache_ended(self, workflow: int, owner: Owner) -> None:
         self._ended[workflow] = owner
         if len(self._ended) > HANDLES_COUNT:
             del self._ended[next(iter(self._ended))]
 
     async def handle(self, workflow: int) -> str:
-        """`name.N` of a workflow, live or ended; "" when there is none (any more)."""
+        """Return the handle (`name.N`) of an active or finished workflow, or "" if the workflow does not exist."""
         return (await self.owner(workflow)).handle
 
     async def owner(self, workflow: int) -> Owner:
-        """Of a workflow, live or ended; NOBODY when there is none (any more)."""
-        known = self.known_owner(workflow)
-        if known is NOBODY and workflow:
-            found = await self._number(workflow)
-            if found is not None:
-                known = Owner(found.project, f"{found.name}.{found.number}")
-                self._remember(workflow, known)
-        return known
+        """Return the project and handle of an active or finished workflow, or `NO_OWNER` if it does not exist."""
+        owner = self.known_owner(workflow)
+        if owner is NOBODY and workflow:
+            listing = await self._read_listing(workflow)
+            if listing is not None:
+                owner = Owner(listing.project, f"{listing.name}.{listing.number}")
+                self._cache_ended(workflow, owner)
+        return owner
 
     def known_owner(self, workflow: int) -> Owner:
-        """Of a live workflow, or of one that ended lately."""
+        """Return the project and handle of an active or recently finished workflow without querying the store.
+
+        Returns `NO_OWNER` if the workflow is not in the index.
+        """
         return self._owners.get(workflow) or self._ended.get(workflow) or NOBODY
 
     def projects(self) -> tuple[str, ...]:
-        """All in which there ever was a workflow."""
+        """Return every project that has ever had a workflow."""
         return tuple(self._projects)
 
     # ---------------------------------------------------------------------------------------------------- resolving
 
     async def resolve(self, text: str, projects: tuple[str, ...], *, to_change: bool = False) -> int:
-        """Among these projects (as in ports.is_within); () = all. `to_change`: what fits workflows of several projects
-        is refused. Refusal: not_found (with near names), conflict (several: says which)."""
+        """Return the ID of the workflow that `text` refers to.
+
+        Args:
+            text: The reference, such as `etl.3` or `etl@latest`.
+            projects: The projects to search (see `ports.is_within`). An empty tuple means all projects.
+            to_change: If true, reject a name that exists in several projects instead of choosing the newest workflow.
+
+        Raises:
+            Refusal: With code `not_found` and similar names, or with code `conflict` and the matching workflows.
+        """
         if text.isascii() and text.isdecimal():
-            return await self._by_number(text, projects)
+            return await self._by_id(text, projects)
         if text.endswith(LATEST):
             return await self._latest(text.removesuffix(LATEST), text, projects, to_change)
         match = HANDLE.fullmatch(text)
         if match:
-            found = await self._by_handle(match["name"], int(match["number"]), projects)
-            if len(found) > 1:
-                raise _ambiguous(text, [Candidate(found[one], text, one) for one in sorted(found)])
-            if found:
-                return next(iter(found.values()))
+            matches = await self._by_handle(match["name"], int(match["number"]), projects)
+            if len(matches) > 1:
+                raise _ambiguous(text, [Candidate(matches[project], text, project) for project in sorted(matches)])
+            if matches:
+                return next(iter(matches.values()))
         if not text:
-            raise self._unknown(text, projects)
-        if any(_is_meant(one, projects) for one in self._projects_of.get(text, ())):
+            raise self._not_found(text, projects)
+        if any(_is_in_scope(project, projects) for project in self._projects_of.get(text, ())):
             return await self._latest(text, text, projects, to_change)
         return await self._by_prefix(text, projects)
 
     def is_shared(self, name: str, number: int, projects: tuple[str, ...]) -> bool:
-        """Has more than one of these projects given out the handle `name.number`?"""
-        used = (one for one in self._projects_of.get(name, ()) if self._state.numbers.get(f"{one}/{name}", 0) >= number)
-        return len(list(islice((one for one in used if _is_meant(one, projects)), 2))) > 1
+        """Return whether the handle `name.number` has been used in more than one of the given projects."""
+        used = (
+            project
+            for project in self._projects_of.get(name, ())
+            if self._state.numbers.get(f"{project}/{name}", 0) >= number
+        )
+        return len(list(islice((project for project in used if _is_in_scope(project, projects)), 2))) > 1
 
-    def _among(self, projects: tuple[str, ...]) -> list[str]:
-        """All known ones that are meant."""
-        return [one for one in self._projects if _is_meant(one, projects)]
+    def _projects_in_scope(self, projects: tuple[str, ...]) -> list[str]:
+        """Return the known projects that are within `projects`, or all of them if `projects` is empty."""
+        return [project for project in self._projects if _is_in_scope(project, projects)]
 
-    async def _by_number(self, text: str, projects: tuple[str, ...]) -> int:
-        found = await self._number(int(text)) if len(text) <= 18 else None
-        if found is None or not _is_meant(found.project, projects):
-            raise self._unknown(text, projects)
-        return found.workflow
+    async def _by_id(self, text: str, projects: tuple[str, ...]) -> int:
+        listing = await self._read_listing(int(text)) if len(text) <= 18 else None
+        if listing is None or not _is_in_scope(listing.project, projects):
+            raise self._not_found(text, projects)
+        return listing.workflow
 
-    async def _number(self, workflow: int) -> Listing | None:
+    async def _read_listing(self, workflow: int) -> Listing | None:
         listings = await self._store.list_workflows(ListQuery(before=workflow + 1, limit=1))
         return listings[0] if listings and listings[0].workflow == workflow else None
 
     async def _latest(self, name: str, text: str, projects: tuple[str, ...], to_change: bool) -> int:
-        """The newest workflow of this name, of any name for ""."""
-        found: list[Listing] = []
-        for one in projects or ("",):
-            found += await self._store.list_workflows(ListQuery(project=one, name=name, limit=1))
-        if not found:
-            raise self._unknown(text, projects)
-        newest = max(found, key=_by_age)
+        """Return the ID of the newest workflow with this name, or with any name if `name` is empty."""
+        listings: list[Listing] = []
+        for project in projects or ("",):
+            listings += await self._store.list_workflows(ListQuery(project=project, name=name, limit=1))
+        if not listings:
+            raise self._not_found(text, projects)
+        newest = max(listings, key=_by_age)
         if to_change:
-            others = await self._of_others(name, newest.project, projects)
+            others = await self._latest_in_other_projects(name, newest.project, projects)
             if others:
                 raise _ambiguous(text, [_candidate(newest), *others])
         return newest.workflow
 
-    async def _of_others(self, name: str, project: str, projects: tuple[str, ...]) -> list[Candidate]:
-        """The newest workflow of this name in each other project, newest first, no more than can be shown."""
-        found: list[Listing] = []
-        for one in self._projects_of.get(name, ()) if name else self._projects:
-            if one != project and _is_meant(one, projects) and len(found) <= NEAR_COUNT:
-                found += await self._store.list_workflows(ListQuery(project=one, name=name, limit=1))
-        return [_candidate(listing) for listing in sorted(found, key=_by_age, reverse=True)]
+    async def _latest_in_other_projects(self, name: str, project: str, projects: tuple[str, ...]) -> list[Candidate]:
+        """Return the newest workflow with this name in each other project, newest first.
+
+        The search stops once there are enough candidates for an error message.
+        """
+        listings: list[Listing] = []
+        for other in self._projects_of.get(name, ()) if name else self._projects:
+            if other != project and _is_in_scope(other, projects) and len(listings) <= NEAR_COUNT:
+                listings += await self._store.list_workflows(ListQuery(project=other, name=name, limit=1))
+        return [_candidate(listing) for listing in sorted(listings, key=_by_age, reverse=True)]
 
     async def _by_handle(self, name: str, number: int, projects: tuple[str, ...]) -> dict[str, int]:
-        """Workflows of this handle, by project: at most one in each, and no more than can be shown."""
-        used = [one for one in self._projects_of.get(name, ()) if _is_meant(one, projects)]
-        known = [one for one in used if self._state.numbers.get(f"{one}/{name}", 0) >= number]
-        live = {one: self._live.get((one, f"{name}.{number}")) for one in known}
-        found = {one: workflow for one, workflow in live.items() if workflow is not None}
-        if len(found) < len(known):  # the others have ended
+        """Return the IDs of the workflows with the handle `name.number`, keyed by project.
+
+        The store is queried only for as many matches as an error message needs.
+        """
+        with_name = [project for project in self._projects_of.get(name, ()) if _is_in_scope(project, projects)]
+        with_handle = [project for project in with_name if self._state.numbers.get(f"{project}/{name}", 0) >= number]
+        live = {project: self._live.get((project, f"{name}.{number}")) for project in with_handle}
+        matches = {project: workflow for project, workflow in live.items() if workflow is not None}
+        if len(matches) < len(with_handle):  # the remaining workflows have finished, so query the store
             for scope in projects or ("",):
                 query = ListQuery(project=scope, name=name, number=number, limit=NEAR_COUNT + 1)
-                found |= {listing.project: listing.workflow for listing in await self._store.list_workflows(query)}
-        return found
+                matches |= {listing.project: listing.workflow for listing in await self._store.list_workflows(query)}
+        return matches
 
     async def _by_prefix(self, text: str, projects: tuple[str, ...]) -> int:
-        """The one handle whose name begins so. The number of a handle is never guessed."""
-        found: list[Listing] = []
-        for one, name in self._names(projects):
-            if f"{name}.".startswith(text) and len(found) <= NEAR_COUNT:
-                query = ListQuery(project=one, name=name, limit=NEAR_COUNT + 1)
-                found.extend(await self._store.list_workflows(query))
-        if len(found) > 1:
-            raise _ambiguous(text, [_candidate(listing) for listing in found])
-        if not found:
-            raise self._unknown(text, projects)
-        return found[0].workflow
+        """Return the ID of the only workflow whose name starts with `text`. Run numbers are not matched by prefix."""
+        listings: list[Listing] = []
+        for project, name in self._names(projects):
+            if f"{name}.".startswith(text) and len(listings) <= NEAR_COUNT:
+                query = ListQuery(project=project, name=name, limit=NEAR_COUNT + 1)
+                listings.extend(await self._store.list_workflows(query))
+        if len(listings) > 1:
+            raise _ambiguous(text, [_candidate(listing) for listing in listings])
+        if not listings:
+            raise self._not_found(text, projects)
+        return listings[0].workflow
 
     def _names(self, projects: tuple[str, ...]) -> list[tuple[str, str]]:
-        """All names ever used in these projects, each with its project, oldest first."""
-        among = frozenset(self._among(projects))
+        """Return a (project, name) pair for each workflow name ever used in these projects, oldest first."""
+        in_scope = frozenset(self._projects_in_scope(projects))
         labels = (label.rpartition("/") for label in self._state.numbers)
-        return [(project, name) for project, _, name in labels if project in among]
+        return [(project, name) for project, _, name in labels if project in in_scope]
 
-    def _unknown(self, text: str, projects: tuple[str, ...]) -> Refusal:
+    def _not_found(self, text: str, projects: tuple[str, ...]) -> Refusal:
         stem = text.partition("@")[0].rpartition(".")[0] or text
         names = [name for _, name in self._names(projects)]
-        hint = did_you_mean(stem, dict.fromkeys(names[-NEAR_AMONG_COUNT:]), most=3) or "`ffd ls` lists them"
+        hint = did_you_mean(stem, dict.fromkeys(names[-NEAR_AMONG_COUNT:]), most=3) or "list workflows with `ffd ls`"
         return Refusal(f"there is no workflow {text[:200]!r}", code="not_found", field="ref", hint=hint)
 
 
-def _is_meant(project: str, projects: tuple[str, ...]) -> bool:
+def _is_in_scope(project: str, projects: tuple[str, ...]) -> bool:
     return not projects or any(is_within(project, scope) for scope in projects)
 
 
@@ -228,11 +258,14 @@ def _candidate(listing: Listing) -> Candidate:
 
 
 def _ambiguous(text: str, candidates: list[Candidate]) -> Refusal:
-    """Each candidate as it can be typed: by its handle; by its number where they are of several projects."""
-    if len({found.project for found in candidates}) == 1:
-        names, hint = [found.handle for found in candidates], "write one of them in full, or NAME@latest"
+    """Build the error for an ambiguous reference.
+
+    Candidates are listed by handle, or by ID if they belong to different projects.
+    """
+    if len({candidate.project for candidate in candidates}) == 1:
+        names, hint = [candidate.handle for candidate in candidates], "use one of these full names, or NAME@latest"
     else:
-        names = [f"{found.workflow} ({found.handle} of {found.project})" for found in candidates]
-        hint = "write the number, or name the project: --project"
-    shown = " or ".join(names[:NEAR_COUNT]) + (" ..." if len(names) > NEAR_COUNT else "")
-    return Refusal(f"{text!r} may be {shown}", code="conflict", field="ref", hint=hint)
+        names = [f"{candidate.workflow} ({candidate.handle} in {candidate.project})" for candidate in candidates]
+        hint = "use the numeric workflow ID, or select a project with --project"
+    choices = " or ".join(names[:NEAR_COUNT]) + (" ..." if len(names) > NEAR_COUNT else "")
+    return Refusal(f"{text!r} is ambiguous: it could refer to {choices}", code="conflict", field="ref", hint=hint)

@@ -1,7 +1,8 @@
-"""Retention: ended workflows leave the store, and their logs the disk, when the policy says so. Soon after the start,
-then hourly, or more often when the policy keeps something for less than ten hours; in small turns.
+"""Delete finished workflows and their logs when their retention period expires.
 
-One task of the daemon; sweeps only while it leads. Never here: which workflows are due (`Store.sweep`).
+Only the leader sweeps. The first sweep runs shortly after startup. Later sweeps run hourly, or more often if a
+retention period is shorter than ten hours. `Store.sweep` selects the expired workflows and deletes them in small
+batches.
 """
 
 from __future__ import annotations
@@ -10,55 +11,57 @@ from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.engine import DaemonEngine
 from ffd.errors import Refusal, Unavailable
 
-FIRST_MS = 10_000  # a daemon that never lives for an hour (`ffd run` without one) sweeps too
+FIRST_MS = 10_000  # sweep early, so that a short-lived daemon embedded in `ffd run` also cleans up
 EVERY_MS = 3_600_000
-PARTS_COUNT = 10  # nothing stays longer than the policy says by more than a tenth
-TURN_COUNT = 50  # workflows removed in one transaction; then others have their turn
-TURNS_COUNT = 200  # of one sweep; the rest waits for the next
+PARTS_COUNT = 10  # sweeps per retention period, so that data is kept at most 10% too long
+TURN_COUNT = 50  # workflows deleted per transaction
+TURNS_COUNT = 200  # transactions per sweep; remaining workflows are left for the next sweep
 PAUSE_MS = 100
 
 
 class Retention:
-    """Of one daemon."""
+    """The background job that deletes expired workflows and their logs."""
 
     def __init__(self, parts: Dependencies, engine: DaemonEngine) -> None:
-        self._parts = parts
+        self._deps = parts
         self._engine = engine
 
     async def run(self) -> None:
-        """Until cancelled."""
-        policy, pause_ms = self._parts.settings.retention, FIRST_MS
+        """Delete expired workflows periodically until cancelled."""
+        policy, pause_ms = self._deps.settings.retention, FIRST_MS
         shortest_ms = min((kept_ms for kept_ms in (policy.success_ms, policy.failure_ms) if kept_ms), default=0)
-        every_ms = max(FIRST_MS, min(EVERY_MS, shortest_ms // PARTS_COUNT)) if shortest_ms else EVERY_MS
+        interval_ms = max(FIRST_MS, min(EVERY_MS, shortest_ms // PARTS_COUNT)) if shortest_ms else EVERY_MS
         while True:
-            await self._parts.clock.sleep_ms(pause_ms)
-            pause_ms = every_ms
+            await self._deps.clock.sleep_ms(pause_ms)
+            pause_ms = interval_ms
             try:
                 removed = await self.sweep()
             except (Unavailable, Refusal) as error:
-                self._parts.log.warning("the sweep failed, the next one goes on", reason=error.message)
+                self._deps.log.warning("the sweep failed, the next one goes on", reason=error.message)
             else:
                 if removed:
-                    self._parts.log.info("swept", workflows=removed)
+                    self._deps.log.info("swept", workflows=removed)
 
     async def sweep(self) -> int:
-        """Remove what is due; returns how many workflows. A crash half-way leaves logs without a workflow, which take
-        room but are never shown."""
-        policy, removed = self._parts.settings.retention, 0
+        """Delete expired workflows and their logs, and return the number of workflows deleted.
+
+        A crash during a sweep can leave orphaned logs, which use disk space but are never shown.
+        """
+        policy, removed = self._deps.settings.retention, 0
         for _ in range(TURNS_COUNT):
-            reign = self._engine.reign
-            if reign is None:
+            term = self._engine.reign
+            if term is None:
                 break
-            await self._parts.failpoints.reach("retention.before")
+            await self._deps.failpoints.reach("retention.before")
             async with self._engine.sweeping:
-                now_ms = self._parts.clock.wall_ms()
-                gone = await self._parts.store.sweep(now_ms, policy.success_ms, policy.failure_ms, TURN_COUNT)
-            for workflow in gone:
-                reign.reads.drop(workflow)
-                reign.names.drop(workflow)
-                await self._parts.logs.remove(workflow)
-            removed += len(gone)
-            if len(gone) < TURN_COUNT:
+                now_ms = self._deps.clock.wall_ms()
+                deleted_ids = await self._deps.store.sweep(now_ms, policy.success_ms, policy.failure_ms, TURN_COUNT)
+            for workflow in deleted_ids:
+                term.reads.drop(workflow)
+                term.names.drop(workflow)
+                await self._deps.logs.remove(workflow)
+            removed += len(deleted_ids)
+            if len(deleted_ids) < TURN_COUNT:
                 break
-            await self._parts.clock.sleep_ms(PAUSE_MS)
+            await self._deps.clock.sleep_ms(PAUSE_MS)
         return removed

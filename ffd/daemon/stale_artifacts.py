@@ -1,7 +1,7 @@
-"""Which artifacts of known results are gone, or were changed since: such a result is none (`cache`).
+"""Detect deleted or modified artifacts, which invalidate cached results (see `core.handlers.cache_lookup`).
 
-Looked up when a workflow is submitted, and again for a retry; blocking, so in a thread. No file is read: when it was
-changed last is known at once, however large it is. Never here: what a result is worth (`core.handlers.cache_lookup`).
+The check runs at submission and again for a retry. It reads only timestamps, so its cost does not depend on file size.
+The I/O is blocking, so call this module from a thread.
 """
 
 from __future__ import annotations
@@ -12,35 +12,44 @@ from collections.abc import Collection, Iterable
 
 from ffd.core.cache.result_cache import EACH_PATH, with_artifacts
 
-MOST_COUNT = 1_000  # that a workflow remembers; of more of them, only how new the newest result is that has lost one
+MOST_COUNT = 1_000  # maximum number of stale paths recorded per workflow
 
 
 def lost_artifacts(rows: Iterable[bytes], tasks: Collection[str]) -> dict[str, str]:
-    """Of results of these tasks, by path: when it was changed last, in milliseconds; "" = it is gone."""
-    changed: dict[str, str] = {}
-    lost: dict[str, str] = {}
+    """Find the artifacts of these tasks' cached results that have since been deleted or modified.
+
+    The result maps each path to its change time in milliseconds, or to "" if it was deleted. If there are too many
+    paths, a single wildcard entry invalidates the results up to and including the newest affected one.
+    """
+    change_times: dict[str, str] = {}
+    stale: dict[str, str] = {}
     newest_ms = 0
     for result, artifacts in with_artifacts(rows, tasks):
         for path in artifacts:
-            if path not in changed:
-                changed[path] = _changed(path)
-            if not changed[path] or int(changed[path]) > result.origin.ended_at_ms:
-                lost[path] = changed[path]
+            if path not in change_times:
+                change_times[path] = _change_time(path)
+            if not change_times[path] or int(change_times[path]) > result.origin.ended_at_ms:
+                stale[path] = change_times[path]
                 newest_ms = max(newest_ms, result.origin.ended_at_ms)
-    return lost if len(lost) <= MOST_COUNT else {EACH_PATH: str(newest_ms + 1)}
+    return stale if len(stale) <= MOST_COUNT else {EACH_PATH: str(newest_ms + 1)}
 
 
-def _changed(path: str) -> str:
-    """That time cannot be set back, unlike that of the last writing. Of a directory it is that of all in it."""
+def _change_time(path: str) -> str:
+    """Return the path's ctime in milliseconds as a string, or "" if the path is missing or inaccessible.
+
+    For a directory, return the latest ctime in its tree. Unlike the mtime, the ctime cannot be backdated.
+    """
     try:
-        found = os.stat(path)
-        changed_ns = found.st_ctime_ns
-        if stat.S_ISDIR(found.st_mode):
+        status = os.stat(path)
+        changed_ns = status.st_ctime_ns
+        if stat.S_ISDIR(status.st_mode):
             names = (
-                os.path.join(place, name) for place, _, files in os.walk(path, onerror=_raise) for name in ("", *files)
+                os.path.join(directory, name)
+                for directory, _, files in os.walk(path, onerror=_raise)
+                for name in ("", *files)
             )
             changed_ns = max(os.stat(name).st_ctime_ns for name in names)
-    except (OSError, ValueError):  # ValueError: a NUL, in what only looks like an artifact
+    except (OSError, ValueError):  # ValueError: a value that only resembles an artifact path contains a NUL byte
         return ""
     return str(changed_ns // 1_000_000)
 

@@ -1,8 +1,7 @@
-"""One store into another, whole: live workflows, those that have ended, and all that happened (`ffd store copy`).
+"""Copy an entire store, including finished workflows and the event log, for `ffd store copy`.
 
-The source is only read. The target gets everything in one transaction, so after an interruption it is as it was before.
-Then it is read back: its chain of commits must be sound, and each table must have the rows that the source gave.
-Called by `wire.copy`. Never here: SQL, or which stores there are.
+The source data is not modified. The target is written in one transaction, so an interrupted copy leaves it unchanged.
+The target is then read back to verify its hash chain and to compare each table with the source.
 """
 
 from __future__ import annotations
@@ -17,11 +16,11 @@ from ffd.daemon.offline_lease import OfflineLease
 from ffd.errors import PluginError, Refusal
 from ffd.plugins.ports import CopiedStore, Head, Page
 
-FAULTS_COUNT = 5  # that the error repeats
+FAULTS_COUNT = 5  # maximum number of problems listed in the error message
 
 
 class Sums:
-    """A digest of each table."""
+    """A running checksum for each table of a store."""
 
     def __init__(self) -> None:
         self._tables: dict[str, blake2b] = {}
@@ -33,48 +32,62 @@ class Sums:
             table.update(self._encode(row))
 
     def differing(self, other: Sums) -> list[str]:
-        """Names of tables."""
-        mine, others = ({name: table.digest() for name, table in one._tables.items()} for one in (self, other))
-        return sorted(name for name in mine | others if mine.get(name) != others.get(name))
+        """Return the names of the tables whose checksums differ from those in `other`."""
+        digests, other_digests = (
+            {name: table.digest() for name, table in sums._tables.items()} for sums in (self, other)
+        )
+        return sorted(name for name in digests | other_digests if digests.get(name) != other_digests.get(name))
 
 
 async def copy(
     source: CopiedStore, held: OfflineLease, target: CopiedStore, held_target: OfflineLease, replace: bool
 ) -> Head:
-    """The head that both have now. What an interrupted copy has finished is only checked."""
-    head, there = await source.head(), await target.head()
+    """Copy `source` to `target`, verify the copy, and return the latest commit, which both stores now share.
+
+    `held` and `held_target` are the leases of the two stores. If an earlier run already wrote all the data, the target
+    is only verified, unless `replace` is true.
+    """
+    head, target_head = await source.head(), await target.head()
     if not head.number:
-        raise Refusal("there is nothing to copy", code="not_found", hint="name the state with --state or --config")
-    if there.number and not replace and not await source.has(there):  # else it is an earlier copy
         raise Refusal(
-            f"the target has state of its own: {there.number} commits; the source has {head.number}",
-            code="conflict",
-            hint="check the direction; then copy to an empty one, or give up what it has with --replace",
+            "the source store is empty, so there is nothing to copy",
+            code="not_found",
+            hint="select the source data with --state or --config",
         )
-    given, found = Sums(), Sums()
-    async with aclosing(_read(source, given, held)) as pages:
-        if there != head or replace:
+    if target_head.number and not replace and not await source.has(target_head):  # an earlier copy may be overwritten
+        raise Refusal(
+            f"the target store contains data that is not in the source (the target is at commit {target_head.number},"
+            f" the source at commit {head.number})",
+            code="conflict",
+            hint="check that the source and target are not swapped, then copy to an empty store or use --replace to"
+            " delete the target's data",
+        )
+    source_sums, target_sums = Sums(), Sums()
+    async with aclosing(_read(source, source_sums, held)) as pages:
+        if target_head != head or replace:
             await target.fill(pages, held_target.lease, held.lease.epoch)
         else:
             async for _ in pages:
                 pass
-    await held.renew()  # nobody has led meanwhile
-    async with aclosing(_read(target, found, held)) as pages:
+    await held.renew()  # confirm that no daemon took the lease during the copy
+    async with aclosing(_read(target, target_sums, held)) as pages:
         async for _ in pages:
             pass
-    faults = [f"{table} differs" for table in given.differing(found)] or (await target.verify()).faults
-    if faults:
+    problems = [f"table {table} differs from the source" for table in source_sums.differing(target_sums)] or (
+        await target.verify()
+    ).faults
+    if problems:
         raise PluginError(
-            f"the copy is not sound: {'; '.join(faults[:FAULTS_COUNT])}",
+            f"the copy failed verification: {'; '.join(problems[:FAULTS_COUNT])}",
             code="damaged",
             hint="the source is unchanged: check it with `ffd fsck`, then copy again with --replace",
         )
     return head
 
 
-async def _read(store: CopiedStore, sums: Sums, held: OfflineLease) -> AsyncGenerator[Page]:
+async def _read(store: CopiedStore, sums: Sums, lease: OfflineLease) -> AsyncGenerator[Page]:
     async with aclosing(store.pages()) as pages:
         async for page in pages:
             sums.add(page)
             yield page
-            await held.keep()
+            await lease.keep()

@@ -1,7 +1,7 @@
-"""What the daemon says about itself: metrics (Prometheus text), the lag of its event loop, and its own log on stderr.
+"""Prometheus metrics, event loop monitoring and the daemon's structured log on stderr.
 
-One Metrics per daemon with a registry of its own. Counters are bumped per batch, never per event; gauges are read when
-somebody asks. Labels never carry a name of a workflow, project or user (S23). Never here: logs of tasks.
+Each daemon has its own metrics registry. Counters are incremented per batch instead of per event, and gauges are
+computed at scrape time. Labels never contain workflow, project or user names (invariant S23).
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from prometheus_client.registry import Collector
 
 from ffd.daemon.clock import Clock
 
-LAG_SAMPLE_MS = 1_000.0  # one sample a second costs less than 0.1 % of a core
-LAG_SAMPLES_COUNT = 600  # kept: ten minutes
+LAG_SAMPLE_MS = 1_000.0  # one sample per second uses less than 0.1% of a CPU core
+LAG_SAMPLES_COUNT = 600  # a window of ten minutes
 QUANTILES = (0.5, 0.99, 1.0)
 STANDSTILL_S = 5.0
 HEARSAY_MS = 60_000.0
@@ -32,28 +32,34 @@ SECONDS = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 2.5
 
 
 class Metrics:
-    """The metrics of one daemon."""
+    """The Prometheus metrics of one daemon."""
 
     def __init__(self) -> None:
         self.registry = registry = CollectorRegistry()
-        self.commits = Counter("ffd_commits_total", "Batches made durable", registry=registry)
-        self.events = Counter("ffd_events_total", "Events made durable", registry=registry)
-        self.inputs = Counter("ffd_inputs_total", "Commands and reports stepped", registry=registry)
-        self.launches = Counter("ffd_launches_total", "Orders given to the runtime", registry=registry)
-        self.stops = Counter("ffd_stops_total", "Stops given to the runtime", registry=registry)
+        self.commits = Counter("ffd_commits_total", "Batches committed to the store", registry=registry)
+        self.events = Counter("ffd_events_total", "Events committed to the store", registry=registry)
+        self.inputs = Counter("ffd_inputs_total", "Commands and reports processed", registry=registry)
+        self.launches = Counter("ffd_launches_total", "Launch requests sent to the runtime", registry=registry)
+        self.stops = Counter("ffd_stops_total", "Stop requests sent to the runtime", registry=registry)
         self.retries = Counter(
-            "ffd_outside_retries_total", "Calls to store or runtime tried again", ["what"], registry=registry
+            "ffd_outside_retries_total", "Retried calls to the store or runtime", ["what"], registry=registry
         )
-        self.gaps = Counter("ffd_watch_gaps_total", "Gap markers given to slow watchers", registry=registry)
+        self.gaps = Counter("ffd_watch_gaps_total", "Times a slow subscriber skipped events", registry=registry)
         self.reigns = Counter("ffd_reigns_total", "Times this daemon became leader", registry=registry)
-        self.poisoned = Counter("ffd_poisoned_inputs_total", "Inputs dropped because they hit a bug", registry=registry)
-        self.step_s = Histogram("ffd_step_seconds", "Time of one step", buckets=SECONDS, registry=registry)
-        self.commit_s = Histogram("ffd_commit_seconds", "Time of one commit", buckets=SECONDS, registry=registry)
-        self.ended = Counter("ffd_ended_workflows_total", "Workflows that ended", ["state"], registry=registry)
-        ProcessCollector(registry=registry)  # memory, processor time and open files, under the names that all use
+        self.poisoned = Counter(
+            "ffd_poisoned_inputs_total", "Inputs dropped because they triggered a bug", registry=registry
+        )
+        self.step_s = Histogram(
+            "ffd_step_seconds", "Time to process a batch of inputs", buckets=SECONDS, registry=registry
+        )
+        self.commit_s = Histogram(
+            "ffd_commit_seconds", "Time to commit a batch to the store", buckets=SECONDS, registry=registry
+        )
+        self.ended = Counter("ffd_ended_workflows_total", "Finished workflows", ["state"], registry=registry)
+        ProcessCollector(registry=registry)  # standard process metrics: memory, CPU time and open files
 
     def gauge(self, name: str, text: str, read: Callable[[], float]) -> None:
-        """A value that is read when somebody asks."""
+        """Register a gauge with the help string `text`. Each scrape calls `read` to get its value."""
         Gauge(name, text, registry=self.registry).set_function(read)
 
     def show_lag(self, lag: LagSampler) -> None:
@@ -64,7 +70,7 @@ class Metrics:
 
 
 class LagSampler(Collector):
-    """How late the event loop is, sampled. `warn_ms`: a longer standstill is logged."""
+    """A collector that samples event loop lag and logs a warning when the lag exceeds `warn_ms`."""
 
     def __init__(self, clock: Clock, warn_ms: int, log: Any) -> None:
         self._clock = clock
@@ -74,19 +80,19 @@ class LagSampler(Collector):
         self._count, self._sum_ms = 0, 0.0
 
     def quantile_s(self, quantile: float) -> float:
-        """Of the samples kept; 0 without any."""
+        """Return a quantile of the recent lag samples in seconds, or 0 if there are no samples."""
         ordered = sorted(self._samples)
         return ordered[min(len(ordered) - 1, int(quantile * len(ordered)))] / 1000 if ordered else 0.0
 
     def collect(self) -> Iterable[Metric]:
-        """The quantiles of the samples kept; count and sum of all there were."""
-        found = SummaryMetricFamily("ffd_loop_lag_seconds", "Lag of the event loop", self._count, self._sum_ms / 1000)
+        """Return a summary metric with the quantiles of recent samples and the count and sum of all samples."""
+        summary = SummaryMetricFamily("ffd_loop_lag_seconds", "Event loop lag", self._count, self._sum_ms / 1000)
         for quantile in QUANTILES:
-            found.add_sample("ffd_loop_lag_seconds", {"quantile": str(quantile)}, self.quantile_s(quantile))
-        return (found,)
+            summary.add_sample("ffd_loop_lag_seconds", {"quantile": str(quantile)}, self.quantile_s(quantile))
+        return (summary,)
 
     async def run(self) -> None:
-        """Sample for ever."""
+        """Sample the event loop lag until cancelled."""
         while True:
             due_ms = self._clock.monotonic_ms() + LAG_SAMPLE_MS
             await self._clock.sleep_ms(LAG_SAMPLE_MS)
@@ -98,85 +104,92 @@ class LagSampler(Collector):
 
 
 async def watch_loop(clock: Clock, log: Any) -> None:
-    """Until cancelled: when the loop stands still for STANDSTILL_S, what it is doing is logged while it does it.
+    """Run a watchdog that logs the event loop's stack trace when the loop is blocked for `STALL_TIMEOUT_S`.
 
-    By a thread that holds the interpreter lock. `faulthandler` can do without, but reads frames that may just be going:
-    a process that was paused for a while (a laptop, a frozen container) sometimes crashed when it went on."""
-    beats: SimpleQueue[bool] = SimpleQueue()
-    watcher = partial(_watch, threading.get_ident(), beats, log)
+    The watchdog runs until cancelled. It is a Python thread, so it holds the GIL while it reads the stack.
+    `faulthandler` does not need the GIL, but it can read frames that are being freed. That sometimes crashes a process
+    that resumes after a pause, such as a laptop's sleep or a frozen container.
+    """
+    heartbeats: SimpleQueue[bool] = SimpleQueue()
+    watcher = partial(_run_watchdog, threading.get_ident(), heartbeats, log)
     threading.Thread(target=watcher, name="ffd loop watch", daemon=True).start()
     try:
         while True:
-            beats.put(True)
+            heartbeats.put(True)
             await clock.sleep_ms(STANDSTILL_S * 500)
     finally:
-        beats.put(False)
+        heartbeats.put(False)
 
 
-def _watch(thread: int, beats: SimpleQueue[bool], log: Any) -> None:
-    goes_on = True
-    while goes_on:
+def _run_watchdog(thread: int, heartbeats: SimpleQueue[bool], log: Any) -> None:
+    is_running = True
+    while is_running:
         try:
-            goes_on = beats.get(timeout=STANDSTILL_S)
+            is_running = heartbeats.get(timeout=STANDSTILL_S)
         except Empty:
             stack = traceback.format_stack(sys._current_frames().get(thread))
             log.error("the event loop stands still", stack="".join(stack))
-            goes_on = beats.get()
+            is_running = heartbeats.get()
 
 
 # ------------------------------------------------------------------------------------------------------------- log
 
 
 class LibraryLogHandler(logging.Handler):
-    """What libraries say (asyncio when it runs out of files, say), as lines of our log. The same message again within
-    HEARSAY_MS is only counted: some are said a hundred times a second."""
+    """A handler that forwards log records from libraries, such as asyncio, to the daemon's log.
+
+    Repeats of a message within `LOG_REPEAT_INTERVAL_MS` are counted instead of logged. Some messages occur a hundred
+    times per second, for example when the process runs out of file descriptors.
+    """
 
     def __init__(self, log: Any, clock: Clock) -> None:
         super().__init__(logging.WARNING)
         self._log = log
         self._clock = clock
-        self._said: dict[str, tuple[float, int]] = {}  # until when it need not be said again, how often it was not
+        self._recent: dict[str, tuple[float, int]] = {}  # message -> (suppressed until, number of suppressed repeats)
 
     def emit(self, record: logging.LogRecord) -> None:
         text, now_ms = record.getMessage(), self._clock.monotonic_ms()
-        until_ms, unsaid_count = self._said.get(text, (0.0, 0))
+        until_ms, suppressed_count = self._recent.get(text, (0.0, 0))
         if now_ms < until_ms:
-            self._said[text] = until_ms, unsaid_count + 1
+            self._recent[text] = until_ms, suppressed_count + 1
             return
-        self._said = {known: said for known, said in self._said.items() if now_ms < said[0]}
-        self._said[text] = now_ms + HEARSAY_MS, 0
-        more = {"repeated": unsaid_count} if unsaid_count else {}
-        self._log.log(record.levelno, text, source=record.name, exc_info=record.exc_info, **more)
+        self._recent = {message: entry for message, entry in self._recent.items() if now_ms < entry[0]}
+        self._recent[text] = now_ms + HEARSAY_MS, 0
+        extra = {"repeated": suppressed_count} if suppressed_count else {}
+        self._log.log(record.levelno, text, source=record.name, exc_info=record.exc_info, **extra)
 
 
 def make_log(level: str) -> Any:
-    """The daemon's own log: one line each on stderr, coloured words on a terminal and JSON elsewhere. Not global: each
-    daemon has its own. Never called per event or per task."""
-    shape: list[Any] = [structlog.processors.JSONRenderer()]
+    """Create a logger that writes to stderr, as colored text on a terminal and as JSON lines otherwise.
+
+    Each daemon has its own logger. Do not use it to log every event or task.
+    """
+    renderers: list[Any] = [structlog.processors.JSONRenderer()]
     if sys.stderr.isatty():
-        shape = [_printable, structlog.dev.ConsoleRenderer()]
+        renderers = [_printable, structlog.dev.ConsoleRenderer()]
     return structlog.wrap_logger(
         structlog.PrintLogger(sys.stderr),
         processors=[
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso"),
             structlog.processors.format_exc_info,
-            _head_first,
-            *shape,
+            _order_fields,
+            *renderers,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(logging.getLevelName(level.upper())),
     )
 
 
-def _head_first(logger: Any, method: str, fields: MutableMapping[str, Any]) -> Mapping[str, Any]:
-    """When, how bad, what: in this order at the beginning of each line, for those who read it raw."""
+def _order_fields(logger: Any, method: str, fields: MutableMapping[str, Any]) -> Mapping[str, Any]:
+    """Put the timestamp, level and message first so that raw log lines are easy to read."""
     return {key: fields[key] for key in ("timestamp", "level", "event")} | dict(fields)
 
 
 def _printable(logger: Any, method: str, fields: dict[str, Any]) -> dict[str, Any]:
-    """Control bytes of data never reach a terminal."""
-    return {key: _clean(value) if isinstance(value, str) else value for key, value in fields.items()}
+    """Escape control characters in string fields so that logged data cannot manipulate the terminal."""
+    return {key: _escape_controls(value) if isinstance(value, str) else value for key, value in fields.items()}
 
 
-def _clean(text: str) -> str:
+def _escape_controls(text: str) -> str:
     return "".join(char if char.isprintable() or char == "\n" else f"\\x{ord(char):02x}" for char in text)

@@ -1,8 +1,10 @@
-"""Timers: one heap, one sleeper. What came due becomes TimerFired reports; the core knows whether it still matters.
+"""A timer heap that turns expired deadlines into `TimerFired` reports. The core ignores reports that are obsolete.
 
-A timer's instant is given by the wall clock and turned into monotonic time when it is set, so that a jump of the wall
-clock moves none that is set already (S18). Timers live in memory: a new reign sets them again. Their number is bounded
-by the live tasks (`limits.live_tasks_count`); cleared ones leave the heap lazily, at the latest when they are the most.
+A deadline arrives as wall-clock time and is converted to monotonic time when the timer is set, so a wall-clock jump
+does not affect existing timers (invariant S18). Timers are not stored, and each leader term sets them again. Their
+number is bounded by the number of active tasks (`limits.live_tasks_count`).
+
+Cancelled timers are removed from the heap lazily. The heap is rebuilt when they clearly outnumber the active timers.
 """
 
 from __future__ import annotations
@@ -21,16 +23,21 @@ from ffd.core.reports import TimerFired
 from ffd.daemon.clock import Alarm, Clock
 from ffd.daemon.inbox import Inbox
 
-CLOCK_JUMP_MS = 1_000  # the wall clock moved against the monotonic one by more than this: a jump
-LEAST_CLEARED_COUNT = 1_000  # in the heap before a clean-up is worth it
-_DUE_MS: Final = 0  # indexes into a heap entry: (due_ms, sequence, setting)
-_SETTING: Final = 2
+CLOCK_JUMP_MS = 1_000  # a larger shift between the wall clock and the monotonic clock counts as a clock jump
+LEAST_CLEARED_COUNT = 1_000  # rebuild the heap once cancelled timers outnumber active ones by this many
+_DUE_MS: Final = 0  # indexes into a heap entry: (due_ms, sequence, scheduled timer)
+_TIMER: Final = 2
 
 LastSign = Callable[[AttemptId], Awaitable[int]]
 
 
 class Setting(msgspec.Struct, eq=False):
-    """One set timer. `is_set` False: cleared or moved. `wall_offset_ms`: wall minus monotonic time when it was set."""
+    """A timer in the heap.
+
+    Attributes:
+        wall_offset_ms: Wall-clock time minus monotonic time when the timer was set, used to detect clock jumps.
+        is_set: False once the timer has fired or has been cancelled or rescheduled.
+    """
 
     timer: Timer
     wall_offset_ms: float
@@ -38,17 +45,20 @@ class Setting(msgspec.Struct, eq=False):
 
 
 class Timers:
-    """Of one reign. `last_sign` tells the wall-clock instant of an attempt's last sign of life."""
+    """The timers of one leader term.
+
+    `last_sign` returns the wall-clock time of an attempt's latest activity, which idle timeouts need.
+    """
 
     def __init__(self, clock: Clock, inbox: Inbox, last_sign: LastSign) -> None:
         self._clock = clock
         self._inbox = inbox
-        self._last_sign = last_sign
+        self._last_activity_ms = last_sign
         self._heap: list[tuple[float, int, Setting]] = []
-        self._set: dict[int, dict[AttemptId, dict[str, Setting]]] = {}  # by workflow, attempt and kind
+        self._active: dict[int, dict[AttemptId, dict[str, Setting]]] = {}  # by workflow, attempt and kind
         self._count = 0
-        self._sequence = 0  # keeps heap entries of one instant in the order they were set
-        self._idle: deque[Setting] = deque()  # came due, their signs of life not yet looked at
+        self._sequence = 0  # tie-breaker: timers with the same deadline fire in the order they were set
+        self._idle: deque[Setting] = deque()  # expired idle timers that await the activity lookup
         self._woken = asyncio.Event()
         self._idle_woken = asyncio.Event()
 
@@ -58,20 +68,20 @@ class Timers:
     # ------------------------------------------------------------------------------------------------------ effects
 
     def set(self, effect: SetTimer) -> None:
-        """Set it, or move it."""
+        """Set a timer, replacing any existing timer of the same kind for the same attempt."""
         timer, wall_ms, now_ms = effect.timer, self._clock.wall_ms(), self._clock.monotonic_ms()
-        kinds = self._set.setdefault(timer.attempt.workflow, {}).setdefault(timer.attempt, {})
-        self._unset(kinds.pop(timer.kind, None))
-        kinds[timer.kind] = setting = Setting(timer, wall_ms - now_ms)
+        kinds = self._active.setdefault(timer.attempt.workflow, {}).setdefault(timer.attempt, {})
+        self._deactivate(kinds.pop(timer.kind, None))
+        kinds[timer.kind] = scheduled = Setting(timer, wall_ms - now_ms)
         self._count += 1
         self._sequence += 1
         due_ms = now_ms + max(0, effect.at_ms - wall_ms)
         is_first = not self._heap or due_ms < self._heap[0][_DUE_MS]
-        heappush(self._heap, (due_ms, self._sequence, setting))
+        heappush(self._heap, (due_ms, self._sequence, scheduled))
         if is_first:
             self._woken.set()
         elif len(self._heap) > 2 * self._count + LEAST_CLEARED_COUNT:
-            self._heap = [entry for entry in self._heap if entry[_SETTING].is_set]
+            self._heap = [entry for entry in self._heap if entry[_TIMER].is_set]
             heapify(self._heap)
 
     def clear(self, effect: ClearTimers) -> None:
@@ -79,28 +89,28 @@ class Timers:
         if attempt.item < 0:
             self.forget(attempt.workflow)
             return
-        attempts = self._set.get(attempt.workflow)
+        attempts = self._active.get(attempt.workflow)
         if attempts is not None:
-            for setting in attempts.pop(attempt, {}).values():
-                self._unset(setting)
+            for scheduled in attempts.pop(attempt, {}).values():
+                self._deactivate(scheduled)
             if not attempts:
-                del self._set[attempt.workflow]
+                del self._active[attempt.workflow]
 
     def forget(self, workflow: int) -> None:
-        """All timers of a workflow."""
-        for kinds in self._set.pop(workflow, {}).values():
-            for setting in kinds.values():
-                self._unset(setting)
+        """Cancel all timers of a workflow."""
+        for kinds in self._active.pop(workflow, {}).values():
+            for scheduled in kinds.values():
+                self._deactivate(scheduled)
 
-    def _unset(self, setting: Setting | None) -> None:
-        if setting is not None:
-            setting.is_set = False
+    def _deactivate(self, scheduled: Setting | None) -> None:
+        if scheduled is not None:
+            scheduled.is_set = False
             self._count -= 1
 
     # -------------------------------------------------------------------------------------------------------- firing
 
     async def fire_all(self) -> None:
-        """Sleep until the first comes due, report what did, and again. Until cancelled."""
+        """Report timers to the inbox as they expire, until cancelled."""
         while True:
             alarm = self._alarm()
             try:
@@ -109,45 +119,48 @@ class Timers:
                 if alarm is not None:
                     alarm.cancel()
             self._woken.clear()
-            await self._inbox.report(self._due())
+            await self._inbox.report(self._pop_expired())
 
     def _alarm(self) -> Alarm | None:
         return self._clock.call_at(self._heap[0][_DUE_MS], self._woken.set) if self._heap else None
 
-    def _due(self) -> list[TimerFired]:
-        """Take what came due out of the heap. Idle timers wait for their signs of life elsewhere."""
+    def _pop_expired(self) -> list[TimerFired]:
+        """Pop the expired timers and return their reports. Idle timers are queued for `fire_idle` instead."""
         now_ms, fired = self._clock.monotonic_ms(), []
-        while self._heap and (self._heap[0][_DUE_MS] <= now_ms or not self._heap[0][_SETTING].is_set):
-            setting = heappop(self._heap)[_SETTING]
-            if not setting.is_set:
+        while self._heap and (self._heap[0][_DUE_MS] <= now_ms or not self._heap[0][_TIMER].is_set):
+            scheduled = heappop(self._heap)[_TIMER]
+            if not scheduled.is_set:
                 continue
-            self._drop(setting)
-            if setting.timer.kind == "idle":
-                self._idle.append(setting)
+            self._drop(scheduled)
+            if scheduled.timer.kind == "idle":
+                self._idle.append(scheduled)
                 self._idle_woken.set()
             else:
-                fired.append(TimerFired(setting.timer))
+                fired.append(TimerFired(scheduled.timer))
         return fired
 
-    def _drop(self, setting: Setting) -> None:
-        attempt = setting.timer.attempt
-        attempts = self._set[attempt.workflow]
-        del attempts[attempt][setting.timer.kind]
+    def _drop(self, scheduled: Setting) -> None:
+        attempt = scheduled.timer.attempt
+        attempts = self._active[attempt.workflow]
+        del attempts[attempt][scheduled.timer.kind]
         if not attempts[attempt]:
             del attempts[attempt]
         if not attempts:
-            del self._set[attempt.workflow]
-        self._unset(setting)
+            del self._active[attempt.workflow]
+        self._deactivate(scheduled)
 
     async def fire_idle(self) -> None:
-        """Report idle timers with the last sign of life: looking at a log takes a while. Until cancelled."""
+        """Report each expired idle timer with the time of the attempt's latest activity, until cancelled.
+
+        This is a separate loop because checking a task's log can be slow.
+        """
         while True:
             while not self._idle:
                 self._idle_woken.clear()
                 await self._idle_woken.wait()
-            setting = self._idle.popleft()
-            active_at_ms = await self._last_sign(setting.timer.attempt)
+            scheduled = self._idle.popleft()
+            active_at_ms = await self._last_activity_ms(scheduled.timer.attempt)
             wall_ms = self._clock.wall_ms()
-            if abs(wall_ms - self._clock.monotonic_ms() - setting.wall_offset_ms) > CLOCK_JUMP_MS:
-                active_at_ms = wall_ms  # the wall clock jumped: older instants mean nothing, so it waits once more
-            await self._inbox.report([TimerFired(setting.timer, active_at_ms)])
+            if abs(wall_ms - self._clock.monotonic_ms() - scheduled.wall_offset_ms) > CLOCK_JUMP_MS:
+                active_at_ms = wall_ms  # a clock jump invalidated older timestamps, so restart the idle period
+            await self._inbox.report([TimerFired(scheduled.timer, active_at_ms)])

@@ -1,6 +1,7 @@
-"""The authority behind the daemon's certificate (`daemon.tls_ca`), given to each task that starts.
+"""The certificate authority (CA) file, `daemon.tls_ca`, that tasks use to verify the daemon's TLS certificate.
 
-A certificate is renewed while the daemon runs, and so is one that vouches for itself: tasks get what the file says now.
+The file can change while the daemon runs, for example when a self-signed certificate is renewed. Each task receives the
+file's current contents at launch.
 """
 
 from __future__ import annotations
@@ -14,26 +15,30 @@ from ffd.errors import WrongSettings
 
 
 class Authority:
-    """WrongSettings: the file cannot be used. Later such a change is logged, and the text before it counts."""
+    """A CA certificate file that is reloaded when it changes.
+
+    The constructor raises WrongSettings if the file is unusable. If the file becomes unusable later, a warning is
+    logged and the previous contents stay in use.
+    """
 
     def __init__(self, path: str, log: Any) -> None:
         self._path = path
         self._log = log
-        self._seen = self._look()
+        self._version = self._file_version()
         self._text = self._read()
 
     def text(self) -> str:
-        """PEM; "" = tasks need none."""
-        seen = self._look()
-        if seen != self._seen:
-            self._seen = seen
+        """Return the certificates in PEM format, reloading the file if it has changed."""
+        version = self._file_version()
+        if version != self._version:
+            self._version = version
             try:
                 self._text = self._read()
             except WrongSettings as error:
                 self._log.warning("tasks get the authority as it was", error=error.message)
         return self._text
 
-    def _look(self) -> tuple[int, int, int] | None:
+    def _file_version(self) -> tuple[int, int, int] | None:
         try:
             status = os.stat(self._path)
         except OSError:
@@ -44,8 +49,8 @@ class Authority:
         try:
             text = Path(self._path).read_text("ascii")
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=text)
-        except (OSError, ValueError) as error:  # an SSLError is an OSError
-            why = getattr(error, "strerror", "") or error
-            hint = "name a PEM file with certificates and nothing else"
-            raise WrongSettings(f"cannot use {self._path}: {why}", field="daemon.tls_ca", hint=hint) from None
+        except (OSError, ValueError) as error:  # SSLError is a subclass of OSError
+            reason = getattr(error, "strerror", "") or error
+            hint = "set daemon.tls_ca to a PEM file that contains only certificates"
+            raise WrongSettings(f"cannot use {self._path}: {reason}", field="daemon.tls_ca", hint=hint) from None
         return text

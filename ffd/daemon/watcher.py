@@ -1,6 +1,7 @@
-"""The watcher: runtime -> inbox. Level-triggered and at-least-once; a full inbox makes it and the runtime wait.
+"""Forward the runtime's reports to the inbox.
 
-Never here: what is stale or duplicated (`core.handlers.report_handlers`).
+Delivery is level-triggered and at-least-once, and `core.handlers.report_handlers` discards stale and duplicate reports.
+A full inbox blocks the watcher, which applies backpressure to the runtime.
 """
 
 from __future__ import annotations
@@ -18,13 +19,15 @@ from ffd.plugins.ports import Runtime
 
 
 class Watcher:
-    """Of one reign; the one consumer of `runtime.watch`. To an exit it adds what the attempt reported last: it is kept
-    with its end."""
+    """The only consumer of `runtime.watch` during a leader term.
+
+    It adds the attempt's latest progress metrics to each exit report, so that they are stored with the outcome.
+    """
 
     def __init__(
         self, parts: Dependencies, runtime: Runtime, inbox: Inbox, poison: Poison, ephemeral: Ephemeral
     ) -> None:
-        self._parts = parts
+        self._deps = parts
         self._runtime = runtime
         self._inbox = inbox
         self._poison = poison
@@ -32,16 +35,20 @@ class Watcher:
         self._backoff = Backoff(parts.entropy, 100.0, 10_000.0)
 
     async def run(self) -> None:
-        """Until cancelled. A runtime that is away is watched again; it then starts with what it has."""
+        """Forward reports until cancelled.
+
+        If the runtime is unavailable, restart the watch with backoff. A new watch begins with the runtime's current
+        state.
+        """
         while True:
             try:
                 async for reports in self._runtime.watch():
                     self._backoff.reset()
-                    await self._parts.failpoints.reach("report.before")
-                    await self._inbox.report([self._with_metrics(one) for one in self._poison.without(reports)])
+                    await self._deps.failpoints.reach("report.before")
+                    await self._inbox.report([self._with_metrics(report) for report in self._poison.without(reports)])
             except Unavailable as error:
-                self._parts.log.warning("the runtime is away, watching again", reason=error.message)
-            await self._parts.clock.sleep_ms(self._backoff.next_ms())
+                self._deps.log.warning("the runtime is away, watching again", reason=error.message)
+            await self._deps.clock.sleep_ms(self._backoff.next_ms())
 
     def _with_metrics(self, report: AnyReport) -> AnyReport:
         if isinstance(report, ReplicaExited):
