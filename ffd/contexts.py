@@ -1,10 +1,18 @@
-"""Which daemon, as whom, for which project, and who said so: flag > FFD_* > ./.ffd/config.toml > context > built-in.
+"""Client configuration for the CLI and Python programs: the daemon address, token, project and state directory.
 
-`./.ffd/config.toml` is looked for upwards from the working directory and may hold `address`, `project`, `state` and
-`context`, never a token. Contexts live in the user's `config.toml` (0600), written by `ffd ctx`. A context that was
-named by `--context` or FFD_CONTEXT goes before the file. The token of a context goes to that context's address only, so
-that a file in a checkout cannot send it elsewhere. Used by the command line and by Python programs. Never here:
-settings of the daemon (`ffd.settings`), connecting.
+Each value comes from the first of these sources that sets it:
+
+1. A command-line flag.
+2. An FFD_* environment variable.
+3. The nearest `.ffd/config.toml` in the working directory or its parents.
+4. The current context in the user's `config.toml`, which `ffd ctx` writes with mode 0600.
+5. The built-in default.
+
+A context selected with `--context` or FFD_CONTEXT takes precedence over `.ffd/config.toml`.
+
+`.ffd/config.toml` may set `address`, `project`, `state` and `context`, but not a token. A context's token is sent only
+to that context's address, so a file in a cloned repository cannot redirect it. The daemon's own settings are in
+`ffd.settings`.
 """
 
 from __future__ import annotations
@@ -35,7 +43,7 @@ CONTEXT_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
 class Value(NamedTuple):
-    """A value and who said so. False when nobody said anything."""
+    """A configuration value and its source, such as a flag or a file. An empty value is falsy."""
 
     text: str
     origin: str = BUILT_IN
@@ -45,7 +53,7 @@ class Value(NamedTuple):
 
 
 class Config(NamedTuple):
-    """All that a verb needs to find its daemon. "" = not set."""
+    """The resolved settings that a client needs to connect to a daemon. Unset values have an empty `text`."""
 
     address: Value
     project: Value
@@ -55,26 +63,34 @@ class Config(NamedTuple):
 
     @property
     def chosen(self) -> bool:
-        """Somebody named an address: then no other daemon will do, an embedded one neither."""
+        """Whether the address was set explicitly, which rules out falling back to another or an embedded daemon."""
         return self.address.origin != BUILT_IN
 
 
 class UserFile(NamedTuple):
-    """The user's own configuration."""
+    """The contents of the user's `config.toml`.
+
+    Attributes:
+        current: The name of the current context, or "" if none is selected.
+        contexts: The settings of each context, by name.
+    """
 
     current: str
     contexts: dict[str, dict[str, str]]
 
 
 def user_path() -> Path:
-    """Where the user's contexts are kept."""
+    """Return the path of the user's `config.toml`, which stores the contexts."""
     config = os.environ.get("XDG_CONFIG_HOME", "")
     return (Path(config) if os.path.isabs(config) else Path.home() / ".config") / "ffd" / "config.toml"
 
 
 def default_address(environ: Mapping[str, str] = os.environ) -> str:
-    """Where a user's own daemon listens, and is looked for, when nobody says otherwise: FFD_ADDRESS, else a socket in
-    the user's runtime directory, else (where there is none) in the user's state directory."""
+    """Return the default address of the user's daemon.
+
+    This is FFD_ADDRESS if it is set. Otherwise it is a socket in XDG_RUNTIME_DIR or, if that directory does not exist,
+    in the user's state directory.
+    """
     if environ.get("FFD_ADDRESS"):
         return environ["FFD_ADDRESS"]
     runtime = environ.get("XDG_RUNTIME_DIR", "")
@@ -84,34 +100,37 @@ def default_address(environ: Mapping[str, str] = os.environ) -> str:
 
 
 def found_address(environ: Mapping[str, str] = os.environ) -> str:
-    """Where a client looks when nobody says otherwise: the default address, or the other place if only there is a
-    socket. cron, su and `docker exec` have no XDG_RUNTIME_DIR, and the daemon may have been started without it."""
-    first = default_address(environ)
+    """Return FFD_ADDRESS if it is set, otherwise the first standard socket that exists, otherwise the default address.
+
+    Several locations are checked because the client or the daemon may run without XDG_RUNTIME_DIR, as happens under
+    cron, su and `docker exec`.
+    """
+    default = default_address(environ)
     if environ.get("FFD_ADDRESS"):
-        return first
-    places = (first, f"unix:/run/user/{os.getuid()}/ffd/ffd.sock", state_address(default_state_dir(environ)))
-    return next((place for place in places if os.path.exists(place.removeprefix("unix:"))), first)
+        return default
+    candidates = (default, f"unix:/run/user/{os.getuid()}/ffd/ffd.sock", state_address(default_state_dir(environ)))
+    return next((address for address in candidates if os.path.exists(address.removeprefix("unix:"))), default)
 
 
 def default_state_dir(environ: Mapping[str, str] = os.environ) -> str:
-    """Where a user's own daemon keeps what must survive when nobody says otherwise."""
+    """Return the default state directory: `$XDG_STATE_HOME/ffd`, or `~/.local/state/ffd`."""
     state = environ.get("XDG_STATE_HOME", "")
     return f"{state if os.path.isabs(state) else Path.home() / '.local/state'}/ffd"
 
 
 def state_address(state_dir: str) -> str:
-    """The socket of the daemon that serves this state directory."""
+    """Return the Unix socket address of the daemon that serves this state directory."""
     return f"unix:{os.path.abspath(state_dir)}/ffd.sock"
 
 
 def add_authority(tls: ssl.SSLContext) -> None:
-    """In a task: who vouches for its daemon, besides the authorities that this machine knows."""
+    """Make `tls` also trust the CA certificates in FFD_CA, which the daemon passes to its tasks."""
     if os.environ.get("FFD_CA"):
         tls.load_verify_locations(cadata=os.environ["FFD_CA"])
 
 
 def own_address() -> str:
-    """The default, whatever FFD_ADDRESS says."""
+    """Return the default address of the user's daemon, ignoring FFD_ADDRESS."""
     return default_address(_without_address())
 
 
@@ -123,25 +142,30 @@ def _without_address() -> dict[str, str]:
 
 
 def resolve(flags: dict[str, str]) -> Config:
-    """The Config for this call. `flags` by key (`address`, `project`, `state`, `context`), "" = not given."""
+    """Resolve the client configuration from flags, environment variables, configuration files and defaults.
+
+    `flags` may contain `address`, `project`, `state` and `context`. An empty string means that the flag was not given.
+    """
     project_file, path = read_project_file(Path.cwd())
     user = read_user_file()
-    chosen = _first(_flag("context", flags), _env("context"))
-    context = chosen or _first(Value(project_file.get("context", ""), str(path)), Value(user.current, str(user_path())))
-    named = _context_values(user, context)
+    explicit_context = _first(_flag("context", flags), _env("context"))
+    context = explicit_context or _first(
+        Value(project_file.get("context", ""), str(path)), Value(user.current, str(user_path()))
+    )
+    context_values = _context_values(user, context)
 
     def pick(key: str, built_in: str) -> Value:
         from_file = Value(project_file.get(key, ""), str(path))
-        from_context = Value(named.get(key, ""), f"context {context.text}" if context else "")
-        lower = (from_context, from_file) if chosen else (from_file, from_context)
-        return _first(_flag(key, flags), _env(key), *lower) or Value(built_in)
+        from_context = Value(context_values.get(key, ""), f"context {context.text}" if context else "")
+        fallbacks = (from_context, from_file) if explicit_context else (from_file, from_context)
+        return _first(_flag(key, flags), _env(key), *fallbacks) or Value(built_in)
 
     state = pick("state", default_state_dir())
     built_in = found_address(_without_address()) if state.origin == BUILT_IN else state_address(state.text)
     address = pick("address", built_in)
     token = _env("token")
-    if not token and named.get("token") and named.get("address") == address.text:
-        token = Value(named["token"], f"context {context.text}")
+    if not token and context_values.get("token") and context_values.get("address") == address.text:
+        token = Value(context_values["token"], f"context {context.text}")
     return Config(address, pick("project", ""), state, token, context)
 
 
@@ -154,7 +178,7 @@ def _env(key: str) -> Value:
 
 
 def _first(*values: Value) -> Value:
-    """The first that says something, else an empty Value of nobody."""
+    """Return the first non-empty value, or an empty one."""
     return next(filter(None, values), Value(""))
 
 
@@ -163,8 +187,9 @@ def _context_values(user: UserFile, context: Value) -> dict[str, str]:
         return {}
     if context.text not in user.contexts:
         raise Refusal(
-            f'no context "{context.text}" in {user_path()} ({context.origin})',
-            hint=_near(context.text, user.contexts) or "ffd ctx ls lists them, ffd ctx set adds one",
+            f'context "{context.text}" is not defined in {user_path()} (selected by {context.origin})',
+            hint=_did_you_mean(context.text, user.contexts)
+            or "list contexts with `ffd ctx ls`, or add one with `ffd ctx set`",
         )
     return user.contexts[context.text]
 
@@ -173,103 +198,114 @@ def _context_values(user: UserFile, context: Value) -> dict[str, str]:
 
 
 def read_project_file(start: Path) -> tuple[dict[str, str], Path]:
-    """The nearest `.ffd/config.toml` at or above `start`, and its path; ({}, start) when there is none.
+    """Return the values and path of the nearest `.ffd/config.toml` in `start` or its parents.
 
-    One that belongs to somebody else is passed over with a word: it must not choose our daemon."""
-    for folder in (start, *start.parents):
-        path = folder / ".ffd" / "config.toml"
+    Returns `({}, start)` if there is no such file. A file owned by neither the current user nor root is skipped with a
+    warning, so that other users cannot redirect the client to a different daemon.
+    """
+    for directory in (start, *start.parents):
+        path = directory / ".ffd" / "config.toml"
         try:
             owner = path.stat().st_uid
         except OSError:
             continue
         if owner not in (0, os.getuid()):
-            print(f"warning: {str(path)!r} belongs to user {owner}: not read", file=sys.stderr)
+            print(f"warning: ignoring {str(path)!r} because it belongs to another user (UID {owner})", file=sys.stderr)
             continue
-        return _checked(_parse(path), PROJECT_KEYS, str(path), ""), path
+        return _validate_table(_parse(path), PROJECT_KEYS, str(path), ""), path
     return {}, start
 
 
 def read_user_file() -> UserFile:
-    """The user's contexts; empty when the file does not exist. Refusal (invalid) names what is wrong."""
+    """Read the user's contexts, returning an empty configuration if the file does not exist.
+
+    Raises Refusal (invalid) if the file is unreadable or malformed.
+    """
     path = user_path()
     if not path.exists():
         return UserFile("", {})
     tables = _parse(path)
     contexts = tables.pop("contexts", {})
-    head = _checked(tables, ("context",), str(path), "")
+    top_level = _validate_table(tables, ("context",), str(path), "")
     if not isinstance(contexts, dict) or not all(isinstance(value, dict) for value in contexts.values()):
-        raise Refusal(f"{path}: contexts: expected tables, as [contexts.lab]", field=str(path))
+        raise Refusal(f"{path}: contexts: expected one table per context, e.g. [contexts.lab]", field=str(path))
     return UserFile(
-        head.get("context", ""),
-        {name: _checked(values, CONTEXT_KEYS, str(path), f"contexts.{name}.") for name, values in contexts.items()},
+        top_level.get("context", ""),
+        {
+            name: _validate_table(values, CONTEXT_KEYS, str(path), f"contexts.{name}.")
+            for name, values in contexts.items()
+        },
     )
 
 
 def write_user_file(file: UserFile) -> None:
-    """Replace the user's file as a whole, readable by the user only. Comments in it are not kept."""
+    """Atomically replace the user's `config.toml`, making it readable only by the user. Comments are not preserved."""
     lines = ["# Written by `ffd ctx`; comments are not kept.", f"context = {_quoted(file.current)}"]
     for name in sorted(file.contexts):
         lines += ["", f"[contexts.{_quoted(name)}]"]
         lines += [f"{key} = {_quoted(value)}" for key, value in sorted(file.contexts[name].items())]
     path = user_path()
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    fresh = path.with_name(f".config.toml.{os.getpid()}")
-    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    temp_path = path.with_name(f".config.toml.{os.getpid()}")
+    descriptor = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     with open(descriptor, "w", encoding="utf-8") as stream:
         stream.write("\n".join(lines) + "\n")
         stream.flush()
         os.fsync(stream.fileno())
-    os.replace(fresh, path)
+    os.replace(temp_path, path)
 
 
 def _quoted(text: str) -> str:
-    """A TOML basic string. Control characters were refused before, by `check_text`."""
+    """Quote `text` as a TOML basic string. `check_text` must already have rejected control characters."""
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
 def check_text(key: str, text: str) -> str:
-    """`text`, unless it holds what a configuration value never holds; Refusal (invalid) otherwise."""
+    """Return `text` unchanged, or raise Refusal (invalid) if it contains non-printable characters."""
     if not text.isprintable():
         raise Refusal(f"{key}: must not contain control characters", field=key)
     return text
 
 
 def check_token(text: str) -> str:
-    """The token, as a header can carry it: without the line end of the file that it was read from."""
+    """Return the token without surrounding whitespace, such as a trailing newline from a file.
+
+    Raises Refusal (invalid) unless the token is printable ASCII, as a request header requires.
+    """
     token = text.strip()
     if not (token.isascii() and token.isprintable()):
-        hint = "copy it anew, as `ffd daemon token` printed it"
-        raise Refusal("the token has characters that no token has", hint=hint, field="token")
+        hint = "copy the token again, exactly as `ffd daemon token` printed it"
+        raise Refusal("the token contains invalid characters", hint=hint, field="token")
     return token
 
 
-def _near(text: str, known: Iterable[str]) -> str:
-    import difflib  # only for those who mistyped
+def _did_you_mean(text: str, known: Iterable[str]) -> str:
+    import difflib  # imported lazily because only error messages need it
 
-    found = difflib.get_close_matches(text, known, n=1)
-    return f"did you mean {found[0]}?" if found else ""
+    matches = difflib.get_close_matches(text, known, n=1)
+    return f"did you mean {matches[0]}?" if matches else ""
 
 
 def _parse(path: Path) -> dict[str, Any]:
     if sys.version_info < (3, 11):
-        raise Refusal(f"{path} cannot be read before Python 3.11", hint="set FFD_ADDRESS", field=str(path))
-    import tomllib  # only where there is a file
+        raise Refusal(f"reading {path} requires Python 3.11 or later", hint="set FFD_ADDRESS", field=str(path))
+    import tomllib  # imported lazily because there is often no file to parse
 
     try:
         return tomllib.loads(path.read_text(encoding="utf-8-sig"))
     except OSError as error:
         raise Refusal(f"{path}: {error.strerror}", field=str(path)) from None
     except UnicodeDecodeError:
-        raise Refusal(f"{path}: the text is not UTF-8", hint="save the file as UTF-8", field=str(path)) from None
+        raise Refusal(f"{path}: the file is not valid UTF-8", hint="save the file as UTF-8", field=str(path)) from None
     except tomllib.TOMLDecodeError as error:
-        raise Refusal(f"{path}: not TOML: {error}", field=str(path)) from None
+        raise Refusal(f"{path}: invalid TOML: {error}", field=str(path)) from None
 
 
-def _checked(values: dict[str, Any], known: tuple[str, ...], origin: str, prefix: str) -> dict[str, str]:
+def _validate_table(values: dict[str, Any], known: tuple[str, ...], origin: str, prefix: str) -> dict[str, str]:
     for key, value in values.items():
         if key not in known:
-            hint = _near(key, known) or f"known: {', '.join(known)}"
+            hint = _did_you_mean(key, known) or f"expected one of: {', '.join(known)}"
             raise Refusal(f"{origin}: {prefix}{key}: unknown key", hint=hint, field=origin)
         if not isinstance(value, str):
-            raise Refusal(f"{origin}: {prefix}{key}: expected text", field=origin)
+            raise Refusal(f"{origin}: {prefix}{key}: expected a string", field=origin)
     return values

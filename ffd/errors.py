@@ -1,7 +1,10 @@
-"""The four errors that cross a package's border; each class says who must act. Anything else that is raised is our bug.
-And how one of them gets from task to task.
+"""The exceptions shared by all ffd packages, and helpers for passing them between asyncio tasks.
 
-Imported by every package; imports nothing of ours.
+The exception class indicates what must happen next: the user corrects the request (`Refusal`), the caller retries
+(`Unavailable`), the leader steps down (`Fenced`), or the operator intervenes (`PluginError`). Any other exception that
+crosses a package boundary is a bug in ffd.
+
+Every package imports this module, so it must not import other ffd modules.
 """
 
 from __future__ import annotations
@@ -10,89 +13,115 @@ __all__ = ["Fenced", "FfdError", "PluginError", "Refusal", "Unanswered", "Unavai
 
 
 class FfdError(Exception):
-    """Base of the errors below. `code` is a stable word, `message` one sentence, `hint` what to do about it."""
+    """The base class of ffd's errors.
+
+    Attributes:
+        code: A stable, machine-readable identifier, such as `not_found`.
+        message: One sentence that describes the problem.
+        hint: Advice on how to fix the problem, or "".
+        field: The argument, setting or file that caused the error, or "".
+    """
 
     code = "internal"
 
     def __init__(self, message: str, *, code: str = "", hint: str = "", field: str = "") -> None:
-        has_notes = hasattr(self, "add_note")  # since Python 3.11; tasks may have an older one
+        has_notes = hasattr(self, "add_note")  # added in Python 3.11, but tasks may run an older version
         super().__init__(message if has_notes or not hint else f"{message}\nhint: {hint}")
         self.message = message
         self.code = code or type(self).code
         self.hint = hint
         self.field = field
         if hint and has_notes:
-            self.add_note(f"hint: {hint}")  # a traceback shows it, as in a task that does not catch us
+            self.add_note(f"hint: {hint}")  # shown in the traceback if a task does not catch the error
 
 
 class Refusal(FfdError):
-    """The user asked for what cannot be done. Nothing has changed.
+    """A request was rejected, and nothing was changed.
 
-    Codes: `invalid` (a document or argument), `not_found`, `conflict` (state or idempotency key), `limit` (a named
-    limit; `field` names its setting), `forbidden`, `unauthenticated`, `superseded` (a stale attempt's token),
-    `unsupported`, `storage_full`.
+    Codes:
+        invalid: A workflow file or an argument is invalid.
+        not_found: The requested object does not exist.
+        conflict: The request conflicts with the current state or with an earlier use of its idempotency key.
+        limit: A limit was exceeded. `field` names the setting.
+        forbidden: The caller lacks the required permission.
+        unauthenticated: The caller's credentials are missing or invalid.
+        superseded: The task token belongs to an attempt that is no longer current.
+        unsupported: The requested feature is not supported.
+        storage_full: The daemon's storage is full.
     """
 
     code = "invalid"
 
 
 class Fenced(FfdError):
-    """A commit was refused because a higher epoch exists: this process is no longer the leader and must step down."""
+    """The store rejected a commit because a newer leader exists, so this daemon must step down."""
 
     code = "fenced"
 
 
 class Unavailable(FfdError):
-    """Try later: no leader, a store that is away, a daemon that is stopping. Idempotent calls are safe to repeat."""
+    """A temporary failure, such as a missing leader, an unreachable store or a daemon that is shutting down.
+
+    Idempotent calls are safe to retry.
+    """
 
     code = "unavailable"
 
 
 class Unanswered(Unavailable):
-    """It was asked for, and nobody knows whether it was done."""
+    """A request was sent but no response arrived, so it may or may not have taken effect."""
 
     def __init__(self, message: str) -> None:
-        super().__init__(message, hint="it may have succeeded: check before retrying")
+        super().__init__(message, hint="the request may have succeeded, so check before retrying")
 
 
 class PluginError(FfdError):
-    """The operator must act: a plugin is misconfigured or its backend misbehaves. `WrongSettings` where only other
-    settings help, and starting again does not."""
+    """A plugin is misconfigured or its backend is malfunctioning, and the operator must intervene.
+
+    Use the subclass `WrongSettings` if the settings must change and a restart alone would not help.
+    """
 
     code = "plugin"
 
 
 class WrongSettings(PluginError):
-    """The daemon cannot run with these settings, on this state. Codes: `lost_commits`, and `wrong_password`, of
-    one that is read from a file each time: a daemon that starts tries again for some minutes."""
+    """The daemon cannot run with its current settings and stored state.
+
+    Specific codes:
+        lost_commits: The store has lost its latest commits.
+        wrong_password: The store rejected a password that is read from a file on each connection. A starting daemon
+            retries for a few minutes in case the file is being updated.
+    """
 
 
 def why_unreachable(raised: BaseException) -> str:
-    """What the error of a connection means, in words; "" for one that says nothing."""
+    """Return a human-readable reason for a connection error, or "" if the error has no details."""
     if isinstance(raised, FileNotFoundError):
-        return "there is no such socket"
+        return "the socket does not exist"
     if isinstance(raised, ConnectionRefusedError):
-        return "nobody listens there"
-    if getattr(raised, "reason", "") == "WRONG_VERSION_NUMBER":  # of OpenSSL
-        return "it does not speak TLS; write grpc:// for grpcs://"
+        return "connection refused"
+    if getattr(raised, "reason", "") == "WRONG_VERSION_NUMBER":  # an OpenSSL error reason
+        return "the server does not use TLS; use grpc:// instead of grpcs://"
     if untrusted := getattr(raised, "verify_message", ""):
-        return f"its certificate is not trusted: {untrusted}"
+        return f"the server's certificate is not trusted: {untrusted}"
     return getattr(raised, "strerror", None) or str(raised)
 
 
 def copy_of(error: FfdError) -> FfdError:
-    """The same error again: one exception object must not be raised in several tasks."""
+    """Return a copy of `error`, because the same exception object must not be raised in several asyncio tasks."""
     return type(error)(error.message, code=error.code, hint=error.hint, field=error.field)
 
 
 def only_error(raised: BaseException) -> BaseException:
-    """What a task group wrapped, as it was raised: it wraps even a single error. Of several the first one of ours, else
-    the first."""
+    """Unwrap an exception group and return its first FfdError, or its first exception if it has no FfdError.
+
+    Task groups wrap even a single exception in a group. An exception that is not a group is returned unchanged.
+    """
     leaves: list[BaseException] = []
     pending = [raised]
     while pending:
         error = pending.pop(0)
-        if isinstance(error, BaseExceptionGroup):  # noqa: F821 (there are none before Python 3.11)
+        if isinstance(error, BaseExceptionGroup):  # noqa: F821 (exception groups were added in Python 3.11)
             pending.extend(error.exceptions)
         else:
             leaves.append(error)

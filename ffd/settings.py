@@ -1,15 +1,19 @@
-"""All settings and limits of the daemon, and how they are read from TOML. `config/ffd.toml` shows each, with defaults.
+"""The daemon's settings and their TOML loader. `config/ffd.toml` lists every setting with its default.
 
-A plugin declares a table of its own: a frozen msgspec.Struct with a default for each field, in the entry points of the
-group `ffd.settings`, under the name of the plugin. `msgspec.Meta` and `Literal` say what is allowed, and what is secret
-(`secrets_of`); its `__post_init__` may refuse more, by a ValueError with a line for each fault, `setting: why`. It is
-imported when the file has that table, or when somebody wants to see all of them.
+Settings are read once at startup, passed down as arguments and never modified. This module reads no environment
+variables. Client settings are in `ffd.contexts`.
 
-Read once at start by `ffd daemon run` and by an embedded daemon; passed down as arguments; never changed afterwards.
-Never here: settings of the command line (`ffd.contexts`), environment variables, anything that opens a socket.
+A setting's name ends with its unit. A `_ms` value may also be a duration string ("30s", "1h30m", "30d"), and a `_bytes`
+value may be a size string ("64MiB", "4G"). All invalid values and unknown keys are reported together, with spelling
+suggestions for the keys.
 
-Units end the names. A `_ms` value may also be written as a text ("30s", "1h30m", "30d"), a `_bytes` value as one
-("64MiB", "4G"). Unknown keys are refused with the nearest known name, wrong values by name, all of them at once.
+A plugin can declare its own table by registering a struct under the plugin's name in the `ffd.settings` entry point
+group:
+
+* The struct must be a frozen `msgspec.Struct` with a default for every field.
+* `msgspec.Meta` and `Literal` constrain the values. `msgspec.Meta` also marks secrets (see `secrets_of`).
+* For further validation, `__post_init__` can raise ValueError with one `setting: reason` line per problem.
+* The struct is imported only if the file contains its table or its settings are requested.
 """
 
 from __future__ import annotations
@@ -29,61 +33,67 @@ from ffd.limits import Limits as Limits
 
 
 class Group(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Common head of all groups."""
+    """The base class for settings tables, which are immutable and reject unknown keys."""
 
 
 class DaemonSettings(Group, frozen=True, kw_only=True):
-    """Where the daemon keeps things, where it listens, what it runs on."""
+    """The `[daemon]` table: directories, listen addresses, authentication, and the choice of runtime and store."""
 
-    state_dir: str = ""  # holds everything that must survive; "" = the user's state directory
-    logs_dir: str = ""  # of logs that the daemon collects: a directory that all head nodes share; "" = in state_dir
+    state_dir: str = ""  # directory for all persistent data; "" = the user's state directory
+    logs_dir: str = ""  # directory for collected task logs, shared by all head nodes; "" = inside state_dir
     listen: tuple[str, ...] = ()  # unix:PATH | grpc://HOST:PORT | grpcs://HOST:PORT; empty = the user's runtime socket
     http: tuple[str, ...] = ()  # http://HOST:PORT | https://HOST:PORT; empty = no HTTP
-    advertise: str = ""  # what tasks and clients are told to call; "" = a unix socket of `listen`, or its first
-    advertise_to_tasks: str = ""  # what tasks call, as a service name that leads to whoever leads; "" = `advertise`
-    advertise_to_clients: str = ""  # where standbys send clients while this daemon leads; "" = `advertise`
+    advertise: str = ""  # address given to tasks and clients; "" = a Unix socket in `listen`, else its first entry
+    advertise_to_tasks: str = ""  # address for tasks, e.g. a service that routes to the leader; "" = `advertise`
+    advertise_to_clients: str = ""  # address to which standbys redirect this leader's clients; "" = `advertise`
     tls_cert: str = ""  # PEM file, for grpcs:// and https://
     tls_key: str = ""  # PEM file
-    tls_ca: str = ""  # PEM file of the authority behind tls_cert, for tasks: images do not know one of your own
-    tokens_file: str = ""  # bearer tokens and who holds them; "" = only the unix socket's own user may call
-    token_keys_file: str = ""  # keys that sign the tokens of tasks, for daemons that share a store; "" = one of its own
-    allowed_hosts: tuple[str, ...] = ("localhost", "127.0.0.1", "[::1]")  # names an HTTP client may ask for
+    tls_ca: str = ""  # PEM file of the CA that signed tls_cert; task images need it to trust a private CA
+    tokens_file: str = ""  # file of bearer tokens and their users; "" = only the Unix socket's owner has access
+    token_keys_file: str = ""  # task token signing keys, for daemons that share a store; "" = generate a key
+    allowed_hosts: tuple[str, ...] = ("localhost", "127.0.0.1", "[::1]")  # accepted names in the HTTP Host header
     runtime: str = "local"  # local | kubernetes | virtual
     store: str = "sqlite"  # sqlite | postgres | memory
-    pretend: str = ""  # NODESxGPUS:MODEL, as 16x8:H100 or 16x8:H100,4x8:A100: nodes to pretend
-    lease_ttl_ms: int = 10_000  # a leader that did not renew for this long has lost
-    accept_loss: bool = False  # lead although the store lost commits; command line only (--accept-loss)
+    pretend: str = ""  # simulated nodes as NODESxGPUS:MODEL, e.g. 16x8:H100 or 16x8:H100,4x8:A100
+    lease_ttl_ms: int = 10_000  # the leader loses its lease if it does not renew it within this time
+    accept_loss: bool = False  # become leader even if the store lost commits; command line only (--accept-loss)
 
 
 class Scheduling(Policy, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How the scheduler decides. It is a core Policy, so it goes to the core as it is."""
+    """The `[scheduling]` table. It subclasses the core's `Policy`, so it can be passed to the core directly."""
 
 
 class Retention(Group, frozen=True, kw_only=True):
-    """How long ended workflows stay readable. 0 = for ever. A document's `ttl` wins."""
+    """The `[retention]` table, which sets how long finished workflows are kept.
+
+    A value of 0 keeps them forever. The `ttl` field in a workflow file overrides these settings.
+    """
 
     success_ms: int = 30 * 86_400_000
-    failure_ms: int = 90 * 86_400_000  # failed and cancelled
+    failure_ms: int = 90 * 86_400_000  # applies to failed and cancelled workflows
 
 
 class LocalSettings(Group, frozen=True, kw_only=True):
-    """The runtime `local`: processes of this machine."""
+    """The `[local]` table, for the runtime that runs tasks as processes on this machine."""
 
-    slot_count: int = 0  # replicas at once on this machine; 0 = from its processors
-    allow_shared_store: bool = False  # lead on a store that others share; all daemons need one machine and state_dir
-    secrets_dir: str = ""  # holds a file NAME/KEY for each secret; "" = `secrets` beside the user's configuration
+    slot_count: int = 0  # maximum concurrent replicas on this machine; 0 = derive from the CPU count
+    allow_shared_store: bool = False  # allow a shared store; all daemons must use the same machine and state_dir
+    secrets_dir: str = ""  # directory with a NAME/KEY file per secret; "" = `secrets` in the user's config directory
 
 
 class Telemetry(Group, frozen=True, kw_only=True):
-    """What the daemon says about itself, on stderr."""
+    """The `[telemetry]` table, which configures the daemon's log on stderr."""
 
     log_level: str = "info"  # debug | info | warning | error
-    loop_lag_ms: int = 50  # a longer standstill of the event loop is logged
+    loop_lag_ms: int = 50  # log a warning when the event loop is blocked for longer than this
 
 
 class Settings(Group, frozen=True, kw_only=True):
-    """Everything. Each attribute is one [table] of the file, but `plugins`: the tables that plugins declare and the
-    file has, by name."""
+    """The daemon's complete configuration.
+
+    Each attribute corresponds to a table in the settings file. The exception is `plugins`, which maps plugin names to
+    the plugin tables found in the file.
+    """
 
     daemon: DaemonSettings = DaemonSettings()
     limits: Limits = Limits()
@@ -94,14 +104,14 @@ class Settings(Group, frozen=True, kw_only=True):
     plugins: dict[str, Any] = {}
 
     def of_plugin(self, name: str) -> Any:
-        """The settings of a plugin: those of the file over its defaults; None when it declares none."""
+        """Return a plugin's settings with defaults applied, or None if the plugin declares no settings."""
         if name in self.plugins:
             return self.plugins[name]
-        place = extensions.places(PLUGIN_TABLES).get(name)
-        return None if place is None else _declared(name, place)()
+        entry_point = extensions.places(PLUGIN_TABLES).get(name)
+        return None if entry_point is None else _load_plugin_table(name, entry_point)()
 
 
-PLUGIN_TABLES = "ffd.settings"  # the group of entry points
+PLUGIN_TABLES = "ffd.settings"  # entry point group
 COMMAND_LINE_ONLY = frozenset({"daemon.accept_loss"})
 MAY_BE_ZERO = frozenset(
     {
@@ -119,9 +129,10 @@ MAY_BE_ZERO = frozenset(
 )
 AT_MOST = {
     "scheduling.quarantine_failures_count": FAILURES_COUNT, "scheduling.quarantine_nodes_percent": 100,
-    "limits.launches_count": 10_000,  # each is a worker of its own
+    "limits.launches_count": 10_000,  # each concurrent launch needs its own worker task
 }  # fmt: skip
-LARGEST = 1 << 50  # of any number: a petabyte, or 35,000 years; larger ones are slips, and overflow what counts on them
+# Upper bound for any integer setting: a petabyte, or 35,000 years. Larger values are typos and could cause overflows.
+LARGEST = 1 << 50
 CHOICES = {
     "telemetry.log_level": ("debug", "info", "warning", "error"),
     "scheduling.order": ("fair", "fifo", "sjf"),
@@ -134,95 +145,115 @@ OWN_TABLES = {name: kind for name, kind in get_type_hints(Settings).items() if n
 
 
 def load(text: str, filename: str) -> Settings:
-    """Settings of a TOML text over the defaults. Refusal (invalid) lists every fault, one per line, with its name."""
+    """Parse settings from a TOML string, using defaults for omitted values.
+
+    Raises Refusal (invalid) with one line for each invalid setting.
+    """
     try:
-        tables = tomllib.loads(text.removeprefix("\ufeff"))  # Notepad and PowerShell begin a file with it
+        tables = tomllib.loads(text.removeprefix("\ufeff"))  # Notepad and PowerShell write a byte order mark
     except tomllib.TOMLDecodeError as error:
         line = text.partition("\u00a0")[0].count("\n") + 1
-        hint = f"a no-break space stands on line {line}: write a plain blank" if "\u00a0" in text else ""
-        raise Refusal(f"{filename}: not TOML: {error}", field=filename, hint=hint) from None
+        hint = f"replace the non-breaking space on line {line} with a regular space" if "\u00a0" in text else ""
+        raise Refusal(f"{filename}: invalid TOML: {error}", field=filename, hint=hint) from None
     return build(tables, filename)
 
 
 def build(tables: dict[str, Any], origin: str) -> Settings:
-    """Settings of nested plain data (a parsed file) over the defaults; refusals as in `load`."""
-    faults: list[str] = []
-    declared = {name: place for name, place in extensions.places(PLUGIN_TABLES).items() if name not in OWN_TABLES}
+    """Build settings from parsed TOML tables, using defaults for omitted values.
+
+    Raises Refusal (invalid) with one line for each invalid setting. Each line starts with `origin`.
+    """
+    errors: list[str] = []
+    declared = {
+        name: entry_point for name, entry_point in extensions.places(PLUGIN_TABLES).items() if name not in OWN_TABLES
+    }
     kinds: dict[str, Any] = dict(OWN_TABLES)
-    kinds.update({name: _declared(name, place) for name, place in declared.items() if name in tables})
+    kinds.update(
+        {name: _load_plugin_table(name, entry_point) for name, entry_point in declared.items() if name in tables}
+    )
     groups: dict[str, Any] = {}
     for group, kind in kinds.items():
         values = tables.get(group, {})
         if isinstance(values, dict):
-            groups[group] = _group(group, kind, values, faults)
+            groups[group] = _build_table(group, kind, values, errors)
         else:
-            got = "a text" if isinstance(values, str) else _shown(values)  # it may have a password
-            faults.append(f"[{group}]: expected a table, got {got}")
+            got = "a string" if isinstance(values, str) else _format_value(values)  # a string may contain a password
+            errors.append(f"[{group}]: expected a table, got {got}")
     known = sorted({*kinds, *declared})
-    faults += [f"[{key}]: {_unknown('table', key, known)}" for key in tables if key not in groups]
-    if faults:
-        raise Refusal("\n".join(f"{origin}: {fault}" for fault in faults), field=origin)
+    errors += [f"[{key}]: {_unknown_key_message('table', key, known)}" for key in tables if key not in groups]
+    if errors:
+        raise Refusal("\n".join(f"{origin}: {message}" for message in errors), field=origin)
     plugins = {name: groups.pop(name) for name in declared if name in groups}
     return Settings(**groups, plugins=plugins)
 
 
 def all_tables(settings: Settings) -> dict[str, Any]:
-    """Every table there is, those of all installed plugins too, with its settings."""
-    own = {name: getattr(settings, name) for name in OWN_TABLES}
-    return own | {
-        name: settings.of_plugin(name) for name in sorted(extensions.places(PLUGIN_TABLES)) if name not in own
+    """Return all settings tables by name, including those of every installed plugin."""
+    built_in = {name: getattr(settings, name) for name in OWN_TABLES}
+    return built_in | {
+        name: settings.of_plugin(name) for name in sorted(extensions.places(PLUGIN_TABLES)) if name not in built_in
     }
 
 
 def secrets_of(table: Any) -> set[str]:
-    """The settings of a table that nobody is to see: fields with `msgspec.Meta(extra={"secret": True})`."""
+    """Return the names of the table's secret settings, which are marked `msgspec.Meta(extra={"secret": True})`."""
     fields = msgspec.structs.fields(table)
     hints = get_type_hints(type(table), include_extras=True)
-    notes = {field.name: getattr(hints[field.name], "__metadata__", ()) for field in fields}
-    return {name for name, found in notes.items() for one in found if (getattr(one, "extra", None) or {}).get("secret")}
+    metadata = {field.name: getattr(hints[field.name], "__metadata__", ()) for field in fields}
+    return {
+        name for name, metas in metadata.items() for meta in metas if (getattr(meta, "extra", None) or {}).get("secret")
+    }
 
 
-def _declared(name: str, place: str) -> Any:
-    """The struct of a plugin's settings."""
+def _load_plugin_table(name: str, entry_point: str) -> Any:
+    """Import a plugin's settings class from its entry point."""
     try:
-        return extensions.load(place)
+        return extensions.load(entry_point)
     except (ImportError, AttributeError) as error:
-        hint = "install its package again, or remove it"
-        raise WrongSettings(f"the settings of the plugin {name} cannot be loaded: {error}", hint=hint) from error
+        hint = "reinstall or uninstall the plugin's package"
+        raise WrongSettings(f"cannot load the settings of the {name} plugin: {error}", hint=hint) from error
 
 
-def _group(group: str, kind: type[Any], values: dict[str, Any], faults: list[str]) -> Any:
+def _build_table(group: str, kind: type[Any], values: dict[str, Any], errors: list[str]) -> Any:
     hints = get_type_hints(kind, include_extras=True)
-    known = {}
+    fields = {}
     for key, value in values.items():
         name = f"{group}.{key}"
         if key not in hints:
-            faults.append(f"{name}: {_unknown('setting', key, hints)}")
+            errors.append(f"{name}: {_unknown_key_message('setting', key, hints)}")
         elif name in COMMAND_LINE_ONLY:
-            faults.append(f"{name}: only for the command line (--{key.replace('_', '-')}), once and on purpose")
-        elif (inner := _named_tables(hints[key], value)) is not None:
-            known[key] = {child: _group(f"{name}.{child}", inner, entry, faults) for child, entry in value.items()}
+            errors.append(f"{name}: cannot be set in a file; pass --{key.replace('_', '-')} on the command line")
+        elif (inner := _subtable_type(hints[key], value)) is not None:
+            fields[key] = {
+                child: _build_table(f"{name}.{child}", inner, entry, errors) for child, entry in value.items()
+            }
         else:
             try:
-                known[key] = _value(name, hints[key], value)
+                fields[key] = _convert_value(name, hints[key], value)
             except (InvalidScalar, msgspec.ValidationError) as error:
-                faults.append(f"{name}: {error}")
+                errors.append(f"{name}: {error}")
     try:
-        return kind(**known)
-    except ValueError as error:  # what a plugin's struct says in its __post_init__
-        faults += [f"{group}.{fault}" for fault in str(error).splitlines()]
+        return kind(**fields)
+    except ValueError as error:  # raised by the __post_init__ of a plugin's settings class
+        errors += [f"{group}.{message}" for message in str(error).splitlines()]
 
 
-def _named_tables(hint: Any, value: Any) -> type[Any] | None:
-    """The struct of the tables [group.setting.NAME], where that is what the setting wants, and what the file has."""
+def _subtable_type(hint: Any, value: Any) -> type[Any] | None:
+    """Return the struct type of a setting that consists of named subtables, written as [group.setting.NAME].
+
+    Return None unless `hint` is a dict of structs and `value` is a dict of tables.
+    """
     kind = get_args(hint)[1] if get_origin(hint) is dict else None
     if not isinstance(kind, type) or not issubclass(kind, msgspec.Struct) or not isinstance(value, dict):
         return None
-    return kind if all(isinstance(one, dict) for one in value.values()) else None
+    return kind if all(isinstance(entry, dict) for entry in value.values()) else None
 
 
-def _value(name: str, hint: Any, value: Any) -> Any:
-    """One value in its type. Wrong or msgspec.ValidationError says what was expected and what was got."""
+def _convert_value(name: str, hint: Any, value: Any) -> Any:
+    """Convert a setting's value to its declared type and validate it.
+
+    Raises InvalidScalar or msgspec.ValidationError with the expected and actual values.
+    """
     kind = get_args(hint)[0] if get_origin(hint) is Annotated else hint
     if kind is int and isinstance(value, str):
         if name.endswith("_ms"):
@@ -230,20 +261,20 @@ def _value(name: str, hint: Any, value: Any) -> Any:
         elif name.endswith("_bytes"):
             value = size_bytes(value)
     converted = msgspec.convert(value, hint)
-    least = 0 if name in MAY_BE_ZERO or name.partition(".")[0] not in OWN_TABLES else 1
-    if kind is int and converted < least:
-        raise InvalidScalar(f"expected {least} or more, got {converted}")
-    if kind is int and converted > (most := AT_MOST.get(name, LARGEST)):
-        raise InvalidScalar(f"expected {most} or less, got {converted}")
+    minimum = 0 if name in MAY_BE_ZERO or name.partition(".")[0] not in OWN_TABLES else 1
+    if kind is int and converted < minimum:
+        raise InvalidScalar(f"expected {minimum} or more, got {converted}")
+    if kind is int and converted > (maximum := AT_MOST.get(name, LARGEST)):
+        raise InvalidScalar(f"expected {maximum} or less, got {converted}")
     if name in CHOICES and converted not in CHOICES[name]:
-        raise InvalidScalar(f"expected one of {', '.join(CHOICES[name])}, got {_shown(converted)}")
+        raise InvalidScalar(f"expected one of {', '.join(CHOICES[name])}, got {_format_value(converted)}")
     return converted
 
 
-def _unknown(what: str, key: str, known: Any) -> str:
-    hint = did_you_mean(key, known) or f"known: {', '.join(known)}"
-    return f"unknown {what}; {hint}"
+def _unknown_key_message(noun: str, key: str, known: Any) -> str:
+    hint = did_you_mean(key, known) or f"expected one of: {', '.join(known)}"
+    return f"unknown {noun}; {hint}"
 
 
-def _shown(value: Any) -> str:
+def _format_value(value: Any) -> str:
     return msgspec.json.encode(value).decode() if isinstance(value, str | int | float | bool | list) else str(value)

@@ -1,7 +1,8 @@
-"""Files of workflows that a document uses (`use: ./train.yaml`), read where it lies, to be sent along with it.
+"""Collect the sub-workflow files (`use: ./train.yaml`) that a client must send with a workflow file.
 
-For the command line and the SDK: a daemon reads no files of users. The text is searched, not parsed. What only looks
-like a name does no harm, and of a file that is not there the validator says where it is named.
+The CLI and the SDK read these files because the daemon does not load workflow files from disk. References are found
+with a regular expression instead of a parser. False matches are harmless. Missing files are skipped, and the validator
+later reports where they are referenced.
 """
 
 from __future__ import annotations
@@ -14,27 +15,31 @@ from ffd.errors import Refusal
 
 ENDINGS = (".yaml", ".yml", ".json")
 FILES_COUNT = 200
-FILES_BYTES = 2 << 20  # all of them: they travel in one message
+FILES_BYTES = 2 << 20  # limit on the total size, because all files are sent in one message
 _USE = re.compile(rb"""\buse["']?\s*:\s*(?:"([^"\n]+)"|'([^'\n]+)'|([^\s"'#,{}\[\]]+(?:[ \t]+[^\s"'#,{}\[\]]+)*))""")
 
 
 def used_files(text: bytes, filename: str) -> dict[str, bytes]:
-    """By path, which starts where that of `filename` does. With those that they use themselves. Refusal: too many."""
-    found: dict[str, bytes] = {}
-    left_bytes = FILES_BYTES
-    walk = [(text, filename)]
-    while walk:
-        text, user = walk.pop()
+    """Return the contents of all sub-workflow files that `text` references, directly or indirectly.
+
+    The keys are paths relative to the same directory that `filename` is relative to. Raises Refusal (limit) if the
+    files are too numerous or too large.
+    """
+    files: dict[str, bytes] = {}
+    remaining_bytes = FILES_BYTES
+    pending = [(text, filename)]
+    while pending:
+        text, parent = pending.pop()
         for match in _USE.finditer(text) if b"use" in text else ():
             name = (match[1] or match[2] or match[3]).decode("utf-8", "replace")
-            path = posixpath.normpath(posixpath.join(posixpath.dirname(user), name))
-            if path in found or not path.endswith(ENDINGS) or "\0" in path or not os.path.isfile(path):
+            path = posixpath.normpath(posixpath.join(posixpath.dirname(parent), name))
+            if path in files or not path.endswith(ENDINGS) or "\0" in path or not os.path.isfile(path):
                 continue
             with open(path, "rb") as file:
-                found[path] = file.read(left_bytes + 1)
-            left_bytes -= len(found[path])
-            if left_bytes < 0 or len(found) > FILES_COUNT:
-                most = f"at most {FILES_COUNT} files and {FILES_BYTES >> 20} MiB can be sent along"
-                raise Refusal(f"{filename} uses too many workflows, or too large ones: {most}", code="limit")
-            walk.append((found[path], path))
-    return found
+                files[path] = file.read(remaining_bytes + 1)
+            remaining_bytes -= len(files[path])
+            if remaining_bytes < 0 or len(files) > FILES_COUNT:
+                limit = f"{FILES_COUNT} files or {FILES_BYTES >> 20} MiB in total"
+                raise Refusal(f"the sub-workflows of {filename} exceed the limit of {limit}", code="limit")
+            pending.append((files[path], path))
+    return files
