@@ -1,15 +1,6 @@
-"""The client: one library for CLI, TUI and Python users. Asynchronous; pages in, exceptions of `ffd.errors` out.
+"""The `Client` class, with its methods for workflows, events and logs.
 
-    async with await Client.connect() as client:
-        result = await client.submit(b"tasks: {hi: {run: echo hi}}")
-        async for batch in client.events(result.handle): ...
-
-A daemon that was never reached fails a call at once. One that was reached and goes away (a restart, a failover) is
-waited for up to the timeout, and the leader it names is followed. That is safe: reads change nothing, and every call
-that changes something carries an idempotency key, made here when none is given.
-
-`ref` names a workflow as people do: name.N, a bare name, @latest, a number, a unique prefix; within the client's
-project when it has one. Close iterators that are left early (`contextlib.aclosing`).
+The cluster, tenant and live view methods are defined in mixins in the other modules of this package.
 """
 
 from __future__ import annotations
@@ -50,9 +41,9 @@ __all__ = [
     "WatchPage",
 ]
 
-ONE_MESSAGE_BYTES = 1 << 20  # a larger document goes in pieces
+ONE_MESSAGE_BYTES = 1 << 20  # larger workflow files are streamed in chunks
 PIECE_BYTES = 256 << 10
-BATCH_BYTES = 2 << 20  # documents of one batch: below the server's message limit
+BATCH_BYTES = 2 << 20  # total size of the workflow files in one batch; stays below the server's message limit
 BATCH_COUNT = 500
 PAGE_COUNT = 1_000
 TIMEOUT_MS = 30_000
@@ -60,7 +51,30 @@ P = TypeVar("P", WatchPage, EventBatch)
 
 
 class Client(ClusterCalls, TenantCalls, LiveCalls):
-    """Made by `connect`. Safe to use from many tasks of one loop; calls share one connection."""
+    """An asynchronous client for the daemon's gRPC API.
+
+    Create a client with `connect`, and close it with `async with` or `aclose`:
+
+        async with await Client.connect() as client:
+            result = await client.submit(b"tasks: {hi: {run: echo hi}}")
+            async for batch in client.events(result.handle, token="0.0"):
+                print(batch.events)
+
+    Many asyncio tasks on the same event loop can use one client concurrently. They share a single connection.
+
+    Methods raise the exceptions in `ffd.errors`. `Refusal` means that the daemon rejected the request, and its `code`
+    gives the reason. `Unavailable` means that the daemon could not be reached or cannot serve requests right now.
+
+    If the client has never reached the daemon, a connection error is raised immediately. After the first contact, the
+    client handles restarts and failovers by retrying until the timeout and following redirects to the leader. Retries
+    are safe because every request that changes state carries an idempotency key. The client generates this key unless
+    you pass your own as `key`.
+
+    A `ref` argument identifies a workflow. It can be a handle such as `train.3`, a unique prefix of a handle, a name
+    (for its latest run), `@latest` or a numeric ID. If the client has a project, names are looked up in that project.
+
+    If you stop reading from an async iterator early, close it, for example with `contextlib.aclosing`.
+    """
 
     def __init__(self, link: Link, project: str) -> None:
         self._link = link
@@ -70,29 +84,55 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
     async def connect(
         cls, address: str = "", *, project: str = "", token: str = "", timeout_ms: int = TIMEOUT_MS
     ) -> Self:
-        """Nothing is sent yet. `address`: unix:PATH, grpc://HOST:PORT or grpcs://HOST:PORT; "" = FFD_ADDRESS, else the
-        user's own socket. `timeout_ms`: one call, with its retries. Refusal (invalid): not an address."""
+        """Create a client for the daemon at `address`.
+
+        The connection is opened on first use, so this method succeeds even if the daemon is not running.
+
+        Args:
+            address: `unix:PATH`, `grpc://HOST:PORT` or `grpcs://HOST:PORT`. Defaults to `FFD_ADDRESS` if that variable
+                is set, and otherwise to the current user's daemon socket.
+            project: The project in which to look up workflow names, and the default project for submissions.
+            token: The bearer token to authenticate with, if the daemon requires one.
+            timeout_ms: The time limit for each call, including its retries.
+
+        Raises:
+            Refusal: If the address is malformed (`invalid`).
+        """
         return cls(Link(parse_address(address or found_address()), token, timeout_ms), project)
 
     def in_project(self, project: str) -> Self:
-        """The same connection, for the names of this project. Close only one of both."""
+        """Return a client that uses `project` for name lookups and as the default for submissions.
+
+        The two clients share one connection, so close only one of them.
+        """
         return type(self)(self._link, project)
 
     async def aclose(self) -> None:
+        """Close the connection. A later call reopens it."""
         await self._link.aclose()
 
     def look_for(self, away_ms: int) -> None:
-        """From now on give a daemon up that nobody meets for so long. One that is there may be as slow as before."""
+        """Limit how long the client tries to reconnect to an unreachable daemon, in milliseconds.
+
+        This does not change the timeout for a daemon that is reachable but slow.
+        """
         self._link.away_s = away_ms / 1000
 
     def outlast_outages(self) -> None:
-        """From now on `watch`, `events` and `follow_log` wait for as long as it takes while the daemon is there and
-        cannot work, as without its database. One that is gone they look for as before."""
+        """Make `watch`, `events` and `follow_log` wait indefinitely for a degraded daemon to recover.
+
+        This applies while the daemon is reachable but cannot serve requests, for example because its database is down.
+        The time limit for an unreachable daemon does not change.
+        """
         self._link.outlasts = True
 
     def tell_waits(self, on_wait: Callable[[FfdError, float], None] | None) -> None:
-        """Who hears of a call that waits for a leader, or for a daemon that went away, for longer than a moment: why,
-        and for how many seconds at most (math.inf: see `outlast_outages`)."""
+        """Set a callback to notify when a call has spent about two seconds waiting for an unavailable daemon.
+
+        Args:
+            on_wait: Called with the error that caused the wait and the maximum remaining wait in seconds, which can be
+                `math.inf` after `outlast_outages`. Pass None to remove the callback.
+        """
         self._link.on_wait = on_wait
 
     async def __aenter__(self) -> Self:
@@ -120,9 +160,31 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         no_cache: bool = False,
         documents: Mapping[str, bytes] | None = None,
     ) -> SubmitResult:
-        """Start a workflow from a YAML or JSON document. Durable on return. `params` are typed values, `params_text` as
-        a person typed them. `documents`: workflows that it uses, by path. Refusal: DocumentRefusal with all faults;
-        limit, forbidden, conflict (the key)."""
+        """Submit a workflow and return once the daemon has stored it durably.
+
+        Args:
+            source: The contents of the workflow file, as UTF-8.
+            filename: The file name for error messages. It also provides the default workflow name.
+            format: "yaml", "json", or "auto" to detect the format.
+            params: Parameter values, as JSON-compatible Python objects.
+            params_text: Parameter values as strings, which the daemon converts to their declared types.
+            project: Overrides the project of the workflow file and of the client.
+            priority: Overrides the priority in the workflow file.
+            key: An idempotency key. Repeating a submission with the same key returns the original workflow.
+            base_dir: The absolute directory against which local tasks resolve relative paths.
+            dry_run: If true, validate the submission without starting a workflow.
+            labels: Labels to attach to the workflow.
+            no_cache: If true, run every task even if it has a cached result.
+            documents: The contents of the sub-workflow files, keyed by path.
+
+        Returns:
+            The workflow's ID, handle and project, and any warnings.
+
+        Raises:
+            DocumentRefusal: If the workflow file is invalid. Its `faults` attribute lists the errors.
+            Refusal: If the request exceeds a limit (`limit`), you lack permission (`forbidden`), or `key` was already
+                used for a different submission (`conflict`).
+        """
         return await self.submit_one(
             Submission(
                 source=source,
@@ -142,29 +204,35 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         )
 
     async def submit_one(self, submission: Submission) -> SubmitResult:
+        """Submit a workflow like `submit`, taking the arguments from a `Submission` object."""
         request = self._submit_request(submission)
         if len(submission.source) <= ONE_MESSAGE_BYTES:
             request.source = submission.source
-            return _result(await self._workflows("Submit", request))
-        patience = self._link.patience()
+            return _result(await self._call_workflows("Submit", request))
+        budget = self._link.patience()
         while True:
             try:
                 return _result(await self._submit_stream(request, submission.source))
             except Unavailable as error:
-                await patience.wait(error)
+                await budget.wait(error)
 
     async def _submit_stream(self, header: pb.SubmitRequest, source: bytes) -> pb.SubmitReply:
         async with self._link.send(WorkflowsStub, "SubmitStream") as stream:
             await stream.send_message(pb.SubmitPart(header=header))
             for start in range(0, len(source), PIECE_BYTES):
-                piece = pb.SubmitPart(source=source[start : start + PIECE_BYTES])
-                await stream.send_message(piece, end=start + PIECE_BYTES >= len(source))
+                chunk = pb.SubmitPart(source=source[start : start + PIECE_BYTES])
+                await stream.send_message(chunk, end=start + PIECE_BYTES >= len(source))
             reply: pb.SubmitReply = await stream.recv_message()
         return reply
 
     async def submit_many(self, sources: Sequence[bytes | Submission]) -> builtins.list[SubmitResult | FfdError]:
-        """Many small documents at the cost of few calls. Each is accepted or refused by itself, in the order given: its
-        result, or the error it would have raised."""
+        """Submit many small workflow files in batches, to reduce the number of requests.
+
+        The daemon accepts or rejects each workflow independently, in the order given.
+
+        Returns:
+            One entry per source: either its result, or the exception that `submit` would have raised.
+        """
         results: builtins.list[SubmitResult | FfdError] = []
         batch = pb.SubmitBatchRequest()
         size = 0
@@ -183,13 +251,13 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
     async def _submit_batch(self, batch: pb.SubmitBatchRequest) -> builtins.list[SubmitResult | FfdError]:
         if not batch.entries:
             return []
-        reply = await self._workflows("SubmitBatch", batch)
+        reply = await self._call_workflows("SubmitBatch", batch)
         return [
             _result(entry.reply) if entry.HasField("reply") else from_detail(entry.error) for entry in reply.entries
         ]
 
     def _submit_request(self, submission: Submission) -> pb.SubmitRequest:
-        """All but the document."""
+        """Build a submit request with every field set except `source`."""
         return pb.SubmitRequest(
             filename=submission.filename,
             format=submission.format,
@@ -209,7 +277,14 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
     # -------------------------------------------------------------------------------------------------------- pages
 
     async def get(self, ref: str) -> WorkflowPage:
-        return from_proto(WorkflowPage, await self._workflows("Get", pb.GetRequest(ref=ref, project=self._project)))
+        """Return the current status of a workflow.
+
+        Raises:
+            Refusal: If `ref` matches no workflow that you can access (`not_found`) or is ambiguous (`conflict`).
+        """
+        return from_proto(
+            WorkflowPage, await self._call_workflows("Get", pb.GetRequest(ref=ref, project=self._project))
+        )
 
     async def list(
         self,
@@ -221,31 +296,43 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         before: int = 0,
         limit: int = 100,
     ) -> builtins.list[WorkflowPage]:
-        """Newest first; "" and () = any. The next page starts `before` the last id of this one."""
+        """List workflows, newest first. An empty filter matches every workflow.
+
+        Args:
+            project: Only include workflows in this project. This does not default to the client's project.
+            name: Only include workflows with this name.
+            states: Only include workflows in one of these states.
+            by: Only include workflows that this user submitted.
+            before: Only include workflows with a lower ID. To get the next page, pass the last ID of the previous one.
+            limit: The maximum number of workflows to return.
+        """
         pages: list[WorkflowPage] = []
         more = True
         while more:
-            room = limit and limit - len(pages)
-            request = pb.ListRequest(project=project, name=name, states=states, by=by, before=before, limit=room)
-            reply = await self._workflows("List", request)
+            remaining = limit and limit - len(pages)
+            request = pb.ListRequest(project=project, name=name, states=states, by=by, before=before, limit=remaining)
+            reply = await self._call_workflows("List", request)
             pages += [from_proto(WorkflowPage, page) for page in reply.workflows]
             before, more = pages[-1].id if pages else 0, reply.more
         return pages
 
     async def tasks(self, ref: str, *, after: str = "", limit: int = PAGE_COUNT) -> builtins.list[TaskPage]:
-        """In document order, from the one after the task named `after`."""
+        """List up to `limit` tasks of a workflow, in the order in which the workflow file defines them.
+
+        To get the next page, pass the name of the last task as `after`. `all_tasks` does this for you.
+        """
         pages: list[TaskPage] = []
         more = True
         while more:
-            room = limit and limit - len(pages)
-            request = pb.TasksRequest(ref=ref, project=self._project, after=after, limit=room)
-            reply = await self._workflows("Tasks", request)
+            remaining = limit and limit - len(pages)
+            request = pb.TasksRequest(ref=ref, project=self._project, after=after, limit=remaining)
+            reply = await self._call_workflows("Tasks", request)
             pages += [from_proto(TaskPage, page) for page in reply.tasks]
             after, more = pages[-1].name if pages else "", reply.more
         return pages
 
     async def all_tasks(self, ref: str) -> AsyncIterator[TaskPage]:
-        """Every task, page by page."""
+        """Iterate over all tasks of a workflow, fetching pages as needed."""
         after = ""
         while pages := await self.tasks(ref, after=after):
             for page in pages:
@@ -257,21 +344,29 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
     async def items(
         self, ref: str, task: str, *, after: int = -1, limit: int = PAGE_COUNT, history: bool = False
     ) -> builtins.list[ItemPage]:
-        """In order, from the one after item `after`. `history`: with all attempts of each."""
+        """List up to `limit` items of a task, ordered by index.
+
+        To get the next page, pass the index of the last item as `after`. If `history` is true, each item includes all
+        of its attempts.
+        """
         pages: list[ItemPage] = []
         more = True
         while more:
-            room = limit and limit - len(pages)
+            remaining = limit and limit - len(pages)
             request = pb.ItemsRequest(
-                ref=ref, project=self._project, task=task, after=after, limit=room, history=history
+                ref=ref, project=self._project, task=task, after=after, limit=remaining, history=history
             )
-            reply = await self._workflows("Items", request)
+            reply = await self._call_workflows("Items", request)
             pages += [from_proto(ItemPage, page) for page in reply.items]
             after, more = pages[-1].item if pages else -1, reply.more
         return pages
 
     async def all_items(self, ref: str, task: str, *, history: bool = False) -> AsyncIterator[ItemPage]:
-        """Every item, page by page. With their history the daemon reads the event log once for each page."""
+        """Iterate over all items of a task, fetching pages as needed.
+
+        If `history` is true, each item includes all of its attempts. This is slower, because the daemon reads the event
+        log once per page.
+        """
         after = -1
         while pages := await self.items(ref, task, after=after, history=history):
             for page in pages:
@@ -281,51 +376,75 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
                 return
 
     async def attempts(self, ref: str, task: str, item: int = 0) -> builtins.list[AttemptId]:
-        """All attempts of an item so far, oldest first."""
+        """Return the IDs of all attempts of an item, oldest first."""
         request = pb.AttemptsRequest(ref=ref, project=self._project, task=task, item=item)
-        return [from_proto(AttemptId, attempt) for attempt in (await self._workflows("Attempts", request)).attempts]
+        return [
+            from_proto(AttemptId, attempt) for attempt in (await self._call_workflows("Attempts", request)).attempts
+        ]
 
     async def spec(self, ref: str) -> dict[str, Any]:
-        """The resolved document, as plain data."""
-        reply = await self._workflows("Spec", pb.GetRequest(ref=ref, project=self._project))
+        """Return a workflow's compiled definition as JSON-compatible data."""
+        reply = await self._call_workflows("Spec", pb.GetRequest(ref=ref, project=self._project))
         return decode_object(reply.spec_json, "spec")
 
     async def why(self, ref: str, task: str = "", item: int = -1, what_if: Sequence[str] = ()) -> Explain:
-        """Why it waits, or why it ended as it did. `task` "": the workflow; `item` -1: the task as a whole. `what_if`:
-        changes that are tried together, e.g. `quota.gpus=+64`; nothing is changed."""
+        """Explain why a workflow, task or item is waiting, or why it ended in its final state.
+
+        Args:
+            ref: The workflow.
+            task: The task to explain, or "" for the whole workflow.
+            item: The index of the item to explain, or -1 for the whole task.
+            what_if: Hypothetical changes, such as `quota.gpus=+64`. The daemon predicts their combined effect without
+                applying them.
+        """
         request = pb.ExplainRequest(
             ref=ref, project=self._project, task=task, item=item if item >= 0 else None, what_if=what_if
         )
-        return from_proto(Explain, await self._workflows("Explain", request))
+        return from_proto(Explain, await self._call_workflows("Explain", request))
 
     # ------------------------------------------------------------------------------------------------------ control
 
     async def cancel(self, ref: str, *, now: bool = False, key: str = "") -> Done:
-        """Final: after it nothing new of it starts. `now` skips its finally tasks too."""
+        """Cancel a workflow, stopping its running tasks and preventing its remaining tasks from starting.
+
+        The workflow's `finally` tasks still run, unless `now` is true.
+        """
         request = pb.CancelRequest(ref=ref, project=self._project, key=key or new_key(), now=now)
-        return from_proto(Done, await self._workflows("Cancel", request))
+        return from_proto(Done, await self._call_workflows("Cancel", request))
 
     async def suspend(self, ref: str, *, key: str = "") -> Done:
-        """Nothing new starts; what runs goes on."""
+        """Prevent a workflow from starting new tasks until it is resumed. Running tasks continue."""
         return await self._control("Suspend", ref, key)
 
     async def resume(self, ref: str, *, key: str = "") -> Done:
+        """Allow a suspended workflow to start tasks again."""
         return await self._control("Resume", ref, key)
 
     async def retry(
         self, ref: str, *, key: str = "", document: Submission | None = None, may_lose: bool = False
     ) -> Done:
-        """Run again what went wrong in an ended workflow, and all behind it, in the same workflow. `document`: go on
-        with this mended one (its source and params count). Refusal (conflict): tasks would lose what they made only for
-        its changes, and they may not (`may_lose`); `preview_retry` names them."""
+        """Rerun the unsuccessful tasks of a finished workflow, and all tasks downstream of them.
+
+        The workflow keeps its ID and handle. Use `preview_retry` to see which tasks would run.
+
+        Args:
+            ref: The workflow.
+            key: An idempotency key.
+            document: An updated workflow file and parameters to use for the retry. Other submission options, such as
+                the project and priority, are ignored.
+            may_lose: If true, allow the updated file to discard the results of tasks that already succeeded.
+
+        Raises:
+            Refusal: If the updated file would discard results and `may_lose` is false (`conflict`).
+        """
         if document is None:
             return await self._control("Retry", ref, key)
         request = self._retry_request(ref, document, key or new_key(), may_lose)
-        return from_proto(Done, await self._workflows("RetryWith", request))
+        return from_proto(Done, await self._call_workflows("RetryWith", request))
 
     async def preview_retry(self, ref: str, *, document: Submission | None = None) -> RetryPage:
-        """What `retry` would run again. Changes nothing."""
-        return from_proto(RetryPage, await self._workflows("PreviewRetry", self._retry_request(ref, document)))
+        """Report which tasks `retry` would rerun and which results it would discard, without changing anything."""
+        return from_proto(RetryPage, await self._call_workflows("PreviewRetry", self._retry_request(ref, document)))
 
     def _retry_request(
         self, ref: str, document: Submission | None, key: str = "", may_lose: bool = False
@@ -337,40 +456,59 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         return request
 
     async def set_priority(self, ref: str, priority: int, *, key: str = "") -> Done:
-        """0 to 1000; applies to what is not yet admitted."""
+        """Set a workflow's priority, from 0 to 1000. The change affects only tasks that have not been admitted yet."""
         request = pb.SetPriorityRequest(ref=ref, project=self._project, key=key or new_key(), priority=priority)
-        return from_proto(Done, await self._workflows("SetPriority", request))
+        return from_proto(Done, await self._call_workflows("SetPriority", request))
 
     async def approve(self, ref: str, task: str, *, reject: bool = False, reason: str = "", key: str = "") -> Done:
-        """Let a task start that waits for a person, or fail it (`reject`). Refusal (forbidden) says who may."""
+        """Approve a task that is waiting for manual approval.
+
+        If `reject` is true, the task fails instead of starting. Use `reason` to explain the rejection.
+
+        Raises:
+            Refusal: If you are not allowed to approve the task (`forbidden`). The error lists the approvers.
+        """
         request = pb.ApproveRequest(
             ref=ref, project=self._project, key=key or new_key(), task=task, reject=reject, reason=reason
         )
-        return from_proto(Done, await self._workflows("Approve", request))
+        return from_proto(Done, await self._call_workflows("Approve", request))
 
-    async def _control(self, verb: str, ref: str, key: str) -> Done:
+    async def _control(self, method: str, ref: str, key: str) -> Done:
         request = pb.ControlRequest(ref=ref, project=self._project, key=key or new_key())
-        return from_proto(Done, await self._workflows(verb, request))
+        return from_proto(Done, await self._call_workflows(method, request))
 
     # ------------------------------------------------------------------------------------------------------- events
 
     def watch(
         self, ref: str = "", *, token: str = "", project: str = "", follow: bool = True
     ) -> AsyncIterator[WatchPage]:
-        """As `events`, in the form that the daemon itself uses and that changes with it. `gap`: events before this page
-        were lost to a slow reader."""
+        """Stream events in the daemon's internal format.
+
+        This format can change between releases, so prefer `events`, which takes the same arguments. If you read too
+        slowly, the daemon drops events and sends a page with `gap` set.
+        """
         return self._events(WatchPage, self._watch_request(ref, token, project, follow))
 
     def events(
         self, ref: str = "", *, token: str = "", project: str = "", follow: bool = True
     ) -> AsyncIterator[EventBatch]:
-        """Public events (docs/reference/events.md) after `token`, then as they happen: of one workflow until it has
-        ended, of all in `project` (`research/`: also below research), or of all that the caller may see. `token`: "" =
-        from now, "0.0" = from the beginning, or the `id` of an event. Without `follow` only until now: the last batch
-        is empty, and its token is where to go on.
+        """Stream the events of one workflow, one project, or all workflows that you can access.
 
-        After a lost connection, and when the reader was too slow, it goes on behind the last token by itself. `gap`:
-        events are missing, because there was no token yet, or because the daemon's store lost them."""
+        The events have the stable format described in docs/reference/events.md. If the connection drops or you read too
+        slowly, the stream automatically resumes from the last token.
+
+        Args:
+            ref: If given, stream only this workflow's events and stop when it finishes.
+            token: Where to start. Pass "" for new events only, "0.0" for the whole history, or an event's `id` or a
+                batch's `token` to continue after that point.
+            project: If `ref` is empty, stream only this project's events. A trailing slash, as in `research/`, includes
+                subprojects.
+            follow: If false, stop after the existing events. The last batch is empty and has a token for resuming.
+
+        Yields:
+            Batches of events, in order. A batch with `gap` set means that events may be missing, either because the
+            stream was interrupted before its first token or because the daemon's store lost them.
+        """
         request = self._watch_request(ref, token, project, follow)
         request.version = 1
         return self._events(EventBatch, request)
@@ -379,36 +517,39 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         return pb.WatchRequest(ref=ref, project=self._project, token=token, scope=project, until_now=not follow)
 
     async def _events(self, kind: type[P], request: pb.WatchRequest) -> AsyncIterator[P]:
-        patience = self._link.patience(lasts=not request.until_now)
+        budget = self._link.patience(lasts=not request.until_now)
         while True:
             try:
-                async with self._link.subscribe(WorkflowsStub, "Watch", request, patience) as messages:
+                async with self._link.subscribe(WorkflowsStub, "Watch", request, budget) as messages:
                     async for message in messages:
-                        if message.gap and request.version and _is_behind(request.token, message.token):
-                            break  # too slow: the event log still has what is missing
+                        if message.gap and request.version and _is_at_or_before(request.token, message.token):
+                            break  # we fell behind: resubscribe to read the missed events from the event log
                         page = from_proto(kind, message)
                         request.token = page.token or request.token
-                        patience.renew()
+                        budget.renew()
                         yield page
                     else:
                         return
                 continue
             except msgspec.ValidationError:
                 raise Refusal(
-                    "the daemon is older than this client and has no public events",
+                    "the daemon is older than this client and does not support public events",
                     code="unsupported",
-                    hint="update the daemon",
+                    hint="upgrade the daemon",
                 ) from None
             except Unavailable as error:
-                await patience.wait(error)
+                await budget.wait(error)
             if not request.token:
                 yield kind(token="", gap=True)
 
     async def story(self, ref: str, *, token: str = "", limit: int = PAGE_COUNT) -> WatchPage:
-        """Past events after `token`, one page; a page without events = no more now. `ref` "" = of all workflows and of
-        the cluster."""
+        """Read one page of the event log, starting after `token`, in the daemon's internal format.
+
+        An empty page means that there are no more events yet. If `ref` is "", the page covers all workflows and the
+        cluster, which requires access to all projects.
+        """
         request = pb.StoryRequest(ref=ref, project=self._project, token=token, limit=limit)
-        return from_proto(WatchPage, await self._workflows("Story", request))
+        return from_proto(WatchPage, await self._call_workflows("Story", request))
 
     # --------------------------------------------------------------------------------------------------------- logs
 
@@ -423,7 +564,20 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         offset: int = 0,
         limit_bytes: int = 1 << 20,
     ) -> LogChunk:
-        """A piece of one replica's log from byte `offset` (negative: before its end). `attempt` 0 = the last."""
+        """Read a chunk of one replica's log.
+
+        Args:
+            ref: The workflow.
+            task: The task name.
+            item: The item's index in a fan-out.
+            attempt: The attempt number, or 0 for the latest attempt.
+            rank: The replica's rank in its gang.
+            offset: The byte offset to start at. A negative offset counts back from the end of the log.
+            limit_bytes: The maximum number of bytes to read.
+
+        Returns:
+            The chunk. To continue reading, pass its `next_offset` as `offset`.
+        """
         request = logs_pb2.ReadLogRequest(
             ref=ref,
             project=self._project,
@@ -449,11 +603,24 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         follow: bool = True,
         cursor: str = "",
     ) -> AsyncIterator[LogBatch]:
-        """What the replicas of a workflow (task "" = all), task (item -1 = all) or item wrote, over all attempts
-        (attempt 0): no gap, no duplicate, bytes of one replica and attempts of one item in order. Then as it grows,
-        until it has ended; with `follow` False only what is there. `since_at_ms` (instead of `offset`): only what was
-        written since, and perhaps a little before. `cursor` of a batch resumes behind it."""
-        patience = self._link.patience(lasts=follow)
+        """Stream the logs of a workflow, task or item until it finishes.
+
+        Output is never skipped or repeated, even after a reconnect. Each replica's output arrives in order, and so do
+        the attempts of each item.
+
+        Args:
+            ref: The workflow.
+            task: The task name, or "" for all tasks.
+            item: The item's index, or -1 for all items.
+            attempt: The attempt number, or 0 for all attempts.
+            ranks: The ranks of the replicas to include, or None for all replicas.
+            offset: The byte offset to start at in each log. A negative offset counts back from the end.
+            since_at_ms: Start at this Unix timestamp in milliseconds. Slightly older output may be included. Cannot be
+                combined with `offset`.
+            follow: If false, stop after the existing output instead of waiting for more.
+            cursor: The `cursor` of a previously received batch, to resume after that batch.
+        """
+        budget = self._link.patience(lasts=follow)
         while True:
             request = logs_pb2.FollowLogRequest(
                 ref=ref,
@@ -468,21 +635,21 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
                 cursor=cursor,
             )
             try:
-                async with self._link.subscribe(LogsStub, "Follow", request, patience) as messages:
+                async with self._link.subscribe(LogsStub, "Follow", request, budget) as messages:
                     async for message in messages:
                         cursor = message.cursor
-                        patience.renew()
+                        budget.renew()
                         yield from_proto(LogBatch, message)
                 return
             except Unavailable as error:
-                await patience.wait(error)
+                await budget.wait(error)
 
-    async def _workflows(self, method: str, request: Any) -> Any:
+    async def _call_workflows(self, method: str, request: Any) -> Any:
         return await self._link.call(WorkflowsStub, method, request)
 
 
-def _is_behind(token: str, other: str) -> bool:
-    """Does `token` name a place in the event log that is not behind that of `other`?"""
+def _is_at_or_before(token: str, other: str) -> bool:
+    """Return whether `token` is non-empty and refers to the same commit as `other` or an earlier one."""
     return bool(token) and int(token.partition(".")[0]) <= int(other.partition(".")[0])
 
 

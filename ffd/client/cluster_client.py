@@ -1,4 +1,4 @@
-"""The client's calls about the cluster and the daemon itself. Part of `client.Client`, which says how calls behave."""
+"""The `Client` methods for inspecting and managing the cluster and the daemon."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from ffd.protocol.snapshot import join
 
 
 def new_key() -> str:
-    """An idempotency key that nobody else has."""
+    """Generate a random idempotency key."""
     return secrets.token_hex(16)
 
 
 class ClusterCalls:
-    """Nodes are selected by name, by `labels` (all of them), or both. Changing them requires the permission operate."""
+    """A mixin that provides the cluster and daemon methods of `Client`."""
 
     _link: Link
 
     async def nodes(self) -> builtins.list[NodePage]:
-        """Sorted by name."""
+        """List all nodes, sorted by name."""
         pages: builtins.list[NodePage] = []
         more = True
         while more:
@@ -40,11 +40,15 @@ class ClusterCalls:
         return pages
 
     async def node(self, name: str) -> NodeDetail:
-        """One node, and who holds room there."""
+        """Return a node's status and the resource allocations on it."""
         return from_proto(NodeDetail, await self._link.call(ClusterStub, "Node", pb.NodeRequest(name=name)))
 
     async def snapshot(self) -> tuple[SnapshotHead, Rows]:
-        """All that is live, as of one commit (administrators)."""
+        """Download a consistent snapshot of the daemon's live state. Requires the `admin` permission.
+
+        Returns:
+            The snapshot's header and its rows, which all reflect the same commit.
+        """
         head, rows = None, Rows()
         async with self._link.subscribe(
             ClusterStub, "Snapshot", pb.SnapshotRequest(), self._link.patience()
@@ -55,25 +59,37 @@ class ClusterCalls:
                 elif message.rows:
                     join(rows, message.rows)
         if head is None:
-            raise Unavailable("the snapshot ended before it began", hint="call again")
+            raise Unavailable("the daemon closed the snapshot stream without sending a header", hint="try again")
         return head, rows
 
     async def gpus(self) -> builtins.list[GpuPage]:
-        """By model."""
+        """Return the cluster's GPU capacity and usage, with one entry per GPU model."""
         reply = await self._link.call(ClusterStub, "Gpus", pb.GpusRequest())
         return [from_proto(GpuPage, page) for page in reply.gpus]
 
     async def cordon(
         self, nodes: Sequence[str] = (), *, labels: Mapping[str, str] | None = None, why: str = "", key: str = ""
     ) -> NodesMarked:
-        """They take no new work; what runs there goes on."""
+        """Stop scheduling new tasks on the selected nodes. Running tasks continue.
+
+        Requires the `operate` permission.
+
+        Args:
+            nodes: The names of the nodes to select.
+            labels: If given, also select every node that has all of these labels.
+            why: A reason to show in the nodes' status.
+            key: An idempotency key.
+        """
         request = pb.CordonRequest(nodes=nodes, labels=labels, why=why, key=key or new_key())
         return from_proto(NodesMarked, await self._link.call(ClusterStub, "Cordon", request))
 
     async def uncordon(
         self, nodes: Sequence[str] = (), *, labels: Mapping[str, str] | None = None, key: str = ""
     ) -> NodesMarked:
-        """They take work again, whatever they were closed for."""
+        """Allow scheduling on nodes that were cordoned, drained or quarantined.
+
+        Nodes are selected as in `cordon`. Requires the `operate` permission.
+        """
         request = pb.UncordonRequest(nodes=nodes, labels=labels, key=key or new_key())
         return from_proto(NodesMarked, await self._link.call(ClusterStub, "Uncordon", request))
 
@@ -86,39 +102,58 @@ class ClusterCalls:
         grace_ms: int | None = None,
         key: str = "",
     ) -> NodesMarked:
-        """Cordon them, and stop what runs there, to be run again elsewhere. `grace_ms`: how long each may take to stop;
-        None = its own checkpoint grace."""
+        """Cordon the selected nodes and stop their running tasks, so that the tasks restart on other nodes.
+
+        Requires the `operate` permission.
+
+        Args:
+            nodes: The names of the nodes to select.
+            labels: If given, also select every node that has all of these labels.
+            why: A reason to show in the nodes' status.
+            grace_ms: How long each attempt may take to stop. Defaults to the task's checkpoint grace period.
+            key: An idempotency key.
+        """
         request = pb.DrainRequest(nodes=nodes, labels=labels, why=why, grace_ms=grace_ms, key=key or new_key())
         return from_proto(NodesMarked, (await self._link.call(ClusterStub, "Drain", request)).marked)
 
     async def preview_drain(
         self, nodes: Sequence[str] = (), *, labels: Mapping[str, str] | None = None, grace_ms: int | None = None
     ) -> DrainPage:
-        """What a drain would stop now, and where that could go. Changes nothing."""
+        """Report which tasks `drain` would stop and where they could restart, without changing anything."""
         request = pb.DrainRequest(nodes=nodes, labels=labels, grace_ms=grace_ms, preview=True)
         return from_proto(DrainPage, (await self._link.call(ClusterStub, "Drain", request)).preview)
 
     async def queue(self, project: str = "") -> builtins.list[QueuePage]:
-        """What waits, in scheduling order. Without a `project`: all; what the caller may not see has no names."""
+        """List pending work in scheduling order.
+
+        If `project` is empty, the list covers all projects. Entries of projects that you cannot access are anonymized.
+        """
         reply = await self._link.call(ClusterStub, "Queue", pb.QueueRequest(project=project))
         return [from_proto(QueuePage, page) for page in reply.queue]
 
     async def whoami(self) -> Caller:
-        """What this client may do: for offering no more than that."""
+        """Return the authenticated user's name, permissions, projects and groups.
+
+        A user interface can use the result to hide actions that the user cannot perform.
+        """
         return from_proto(Caller, await self._link.call(ClusterStub, "WhoAmI", pb.WhoAmIRequest()))
 
     async def status(self) -> DaemonPage:
+        """Return the daemon's status, including whether it is the leader."""
         return from_proto(DaemonPage, await self._link.call(ClusterStub, "Status", pb.StatusRequest()))
 
     async def stop_daemon(self) -> None:
-        """Ask the daemon to stop (administrators). Its tasks go on. It may close before its answer is read."""
+        """Ask the daemon to shut down. Running tasks continue.
+
+        Requires the `admin` permission. It is not an error if the daemon disconnects before its response arrives.
+        """
         try:
             await self._link.call(ClusterStub, "Stop", pb.StopRequest())
         except Unavailable:
-            if await self._answers():
+            if await self._is_responding():
                 raise
 
-    async def _answers(self) -> bool:
+    async def _is_responding(self) -> bool:
         try:
             await self.status()
         except Unavailable:

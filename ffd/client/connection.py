@@ -1,6 +1,6 @@
-"""One client's connection to a daemon: opened when needed, again when it broke, to the leader when told where it is.
+"""The client's gRPC connection, with lazy connect, retries with exponential backoff, and leader redirects.
 
-Turns everything that can go wrong on the way into the errors of `ffd.errors`. Only `client` uses it.
+All transport errors are translated into the exceptions in `ffd.errors`.
 """
 
 from __future__ import annotations
@@ -26,62 +26,73 @@ from ffd.protocol.address import Address, parse_address
 from ffd.protocol.problem import DetailsCodec, from_grpc
 from ffd.protocol.write_coalescing import GatheredProtocol
 
-EVERYWHERE = ("0.0.0.0", "::")  # where a daemon listens that serves other machines
+EVERYWHERE = ("0.0.0.0", "::")  # bind addresses that mean "all interfaces"
 FIRST_PAUSE_S = 0.05
 LONGEST_PAUSE_S = 1.0
-SILENT_S = 2.0  # a longer wait is told
-# While a call or a stream is under way the daemon is asked for a sign of life, and must give it in time: one that hangs
-# is left, so that whoever leads instead is found. Its system goes on accepting connections for it.
+SILENT_S = 2.0  # waits longer than this are reported to `on_wait`
+# Send keepalive pings during calls and streams, so that the client can abandon a hung daemon and find the new leader.
+# TCP alone cannot detect a hang, because the kernel keeps accepting connections for the process.
 ASK_S = 5.0
 SIGN_S = 10.0
-CALLS_COUNT = 128  # under way at once; the cost of opening one grows with their number
+CALLS_COUNT = 128  # opening a call gets slower as the number of concurrent calls grows
 
 
 class Link:
-    """`timeout_ms` bounds one call with all its retries, and how long a stream waits for a daemon that went away."""
+    """A connection to the daemon that reconnects automatically.
+
+    `timeout_ms` limits each call, including its retries. It also limits how long a stream tries to reconnect.
+    """
 
     def __init__(self, address: Address, token: str, timeout_ms: int) -> None:
-        self._home = address
+        self._initial_address = address
         self._address = address
         token = check_token(token)
         self._metadata = {"authorization": f"Bearer {token}"} if token else {}
         self._timeout_s = timeout_ms / 1000
-        self.away_s = self._timeout_s  # how long a daemon that went away is looked for
-        self.outlasts = False  # a lasting stream waits without end for a daemon that is there and cannot work
-        self.on_wait: Callable[[FfdError, float], None] | None = None  # hears why, and for how many seconds at most
+        self.away_s = self._timeout_s  # how long to keep retrying an unreachable daemon
+        self.outlasts = False  # whether long-lived streams wait indefinitely for a reachable but degraded daemon
+        self.on_wait: Callable[[FfdError, float], None] | None = None  # receives the error and the seconds left
         self._channel: Channel | None = None
         self._stubs: dict[type[Any], Any] = {}
         self._reached = False
-        self._met_nobody = False  # at the last try
-        self._turns = asyncio.Semaphore(CALLS_COUNT)
+        self._connection_failed = False  # whether the latest try ended with a connection error
+        self._call_slots = asyncio.Semaphore(CALLS_COUNT)
 
     async def call(self, stub: type[Any], method: str, request: Any) -> Any:
-        """One unary call of a service's stub. Errors: those of the server; Unavailable, also of a later try when an
-        earlier one was sent and never answered: then its hint says so."""
-        patience, is_unanswered = self.patience(), False
+        """Make a unary gRPC call, retrying while the daemon is unavailable.
+
+        Raises:
+            Unanswered: If the retries ran out and any request went unanswered, so the call may have taken effect.
+            Unavailable: If the retries ran out for any other reason.
+            FfdError: If the server returned another error.
+        """
+        budget, is_unanswered = self.patience(), False
         while True:
             try:
-                async with self._turns:
-                    with self._errors():
-                        bound = getattr(self._stub(stub), method)
-                        reply = await bound(request, timeout=patience.left_s(), metadata=self._metadata)
+                async with self._call_slots:
+                    with self._translate_errors():
+                        rpc = getattr(self._stub(stub), method)
+                        reply = await rpc(request, timeout=budget.left_s(), metadata=self._metadata)
                     self._reached = True
                     return reply
             except Unavailable as error:
                 is_unanswered = is_unanswered or isinstance(error, Unanswered)
                 try:
-                    await patience.wait(error)
-                except Unavailable as last:
+                    await budget.wait(error)
+                except Unavailable as last_error:
                     if is_unanswered:
-                        raise Unanswered(last.message) from None
+                        raise Unanswered(last_error.message) from None
                     raise
 
     @asynccontextmanager
     async def send(self, stub: type[Any], method: str) -> AsyncIterator[Any]:
-        """A call with many requests and one reply: `send_message(..., end=)`, then `recv_message`. Not repeated."""
-        with self._errors():
-            bound = getattr(self._stub(stub), method)
-            async with bound.open(timeout=self._timeout_s, metadata=self._metadata) as stream:
+        """Open a client-streaming call, without retries.
+
+        Call `send_message` on the stream for each request, with `end=True` for the last one. Then call `recv_message`.
+        """
+        with self._translate_errors():
+            rpc = getattr(self._stub(stub), method)
+            async with rpc.open(timeout=self._timeout_s, metadata=self._metadata) as stream:
                 yield stream
             self._reached = True
 
@@ -89,11 +100,13 @@ class Link:
     async def subscribe(
         self, stub: type[Any], method: str, request: Any, patience: RetryBudget
     ) -> AsyncIterator[AsyncIterator[Any]]:
-        """A call with one request and many replies, for as long as it lasts. Not repeated. Errors as in `call`, also
-        those that the iteration meets."""
-        with self._errors():
-            bound = getattr(self._stub(stub), method)
-            async with bound.open(metadata=self._metadata) as stream:
+        """Open a server-streaming call, without a deadline or retries.
+
+        Errors are translated as in `call`, including errors that occur during iteration.
+        """
+        with self._translate_errors():
+            rpc = getattr(self._stub(stub), method)
+            async with rpc.open(metadata=self._metadata) as stream:
                 await stream.send_message(request, end=True)
                 await stream.recv_initial_metadata()
                 self._reached = True
@@ -101,14 +114,17 @@ class Link:
                     yield stream
 
     def patience(self, *, lasts: bool = False) -> RetryBudget:
-        """For a caller that repeats streams by itself. `lasts`: one that goes on until something has ended."""
+        """Create a retry budget for one call or stream.
+
+        Set `lasts` for a long-lived stream. Its budget is unlimited if the client is set to wait out outages.
+        """
         return RetryBudget(self, math.inf if lasts and self.outlasts else self._timeout_s)
 
     async def aclose(self) -> None:
         """Close the connection; a later call opens it again."""
-        self._drop()
+        self._close_channel()
 
-    # ------------------------------------------------------------------------------------------------------- inside
+    # ---------------------------------------------------------------------------------------------------- internals
 
     def _stub(self, kind: type[Any]) -> Any:
         if self._channel is None:
@@ -117,78 +133,94 @@ class Link:
             self._stubs[kind] = kind(self._channel)
         return self._stubs[kind]
 
-    def _drop(self) -> None:
+    def _close_channel(self) -> None:
         self._stubs.clear()
         if self._channel is not None:
             self._channel.close()
             self._channel = None
 
-    def _move(self, address: Address) -> None:
+    def _switch_address(self, address: Address) -> None:
         if address != self._address:
-            self._drop()
+            self._close_channel()
             self._address = address
 
-    def _follow(self, hint: str, *, is_long: bool = False) -> bool:
-        """Go where a standby says that the leader is; never from an encrypted connection to a plain one. `is_long`: a
-        daemon that has not worked for long, and names nobody, may be cut off: ask again where we began."""
+    def _follow_redirect(self, hint: str, *, is_long: bool = False) -> bool:
+        """Switch to the leader address in a standby's error hint, and return whether the redirect was accepted.
+
+        A redirect from TLS to an unencrypted address is never accepted. If the hint is not an address and
+        `is_long_outage` is true, switch back to the original address, because the current daemon may be isolated.
+        """
         try:
             leader = parse_address(hint)
-        except Refusal:  # advice for people
+        except Refusal:  # the hint is human-readable advice, not an address
             if is_long:
-                self._move(self._home)
+                self._switch_address(self._initial_address)
             return False
-        if leader.host in EVERYWHERE:  # a standby is on the leader's machine
-            leader = msgspec.structs.replace(leader, host=self._home.host)
-        may_go = leader.is_tls or not self._home.is_tls
-        if may_go:
-            self._move(leader)
-        return may_go
+        if leader.host in EVERYWHERE:  # assume that the leader runs on the same host as the standby
+            leader = msgspec.structs.replace(leader, host=self._initial_address.host)
+        is_allowed = leader.is_tls or not self._initial_address.is_tls
+        if is_allowed:
+            self._switch_address(leader)
+        return is_allowed
 
     @contextmanager
-    def _errors(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         task = asyncio.current_task()
         cancels_count = task.cancelling() if task else 0
         began_s = anyio.current_time()
-        self._met_nobody = False
+        self._connection_failed = False
         try:
             yield
         except GRPCError as error:
             self._reached = True
             raise from_grpc(error) from None
         except TimeoutError:
-            self._forgive(task, cancels_count)
+            self._uncancel(task, cancels_count)
             raise Unanswered(f"the daemon at {self._address} did not answer within {self._timeout_s:g} s") from None
         except (OSError, StreamTerminatedError, ProtocolError, H2Error) as error:
-            self._forgive(task, cancels_count)
+            self._uncancel(task, cancels_count)
             if anyio.current_time() - began_s >= SIGN_S:
-                self._reached = True  # it did not hang up at once: it hangs, and may come back
-            self._met_nobody = True
+                self._reached = True  # a slow failure suggests that the daemon is hung and may recover
+            self._connection_failed = True
             unreachable = self._unreachable(error)
-            self._move(self._home)
+            self._switch_address(self._initial_address)
             raise unreachable from None
 
     @staticmethod
-    def _forgive(task: asyncio.Task[Any] | None, cancels_count: int) -> None:
-        """grpclib wakes a waiting call by cancelling its task and swallows that; the count must not stay, or timeouts
-        around us take the next cancellation for somebody else's."""
+    def _uncancel(task: asyncio.Task[Any] | None, cancels_count: int) -> None:
+        """Undo the cancellation request that grpclib leaves on an asyncio task.
+
+        grpclib interrupts a call by cancelling its task and swallowing the `CancelledError`. If the task's cancellation
+        count stayed raised, an enclosing timeout would mistake its own cancellation for an external one.
+        """
         if task and task.cancelling() > cancels_count:
             task.uncancel()
 
     def _unreachable(self, error: Exception) -> Unavailable:
-        is_own = self._address.scheme == "unix"
-        hint = "start one with `ffd daemon run`" if is_own else "`ffd config view --origin` says who chose that address"
+        is_local = self._address.scheme == "unix"
+        hint = (
+            "start a daemon with `ffd daemon run`"
+            if is_local
+            else "run `ffd config view --origin` to see where this address is configured"
+        )
         if isinstance(error, ssl.SSLCertVerificationError):
-            hint = "SSL_CERT_FILE=FILE names an authority of your own"
+            hint = "if the daemon uses a private certificate authority, set SSL_CERT_FILE to the CA certificate"
         elif not isinstance(error, OSError) and self._reached:
-            return Unanswered(f"lost the daemon at {self._address}, which stopped or hangs: {why_unreachable(error)}")
+            return Unanswered(
+                f"lost the connection to the daemon at {self._address}, which stopped or is unresponsive: "
+                f"{why_unreachable(error)}"
+            )
         elif not isinstance(error, OSError):
-            hint = "something there closes the connection: a wrong port, grpc:// for grpcs://, or too many connections"
-        doing = "lost the daemon" if self._reached else "cannot reach a daemon"
-        return Unavailable(f"{doing} at {self._address}: {why_unreachable(error)}", hint=hint)
+            hint = (
+                "the server closed the connection; check the port, whether the server requires grpcs://, "
+                "and whether it has too many connections"
+            )
+        summary = "lost the connection to the daemon" if self._reached else "cannot reach a daemon"
+        return Unavailable(f"{summary} at {self._address}: {why_unreachable(error)}", hint=hint)
 
 
 class RetryBudget:
-    """How long one call, or one stream that makes no progress, is tried again."""
+    """The retry deadline and exponential backoff for one call or stream."""
 
     def __init__(self, link: Link, timeout_s: float) -> None:
         self._link = link
@@ -196,53 +228,61 @@ class RetryBudget:
         self.renew()
 
     def renew(self) -> None:
-        """There was progress."""
-        self._until = anyio.current_time() + self._timeout_s
-        self._kept_s = self._timeout_s
-        self._look_until = math.inf
-        self._pause_s = FIRST_PAUSE_S
-        self._tell_at = math.inf
+        """Reset the deadline and the backoff after the operation has made progress."""
+        self._deadline = anyio.current_time() + self._timeout_s
+        self._saved_budget_s = self._timeout_s
+        self._reconnect_deadline = math.inf
+        self._backoff_s = FIRST_PAUSE_S
+        self._notify_at = math.inf
 
     @contextmanager
     def standing(self) -> Iterator[None]:
-        """A stream stands: however long it is silent, time only counts again when it is lost."""
-        self._kept_s = self.left_s()
-        self._look_until = math.inf
+        """Pause the retry deadline while a stream is connected, even if the stream is idle."""
+        self._saved_budget_s = self.left_s()
+        self._reconnect_deadline = math.inf
         try:
             yield
         finally:
-            self._until = anyio.current_time() + self._kept_s
+            self._deadline = anyio.current_time() + self._saved_budget_s
 
     def left_s(self) -> float:
-        return max(0.001, self._until - anyio.current_time())
+        return max(0.001, self._deadline - anyio.current_time())
 
     async def wait(self, error: FfdError) -> None:
-        """Before the next try; raises the error when there is none: the daemon was never there, or the time is up."""
+        """Sleep until the next retry, or raise `error` if the daemon was never reached or the time has run out."""
         now = anyio.current_time()
-        self._look_until = min(self._look_until, now + self._link.away_s) if self._link._met_nobody else math.inf
-        if not self._link._reached or now + self._pause_s >= min(self._until, self._look_until):
+        self._reconnect_deadline = (
+            min(self._reconnect_deadline, now + self._link.away_s) if self._link._connection_failed else math.inf
+        )
+        if not self._link._reached or now + self._backoff_s >= min(self._deadline, self._reconnect_deadline):
             raise error
-        has_led_on = self._link._follow(error.hint, is_long=self._pause_s >= LONGEST_PAUSE_S)
-        self._tell(error, now, has_led_on)
-        await anyio.sleep(self._pause_s)
-        self._pause_s = min(2 * self._pause_s, LONGEST_PAUSE_S)
+        redirected = self._link._follow_redirect(error.hint, is_long=self._backoff_s >= LONGEST_PAUSE_S)
+        self._notify(error, now, redirected)
+        await anyio.sleep(self._backoff_s)
+        self._backoff_s = min(2 * self._backoff_s, LONGEST_PAUSE_S)
 
-    def _tell(self, error: FfdError, now: float, has_led_on: bool) -> None:
-        """Once, when it is no longer a short wait; not of a standby, but of whoever it has led us to."""
-        if self._pause_s == FIRST_PAUSE_S:
-            self._tell_at = now + SILENT_S
-        elif now >= self._tell_at and not has_led_on and self._link.on_wait is not None:
-            self._tell_at = math.inf
-            self._link.on_wait(error, min(self._until, self._look_until) - now)
+    def _notify(self, error: FfdError, now: float, redirected: bool) -> None:
+        """Call the `on_wait` callback once, when the wait becomes long.
+
+        Redirects are not reported, so the callback sees the leader's error instead of the standby's.
+        """
+        if self._backoff_s == FIRST_PAUSE_S:
+            self._notify_at = now + SILENT_S
+        elif now >= self._notify_at and not redirected and self._link.on_wait is not None:
+            self._notify_at = math.inf
+            self._link.on_wait(error, min(self._deadline, self._reconnect_deadline) - now)
 
 
 class _Channel(Channel):
     def _protocol_factory(self) -> H2Protocol:
-        like = super()._protocol_factory()
-        return GatheredProtocol(like.handler, like.config, like.h2_config)
+        template = super()._protocol_factory()
+        return GatheredProtocol(template.handler, template.config, template.h2_config)
 
     async def __connect__(self) -> H2Protocol:
-        """grpclib uses also a connection that was closed as soon as it was made: that is an AttributeError."""
+        """Connect, and raise `StreamTerminatedError` if the peer closed the connection immediately.
+
+        grpclib would otherwise use the closed connection and fail with an `AttributeError`.
+        """
         protocol = await super().__connect__()
         if protocol.connection.is_closing():
             raise StreamTerminatedError("Connection lost")
@@ -261,7 +301,7 @@ def _open_channel(address: Address) -> Channel:
         return _Channel(path=address.path, status_details_codec=codec, config=config)
     context = None
     if address.is_tls:
-        context = ssl.create_default_context()  # SSL_CERT_FILE names another authority
+        context = ssl.create_default_context()  # honors SSL_CERT_FILE, for a private CA
         add_authority(context)
         context.set_alpn_protocols(["h2"])
     return _Channel(address.host, address.port, ssl=context, status_details_codec=codec, config=config)

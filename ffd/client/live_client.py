@@ -1,8 +1,4 @@
-"""Pages of lists that keep themselves up to date. Part of `client.Client`, which says how calls behave.
-
-async for page in client.live(WorkflowPage, states=["running"], order="priority", limit=50):
-    draw(page.rows, only=page.changed)
-"""
+"""The `Client.live` method, which subscribes to automatically updating lists for dashboards."""
 
 from __future__ import annotations
 
@@ -22,7 +18,7 @@ R = TypeVar(
     pages.SharePage,
 )  # fmt: skip
 
-LISTS: dict[type, tuple[str, str]] = {  # what is in the rows -> name of the list, field that is a row's key
+LISTS: dict[type, tuple[str, str]] = {  # row type -> (list name, key field)
     pages.WorkflowPage: ("workflows", "id"),
     pages.TaskPage: ("tasks", "name"),
     pages.ItemPage: ("items", "item"),
@@ -34,9 +30,15 @@ LISTS: dict[type, tuple[str, str]] = {  # what is in the rows -> name of the lis
 
 
 class LivePage(msgspec.Struct, Generic[R], frozen=True):
-    """The page as it is now. `changed`: places of the rows that are new or other than before. `number`: the commit that
-    it reflects at least; `at_ms`: when the daemon made it. `gap`: there were states in between that were not given,
-    because the reader was too slow or the connection was lost."""
+    """The current contents of a page that `Client.live` is watching.
+
+    Attributes:
+        rows: All rows of the page, in order.
+        changed: The indexes of the rows that were added or changed since the previous update.
+        number: A commit number. The page reflects at least this commit.
+        at_ms: When the daemon built the page, as a Unix timestamp in milliseconds.
+        gap: Whether updates were skipped because the reader was too slow or the connection dropped.
+    """
 
     rows: tuple[R, ...]
     changed: tuple[int, ...]
@@ -46,7 +48,7 @@ class LivePage(msgspec.Struct, Generic[R], frozen=True):
 
 
 class LiveCalls:
-    """One page is one stream: close the iterator when it is shown no more (`contextlib.aclosing`)."""
+    """A mixin that provides `Client.live`."""
 
     _link: Link
     _project: str
@@ -66,17 +68,35 @@ class LiveCalls:
         skip: int = 0,
         limit: int = 50,
     ) -> AsyncIterator[LivePage[R]]:
-        """A page of WorkflowPage, TaskPage (of the workflow `ref`), ItemPage (of its `task`), NodePage, QueuePage,
-        GpuPage or SharePage: now and each time that it changes, at most five times a second. It never ends by itself,
-        and begins again with `gap` when the daemon went away and is back.
+        """Watch one page of a list, yielding its contents immediately and after each change.
 
-        Workflows may be filtered, and come newest first, or those that have not ended in an `order`: priority, name,
-        project, state, oldest. The page begins `after` the row with this key (an id, a name, a number), or behind the
-        first `skip` rows for the queue and with an `order`."""
-        what, key = LISTS[kind]
+        For example:
+
+            async for page in client.live(WorkflowPage, states=["running"], order="priority"):
+                draw(page.rows, only=page.changed)
+
+        Updates arrive at most five times per second. After a reconnect, the first update has `gap` set. The iterator
+        never ends and keeps a stream open, so close it when you are done, for example with `contextlib.aclosing`.
+
+        Args:
+            kind: The row type, which selects the list: `WorkflowPage`, `TaskPage`, `ItemPage`, `NodePage`, `QueuePage`,
+                `GpuPage` or `SharePage`.
+            ref: The workflow whose tasks or items to list.
+            task: The task whose items to list.
+            project: Only include workflows or queue entries of this project.
+            name: Only include workflows with this name.
+            states: Only include workflows in one of these states.
+            by: Only include workflows that this user submitted.
+            order: If given, list only unfinished workflows, sorted by "priority", "name", "project", "state" or
+                "oldest". By default, all workflows are listed, newest first.
+            after: Start after the row with this key: a workflow ID, a task or node name, or an item index.
+            skip: The number of rows to skip. Use this instead of `after` for the queue or together with `order`.
+            limit: The maximum number of rows.
+        """
+        list_name, key_field = LISTS[kind]
         decoder = msgspec.json.Decoder(list[kind])  # type: ignore[valid-type]
         request = LivePageRequest(
-            list=what,
+            list=list_name,
             ref=ref,
             project=self._project,
             task=task,
@@ -89,20 +109,22 @@ class LiveCalls:
             skip=skip,
             limit=limit,
         )
-        patience = self._link.patience()
+        budget = self._link.patience()
         rows: dict[str, R] = {}
-        is_again = False
+        reconnected = False
         while True:
             try:
-                async with self._link.subscribe(LiveStub, "Page", request, patience) as messages:
+                async with self._link.subscribe(LiveStub, "Page", request, budget) as messages:
                     async for message in messages:
-                        patience.renew()
-                        fresh = {str(getattr(row, key)): row for row in decoder.decode(message.rows_json)}
-                        before, known = rows, rows | fresh
-                        rows = {one: known[one] for one in (message.keys if message.moved else rows)}
-                        changed = tuple(place for place, one in enumerate(rows) if rows[one] != before.get(one))
-                        gap, is_again = message.gap or is_again, False
+                        budget.renew()
+                        updated = {str(getattr(row, key_field)): row for row in decoder.decode(message.rows_json)}
+                        previous, merged = rows, rows | updated
+                        rows = {row_key: merged[row_key] for row_key in (message.keys if message.moved else rows)}
+                        changed = tuple(
+                            index for index, row_key in enumerate(rows) if rows[row_key] != previous.get(row_key)
+                        )
+                        gap, reconnected = message.gap or reconnected, False
                         yield LivePage(tuple(rows.values()), changed, message.number, message.at_ms, gap)
             except Unavailable as error:
-                await patience.wait(error)
-                is_again = True
+                await budget.wait(error)
+                reconnected = True

@@ -1,4 +1,4 @@
-"""The client's calls about tenants, quotas and shares. Part of `client.Client`, which says how calls behave."""
+"""The `Client` methods for tenants, quotas and fair shares."""
 
 from __future__ import annotations
 
@@ -16,22 +16,28 @@ from ffd.protocol.codec import encode_json, from_proto
 
 
 class TenantCalls:
-    """The root of the tree is `/`. One sees what one's own projects are charged to; changing needs an administrator."""
+    """A mixin that provides the tenant, quota and fair share methods of `Client`."""
 
     _link: Link
 
     async def tenants(self) -> builtins.list[TenantPage]:
-        """By path."""
+        """List the tenants that you can see, sorted by path.
+
+        You can see your own projects, their subprojects and their ancestors in the tenant tree, whose root is `/`.
+        """
         reply = await self._link.call(ClusterStub, "Tenants", pb.TenantsRequest())
         return [from_proto(TenantPage, page) for page in reply.tenants]
 
     async def quotas(self, tenant: str = "") -> builtins.list[QuotaPage]:
-        """What they hold and may hold, by path and resource; or only one of them."""
+        """List resource usage and quotas, sorted by tenant path and resource.
+
+        If `tenant` is given, list only that tenant.
+        """
         reply = await self._link.call(ClusterStub, "Quotas", pb.QuotasRequest(tenant=tenant))
         return [from_proto(QuotaPage, page) for page in reply.quotas]
 
     async def shares(self) -> builtins.list[SharePage]:
-        """How much of the cluster each of them has for its weight, by path."""
+        """List each tenant's share of the cluster relative to its weight, sorted by path."""
         reply = await self._link.call(ClusterStub, "Shares", pb.SharesRequest())
         return [from_proto(SharePage, page) for page in reply.shares]
 
@@ -44,23 +50,48 @@ class TenantCalls:
         parent: str | None = None,
         key: str = "",
     ) -> TenantSet:
-        """Declare or change a tenant. None = as it is."""
+        """Create or update a tenant. Settings passed as None stay unchanged.
+
+        Requires the `admin` permission.
+
+        Args:
+            tenant: The tenant's path.
+            weight: The tenant's fair share weight, relative to its siblings.
+            enabled: If false, the tenant and its descendants cannot submit or start work. Running tasks continue.
+            parent: The tenant to which this tenant's usage is charged.
+            key: An idempotency key.
+        """
         changes: dict[str, Any] = {"weight": weight, "enabled": enabled, "parent": parent}
-        given = {name: value for name, value in changes.items() if value is not None}
-        request = pb.SetTenantRequest(tenant=tenant, key=key or new_key(), **given)
+        fields = {name: value for name, value in changes.items() if value is not None}
+        request = pb.SetTenantRequest(tenant=tenant, key=key or new_key(), **fields)
         return from_proto(TenantSet, await self._link.call(ClusterStub, "SetTenant", request))
 
     async def remove_tenant(self, tenant: str, *, key: str = "") -> TenantSet:
-        """Forget a tenant that nothing is charged to. Refusal: not_found, conflict."""
+        """Delete an unused tenant. Requires the `admin` permission.
+
+        Raises:
+            Refusal: If the tenant does not exist (`not_found`) or is still in use (`conflict`).
+        """
         request = pb.RemoveTenantRequest(tenant=tenant, key=key or new_key())
         return from_proto(TenantSet, await self._link.call(ClusterStub, "RemoveTenant", request))
 
     async def set_quota(
         self, tenant: str, changes: Mapping[str, Any], *, replace: bool = False, key: str = ""
     ) -> TenantSet:
-        """{"gpus": 64, "memory": {"nominal": "2Ti", "lend_max": None}, "pods": None}: a bare amount = nominal, and
-        nothing is borrowed; None = no quota, or without that bound. `replace`: resources that are not named lose
-        theirs."""
+        """Change a tenant's quotas. Requires the `admin` permission.
+
+        For example:
+
+            await client.set_quota("llm", {"gpus": 64, "memory": {"nominal": "2Ti", "lend_max": None}, "pods": None})
+
+        Args:
+            tenant: The tenant's path.
+            changes: The new quota for each resource. A plain amount sets the nominal quota and disables borrowing, and
+                None removes the quota. A dict sets any of `nominal`, `borrow_max` and `lend_max`, where None removes
+                that bound.
+            replace: If true, remove the quotas of all resources that are not in `changes`.
+            key: An idempotency key.
+        """
         request = pb.SetQuotaRequest(
             tenant=tenant, key=key or new_key(), changes_json=encode_json(dict(changes)), replace=replace
         )

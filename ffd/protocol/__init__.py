@@ -1,6 +1,6 @@
-"""What client and server of the API share: addresses, shapes, and how they and errors become messages and back.
+"""Code shared by the API client and server: addresses, data types, and the wire encoding of messages and errors.
 
-Never here: a connection, a server, or a decision.
+This package opens no connections and contains no workflow logic.
 """
 
 from ffd import moved

@@ -1,7 +1,6 @@
-"""Addresses, as people write them: `unix:PATH`, `grpc://HOST:PORT`, `grpcs://HOST:PORT`, `http://…`, `https://…`. And
-where a daemon is found, and keeps its state, when nobody says so (`ffd.contexts`).
+"""Parse daemon addresses such as `unix:PATH`, `grpc://HOST:PORT` and `https://HOST:PORT`.
 
-Used by both ends: `listen` binds them, `client` connects to them. Never here: a socket.
+This module also re-exports the functions in `ffd.contexts` that find the default address and state directory.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ __all__ = [
 ]  # fmt: skip
 
 Scheme = Literal["unix", "grpc", "grpcs", "http", "https"]
-SOCKET_PATH_BYTES = 107  # what the kernel takes
+SOCKET_PATH_BYTES = 107  # the kernel's limit on the length of a Unix socket path
 
 _HOST_PORT = re.compile(
     r"(?P<scheme>[a-z]+)://(?:\[(?P<six>[0-9A-Fa-f:.]+)\]|(?P<host>[A-Za-z0-9._-]*)):(?P<port>\d{1,5})/?"
@@ -29,7 +28,10 @@ _HOST_PORT = re.compile(
 
 
 class Address(msgspec.Struct, frozen=True):
-    """`path` for unix, `host` and `port` for the others; port 0 = any free one (only to listen)."""
+    """A parsed daemon address.
+
+    Unix sockets use `path`, and all other schemes use `host` and `port`. When listening, port 0 selects a free port.
+    """
 
     scheme: Scheme
     path: str = ""
@@ -42,13 +44,13 @@ class Address(msgspec.Struct, frozen=True):
 
     @property
     def is_loopback(self) -> bool:
-        """True when only this machine can reach it: a unix socket, a loopback IP, or the name `localhost`."""
+        """Whether the address is local to this machine: a Unix socket, a loopback IP address or `localhost`."""
         if self.scheme == "unix" or self.host == "localhost":
             return True
         try:
             return ipaddress.ip_address(self.host).is_loopback
         except ValueError:
-            return False  # a name: it may resolve to anything
+            return False  # any other host name could resolve to a remote address
 
     def __str__(self) -> str:
         if self.scheme == "unix":
@@ -58,37 +60,42 @@ class Address(msgspec.Struct, frozen=True):
 
 
 def parse_address(text: str, schemes: tuple[str, ...] = ("unix", "grpc", "grpcs")) -> Address:
-    """The address in `text`. Refusal (invalid, field `address`) says what was expected. A bare HOST:PORT means the
-    first scheme of `schemes` that is not unix."""
+    """Parse an address that uses one of `schemes`.
+
+    A bare HOST:PORT uses the first scheme other than `unix`. Raises `Refusal` (`invalid`) for a malformed address.
+    """
     if text.startswith("unix:"):
         path = text.removeprefix("unix:").removeprefix("//")
         if "unix" in schemes and path and "\0" not in path:
             if len(os.fsencode(path)) > SOCKET_PATH_BYTES:
-                raise _refusal(text, schemes, f"the path of a unix socket may have {SOCKET_PATH_BYTES} bytes")
+                raise _invalid_address(text, schemes, f"a Unix socket path is limited to {SOCKET_PATH_BYTES} bytes")
             return Address(scheme="unix", path=path)
-        raise _refusal(text, schemes, "")
-    named = text if "://" in text else f"{next(one for one in schemes if one != 'unix')}://{text}"
-    match = _HOST_PORT.fullmatch(named)
+        raise _invalid_address(text, schemes, "")
+    url = text if "://" in text else f"{next(scheme for scheme in schemes if scheme != 'unix')}://{text}"
+    match = _HOST_PORT.fullmatch(url)
     if match is None or match["scheme"] not in schemes or not 0 <= int(match["port"]) <= 65_535:
-        raise _refusal(text, schemes, "")
+        raise _invalid_address(text, schemes, "")
     return msgspec.convert(
         {"scheme": match["scheme"], "host": match["six"] or match["host"], "port": int(match["port"])}, Address
     )
 
 
 def led_by(error: FfdError, scheme: str) -> FfdError:
-    """What a standby tells who came by this scheme: the error's hint lists where the leader serves, one a line."""
+    """Reduce the leader addresses in a standby's error to the one that matches the client's scheme.
+
+    The error's hint lists one address per line. The first is used if none matches. Other errors are returned unchanged.
+    """
     if error.code != "unavailable" or "\n" not in error.hint:
         return error
     addresses = error.hint.split("\n")
-    fitting = next((one for one in addresses if one.startswith(f"{scheme}:")), addresses[0])
-    return Unavailable(error.message, hint=fitting)
+    matching = next((address for address in addresses if address.startswith(f"{scheme}:")), addresses[0])
+    return Unavailable(error.message, hint=matching)
 
 
-def _refusal(text: str, schemes: tuple[str, ...], why: str) -> Refusal:
+def _invalid_address(text: str, schemes: tuple[str, ...], reason: str) -> Refusal:
     forms = ["unix:PATH" if scheme == "unix" else f"{scheme}://HOST:PORT" for scheme in schemes]
     return Refusal(
-        f"not an address: {text[:200]!r}" + (f" ({why})" if why else ""),
+        f"invalid address {text[:200]!r}" + (f" ({reason})" if reason else ""),
         field="address",
-        hint=f"write {' or '.join(forms)}",
+        hint=f"use {' or '.join(forms)}",
     )

@@ -1,9 +1,10 @@
-"""Core structs <-> protobuf messages, both ways, from one table of pairs. Called by the gRPC services and the client.
+"""Convert between msgspec structs and protobuf messages.
 
-A struct and its message have the same fields by name. A free-form value (`params: dict[str, Any]`) travels as JSON
-bytes in `params_json`: empty bytes = {} (or None where the struct allows None). Values are always written, never left
-to a default, so the defaults of the two sides need not agree. The plans are derived from both definitions at first use;
-a field that only one side has raises TypeError then (and fails a test).
+`MESSAGES` pairs each struct with a message that has the same field names. A free-form field such as `params` is sent as
+JSON in `params_json`. Empty bytes decode to {}, or to None if the field is optional. Every value is set explicitly, so
+the struct and the message may have different defaults.
+
+The field mapping is derived on first use. It raises `TypeError` if a field exists on only one side.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     pages.SharePage: pages_pb2.SharePage,
     pages.EventPage: pages_pb2.EventPage,
     pages.DaemonPage: pages_pb2.DaemonPage,
-    EventBatch: pages_pb2.WatchPage,  # the same message: the request says which form the events have
+    EventBatch: pages_pb2.WatchPage,  # both use one message; the request selects the event format
     WatchPage: pages_pb2.WatchPage,
     TaskInputs: pages_pb2.TaskInputs,
     BarrierState: pages_pb2.BarrierState,
@@ -85,16 +86,16 @@ _STRUCTS = {message.DESCRIPTOR.full_name: struct for struct, message in MESSAGES
 class _Field(NamedTuple):
     struct_name: str
     proto_name: str
-    encode: Convert | None  # None = as it is
+    encode: Convert | None  # None if the value needs no conversion
     decode: Convert | None
-    is_optional: bool  # a single message, or said to be optional: absent = None
+    is_optional: bool  # true for singular message fields and `optional` fields, which decode to None when unset
 
 
 def to_proto(value: msgspec.Struct) -> Any:
-    """The message of a struct of MESSAGES."""
+    """Convert a struct listed in `MESSAGES` to its protobuf message."""
     kind = type(value)
-    names, converted = _writing(kind)
-    fields = dict(zip(names, astuple(value), strict=True))  # what is None is left out by protobuf itself
+    names, converted = _encoding_plan(kind)
+    fields = dict(zip(names, astuple(value), strict=True))  # protobuf ignores None values
     for name, encode in converted:
         raw = fields[name]
         if raw is not None:
@@ -103,7 +104,10 @@ def to_proto(value: msgspec.Struct) -> Any:
 
 
 def from_proto(kind: type[S], message: Any) -> S:
-    """The struct of a message; `kind` is the struct's type. Refusal (invalid) when JSON bytes are not JSON."""
+    """Convert a protobuf message to a struct of type `kind`.
+
+    Raises `Refusal` (`invalid`) if a field that should contain a JSON object is malformed.
+    """
     values: dict[str, Any] = {}
     for field in _plan(kind):
         if field.is_optional and not message.HasField(field.proto_name):
@@ -119,7 +123,10 @@ def many(values: Iterable[msgspec.Struct]) -> list[Any]:
 
 
 def fitting(values: Iterable[msgspec.Struct], limit_bytes: int) -> tuple[list[Any], bool]:
-    """Messages of as many structs as fit, at least one; True when there were more."""
+    """Convert as many structs as fit in `limit_bytes`, always including the first.
+
+    Returns the protobuf messages and whether any structs were left out.
+    """
     messages: list[Any] = []
     size = 0
     for value in values:
@@ -132,12 +139,15 @@ def fitting(values: Iterable[msgspec.Struct], limit_bytes: int) -> tuple[list[An
 
 
 def encode_json(value: Any) -> bytes:
-    """A free-form value as JSON bytes; an empty object as no bytes at all."""
+    """Encode a value as JSON, except that an empty dict becomes empty bytes."""
     return b"" if value == {} else msgspec.json.encode(value)
 
 
 def decode_object(data: bytes, field: str) -> dict[str, Any]:
-    """The JSON object in `data` (empty bytes = {}). Refusal (invalid) names `field`."""
+    """Decode a JSON object, treating empty bytes as {}.
+
+    Raises `Refusal` (`invalid`) for `field` if the data is not a JSON object.
+    """
     if not data:
         return {}
     try:
@@ -160,13 +170,13 @@ def _plan(kind: type[msgspec.Struct]) -> tuple[_Field, ...]:
         else:
             raise TypeError(f"{kind.__name__}.{info.name} has no field in {MESSAGES[kind].DESCRIPTOR.full_name}")
     if proto_fields:
-        raise TypeError(f"{kind.__name__} has no {', '.join(proto_fields)}, its message does")
+        raise TypeError(f"{kind.__name__} is missing fields that its protobuf message has: {', '.join(proto_fields)}")
     return tuple(plan)
 
 
 @cache
-def _writing(kind: type[msgspec.Struct]) -> tuple[tuple[str, ...], tuple[tuple[str, Convert], ...]]:
-    """The names of the message's fields in the order of the struct's, and those whose values are converted."""
+def _encoding_plan(kind: type[msgspec.Struct]) -> tuple[tuple[str, ...], tuple[tuple[str, Convert], ...]]:
+    """Return the protobuf field names in struct order, and the encoders of the fields that need conversion."""
     plan = _plan(kind)
     return tuple(field.proto_name for field in plan), tuple((f.proto_name, f.encode) for f in plan if f.encode)
 
@@ -175,7 +185,7 @@ def _json_field(name: str, proto_name: str, kind: Any) -> _Field:
     if get_origin(kind) is tuple:
         decoder = msgspec.json.Decoder(kind)
         return _Field(name, proto_name, msgspec.json.encode, lambda data: decoder.decode(data or b"[]"), False)
-    if NoneType in get_args(kind):  # {} is told apart from None
+    if NoneType in get_args(kind):  # encode {} explicitly, to distinguish it from None
         return _Field(
             name, proto_name, msgspec.json.encode, lambda data: decode_object(data, name) if data else None, False
         )
@@ -194,6 +204,9 @@ def _field(name: str, proto: FieldDescriptor) -> _Field:
 
 
 def _is_repeated(proto: FieldDescriptor) -> bool:
-    """protobuf 6 warns of `label`; protobuf 5 has nothing else."""
-    found = getattr(proto, "is_repeated", None)
-    return proto.label == FieldDescriptor.LABEL_REPEATED if found is None else bool(found)
+    """Return whether a protobuf field is repeated.
+
+    protobuf 6 deprecates `label`, but protobuf 5 does not have `is_repeated`.
+    """
+    is_repeated = getattr(proto, "is_repeated", None)
+    return proto.label == FieldDescriptor.LABEL_REPEATED if is_repeated is None else bool(is_repeated)

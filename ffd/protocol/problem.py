@@ -1,7 +1,7 @@
-"""Errors on the wire, for both transports: one table from our codes to gRPC statuses and HTTP ones.
+"""Encode ffd errors as gRPC statuses and HTTP problem details.
 
-gRPC: a status with an ErrorDetail inside google.rpc.Status (see errors.proto), turned back into the same exception by
-the client. HTTP: RFC 9457 problem JSON. Never here: which error is raised when.
+Over gRPC, an error is sent as an `ErrorDetail` inside `google.rpc.Status` (see errors.proto), and the client converts
+it back to an exception. Over HTTP, an error is sent as an RFC 9457 JSON object.
 """
 
 from __future__ import annotations
@@ -39,20 +39,26 @@ CODES: dict[str, tuple[Status, int]] = {
 }
 HTTP_TOO_LARGE = 413
 HTTP_BAD_DOCUMENT = 422
-MESSAGE_CHARS = 1_000  # of one text of an error
-DETAIL_BYTES = 4_500  # of one error with its faults: many gRPC clients take 8 KiB of trailers, and these come in base64
+MESSAGE_CHARS = 1_000  # maximum length of each string in an error
+DETAIL_BYTES = 4_500  # size budget per error: trailers are base64-encoded, and many clients limit them to 8 KiB
 
 
 class DocumentRefusal(Refusal):
-    """A document was refused. `faults`: all of them, in the document's order; the message tells the first."""
+    """The error raised when a workflow file is invalid.
+
+    Attributes:
+        faults: The validation errors, in file order. The exception's message describes the first one.
+    """
 
     def __init__(self, faults: tuple[Fault, ...], filename: str = "") -> None:
         first = faults[0]
         filename = first.file or filename
-        where = f"{filename}:{first.line}:{first.column}: " if first.line else f"{filename}: "
+        location = f"{filename}:{first.line}:{first.column}: " if first.line else f"{filename}: "
         path = f"{first.path}: " if first.path else ""
         more = f" (and {len(faults) - 1} more)" if len(faults) > 1 else ""
-        super().__init__(f"{where if filename else ''}{path}{first.message}{more}", field=first.path, hint=first.hint)
+        super().__init__(
+            f"{location if filename else ''}{path}{first.message}{more}", field=first.path, hint=first.hint
+        )
         self.faults = faults
 
 
@@ -60,7 +66,10 @@ class DocumentRefusal(Refusal):
 
 
 class Problem(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """RFC 9457, with our own members. For a document `line`, `column` and `path` are those of the first fault."""
+    """An error response in the RFC 9457 problem details format, with additional ffd fields.
+
+    For an invalid workflow file, `faults` lists all errors, and `line`, `column` and `path` locate the first one.
+    """
 
     type: str
     title: str
@@ -76,7 +85,7 @@ class Problem(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 def problem(error: FfdError) -> Problem:
-    found = Problem(
+    details = Problem(
         type=f"urn:ffd:error:{error.code}",
         title=error.code.replace("_", " "),
         status=http_status(error),
@@ -87,8 +96,8 @@ def problem(error: FfdError) -> Problem:
     )
     if isinstance(error, DocumentRefusal):
         first = error.faults[0]
-        found.line, found.column, found.path, found.faults = first.line, first.column, first.path, error.faults
-    return found
+        details.line, details.column, details.path, details.faults = first.line, first.column, first.path, error.faults
+    return details
 
 
 def http_status(error: FfdError) -> int:
@@ -103,13 +112,16 @@ def http_status(error: FfdError) -> int:
 
 
 def to_grpc(error: FfdError) -> GRPCError:
-    """What a handler raises for `error`."""
+    """Convert an ffd error to the `GRPCError` that a handler should raise."""
     status, _ = CODES.get(error.code, CODES["internal"])
     return GRPCError(status, error.message[:MESSAGE_CHARS], to_detail(error))
 
 
 def from_grpc(error: GRPCError) -> FfdError:
-    """The error that the server raised; for one that is not ours, the nearest."""
+    """Convert a `GRPCError` back to the ffd error that the server raised.
+
+    If the status has no ffd error details, return the closest equivalent.
+    """
     if isinstance(error.details, errors_pb2.ErrorDetail):
         return from_detail(error.details)
     message = error.message or error.status.name.lower()
@@ -120,7 +132,7 @@ def from_grpc(error: GRPCError) -> FfdError:
     for code, (status, _) in CODES.items():
         if status is error.status and code not in ("plugin", "internal"):
             return Refusal(message, code=code)
-    return FfdError(f"the daemon failed: {message}", hint="its log says more")
+    return FfdError(f"the daemon failed: {message}", hint="see the daemon's log for details")
 
 
 def to_detail(error: FfdError) -> errors_pb2.ErrorDetail:
@@ -131,7 +143,7 @@ def to_detail(error: FfdError) -> errors_pb2.ErrorDetail:
         hint=error.hint[:MESSAGE_CHARS],
     )
     if isinstance(error, DocumentRefusal):
-        detail.faults.extend(_fitting(error.faults, DETAIL_BYTES - 2 * len(detail.message)))
+        detail.faults.extend(_diagnostics_within(error.faults, DETAIL_BYTES - 2 * len(detail.message)))
     return detail
 
 
@@ -147,22 +159,22 @@ def from_detail(detail: errors_pb2.ErrorDetail) -> FfdError:
     return kind.get(detail.code, Refusal)(detail.message, code=detail.code, field=detail.field, hint=detail.hint)
 
 
-def _fitting(faults: Iterable[Fault], limit_bytes: int) -> list[errors_pb2.Fault]:
-    """As many faults as trailers can carry, and how many more there were."""
-    fitting: list[errors_pb2.Fault] = []
+def _diagnostics_within(faults: Iterable[Fault], limit_bytes: int) -> list[errors_pb2.Fault]:
+    """Convert as many validation errors as fit in `limit_bytes`, and append a count of any omitted errors."""
+    included: list[errors_pb2.Fault] = []
     size = 0
-    messages = [_fault(fault) for fault in faults]
+    messages = [_diagnostic_to_proto(fault) for fault in faults]
     for message in messages:
         size += message.ByteSize() + 4
         if size > limit_bytes:
-            more = f"and {len(messages) - len(fitting)} more faults"
-            fitting.append(errors_pb2.Fault(code="more", message=more, hint="`ffd lint` shows all"))
+            more = f"and {len(messages) - len(included)} more errors"
+            included.append(errors_pb2.Fault(code="more", message=more, hint="run `ffd lint` to see all errors"))
             break
-        fitting.append(message)
-    return fitting
+        included.append(message)
+    return included
 
 
-def _fault(fault: Fault) -> errors_pb2.Fault:
+def _diagnostic_to_proto(fault: Fault) -> errors_pb2.Fault:
     return errors_pb2.Fault(
         code=fault.code,
         message=fault.message[:MESSAGE_CHARS],
@@ -175,13 +187,16 @@ def _fault(fault: Fault) -> errors_pb2.Fault:
 
 
 class DetailsCodec(StatusDetailsCodecBase):
-    """google.rpc.Status in the trailers, with one ErrorDetail; without the googleapis package."""
+    """A codec for gRPC trailers that carry a `google.rpc.Status` with one `ErrorDetail`.
+
+    It avoids a dependency on the googleapis package.
+    """
 
     def encode(self, status: Status, message: str | None, details: Any) -> bytes:
-        found = errors_pb2.Status(code=status.value, message=message or "")
+        rpc_status = errors_pb2.Status(code=status.value, message=message or "")
         if details is not None:
-            found.details.add().Pack(details)
-        return bytes(found.SerializeToString())
+            rpc_status.details.add().Pack(details)
+        return bytes(rpc_status.SerializeToString())
 
     def decode(self, status: Status, message: str | None, data: bytes) -> errors_pb2.ErrorDetail | None:
         detail = errors_pb2.ErrorDetail()

@@ -1,4 +1,7 @@
-"""What the API takes and gives that the core has no shape for. Light: the client imports it too."""
+"""API request and response types that are not defined in the core.
+
+The client imports this module, so keep its imports lightweight.
+"""
 
 from __future__ import annotations
 
@@ -10,11 +13,24 @@ from ffd.core.pages import EventPage, PublicEvent
 
 
 class Submission(msgspec.Struct, frozen=True, kw_only=True):
-    """One document and how to start it. `source` is YAML or JSON; `format` auto, yaml or json. `params` are typed,
-    `params_text` as a person typed them. `project` wins over the document's; `default_project` counts when neither
-    says ("" = "default"). `key` "" = not idempotent. `base_dir`: where relative paths of local tasks start. `dry_run`:
-    check everything, start nothing. `no_cache`: run all, whatever results are known. `documents`: workflows that the
-    document uses, by path."""
+    """A workflow file and the options for submitting it.
+
+    Attributes:
+        source: The contents of the workflow file, as UTF-8.
+        filename: The file name for error messages. It also provides the default workflow name.
+        format: "yaml", "json", or "auto" to detect the format.
+        params: Parameter values, as JSON-compatible Python objects.
+        params_text: Parameter values as strings, which the daemon converts to their declared types.
+        project: Overrides the project in the workflow file.
+        default_project: The project to use if neither `project` nor the file sets one. The final fallback is "default".
+        priority: Overrides the priority in the workflow file.
+        key: An idempotency key. If it is empty, `Client` generates one. A request without a key is not idempotent.
+        base_dir: The absolute directory against which local tasks resolve relative paths.
+        dry_run: If true, validate the submission without starting a workflow.
+        labels: Labels to attach to the workflow.
+        no_cache: If true, run every task even if it has a cached result.
+        documents: The contents of the sub-workflow files, keyed by path.
+    """
 
     source: bytes
     filename: str = "<stdin>"
@@ -33,7 +49,15 @@ class Submission(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SubmitResult(msgspec.Struct, frozen=True):
-    """What became of it. `duplicate`: the key had been used for the same. A dry run has workflow 0 and no handle."""
+    """The result of an accepted submission.
+
+    Attributes:
+        workflow: The workflow's ID, or 0 for a dry run.
+        handle: The workflow's name and run number, such as `train.3`. Empty for a dry run.
+        project: The project that owns the workflow.
+        duplicate: Whether this repeated an earlier submission with the same idempotency key, so nothing new started.
+        warnings: Problems that did not prevent the submission.
+    """
 
     workflow: int
     handle: str
@@ -43,8 +67,15 @@ class SubmitResult(msgspec.Struct, frozen=True):
 
 
 class Caller(msgspec.Struct, frozen=True):
-    """What the caller may do: its permissions, in which projects with all below them ("*" = all), and the verbs that
-    this comes to. `groups`: those that it is a member of."""
+    """The identity and permissions of an authenticated user.
+
+    Attributes:
+        name: The user name.
+        permissions: The user's permissions, such as `read` and `write`.
+        projects: The projects that the user can access, along with their subprojects. "*" means all projects.
+        verbs: The API operations that the permissions allow, such as `submit`.
+        groups: The groups that the user belongs to.
+    """
 
     name: str
     permissions: tuple[str, ...]
@@ -54,8 +85,15 @@ class Caller(msgspec.Struct, frozen=True):
 
 
 class SnapshotHead(msgspec.Struct, frozen=True):
-    """What comes before the rows of a snapshot. `number`: the commit they reflect; `policy` and `limits`: msgpack of
-    the core's structs. Rows can be read by the same `version` only."""
+    """The header of a snapshot of the daemon's state.
+
+    Attributes:
+        version: The daemon's version. Only the same version of ffd can decode the snapshot's rows.
+        number: The commit that the snapshot reflects.
+        at_ms: When the snapshot was taken, as a Unix timestamp in milliseconds.
+        policy: The scheduling policy, encoded as MessagePack.
+        limits: The core's limits, encoded as MessagePack.
+    """
 
     version: str
     number: int
@@ -65,8 +103,17 @@ class SnapshotHead(msgspec.Struct, frozen=True):
 
 
 class LogChunk(msgspec.Struct, frozen=True):
-    """A piece of one replica's log: `data` starts at `offset`, read on at `next_offset`. `dropped_bytes` were lost
-    before it. `eof`: nothing follows now. `attempt` is the one it is of; 0 = none has started yet."""
+    """A range of bytes from one replica's log.
+
+    Attributes:
+        attempt: The attempt number, or 0 if no attempt has started yet.
+        rank: The replica's rank in its gang.
+        offset: The byte offset at which `data` starts.
+        data: The log output.
+        next_offset: The offset at which to continue reading.
+        dropped_bytes: The number of bytes missing from the log just before `offset`.
+        eof: Whether the chunk reaches the current end of the log. The log may still grow.
+    """
 
     attempt: int
     rank: int
@@ -78,8 +125,14 @@ class LogChunk(msgspec.Struct, frozen=True):
 
 
 class LogLines(msgspec.Struct, frozen=True):
-    """Some bytes of one replica, from `offset`; whole lines, unless a line is long or its writer paused within it.
-    `dropped_bytes` were lost before `offset`."""
+    """Consecutive lines from one replica's log.
+
+    Attributes:
+        offset: The byte offset at which `data` starts.
+        data: Complete lines, unless a line is very long or the program paused in the middle of it.
+        dropped_bytes: The number of bytes missing from the log just before `offset`.
+        next_offset: The offset at which the following output starts.
+    """
 
     task: str
     item: int
@@ -92,15 +145,24 @@ class LogLines(msgspec.Struct, frozen=True):
 
 
 class LogBatch(msgspec.Struct, frozen=True):
-    """What was there to give. `cursor` resumes after all of it."""
+    """A batch of log output from one or more replicas.
+
+    Pass `cursor` to `Client.follow_log` to resume after this batch.
+    """
 
     lines: tuple[LogLines, ...]
     cursor: str
 
 
 class WatchPage(msgspec.Struct, frozen=True):
-    """The events of one or more whole commits that a watcher may see. Ordered, unique; `token` resumes after the last.
-    `gap` True: events before this page were lost to a slow reader; `events` is then empty, and the reader re-reads."""
+    """A page of events in the daemon's internal format, covering one or more complete commits.
+
+    Attributes:
+        token: The position for resuming after this page.
+        events: The events that the caller is allowed to see, in order and without duplicates.
+        gap: Whether events were dropped because the reader was too slow. If so, `events` is empty, and the reader
+            should fetch the missed data again.
+    """
 
     token: str
     events: tuple[EventPage, ...] = ()
@@ -108,7 +170,13 @@ class WatchPage(msgspec.Struct, frozen=True):
 
 
 class EventBatch(msgspec.Struct, frozen=True):
-    """As WatchPage, of public events. One without events only says how far the event log was read."""
+    """A batch of events in the stable public format, covering one or more complete commits.
+
+    Attributes:
+        token: The position for resuming after this batch.
+        events: The events that the caller is allowed to see, in order. An empty batch only advances the token.
+        gap: Whether events before this batch were skipped.
+    """
 
     token: str
     events: tuple[PublicEvent, ...] = ()
@@ -116,14 +184,14 @@ class EventBatch(msgspec.Struct, frozen=True):
 
 
 class TaskInputs(msgspec.Struct, frozen=True):
-    """What an attempt may know: outputs of the tasks it needs, its binding, the checkpoint it began with."""
+    """The inputs of a task attempt: parameters, upstream outputs, fan-out values and its initial checkpoint."""
 
     workflow: int
     handle: str
     project: str
     params: dict[str, Any]
-    outputs: dict[str, dict[str, Any]]  # task -> output name -> value (lists for fan-outs); succeeded needs only
-    binding: dict[str, Any]  # item / matrix
+    outputs: dict[str, dict[str, Any]]  # successful dependency -> output name -> value (a list for a fan-out)
+    binding: dict[str, Any]  # the `item` and `matrix` values of a fan-out item
     checkpoint: dict[str, Any] | None
 
 

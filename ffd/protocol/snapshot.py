@@ -1,6 +1,7 @@
-"""The rows of a snapshot in pieces of bounded size, and back. Light: the client imports it too.
+"""Split a state snapshot into chunks for streaming, and reassemble it.
 
-A piece is msgpack of a `model.Rows` that holds some of the rows. Called by `Cluster.Snapshot` and the client.
+Each chunk is a MessagePack-encoded `Rows` object with a subset of the rows. The client imports this module, so keep its
+imports lightweight.
 """
 
 from __future__ import annotations
@@ -14,11 +15,11 @@ from ffd.errors import Refusal
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Rows).decode
-ROW_BYTES = 64  # of a row beside its value, about
+ROW_BYTES = 64  # approximate overhead per row, in addition to its value
 
 
 def pieces(rows: Rows, most_bytes: int) -> Iterator[bytes]:
-    """Pieces of about `most_bytes` at most; a row that is larger is one by itself."""
+    """Encode the rows in chunks of up to roughly `most_bytes`. An oversized row gets its own chunk."""
     part, size = Rows(), 0
     for group in Rows.__struct_fields__:
         for key, blob in getattr(rows, group).items():
@@ -32,7 +33,7 @@ def pieces(rows: Rows, most_bytes: int) -> Iterator[bytes]:
 
 
 def join(rows: Rows, piece: bytes) -> None:
-    """Add a piece. Refusal: it is none of ours."""
+    """Decode a snapshot chunk and merge it into `rows`. Raise `Refusal` if the chunk cannot be decoded."""
     try:
         part = _decode(piece)
     except msgspec.DecodeError as error:

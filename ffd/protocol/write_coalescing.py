@@ -1,7 +1,7 @@
-"""Writes of one turn of the event loop leave as one. grpclib writes each HTTP/2 frame by itself, three for a reply;
-with many calls at once the system calls, and the wake-ups at the other end, would cost more than the calls.
+"""Coalesce the socket writes of one event loop iteration into a single write.
 
-Used on both ends, by `grpc_server` and `link`.
+grpclib writes each HTTP/2 frame separately, and a response has three frames. With many concurrent calls, the system
+calls and the peer's wakeups would cost more than the calls themselves. Both the client and the server use this module.
 """
 
 from __future__ import annotations
@@ -12,31 +12,31 @@ from typing import Any
 from grpclib.protocol import H2Protocol
 from h2.events import AlternativeServiceAvailable, UnknownFrameReceived
 
-TURN_BYTES = 64 << 10  # more leaves at once, so that the transport's own flow control sees it
+TURN_BYTES = 64 << 10  # flush immediately above this size, so that the transport's flow control still works
 
 
 class Gathered(asyncio.Transport):
-    """What grpclib uses of a transport, over a real one."""
+    """A transport wrapper that coalesces writes. It implements only the methods that grpclib uses."""
 
     def __init__(self, transport: asyncio.Transport) -> None:
         super().__init__()
         self._transport = transport
         self._call_soon = asyncio.get_running_loop().call_soon
-        self._pieces: list[bytes] = []
+        self._buffer: list[bytes] = []
         self._size = 0
 
     def write(self, data: Any) -> None:
-        if not self._pieces:
+        if not self._buffer:
             self._call_soon(self._flush)
-        self._pieces.append(bytes(data))
+        self._buffer.append(bytes(data))
         self._size += len(data)
         if self._size > TURN_BYTES:
             self._flush()
 
     def _flush(self) -> None:
-        if self._pieces:
-            data = b"".join(self._pieces)
-            self._pieces.clear()
+        if self._buffer:
+            data = b"".join(self._buffer)
+            self._buffer.clear()
             self._size = 0
             self._transport.write(data)
 
@@ -52,14 +52,14 @@ class Gathered(asyncio.Transport):
 
 
 class GatheredProtocol(H2Protocol):
-    """grpclib's protocol over such a transport."""
+    """The grpclib HTTP/2 protocol with write coalescing."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         super().connection_made(Gathered(transport))
-        for kind in (UnknownFrameReceived, AlternativeServiceAvailable):  # they are to be ignored (RFC 9113, 5.5)
+        for kind in (UnknownFrameReceived, AlternativeServiceAvailable):  # must be ignored (RFC 9113, section 5.5)
             self.processor.processors[kind] = _ignore
 
 
 def _ignore(event: object) -> None:
-    """grpclib would take the connection down."""
+    """Ignore an HTTP/2 event that would otherwise make grpclib close the connection."""
