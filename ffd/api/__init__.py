@@ -1,9 +1,16 @@
-"""The server of the API: one engine (`engine.Engine`) served over gRPC and HTTP.
+"""The API server, which exposes the daemon over gRPC and HTTP.
 
-Read in this order: `engine` (what is served), `authz` (who may do what), `access` (what one caller reaches),
-`submission` and `logs` (the two verbs with a life of their own), `grpc_*` and `routes` (thin: decode, call, encode),
-`server` (start and stop). The other end is `ffd.client`; what both speak, `ffd.protocol`.
-Never here: decisions about workflows, storage, or how anything is drawn.
+Read the modules in this order:
+
+1. `engine` defines the interface to the daemon.
+2. `authz` authenticates callers and checks their permissions.
+3. `access` restricts each caller to its own projects.
+4. `submission` compiles workflow files, and `logs` streams task logs.
+5. `grpc` and `http` decode requests, call the modules above and encode the responses.
+6. `server` starts and stops the listeners.
+
+This package contains no workflow, storage or display logic. The client is in `ffd.client`, and the code shared by both
+sides is in `ffd.protocol`.
 """
 
 from ffd import moved

@@ -1,7 +1,7 @@
-"""What one caller reaches: the engine, seen through its Principal. Both transports do everything through an Access.
+"""Project-level access control (tenant isolation) for the gRPC and HTTP APIs.
 
-A caller sees the workflows of its projects; anything else does not exist for it, in errors too. Never here: whether a
-verb is permitted at all (`authz`), encoding, submits (`submission`).
+A caller can see only the workflows in its own projects. Other workflows appear not to exist, even in error messages.
+The permission for each operation is checked earlier, in `authz`.
 """
 
 from __future__ import annotations
@@ -51,27 +51,27 @@ from ffd.plugins.ports import ListQuery, Principal, is_within
 from ffd.protocol.shapes import Caller, EventBatch, WatchPage
 
 ALL = "*"
-VERSIONS = (0, public_events.VERSION)  # of events: as the daemon has them, and public ones
+VERSIONS = (0, public_events.VERSION)  # event format versions: internal (0) and public
 STATES = get_args(WorkflowState)
 Marking = TypeVar("Marking", Cordon, Uncordon, Drain)
 Control = TypeVar("Control", Cancel, Suspend, Resume, Retry, SetPriority, Approve)
 
 
 class Change(msgspec.Struct, frozen=True):
-    """A mended document for a workflow that exists, and the params given with it."""
+    """An updated workflow definition and the parameters supplied with it, for retrying an existing workflow."""
 
     spec: Spec | None = None
     params: dict[str, Any] = {}
 
 
 class Access(msgspec.Struct, frozen=True):
-    """One caller, for one call."""
+    """A per-request wrapper around the engine that restricts operations to the caller's projects."""
 
     engine: Engine
     principal: Principal
     limits: ApiLimits
 
-    # ------------------------------------------------------------------------------------------------- what it may
+    # ------------------------------------------------------------------------------------------------- permissions
 
     @property
     def sees_all(self) -> bool:
@@ -79,48 +79,66 @@ class Access(msgspec.Struct, frozen=True):
 
     @property
     def team(self) -> str:
-        """Whom it shares limits with: all callers with the same projects; one that sees all is a team by itself."""
+        """The key under which the caller's open streams count toward the stream limit.
+
+        Callers with the same projects share a key. A caller with access to all projects has its own key.
+        """
         return self.principal.name if self.sees_all else " ".join(self.scopes)
 
     def may_use(self, project: str) -> bool:
-        """One of its projects, or below one: projects are a tree, as quotas are."""
+        """Return whether `project` is one of the caller's projects or a subproject of one."""
         return self.sees_all or any(is_within(project, scope) for scope in self.scopes)
 
     @property
     def scopes(self) -> list[str]:
-        """Its projects with all that is below them, none twice."""
-        own = dict.fromkeys(f"{project}/" for project in self.principal.projects)
-        return [scope for scope in own if not any(scope != other and scope.startswith(other) for other in own)]
+        """The caller's projects as path prefixes such as `research/`, without duplicates or nested prefixes."""
+        prefixes = dict.fromkeys(f"{project}/" for project in self.principal.projects)
+        return [
+            scope for scope in prefixes if not any(scope != other and scope.startswith(other) for other in prefixes)
+        ]
 
     def check_project(self, project: str) -> str:
-        """A project that something is to be put into. Refusal: forbidden, invalid."""
-        if not project or refuse_path(project) is not None:  # each project is a tenant
-            raise Refusal(f"not a project's name: {project[:80]!r}", field="project", hint="write team/project")
+        """Return `project` if its name is valid and the caller can access it.
+
+        Otherwise, raise `Refusal` (`invalid` or `forbidden`).
+        """
+        if not project or refuse_path(project) is not None:  # a project name must be a valid tenant path
+            raise Refusal(
+                f"invalid project name {project[:80]!r}", field="project", hint="use a path such as team/project"
+            )
         if not self.may_use(project):
             projects = ", ".join(self.principal.projects)
-            hint = f"name one of yours with --project or FFD_PROJECT: {projects}" if projects else ""
+            hint = f"select one of your projects with --project or FFD_PROJECT: {projects}" if projects else ""
             raise Refusal(
-                f"{self.principal.name} may not use the project {project}", code="forbidden", field="project", hint=hint
+                f"{self.principal.name} does not have access to project {project}",
+                code="forbidden",
+                field="project",
+                hint=hint,
             )
         return project
 
     @property
     def attempt(self) -> AttemptId:
-        """Of a task's token; `authz.permit` has seen to it that there is one."""
+        """The attempt that the caller's task token identifies. Available only if the caller is a task."""
         assert self.principal.attempt is not None
         return self.principal.attempt
 
     def caller(self) -> Caller:
-        """What a client may show and offer."""
+        """Return the caller's identity and permissions."""
         projects = (ALL,) if self.sees_all else self.principal.projects
-        one = self.principal
-        return Caller(one.name, one.granted, projects, permitted(one), one.groups)
+        principal = self.principal
+        return Caller(principal.name, principal.granted, projects, permitted(principal), principal.groups)
 
     # --------------------------------------------------------------------------------------------------- workflows
 
     async def locate(self, ref: str, project: str = "", *, to_change: bool = False) -> int:
-        """The workflow that `ref` names among those this caller sees; a number names one whatever the `project`.
-        `to_change`: as in Engine.resolve. Refusal: not_found, conflict (ambiguous)."""
+        """Resolve a workflow reference to an ID, searching only the projects that the caller can access.
+
+        A numeric reference ignores `project`. See `Engine.resolve` for `to_change`.
+
+        Raises:
+            Refusal: If no workflow matches (`not_found`) or the reference is ambiguous (`conflict`).
+        """
         check_name(ref, "ref", self.limits)
         check_name(project, "project", self.limits)
         if ref.isdecimal():
@@ -128,7 +146,7 @@ class Access(msgspec.Struct, frozen=True):
         if self.sees_all and not project:
             return await self.engine.resolve(ref, to_change=to_change)
         scopes = [project] if project else self.scopes
-        if not scopes or not self.may_use(scopes[0]):  # to ask for none would be to ask for all
+        if not scopes or not self.may_use(scopes[0]):  # the engine would treat an empty list as all projects
             raise Refusal(f"there is no workflow {ref!r}", code="not_found", field="ref")
         return await self.engine.resolve(ref, *scopes, to_change=to_change)
 
@@ -136,34 +154,39 @@ class Access(msgspec.Struct, frozen=True):
         return await self.engine.workflow(await self.locate(ref, project))
 
     async def workflows(self, query: ListQuery) -> list[WorkflowPage]:
-        """Newest first, over all projects this caller sees unless the query names one. `ref` of each names it alone."""
-        pages = await self._listed(query)
+        """List the matching workflows that the caller can access, newest first.
+
+        Each result's `ref` is unambiguous: it is the handle, or the ID if another project uses the same handle.
+        """
+        pages = await self._list_visible(query)
         shared = await self.engine.shared_handles(pages, *(() if self.sees_all else self.scopes))
         return [msgspec.structs.replace(page, ref=str(page.id) if page.id in shared else page.handle) for page in pages]
 
-    async def _listed(self, query: ListQuery) -> list[WorkflowPage]:
-        query = self._checked(query)
+    async def _list_visible(self, query: ListQuery) -> list[WorkflowPage]:
+        query = self._validate_query(query)
         if self.sees_all:
             return await self.engine.workflows(query)
         if query.project:
             return await self.engine.workflows(query) if self.may_use(query.project) else []
-        found = []
+        pages = []
         for scope in self.scopes:
-            found += await self.engine.workflows(msgspec.structs.replace(query, project=scope))
-        return sorted(found, key=lambda page: -page.id)[: query.limit]
+            pages += await self.engine.workflows(msgspec.structs.replace(query, project=scope))
+        return sorted(pages, key=lambda page: -page.id)[: query.limit]
 
     async def live_workflows(self, query: ListQuery, order: str, skip: int) -> list[WorkflowPage]:
-        """Those that have not ended, in an order of `core.views.workflows`."""
-        query = self._checked(query)
+        """List unfinished workflows, sorted by one of the `ORDERS` in `core.views.workflows`."""
+        query = self._validate_query(query)
         if order not in workflows.ORDERS:
-            hint = f"one of {', '.join(workflows.ORDERS)}"
-            raise Refusal(f"there is no order {order[:80]!r}", field="order", hint=hint)
+            hint = f"use one of {', '.join(workflows.ORDERS)}"
+            raise Refusal(f"unknown sort order {order[:80]!r}", field="order", hint=hint)
         return await self.engine.live_workflows(query, self._scopes_of(query.project), order, natural(skip, "skip"))
 
-    def _checked(self, query: ListQuery) -> ListQuery:
+    def _validate_query(self, query: ListQuery) -> ListQuery:
         for state in query.states:
             if state not in STATES:
-                raise Refusal(f"there is no state {state[:80]!r}", field="state", hint=f"one of {', '.join(STATES)}")
+                raise Refusal(
+                    f"unknown workflow state {state[:80]!r}", field="state", hint=f"use one of {', '.join(STATES)}"
+                )
         return msgspec.structs.replace(query, limit=page_size(query.limit, self.limits))
 
     async def tasks(self, ref: str, project: str, after: str, limit: int) -> list[TaskPage]:
@@ -185,7 +208,7 @@ class Access(msgspec.Struct, frozen=True):
         return await self.engine.spec(await self.locate(ref, project))
 
     async def why(self, ref: str, project: str, task: str, item: int, what_if: Sequence[str] = ()) -> Explain:
-        """What others have is told only as far as this caller sees it (S23)."""
+        """Explain the state of a workflow, task or item without revealing other tenants' details (invariant S23)."""
         for text in what_if:
             check_name(text, "what_if", self.limits)
         projects = None if self.sees_all else frozenset(filter(self.may_use, await self.engine.projects()))
@@ -193,7 +216,10 @@ class Access(msgspec.Struct, frozen=True):
         return await self.engine.why(workflow, check_name(task, "task", self.limits), max(item, -1), projects, what_if)
 
     async def control(self, kind: type[Control], ref: str, project: str, key: str, **arguments: Any) -> Done:
-        """Cancel, suspend, resume, retry, set the priority. Idempotent by `key`, within the workflow's project."""
+        """Run a command such as `Cancel` or `Suspend` on a workflow.
+
+        `key` is an idempotency key, scoped to the workflow's project.
+        """
         check_name(key, "key", self.limits)
         page = await self.engine.workflow(await self.locate(ref, project, to_change=True))
         payload = msgspec.json.encode([kind.__name__, page.id, sorted(arguments.items())])
@@ -210,7 +236,10 @@ class Access(msgspec.Struct, frozen=True):
         return answer
 
     async def retry(self, ref: str, project: str, key: str, change: Change | None, may_lose: bool = False) -> Done:
-        """Run again what went wrong and all behind it, perhaps with a mended document. Idempotent by `key`."""
+        """Rerun a workflow's unsuccessful tasks and their downstream tasks, optionally with an updated definition.
+
+        `key` is an idempotency key.
+        """
         if change is None:
             return await self.control(Retry, ref, project, key)
         arguments = {"mended": change.spec, "given": change.params, "may_lose": may_lose}
@@ -219,7 +248,10 @@ class Access(msgspec.Struct, frozen=True):
     async def approve(
         self, ref: str, project: str, key: str, task: str, *, reject: bool = False, reason: str = ""
     ) -> Done:
-        """Let a task start that waits for a person, or fail it. Refusal (forbidden) says who may."""
+        """Approve or reject a task that is waiting for manual approval.
+
+        If the caller is not an approver, raise a `Refusal` (`forbidden`) that lists the approvers.
+        """
         check_name(reason, "reason", self.limits)
         return await self.control(
             Approve,
@@ -234,14 +266,14 @@ class Access(msgspec.Struct, frozen=True):
         )
 
     async def given_params(self, ref: str, project: str) -> dict[str, Any]:
-        """Params of a workflow that are not at their default."""
+        """Return the workflow's parameters whose values differ from their defaults."""
         page = await self.engine.workflow(await self.locate(ref, project, to_change=True))
         declared = (await self.engine.spec(page.id)).get("params", ())
         defaults = {param["name"]: param.get("default") for param in declared if not param.get("required")}
         return {name: value for name, value in page.params.items() if (name, value) not in defaults.items()}
 
     async def project_of(self, ref: str, project: str) -> str:
-        """The project that a workflow belongs to."""
+        """Return the project that a workflow belongs to."""
         return (await self.engine.workflow(await self.locate(ref, project, to_change=True))).project
 
     async def preview_retry(self, ref: str, project: str, change: Change | None) -> RetryPage:
@@ -255,8 +287,11 @@ class Access(msgspec.Struct, frozen=True):
     async def watch(
         self, ref: str, project: str, token: str, *, version: int = 0, scope: str = "", follow: bool = True
     ) -> AsyncIterator[WatchPage | EventBatch]:
-        """Subscribe; the caller iterates (and closes) what this returns. `ref` "" = all that this caller sees, or of it
-        the project `scope` (as in ports.is_within)."""
+        """Subscribe to events, and return an iterator that the caller must close.
+
+        If `ref` is empty, the subscription covers the project `scope`, or all accessible projects if `scope` is also
+        empty. A trailing slash in `scope` includes subprojects.
+        """
         check_name(token, "token", self.limits)
         _check_version(version)
         watch = self.engine.events if version else self.engine.watch
@@ -265,78 +300,89 @@ class Access(msgspec.Struct, frozen=True):
         return watch(0, token, projects=self._scopes_of(scope), follow=follow)
 
     def _scopes_of(self, scope: str) -> tuple[str, ...]:
-        """The projects that are meant, for the engine; () = everything. Refusal: forbidden."""
+        """Return the project filter to pass to the engine, where an empty tuple means all projects.
+
+        Raises `Refusal` (`forbidden`) if the caller cannot access `scope` or has no projects.
+        """
         if scope:
             self.check_project(scope.removesuffix("/"))
             return (scope,)
         if self.sees_all:
             return ()
-        if not self.scopes:  # to ask for none would be to ask for all
-            raise Refusal(f"{self.principal.name} may not use any project", code="forbidden", field="scope")
+        if not self.scopes:  # the engine would treat an empty tuple as all projects
+            raise Refusal(f"{self.principal.name} does not have access to any project", code="forbidden", field="scope")
         return tuple(self.scopes)
 
     async def story(
         self, ref: str, project: str, token: str, limit: int, *, version: int = 0
     ) -> WatchPage | EventBatch:
-        """Past events of one workflow; `ref` "" = of all and of the cluster: requires access to all projects."""
+        """Read one page of a workflow's event log.
+
+        If `ref` is empty, read the events of all workflows and the cluster. This requires access to all projects.
+        """
         check_name(token, "token", self.limits)
         _check_version(version)
         size = page_size(limit, self.limits)
         if not ref and not self.sees_all:
-            hint = "name a workflow, or watch from the token 0.0"
-            raise Refusal("the event log of all requires all projects", code="forbidden", field="ref", hint=hint)
+            hint = "specify a workflow, or stream the events of your own projects starting at token 0.0"
+            raise Refusal(
+                "reading the full event log requires access to all projects", code="forbidden", field="ref", hint=hint
+            )
         read = self.engine.past_events if version else self.engine.story
         return await read(await self.locate(ref, project) if ref else 0, token, size)
 
     async def queue(self, project: str = "") -> list[QueuePage]:
-        """Of one project, or of all: what the caller may not see is in its place without names, neighbours as one."""
+        """List the queue entries of one project, or of all projects if `project` is empty.
+
+        Entries that the caller cannot access keep their position but are anonymized, and adjacent ones are merged.
+        """
         if project and not self.may_use(project):
             return []
         pages = await self.engine.queue(project)
         if project or self.sees_all:
             return pages
-        found: list[QueuePage] = []
+        visible: list[QueuePage] = []
         for page in pages:
-            if not page.project or self.may_use(page.project):  # without one: the last, for all that come later
-                found.append(page)
-            elif found and not found[-1].project:
-                together = found[-1].waiting_count + page.waiting_count
-                found[-1] = msgspec.structs.replace(found[-1], waiting_count=together)
+            if not page.project or self.may_use(page.project):  # a final entry without a project sums up the rest
+                visible.append(page)
+            elif visible and not visible[-1].project:
+                total = visible[-1].waiting_count + page.waiting_count
+                visible[-1] = msgspec.structs.replace(visible[-1], waiting_count=total)
             else:
                 count = page.waiting_count
-                found.append(
+                visible.append(
                     QueuePage(position=page.position, project="", gang="", waiting_count=count, head="", reason="")
                 )
-        return found
+        return visible
 
     # --------------------------------------------------------------------------------------------------------- nodes
 
     async def nodes(self, after: str = "") -> list[NodePage]:
-        """By name, from behind `after`; a short page is the last."""
+        """List one page of nodes in name order, starting after `after`. A page that is not full is the last one."""
         return await self.engine.nodes(check_name(after, "after", self.limits), self.limits.page_count)
 
     async def node(self, name: str) -> NodeDetail:
-        """What others hold there is told as one, without names."""
+        """Return a node's details, merging the allocations that the caller cannot access into one anonymous entry."""
         page = await self.engine.node(check_name(name, "name", self.limits))
-        own = tuple(hold for hold in page.holds if self.may_use(hold.project))
-        others = [hold for hold in page.holds if not self.may_use(hold.project)]
+        own = tuple(allocation for allocation in page.holds if self.may_use(allocation.project))
+        others = [allocation for allocation in page.holds if not self.may_use(allocation.project)]
         if not others:
             return page
-        gpus = tuple(sorted(gpu for hold in others for gpu in hold.gpus))
-        together = HoldPage(replica_count=sum(hold.replica_count for hold in others), gpus=gpus)
-        return NodeDetail(node=page.node, holds=(*own, together))
+        gpus = tuple(sorted(gpu for allocation in others for gpu in allocation.gpus))
+        merged = HoldPage(replica_count=sum(allocation.replica_count for allocation in others), gpus=gpus)
+        return NodeDetail(node=page.node, holds=(*own, merged))
 
     async def preview_drain(self, nodes: Sequence[str], labels: Mapping[str, str], grace_ms: int | None) -> DrainPage:
         self._check_selection(nodes, labels)
-        return await self.engine.preview_drain(tuple(nodes), dict(labels), _grace(grace_ms))
+        return await self.engine.preview_drain(tuple(nodes), dict(labels), _validate_grace(grace_ms))
 
     async def mark_nodes(
         self, kind: type[Marking], nodes: Sequence[str], labels: Mapping[str, str], key: str, **arguments: Any
     ) -> NodesMarked:
-        """Cordon, uncordon, drain. Idempotent by `key`."""
+        """Cordon, uncordon or drain the selected nodes. `key` is an idempotency key."""
         check_name(key, "key", self.limits)
         self._check_selection(nodes, labels)
-        _grace(arguments.get("grace_ms"))
+        _validate_grace(arguments.get("grace_ms"))
         payload = msgspec.json.encode([kind.__name__, sorted(nodes), sorted(labels.items()), sorted(arguments.items())])
         command = kind(
             by=self.principal.name,
@@ -353,7 +399,7 @@ class Access(msgspec.Struct, frozen=True):
 
     def _check_selection(self, nodes: Sequence[str], labels: Mapping[str, str]) -> None:
         if len(labels) > self.limits.labels_count:
-            raise over("labels_count", "a selection has more labels than", self.limits.labels_count)
+            raise over("labels_count", "the number of labels in the node selector exceeds", self.limits.labels_count)
         for text in (*nodes, *labels, *labels.values()):
             check_name(text, "nodes", self.limits)
 
@@ -364,11 +410,11 @@ class Access(msgspec.Struct, frozen=True):
 
 def _check_version(version: int) -> None:
     if version not in VERSIONS:
-        hint = f"one of {', '.join(map(str, VERSIONS))}"
-        raise Refusal(f"there are no events of version {version}", code="unsupported", field="version", hint=hint)
+        hint = f"use one of {', '.join(map(str, VERSIONS))}"
+        raise Refusal(f"unsupported event format version {version}", code="unsupported", field="version", hint=hint)
 
 
-def _grace(grace_ms: int | None) -> int | None:
+def _validate_grace(grace_ms: int | None) -> int | None:
     if grace_ms is not None and natural(grace_ms, "grace_ms") > LONGEST_MS:
-        raise Refusal(f"grace_ms is {grace_ms}, expected at most {LONGEST_MS} (10 years)", field="grace_ms")
+        raise Refusal(f"grace_ms must be at most {LONGEST_MS} (10 years), got {grace_ms}", field="grace_ms")
     return grace_ms

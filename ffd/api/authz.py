@@ -1,6 +1,7 @@
-"""Who may do what: one table of verbs for both transports, task tokens, and the check that stands before every call.
+"""Authentication and authorization of API requests, including task tokens (JWTs).
 
-Never here: which workflows a caller may see (`access`), or how a caller proves who it is (Auth plugins).
+One table defines the permission that each operation requires, for both gRPC and HTTP. Auth plugins verify user
+credentials, and `access` decides which workflows a caller can see.
 """
 
 from __future__ import annotations
@@ -18,8 +19,11 @@ from ffd.core.model import AttemptId
 from ffd.errors import Refusal
 from ffd.plugins.ports import TASK_AUDIENCE, Auth, Permission, Principal
 
-# public: anybody who can connect. known: any user the daemon knows. task: the live attempt that a task token names.
-# read, write, operate, admin: users with that permission (ports.INCLUDED), within the projects they may use (`access`).
+# The permission that each API operation requires:
+#   public: anyone who can connect
+#   known: any authenticated user
+#   task: a running attempt, identified by its task token
+#   read, write, operate, admin: a user who has that permission (see `ports.INCLUDED`), within the user's projects
 VERBS: Mapping[str, Permission | Literal["public", "known", "task"]] = {
     "health": "public",
     "ready": "public",
@@ -44,7 +48,7 @@ VERBS: Mapping[str, Permission | Literal["public", "known", "task"]] = {
     "retry": "write",
     "preview_retry": "read",
     "set_priority": "write",
-    "approve": "read",  # and only who the document names
+    "approve": "read",  # the workflow file further restricts who can approve
     "nodes": "read",
     "node": "read",
     "gpus": "read",
@@ -61,7 +65,7 @@ VERBS: Mapping[str, Permission | Literal["public", "known", "task"]] = {
     "whoami": "known",
     "status": "read",
     "leader": "read",
-    "metrics": "known",  # they name nobody; who only reads them should hold no more
+    "metrics": "known",  # metrics contain no names, and a scraper should not need any permission
     "snapshot": "admin",
     "stop": "admin",
     "inputs": "task",
@@ -76,45 +80,54 @@ ANYBODY = Principal(name="", projects=())
 
 
 def permit(principal: Principal, verb: str) -> None:
-    """Refusal (forbidden, unauthenticated) unless this caller may use the verb at all."""
+    """Raise `Refusal` (`forbidden` or `unauthenticated`) unless the caller may perform the operation `verb`."""
     permission = VERBS[verb]
     if permission == "public":
         return
     if permission == "task":
         if principal.attempt is None:
-            raise Refusal("only a task may call this", code="unauthenticated", hint="present the task's FFD_TOKEN")
+            raise Refusal(
+                "this operation requires a task token",
+                code="unauthenticated",
+                hint="send the task's FFD_TOKEN as the bearer token",
+            )
         return
     if principal.kind != "user":
         raise Refusal(
-            "a task token may not do this",
+            "a task token cannot be used for this operation",
             code="forbidden",
-            hint="use a user's token; with a daemon of your own unset FFD_TOKEN",
+            hint="use a user token, or unset FFD_TOKEN if you run the daemon yourself",
         )
     if permission != "known" and permission not in principal.granted:
         granted = " and ".join(principal.granted) or "none"
         raise Refusal(
-            f"{verb} requires the permission {permission}, {principal.name} has {granted}",
+            f"{verb} requires the {permission} permission, but {principal.name} has {granted}",
             code="forbidden",
-            hint="`ffd whoami` lists what you may do",
+            hint="run `ffd whoami` to see your permissions",
         )
 
 
 def permitted(principal: Principal) -> tuple[str, ...]:
-    """The verbs that this user may use."""
+    """Return the names of the API operations that the user may perform."""
     return tuple(verb for verb, permission in VERBS.items() if permission in ("public", "known", *principal.granted))
 
 
-CLAIMS_CHARS = 8_192  # of a token that is looked into
+CLAIMS_CHARS = 8_192  # longer tokens are not decoded to find their audience
 
 
 class TokenMinter:
-    """Makes and checks task tokens: HS256, bound to one attempt, expiring. The daemon keeps the key across restarts.
+    """An issuer and verifier of task tokens, which are expiring HS256 JWTs bound to one attempt.
 
-    Each token names its key by an id that follows from the key, so daemons that share keys need not agree on more.
-    `older` keys sign nothing any more; what they signed is still good. (Tokens from before there were ids name none.)
+    Each token carries a key ID derived from its signing key, so daemons only need to share the keys themselves. Tokens
+    from older versions have no key ID and are checked against every key.
 
-    `now_s` is the wall clock, in seconds since the Unix epoch. A token is a credential, not a lease: that its attempt
-    is the live one is checked by the engine on every call."""
+    A valid token proves only the caller's identity. The engine checks on every call that the attempt is still current.
+
+    Args:
+        key: The signing key. The daemon keeps it across restarts.
+        now_s: A function that returns the current Unix time in seconds.
+        older: Previous keys, which are used only to verify tokens.
+    """
 
     ISSUER = "ffd"
     AUDIENCE = TASK_AUDIENCE
@@ -124,16 +137,21 @@ class TokenMinter:
 
     def __init__(self, key: bytes, now_s: Callable[[], float], older: Sequence[bytes] = ()) -> None:
         if min(map(len, (key, *older))) < self.KEY_BYTES:
-            raise ValueError(f"the key must have at least {self.KEY_BYTES} bytes")
+            raise ValueError(f"each signing key must have at least {self.KEY_BYTES} bytes")
         self._key = key
         self._header = _header_of(key)
-        self._keys: dict[str, tuple[bytes, ...]] = {_header_of(one).decode(): (one,) for one in (key, *older)}
-        self._keys[_NO_ID.decode()] = (key, *older)
+        self._keys: dict[str, tuple[bytes, ...]] = {
+            _header_of(known_key).decode(): (known_key,) for known_key in (key, *older)
+        }
+        self._keys[_LEGACY_HEADER.decode()] = (key, *older)
         self._now_s = now_s
 
     def mint(self, attempt: AttemptId, expires_at_s: float) -> str:
-        """A token for this attempt, valid until `expires_at_s`. Made by hand: each launch makes one, and a library
-        that looks at the key again each time takes ten times as long."""
+        """Create a token for `attempt` that is valid until `expires_at_s`.
+
+        The token is built directly because every launch needs one. The JWT library validates the key on each call and
+        takes ten times as long.
+        """
         claims = {
             "iss": self.ISSUER,
             "aud": self.AUDIENCE,
@@ -148,20 +166,25 @@ class TokenMinter:
         return (signed + b"." + _base64(hmac.digest(self._key, signed, "sha256"))).decode()
 
     def verify(self, token: str) -> AttemptId:
-        """The attempt a token names. Refusal (unauthenticated): not ours, altered, for another audience, or expired."""
+        """Verify a task token and return the attempt that it identifies.
+
+        Raises `Refusal` (`unauthenticated`) if the token has expired or has the wrong key, signature or audience.
+        """
         if len(token) > self.MAX_TOKEN_CHARS:
             raise _bad_token("it is too long")
         keys = self._keys.get(token.partition(".")[0], ())
         if not keys:
-            raise _bad_token("this daemon does not know its key")
-        return self._verified(token, keys)
+            raise _bad_token("it was signed with an unknown key")
+        return self._verify_with_keys(token, keys)
 
-    def _verified(self, token: str, keys: tuple[bytes, ...]) -> AttemptId:
-        """Signed with one of these keys."""
+    def _verify_with_keys(self, token: str, keys: tuple[bytes, ...]) -> AttemptId:
+        """Verify that the token is signed with one of `keys` and has valid claims, and return its attempt."""
         if len(keys) > 1:
             signed, _, signature = token.rpartition(".")
-            fits = [key for key in keys if _base64(hmac.digest(key, signed.encode(), "sha256")).decode() == signature]
-            return self._verified(token, tuple(fits[:1]) or keys[:1])
+            matching = [
+                key for key in keys if _base64(hmac.digest(key, signed.encode(), "sha256")).decode() == signature
+            ]
+            return self._verify_with_keys(token, tuple(matching[:1]) or keys[:1])
         try:
             claims = jwt.decode(
                 token,
@@ -170,7 +193,7 @@ class TokenMinter:
                 audience=self.AUDIENCE,
                 issuer=self.ISSUER,
                 leeway=0,
-                # the library reads the wall clock itself: expiry is checked below, against the given one
+                # The library would use the system clock. Expiry is checked below against the injected clock instead.
                 options={
                     "require": list(self.CLAIMS),
                     "strict_aud": True,
@@ -179,25 +202,25 @@ class TokenMinter:
                     "verify_nbf": False,
                 },
             )
-            named = msgspec.convert(claims, _Claims)
+            parsed = msgspec.convert(claims, _Claims)
         except (jwt.InvalidTokenError, msgspec.ValidationError) as error:
             raise _bad_token(str(error)) from None
-        if named.exp <= self._now_s():
+        if parsed.exp <= self._now_s():
             raise _bad_token("it has expired")
-        return AttemptId(named.workflow, named.task, named.item, named.attempt)
+        return AttemptId(parsed.workflow, parsed.task, parsed.item, parsed.attempt)
 
 
 def _base64(data: bytes) -> bytes:
     return urlsafe_b64encode(data).rstrip(b"=")
 
 
-_NO_ID = _base64(b'{"alg":"HS256","typ":"JWT"}')  # the header of tokens from before there were ids of keys
-_ID = b'{"kid":"ffd-'  # how all others begin: twelve bytes, so that their base64 does not depend on what follows
+_LEGACY_HEADER = _base64(b'{"alg":"HS256","typ":"JWT"}')  # the header of older tokens, which have no key ID
+_HEADER_PREFIX = b'{"kid":"ffd-'  # exactly 12 bytes, so its base64 encoding does not depend on what follows
 
 
 def _header_of(key: bytes) -> bytes:
-    """The header of tokens that this key signs."""
-    return _base64(_ID + blake2b(key, digest_size=6).hexdigest().encode() + b'","alg":"HS256","typ":"JWT"}')
+    """Return the base64-encoded JWT header for tokens signed with `key`."""
+    return _base64(_HEADER_PREFIX + blake2b(key, digest_size=6).hexdigest().encode() + b'","alg":"HS256","typ":"JWT"}')
 
 
 class _Claims(msgspec.Struct):
@@ -208,15 +231,17 @@ class _Claims(msgspec.Struct):
     attempt: int
 
 
-def _bad_token(why: str) -> Refusal:
+def _bad_token(reason: str) -> Refusal:
     return Refusal(
-        f"the task token is not valid: {why}", code="unauthenticated", hint="use the token of a live attempt"
+        f"the task token is not valid: {reason}", code="unauthenticated", hint="use the token of a running attempt"
     )
 
 
 class Gate:
-    """Turns what a connection presents into a Principal: a task token, a user's token, or the connection itself.
-    `identify`: whose token it is, of those that the runtime gives to tasks."""
+    """An authenticator that identifies callers by task token, user token or peer credentials.
+
+    The optional `identify` function maps a token issued by the runtime to its attempt.
+    """
 
     def __init__(
         self, auth: Auth, tokens: TokenMinter, identify: Callable[[str], Awaitable[AttemptId]] | None = None
@@ -226,12 +251,20 @@ class Gate:
         self._identify = identify
 
     async def principal(self, authorization: str, peer: str) -> Principal:
-        """`authorization` is the header's value, "" = none. Refusal (unauthenticated) when it proves nothing."""
+        """Authenticate a request and return its caller.
+
+        `authorization` is the value of the Authorization header, or "" if the header is missing. Raises `Refusal`
+        (`unauthenticated`) if the caller cannot be identified.
+        """
         token = ""
         if authorization:
             scheme, _, token = authorization.partition(" ")
             if scheme.lower() != "bearer" or not token.strip():
-                raise Refusal("the authorization must be `Bearer TOKEN`", code="unauthenticated", field="authorization")
+                raise Refusal(
+                    "the Authorization header must have the form `Bearer TOKEN`",
+                    code="unauthenticated",
+                    field="authorization",
+                )
         token = token.strip()
         audience = _audience_of(token)
         if audience == TASK_AUDIENCE:
@@ -244,8 +277,10 @@ class Gate:
 
 
 def _audience_of(token: str) -> Any:
-    """Whom it says it is for. Tokens of a TokenMinter and of the runtime are for tasks; those of OIDC are signed
-    claims, too, for somebody else. Whether it says the truth is checked afterwards."""
+    """Return a JWT's unverified `aud` claim, or None if the token cannot be decoded.
+
+    The audience distinguishes task tokens from OIDC user tokens. The token must still be verified afterward.
+    """
     parts = token.split(".")
     if len(parts) != 3 or len(token) > CLAIMS_CHARS:
         return None

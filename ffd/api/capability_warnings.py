@@ -1,6 +1,6 @@
-"""What a document asks for that the daemon's runtime cannot do: one warning for each, given with the submit.
+"""Warn at submission about workflow features that the daemon's runtime does not support.
 
-A capability that matters to documents is a row of the table. Never here: refusing anything.
+Each feature has one entry in the table below. These checks never reject a workflow.
 """
 
 from __future__ import annotations
@@ -14,7 +14,13 @@ from ffd.plugins.ports import Capabilities
 
 
 class Ability(NamedTuple):
-    """`is_asked` by a task; `is_there`: the runtime can do it; `warning`: what happens instead."""
+    """A check for one workflow feature that a runtime may not support.
+
+    Attributes:
+        is_asked: Returns whether a task uses the feature.
+        is_there: Returns whether the runtime supports the feature.
+        warning: The message to show if the feature is used but not supported.
+    """
 
     is_asked: Callable[[Task], bool]
     is_there: Callable[[Capabilities], bool]
@@ -25,70 +31,70 @@ ABILITIES = (
     Ability(
         lambda task: bool(task.image),
         lambda capabilities: capabilities.runs_images,
-        "`image` is ignored: this daemon runs tasks as plain processes of its machine",
+        "`image` is ignored: this daemon runs tasks as local processes, not in containers",
     ),
     Ability(
         lambda task: isinstance(task.workdir, str) and task.workdir[:1] not in ("", "/", "$"),
         lambda capabilities: capabilities.has_files,
-        "a relative `workdir` is one of the image: tasks of this daemon do not see the files beside the document",
+        "a relative `workdir` refers to a directory in the image: tasks on this daemon cannot access the files "
+        "next to the workflow file",
     ),
     Ability(
         lambda task: task.cache is not None and bool(task.cache.files),
         lambda capabilities: capabilities.has_files,
-        "tasks with `cache.files` always run: this daemon does not see the files from where you submit. Those of an "
-        "image count by its name",
+        "tasks with `cache.files` are never cached: this daemon cannot read your local files (for files inside an "
+        "image, the image name is already part of the cache key)",
     ),
     Ability(
         lambda task: task.cache is not None and makes_files(task),
         lambda capabilities: capabilities.has_files,
-        "tasks with `cache` and an artifact that has a `path` always run: this daemon does not see whether it is still "
-        "there",
+        "tasks with a `path` artifact are never cached: this daemon cannot check whether the artifact still exists",
     ),
     Ability(
         lambda task: bool(task.volumes),
         lambda capabilities: capabilities.claims is not None,
-        "`volumes` and `storage` are not mounted: tasks of this daemon see what its machine has at these paths",
+        "`volumes` and `storage` are not mounted: tasks on this daemon see the host's own files at the mount paths",
     ),
     Ability(
         lambda task: bool(task.secrets),
         lambda capabilities: capabilities.secrets is not None,
-        "`secrets` are not set: the runtime of this daemon has none",
+        "`secrets` are not set: this daemon's runtime does not support secrets",
     ),
     Ability(
         lambda task: bool(task.template),
         lambda capabilities: capabilities.templates is not None,
-        "`template` is ignored: the runtime of this daemon has none",
+        "`template` is ignored: this daemon's runtime does not support pod templates",
     ),
     Ability(
         lambda task: task.gang.topology_required and task.gang.topology not in ("any", "compact"),
         lambda capabilities: not capabilities.places_itself,
-        "`topology` is a wish: the cluster of this daemon chooses the nodes by itself",
+        "`topology` is not guaranteed: the cluster's own scheduler chooses the nodes",
     ),
     Ability(
         lambda task: not task.image,
         lambda capabilities: not capabilities.needs_image,
-        "tasks without an `image` will fail: this daemon runs containers, and its settings name none for them",
+        "tasks without an `image` will fail: this daemon runs containers and has no default image configured",
     ),
     Ability(
         lambda task: bool(task.function),
         lambda capabilities: capabilities.runs_functions,
-        "tasks with `call` will fail: this daemon runs `run` and `command` only",
+        "tasks with `call` will fail: this daemon supports only `run` and `command`",
     ),
     Ability(
         lambda task: task.resources.gpu_count > 0 and task.resources.gpu_millis < WHOLE_MILLIS,
         lambda capabilities: capabilities.shares_gpus,
-        "tasks that ask for a part of a GPU will fail: this daemon gives whole ones, or a MIG profile",
+        "tasks that request a fraction of a GPU will fail: this daemon allocates only whole GPUs or MIG profiles",
     ),
     Ability(
         lambda task: task.gang.launcher == "mpi" and task.gang.replicas > 1,
         lambda capabilities: capabilities.spans_mpi,
-        "gangs with `launcher: mpi` will fail: this daemon runs it on one node only",
+        "gangs with `launcher: mpi` will fail: this daemon supports MPI only on a single node",
     ),
 )
 
 
 def capability_warnings(spec: Spec, capabilities: Capabilities) -> tuple[str, ...]:
-    """The warnings for this document."""
+    """Return a warning for each feature that the workflow uses and the runtime does not support."""
     tasks = spec.tasks + spec.finally_tasks
-    missing = [ability for ability in ABILITIES if not ability.is_there(capabilities)]
-    return tuple(ability.warning for ability in missing if any(map(ability.is_asked, tasks)))
+    missing = [check for check in ABILITIES if not check.is_there(capabilities)]
+    return tuple(check.warning for check in missing if any(map(check.is_asked, tasks)))

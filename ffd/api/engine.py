@@ -1,7 +1,9 @@
-"""What the API needs of the daemon: one Protocol. `ffd.daemon` implements it (without the API knowing it), and
-`ffd.testing` has it over a memory store. Every answer reflects only durable state.
+"""The interface through which the API accesses the daemon.
 
-Errors: Refusal (the user's), Unavailable (no leader here now; `hint` holds the leader's address), nothing else.
+`ffd.daemon` implements it, and `ffd.testing` provides an in-memory version. Responses reflect only durable state.
+
+Methods raise only two errors. `Refusal` means that the request was rejected. `Unavailable` means that this daemon is
+not currently the leader, and its `hint` contains the leader's address.
 """
 
 from __future__ import annotations
@@ -34,85 +36,108 @@ from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, TaskInpu
 
 
 class Changes(Protocol):
-    """Says that something was committed, and costs little more than that."""
+    """A lightweight subscription that signals new commits without delivering their events."""
 
-    number: int  # the last commit of which it could say so
+    number: int  # the number of the latest commit that this subscription has seen
 
     async def after(self, number: int) -> int:
-        """Waits until there is one after this, and returns the last. Unavailable when this daemon leads no more."""
+        """Wait for a commit newer than `number`, and return the latest commit number.
+
+        Raises `Unavailable` if this daemon is no longer the leader.
+        """
         ...
 
     def close(self) -> None: ...
 
 
 class Engine(Protocol):
-    """One leader's engine. All methods are safe to call from any task of the loop."""
+    """The daemon operations that the API exposes. Any asyncio task on the daemon's event loop may call them."""
 
     logs: LogStore
 
     async def ask(self, command: AnyCommand) -> Answer:
-        """Queue a command; returns its answer after the commit that holds it."""
+        """Queue a command and return its result once it has been committed."""
         ...
 
     async def identify(self, token: str) -> AttemptId:
-        """The task that calls with a token of the runtime's. Refusal: unauthenticated."""
+        """Return the attempt that owns a runtime-issued token, or raise `Refusal` (`unauthenticated`)."""
         ...
 
     async def tell(self, report: OutputsReported | CheckpointReported) -> None:
-        """Queue a fact of the SDK; returns once durable. Refusal codes: superseded, output, limit."""
+        """Queue the outputs or checkpoint that a task reported, and return once the report is stored durably.
+
+        Raises `Refusal` with the code `superseded`, `output` or `limit` if the report cannot be stored.
+        """
         ...
 
     async def file_digests(self, folder: str, paths: Sequence[str]) -> dict[str, str]:
-        """What these files and directories of the daemon's machine hold, by path. Refusal: one is not there, or they
-        are too large."""
+        """Hash files and directories on the daemon's machine, and return the digests keyed by path.
+
+        Raises `Refusal` if a path does not exist or the files are too large.
+        """
         ...
 
     async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
-        """Artifacts of known results of these tasks that are gone or were changed, as `daemon/stale_artifacts.py` has
-        them."""
+        """Find the artifacts in these tasks' cached results that were deleted or modified.
+
+        See `ffd.daemon.stale_artifacts` for the format of the result.
+        """
         ...
 
     async def resolve(self, text: str, *projects: str, to_change: bool = False) -> int:
-        """`name.N`, `name` or `name@latest` or `@latest`, a number, or a unique prefix of a handle -> workflow id.
-        Among these projects (as in ports.is_within); none = all. Refusal not_found (with near names) or conflict
-        (ambiguous: says which). `to_change`: a name that fits workflows of several projects is refused, too, where
-        reading takes the newest."""
+        """Resolve a workflow reference to a workflow ID.
+
+        Args:
+            text: `name.N`, `name`, `name@latest`, `@latest`, a numeric ID, or a unique prefix of a handle.
+            projects: The projects to search, or none to search all. A trailing slash includes subprojects.
+            to_change: Whether the caller intends to modify the workflow. If so, a name that matches in several projects
+                is rejected. Otherwise, the newest match is returned.
+
+        Raises:
+            Refusal: If nothing matches (`not_found`) or the reference is ambiguous (`conflict`). The error lists
+                similar names or the matching workflows.
+        """
         ...
 
     async def shared_handles(self, pages: Sequence[WorkflowPage], *projects: str) -> frozenset[int]:
-        """Those of these workflows whose handle another of the projects has given out, too; none = all projects."""
+        """Return the IDs of the given workflows whose handle is also used in another project.
+
+        Only `projects` are searched, or all projects if none are given.
+        """
         ...
 
     async def projects(self) -> Sequence[str]:
-        """All in which there ever was a workflow."""
+        """Return every project that has ever had a workflow."""
         ...
 
     async def workflow(self, workflow: int) -> WorkflowPage: ...
 
     async def workflows(self, query: ListQuery) -> list[WorkflowPage]:
-        """Newest first; live and ended. The next page starts `before` the last id."""
+        """List active and finished workflows, newest first. For the next page, set `query.before` to the last ID."""
         ...
 
     async def live_workflows(
         self, query: ListQuery, projects: tuple[str, ...], order: str, skip: int
     ) -> list[WorkflowPage]:
-        """Those that have not ended, in one of the orders of `core.views.workflows`, behind the first `skip`.
-        `projects` as in
-        `watch`; the query's `before` does not count."""
+        """List unfinished workflows in the given order, omitting the first `skip`.
+
+        `order` is one of the `ORDERS` in `core.views.workflows`. `projects` works as in `watch`, and `query.before` is
+        ignored.
+        """
         ...
 
     async def tasks(self, workflow: int, after: str = "", limit: int = 1000) -> list[TaskPage]:
-        """In document order, from the one after the task named `after`."""
+        """List a workflow's tasks in definition order, starting after the task named `after`."""
         ...
 
     async def items(
         self, workflow: int, task: str, after: int = -1, limit: int = 1000, *, history: bool = False
     ) -> list[ItemPage]:
-        """`history`: with all attempts of each, read from the event log."""
+        """List a task's items. If `history` is true, also read all of their attempts from the event log."""
         ...
 
     async def spec(self, workflow: int) -> dict[str, Any]:
-        """The resolved document, as plain data."""
+        """Return a workflow's compiled definition as JSON-compatible data."""
         ...
 
     async def why(
@@ -123,14 +148,17 @@ class Engine(Protocol):
         projects: frozenset[str] | None = None,
         what_if: Sequence[str] = (),
     ) -> Explain:
-        """`projects`: what the reader may see of others, None = everything."""
+        """Explain why a workflow, task or item is in its current state.
+
+        The explanation names other workflows only if they are in `projects`. None allows all projects.
+        """
 
     async def attempts(self, workflow: int, task: str, item: int) -> list[AttemptId]:
-        """All attempts of an item so far, oldest first: whose logs can be read."""
+        """Return the IDs of all attempts of an item, oldest first."""
         ...
 
     async def nodes(self, after: str = "", limit: int = 1000) -> list[NodePage]:
-        """By name, from the one after `after`."""
+        """List nodes in name order, starting after the node named `after`."""
         ...
 
     async def node(self, name: str) -> NodeDetail: ...
@@ -138,17 +166,20 @@ class Engine(Protocol):
     async def gpus(self) -> list[GpuPage]: ...
 
     async def preview_retry(self, workflow: int, mended: Spec | None, given: Mapping[str, Any]) -> RetryPage:
-        """What a retry would run again, perhaps with a mended document and params for it."""
+        """Report which tasks a retry would rerun.
+
+        `mended` is an optional updated workflow definition, and `given` contains the parameters supplied with it.
+        """
         ...
 
     async def preview_drain(self, nodes: Sequence[str], labels: Mapping[str, str], grace_ms: int | None) -> DrainPage:
-        """What a Drain of these nodes would do now; changes nothing. Refusal as of the command."""
+        """Report what draining these nodes would do, without changing anything. Raise the same errors as a drain."""
         ...
 
     async def queue(self, project: str = "") -> list[QueuePage]: ...
 
     async def tenants(self) -> list[TenantPage]:
-        """The whole tree, by path."""
+        """List all tenants, sorted by path."""
         ...
 
     async def quotas(self) -> list[QuotaPage]: ...
@@ -156,63 +187,76 @@ class Engine(Protocol):
     async def shares(self) -> list[SharePage]: ...
 
     async def snapshot(self) -> tuple[SnapshotHead, Rows]:
-        """All that is live, as of one commit."""
+        """Return a consistent snapshot of the live state, taken at a single commit."""
         ...
 
     def changes(self, workflow: int = 0) -> Changes:
-        """Of one workflow; 0 = of anything. To be closed."""
+        """Subscribe to commit notifications for one workflow, or for all commits if `workflow` is 0.
+
+        The caller must close the subscription.
+        """
         ...
 
     def watch(
         self, workflow: int = 0, token: str = "", *, projects: tuple[str, ...] = (), follow: bool = True
     ) -> AsyncIterator[WatchPage]:
-        """Events from after `token` ("" = from now; "0.0" = from the beginning of the story), then as they happen. Ends
-        when the watched workflow ended and all its events were given; for workflow 0 never. `projects`: with workflow 0
-        only events of workflows in these (as in ports.is_within); () = everything. Without `follow` it ends with an
-        empty page once all is given that there is: its token is where to go on."""
+        """Stream events in the daemon's internal format.
+
+        Args:
+            workflow: The workflow to watch until its final event, or 0 to watch all workflows indefinitely.
+            token: The position to start after. Pass "" for new events only, or "0.0" for the whole event log.
+            projects: If `workflow` is 0, include only these projects. A trailing slash includes subprojects, and an
+                empty tuple includes everything.
+            follow: If false, stop after the existing events. The last page is empty and has a token for resuming.
+        """
         ...
 
     def events(
         self, workflow: int = 0, token: str = "", *, projects: tuple[str, ...] = (), follow: bool = True
     ) -> AsyncIterator[EventBatch]:
-        """As `watch`, public events (`core.views.public_events`)."""
+        """Stream events like `watch`, but in the public format defined in `core.views.public_events`."""
         ...
 
     async def story(self, workflow: int, token: str = "", limit: int = 1000) -> WatchPage:
-        """Past events, one page; an empty page = no more now. Workflow 0 = of all, and of the cluster."""
+        """Read one page of the event log. An empty page means that there are no more events yet.
+
+        If `workflow` is 0, include the events of all workflows and the cluster.
+        """
         ...
 
     async def past_events(self, workflow: int, token: str = "", limit: int = 1000) -> EventBatch:
-        """As `story`, public events."""
+        """Read one page of the event log like `story`, but in the public event format."""
         ...
 
     async def status(self) -> DaemonPage: ...
 
-    # ------------------------------------------------------------------ for tasks; ephemeral: never in the story
+    # ----------------------------------------------------------- calls from tasks (not recorded in the event log)
 
     async def check(self, attempt: AttemptId) -> None:
-        """Refusal superseded unless the attempt is its item's live one."""
+        """Raise `Refusal` (`superseded`) unless `attempt` is its item's current attempt."""
         ...
 
     async def inputs(self, attempt: AttemptId) -> TaskInputs: ...
 
     async def checkpoint(self, attempt: AttemptId, restart: int = 0) -> dict[str, Any] | None:
-        """The last one saved, by this attempt or an earlier one. All that ask with the same `restart` above 0 get what
-        the first of them got."""
+        """Return the latest checkpoint saved by this attempt or an earlier one.
+
+        All callers that pass the same positive `restart` count get the same checkpoint as the first such caller.
+        """
         ...
 
     async def progress(self, attempt: AttemptId, rank: int, values: dict[str, Any]) -> None:
-        """A sign of life with progress (step, total) and metrics; the latest is kept and shown."""
+        """Record a replica's progress and metrics, keeping only the latest values. This also counts as a heartbeat."""
         ...
 
     async def heartbeat(self, attempt: AttemptId, rank: int) -> str:
-        """A sign of life. Answers "" or the reason why the attempt is asked to stop."""
+        """Record a heartbeat. Return the reason why the attempt should stop, or "" if it should continue."""
         ...
 
     async def barrier(self, attempt: AttemptId, rank: int, name: str) -> BarrierState:
-        """Arrive (idempotent per rank) and wait until all replicas did or the call is cancelled."""
+        """Wait until all replicas have reached the named barrier. Repeated calls from one rank count only once."""
         ...
 
     def metrics(self) -> str:
-        """Prometheus text."""
+        """Return the daemon's metrics in the Prometheus text format."""
         ...

@@ -1,10 +1,11 @@
-"""What is under way on one server, gRPC and HTTP together: streams are limited, and a stopping server ends all of it.
+"""Track in-flight gRPC and HTTP requests, for fair stream limits and graceful shutdown.
 
-All streams may be one team's while nobody else wants any. When they are all taken, a team with fewer gets one from the
-team that has most: if `llm` has all 10, `robotics` may take up to 5 of them, one by one.
+Streams are counted per team, which is a set of callers with the same projects. One team may use all stream slots while
+no other team needs them. When the slots are full, a new stream can evict a stream of the team that has the most. For
+example, if `llm` holds all 10 slots, `robotics` can take over up to 5.
 
-A stream that the server ends fails with Unavailable, so that its client resumes elsewhere with its last token. Calls
-get a grace to finish first.
+At shutdown, streams fail with `Unavailable`, so that clients resume on another daemon from their last token. Other
+calls get a grace period to finish.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ T = TypeVar("T")
 
 
 class _Stream(msgspec.Struct, eq=False):
-    """An open one. `refusal`: why the server ended it, unless it stops."""
+    """An open stream. If it is evicted to free a slot, `refusal` holds the error to send to its client."""
 
     team: str
     scope: anyio.CancelScope
@@ -32,35 +33,39 @@ class _Stream(msgspec.Struct, eq=False):
 
 
 class Traffic:
-    """The calls and open streams of one server."""
+    """A tracker for the in-flight calls and open streams of one server."""
 
     def __init__(self, limits: ApiLimits) -> None:
         self._limits = limits
         self._streams: dict[_Stream, None] = {}  # oldest first
-        self._waiting: set[anyio.CancelScope] = set()  # calls that wait for others: these are not limited
+        self._waiting: set[anyio.CancelScope] = set()  # long-polling calls, which do not count as streams
         self._calls_count = 0
         self._stopped = False
-        self._quiet = anyio.Event()
+        self._drained = anyio.Event()
 
     @contextmanager
     def call(self) -> Iterator[None]:
-        """Around one call. Unavailable when the server stops."""
+        """Track a call for the duration of the block. Raise `Unavailable` if the server is shutting down."""
         if self._stopped:
-            raise _stopping()
+            raise _shutdown_error()
         self._calls_count += 1
         try:
             yield
         finally:
             self._calls_count -= 1
             if self._stopped and not self._calls_count:
-                self._quiet.set()
+                self._drained.set()
 
     @contextmanager
     def stream(self, team: str) -> Iterator[None]:
-        """Around the life of one stream, within `call`. Unavailable as soon as the server stops. Refusal (limit) when
-        there are too many: at once, or later when others want to watch, too."""
+        """Hold a stream slot for the duration of the block. Use this inside `call`.
+
+        Raises:
+            Unavailable: As soon as the server starts to shut down.
+            Refusal: If no slot is available, or if the stream is later evicted for another team (`limit`).
+        """
         if len(self._streams) >= self._limits.watchers_count:
-            self._make_room(team)
+            self._evict_stream_for(team)
         stream = _Stream(team, anyio.CancelScope())
         self._streams[stream] = None
         try:
@@ -69,24 +74,32 @@ class Traffic:
         finally:
             self._streams.pop(stream, None)
         if stream.scope.cancelled_caught:
-            raise stream.refusal or _stopping()
+            raise stream.refusal or _shutdown_error()
 
-    def _make_room(self, team: str) -> None:
-        """End the newest stream of the team that has most, if `team` has fewer also afterwards."""
+    def _evict_stream_for(self, team: str) -> None:
+        """Free a stream slot for `team` by evicting the newest stream of the team that has the most.
+
+        Raises `Refusal` unless that team has at least two more streams than `team`.
+        """
         limit = self._limits.watchers_count
         counts = Counter(stream.team for stream in self._streams)
-        greediest, most = counts.most_common(1)[0]
-        if most <= counts[team] + 1:
-            raise over("watchers_count", "there are already", limit, "close a stream that nobody reads")
-        victim = next(stream for stream in reversed(self._streams) if stream.team == greediest)
-        hint = "close streams that nobody reads"
-        victim.refusal = over("watchers_count", "others want to watch, too, and your team has most of", limit, hint)
+        top_team, top_count = counts.most_common(1)[0]
+        if top_count <= counts[team] + 1:
+            raise over("watchers_count", "the number of open streams has reached", limit, "close unused streams")
+        victim = next(stream for stream in reversed(self._streams) if stream.team == top_team)
+        hint = "your team has the most open streams; close the unused ones"
+        victim.refusal = over(
+            "watchers_count",
+            "this stream was closed to admit another team's stream, because the daemon reached",
+            limit,
+            hint,
+        )
         del self._streams[victim]
         victim.scope.cancel()
 
     @contextmanager
     def waiting(self) -> Iterator[None]:
-        """Around a call that waits for others as long as it takes. Unavailable as soon as the server stops."""
+        """Track a call that may block indefinitely, and interrupt it with `Unavailable` at shutdown."""
         scope = anyio.CancelScope()
         self._waiting.add(scope)
         try:
@@ -95,25 +108,25 @@ class Traffic:
         finally:
             self._waiting.discard(scope)
         if scope.cancelled_caught:
-            raise _stopping()
+            raise _shutdown_error()
 
     async def stop(self, grace_ms: int) -> None:
-        """Take no more calls, end the streams, and wait until all is quiet or the grace is over. Idempotent."""
+        """Reject new calls, cancel all streams, and wait up to `grace_ms` for in-flight calls. Safe to call twice."""
         self._stopped = True
         for scope in (*self._waiting, *(stream.scope for stream in self._streams)):
             scope.cancel()
         if self._calls_count:
             with anyio.move_on_after(grace_ms / 1000):
-                await self._quiet.wait()
+                await self._drained.wait()
 
 
-def _stopping() -> Unavailable:
-    return Unavailable("the daemon is stopping", hint="try again when it is back")
+def _shutdown_error() -> Unavailable:
+    return Unavailable("the daemon is stopping", hint="try again after it restarts")
 
 
 @asynccontextmanager
 async def closing(pages: AsyncIterator[T]) -> AsyncIterator[AsyncIterator[T]]:
-    """The iterator, closed at the end also when it was left half-way (an engine gives up its subscription then)."""
+    """Close an async iterator when the block exits, so that stopping early still releases its subscription."""
     try:
         yield pages
     finally:

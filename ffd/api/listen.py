@@ -1,7 +1,8 @@
-"""Binds the sockets the API listens on, and refuses to listen where that would be unsafe. Called by `server`.
+"""Bind the API's listening sockets and set up TLS.
 
-The rule: a unix socket (only its owner can connect) and loopback need nothing; anything that another machine could
-reach needs TLS and an Auth that knows its callers. Errors are PluginError: the operator must act.
+Unix sockets, which only their owner can connect to, and loopback addresses are always allowed. An address that other
+machines can reach requires TLS and an auth plugin that identifies remote callers. Failures raise `PluginError`, because
+the operator must fix them.
 """
 
 from __future__ import annotations
@@ -23,33 +24,43 @@ from ffd.protocol.address import Address, parse_address
 GRPC_SCHEMES = ("unix", "grpc", "grpcs")
 HTTP_SCHEMES = ("unix", "http", "https")
 BACKLOG = 512
-CLIENTS_FILES, OWNERS_FILES = 0.5, 0.75  # of all files that may be open: how many are when the last connection comes
+# The fractions of the open file limit above which TCP and Unix socket connections, respectively, are rejected.
+CLIENTS_FILES, OWNERS_FILES = 0.5, 0.75
 
 
 class Tls(msgspec.Struct, frozen=True):
-    """PEM files of the server's certificate chain and its key. Renewed ones are noticed."""
+    """The paths of the server's PEM certificate chain and private key. The files are reloaded when they change."""
 
     cert_file: str
     key_file: str
 
 
 class Listener(socket.socket):
-    """Accepts while files are left: of those that this process may open some stay for the store, the lease and the logs
-    whoever connects, and some more for its owner on the unix socket. Others are closed at once, before a TLS handshake
-    that may never end."""
+    """A listening socket that rejects connections when the process is running out of file descriptors.
+
+    This reserves descriptors for the store, the lease and the logs. The threshold is higher for Unix sockets, so the
+    daemon's owner can still connect. Excess connections are closed before the TLS handshake, which might never finish.
+    """
 
     def accept(self) -> tuple[socket.socket, Any]:
         connection, peer = super().accept()
-        most, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        max_files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         share = OWNERS_FILES if self.family == socket.AF_UNIX else CLIENTS_FILES
-        if most != resource.RLIM_INFINITY and connection.fileno() > most * share:  # it has the lowest free number
+        # A new socket gets the lowest free descriptor, so its number shows how many descriptors are in use.
+        if max_files != resource.RLIM_INFINITY and connection.fileno() > max_files * share:
             connection.close()
-            raise ConnectionAbortedError("too many open files")  # asyncio goes on to the next
+            raise ConnectionAbortedError("too many open files")  # asyncio ignores this and keeps accepting
         return connection, peer
 
 
 class Bound(msgspec.Struct):
-    """A listening socket. `address` holds the real port. `inode` tells our unix socket from a later one."""
+    """A bound, listening socket.
+
+    Attributes:
+        address: The bound address, with the actual port if port 0 was requested.
+        context: The TLS context, or None for an unencrypted socket.
+        inode: The inode of the Unix socket file, used to detect that another process has replaced the file.
+    """
 
     socket: socket.socket
     address: Address
@@ -57,7 +68,7 @@ class Bound(msgspec.Struct):
     inode: int = 0
 
     def close(self) -> None:
-        """Close, and remove the unix socket's file if it is still ours. Idempotent."""
+        """Close the socket and delete its Unix socket file, unless the file was replaced. Safe to call twice."""
         self.socket.close()
         if self.address.scheme == "unix":
             path = Path(self.address.path)
@@ -69,8 +80,15 @@ class Bound(msgspec.Struct):
 
 
 def bind(text: str, schemes: tuple[str, ...], alpn: str, tls: Tls | None, remote_auth: bool) -> Bound:
-    """Bind and listen on the address in `text`. `alpn`: what TLS offers, the best first. `remote_auth`: callers from
-    other machines are told apart. PluginError: not an address, unsafe, no certificate, busy, not permitted."""
+    """Bind a listening socket to the address in `text`.
+
+    Args:
+        alpn: The space-separated ALPN protocols to offer over TLS, in order of preference.
+        remote_auth: Whether the auth plugin can identify callers from other machines.
+
+    Raises:
+        PluginError: If the address is malformed, insecure, in use or not permitted, or has no usable certificate.
+    """
     address = checked(text, schemes, tls, remote_auth)
     context = _Certificate(tls, alpn).context if address.is_tls and tls is not None else None
     try:
@@ -82,7 +100,10 @@ def bind(text: str, schemes: tuple[str, ...], alpn: str, tls: Tls | None, remote
 
 
 def checked(text: str, schemes: tuple[str, ...], tls: Tls | None, remote_auth: bool) -> Address:
-    """The address in `text`, if it may be listened on. WrongSettings says what is missing. `ffd doctor` asks, too."""
+    """Parse a listen address, and raise `WrongSettings` if it is malformed or insecure.
+
+    `ffd doctor` also runs this check.
+    """
     try:
         address = parse_address(text, schemes)
     except Refusal as refusal:
@@ -98,46 +119,50 @@ def _check_exposure(address: Address, tls: Tls | None, remote_auth: bool) -> Non
         return
     if not address.is_tls:
         raise WrongSettings(
-            f"refused to listen on {address}: other machines could reach it and it is not encrypted",
-            hint="use grpcs:// or https:// with a certificate and tokens, a loopback address, or a unix socket",
+            f"refusing to listen on {address}: the address is reachable from other machines but does not use TLS",
+            hint="use grpcs:// or https:// with a certificate and tokens, a loopback address, or a Unix socket",
         )
     if not remote_auth:
         raise WrongSettings(
-            f"refused to listen on {address}: other machines could reach it and no tokens tell callers apart",
-            hint="set daemon.tokens_file, or use a loopback address or a unix socket",
+            f"refusing to listen on {address}: the address is reachable from other machines "
+            "but token authentication is not configured",
+            hint="set daemon.tokens_file, or use a loopback address or a Unix socket",
         )
 
 
 class _Certificate:
-    """The TLS side of one listener. Each handshake looks whether the files changed: a renewed certificate counts from
-    the next connection on. PluginError when the first one cannot be used."""
+    """A listener's TLS certificate, which is reloaded when its files change.
+
+    Every handshake checks the files, so a renewed certificate applies to the next connection. The constructor raises
+    `PluginError` if the initial certificate cannot be loaded.
+    """
 
     def __init__(self, tls: Tls, alpn: str) -> None:
         self._tls = tls
         self._alpn = alpn
-        self._stamps = self._look()
+        self._stamps = self._stat_files()
         self.context = self._newest = self._load()
-        self.context.sni_callback = self._greet  # called for every client, also one that names no server
+        self.context.sni_callback = self._on_handshake  # also called for clients that do not send SNI
 
-    def _greet(self, connection: ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> None:
-        stamps = self._look()
+    def _on_handshake(self, connection: ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> None:
+        stamps = self._stat_files()
         if stamps != self._stamps:
             self._stamps = stamps
             try:
                 self._newest = self._load()
-            except PluginError as error:  # perhaps only one of the two is there yet
-                logging.getLogger(__name__).warning("%s; the one before it is used", error.message)
+            except PluginError as error:  # a renewal may have replaced only one of the two files so far
+                logging.getLogger(__name__).warning("%s; continuing with the previous certificate", error.message)
         connection.context = self._newest
 
-    def _look(self) -> list[tuple[int, int, int] | None]:
-        found: list[tuple[int, int, int] | None] = []
+    def _stat_files(self) -> list[tuple[int, int, int] | None]:
+        stamps: list[tuple[int, int, int] | None] = []
         for path in (self._tls.cert_file, self._tls.key_file):
             try:
                 status = os.stat(path)
-                found.append((status.st_ino, status.st_mtime_ns, status.st_size))
+                stamps.append((status.st_ino, status.st_mtime_ns, status.st_size))
             except OSError:
-                found.append(None)
-        return found
+                stamps.append(None)
+        return stamps
 
     def _load(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -149,25 +174,25 @@ class _Certificate:
         except (OSError, ssl.SSLError) as error:
             raise WrongSettings(
                 f"cannot use the certificate {cert} with the key {key}: {error}",
-                hint="both must be PEM files that belong together and that the daemon may read",
+                hint="check that the key matches the certificate and that both are PEM files that the daemon can read",
             ) from None
         return context
 
 
 def _bind_tcp(address: Address, context: ssl.SSLContext | None) -> Bound:
     host = "127.0.0.1" if address.host == "localhost" else address.host
-    family, kind, protocol, _, where = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM)[0]
+    family, kind, protocol, _, sockaddr = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM)[0]
     listener = Listener(family, kind, protocol)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.bind(where)
+        listener.bind(sockaddr)
         listener.listen(BACKLOG)
         listener.setblocking(False)
     except OSError:
         listener.close()
         raise
-    real = Address(scheme=address.scheme, host=address.host, port=listener.getsockname()[1])
-    return Bound(listener, real, context)
+    bound_address = Address(scheme=address.scheme, host=address.host, port=listener.getsockname()[1])
+    return Bound(listener, bound_address, context)
 
 
 def _bind_unix(address: Address) -> Bound:
@@ -176,7 +201,7 @@ def _bind_unix(address: Address) -> Bound:
     _remove_stale(path)
     listener = Listener(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        os.fchmod(listener.fileno(), 0o600)  # Linux gives the file this mode at bind: it is never open to others
+        os.fchmod(listener.fileno(), 0o600)  # Linux applies this mode at bind, so the file is always private
         listener.bind(str(path))
         listener.listen(BACKLOG)
         listener.setblocking(False)
@@ -188,13 +213,19 @@ def _bind_unix(address: Address) -> Bound:
 
 
 def _remove_stale(path: Path) -> None:
-    """Remove the socket a killed daemon left. PluginError when something lives there, or it is not a socket of ours."""
+    """Remove a stale socket file left by a daemon that was killed.
+
+    Raises `PluginError` if the socket is still in use, or if the path is not a socket owned by the current user.
+    """
     try:
-        found = path.lstat()
+        status = path.lstat()
     except FileNotFoundError:
         return
-    if not stat.S_ISSOCK(found.st_mode) or found.st_uid != os.getuid():
-        raise PluginError(f"{path} exists and is not a socket of this user", hint="choose another path, or remove it")
+    if not stat.S_ISSOCK(status.st_mode) or status.st_uid != os.getuid():
+        raise PluginError(
+            f"{path} exists and is not a socket owned by the current user",
+            hint="remove the file or choose another path",
+        )
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.settimeout(1.0)
         try:
@@ -203,17 +234,17 @@ def _remove_stale(path: Path) -> None:
             path.unlink(missing_ok=True)
             return
         except (TimeoutError, BlockingIOError):
-            pass  # its backlog is full: somebody is there
+            pass  # the backlog is full, so a process is listening
     raise PluginError(
-        f"another daemon listens on unix:{path}",
+        f"another daemon is already listening on unix:{path}",
         code="conflict",
-        hint="stop it (`ffd daemon stop`), use another --state, or stand by with a --listen of your own",
+        hint="stop it with `ffd daemon stop`, use a different --state, or use a different --listen to run a standby",
     )
 
 
 def _hint(error: OSError) -> str:
     if isinstance(error, PermissionError):
-        return "use a port above 1023 and a directory this user may write to"
+        return "use a port above 1023, or a socket path in a writable directory"
     if isinstance(error, socket.gaierror):
-        return "use an address or a name of this machine"
-    return "another process uses it: stop that, or choose another port (0 = any free one)"
+        return "use an IP address or host name that belongs to this machine"
+    return "stop the process that is using this port, or choose another port (0 selects a free port)"

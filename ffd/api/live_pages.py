@@ -1,18 +1,17 @@
-"""Pages of lists that keep themselves up to date, for dashboards. Each page is made once for all who watch it.
+"""Serve live views: pages of a list that update automatically and are shared by all of their subscribers.
 
-Ten dashboards show the newest 50 workflows: they share one `LivePage`. When a commit changes something, one of the ten
-makes the page anew, while the others wait for it, and compares each row with what it was; all ten send the same bytes:
+Suppose that ten dashboards show the newest 50 workflows. They share one `LivePage`. After a commit, one subscriber
+refreshes the page and compares each row with its previous value, while the others wait. All ten then send the same
+update:
 
-    version 1   whole   rows 42, 41, 40 ...                         to whoever comes
-    version 2   change  row 41; the order is as it was               to whoever has version 1
-    version 3   change  row 43; the keys are 43, 42, 41 ...          to whoever has version 2
-                whole   with `gap`                                   to whoever still has version 1
+    version   update   contents                           sent to
+    1         full     rows 42, 41, 40, ...               new subscribers
+    2         delta    row 41, same order                 subscribers at version 1
+    3         delta    row 43, keys 43, 42, 41, ...       subscribers at version 2
+    3         full     all rows, with `gap` set           subscribers still at version 1
 
-So a slow reader costs no memory, and what all this costs the daemon is bounded: a page is made PER_SECOND times a
-second at most, and all pages together take no more than SHARE of a core. When that is not enough they are made less
-often.
-
-Never here: what a row says (`core.views.workflows`), what a caller may see (`access`).
+Updates are never queued, so a slow subscriber uses no extra memory. Each page is refreshed at most
+`MAX_REFRESHES_PER_S` times per second. Refreshes slow down further if all pages together would exceed `CPU_SHARE`.
 """
 
 from __future__ import annotations
@@ -35,12 +34,15 @@ from ffd.plugins.ports import ListQuery
 from ffd.proto.ffd.v1.live_pb2 import LivePageUpdate
 
 PER_SECOND = 5
-SHARE = 0.02  # of a core, for making all pages
-QUIET_S = 2.0  # a page is made anew also when nothing was committed: progress and times are in no commit
+SHARE = 0.02  # the fraction of one CPU core available for refreshing all pages
+QUIET_S = 2.0  # also refresh without commits, because progress and elapsed times are not committed
 
 
 class LiveQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """Which page of which list. The fields are those of LivePageRequest; `workflow` is what `ref` names."""
+    """A query that selects one page of a live view.
+
+    The fields match `LivePageRequest`, except that `workflow` holds the ID resolved from the request's `ref`.
+    """
 
     list: str
     workflow: int = 0
@@ -56,14 +58,19 @@ class LiveQuery(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Source(NamedTuple):
-    """Where the rows of a list come from. `key`: the field that names a row within it."""
+    """The data source of a live view.
+
+    Attributes:
+        key: The name of the field that uniquely identifies a row.
+        read: Fetches the rows for a query.
+    """
 
     key: str
     read: Callable[[Access, LiveQuery], Awaitable[Sequence[Page]]]
 
 
 async def _workflows(access: Access, query: LiveQuery) -> Sequence[Page]:
-    asked = ListQuery(
+    list_query = ListQuery(
         project=query.scope,
         name=query.name,
         states=query.states,
@@ -71,8 +78,9 @@ async def _workflows(access: Access, query: LiveQuery) -> Sequence[Page]:
         before=_number(query.after, 0),
         limit=query.limit,
     )
-    found = access.live_workflows(asked, query.order, query.skip) if query.order else access.workflows(asked)
-    return [msgspec.structs.replace(page, number=0) for page in await found]  # it changes with each commit
+    fetch = access.live_workflows(list_query, query.order, query.skip) if query.order else access.workflows(list_query)
+    # Clear the commit number, which would otherwise make every row look changed after each commit.
+    return [msgspec.structs.replace(page, number=0) for page in await fetch]
 
 
 async def _queue(access: Access, query: LiveQuery) -> Sequence[Page]:
@@ -95,12 +103,17 @@ LISTS = {
 
 def _number(text: str, default: int) -> int:
     if text and not (text.isascii() and text.isdecimal() and len(text) < 19):
-        raise Refusal(f"not the key of a row: {text[:80]!r}", field="after", hint="a number")
+        raise Refusal(
+            f"invalid value for `after`: {text[:80]!r}", field="after", hint="use a workflow ID or an item index"
+        )
     return int(text) if text else default
 
 
 class LivePage:
-    """One page as it is now. `rows`: the JSON of each, by key, in order."""
+    """The current contents of a live view, shared by its subscribers.
+
+    `rows` maps each row's key to its JSON encoding, in display order.
+    """
 
     def __init__(self, query: LiveQuery, access: Access, changes: Changes, turns: Turns) -> None:
         self.watchers_count = 0
@@ -110,44 +123,46 @@ class LivePage:
         self._query = query
         self._access = access
         self.changes = changes
-        self._turns = turns
-        self._number = -1  # the commit that it reflects
+        self._throttle = turns
+        self._number = -1  # the commit that the page reflects
         self._due_s = 0.0
-        self._change = self._whole = LivePageUpdate()  # to this version: from the one before, and from nothing
-        self._making = anyio.Lock()
+        self._delta_update = self._full_update = LivePageUpdate()  # the two ways to send the current version
+        self._refresh_lock = anyio.Lock()
 
     async def next(self, seen: int) -> tuple[int, LivePageUpdate]:
-        """The present version, as soon as it is another than `seen`, and what leads there. One of the watchers that
-        wait makes it; when that one leaves meanwhile, the next does."""
+        """Wait for a version newer than `seen`, and return its number and the update to send to the subscriber.
+
+        One of the waiting subscribers performs the refresh. If that subscriber disconnects, the next one takes over.
+        """
         if self.version == seen:
-            async with self._making:
+            async with self._refresh_lock:
                 while self.version == seen:
-                    await self._make_next()
+                    await self._wait_and_refresh()
         if not seen:
-            return self.version, self._whole
+            return self.version, self._full_update
         if seen == self.version - 1:
-            return self.version, self._change
+            return self.version, self._delta_update
         update = LivePageUpdate(gap=True)
-        update.MergeFrom(self._whole)
+        update.MergeFrom(self._full_update)
         return self.version, update
 
-    async def _make_next(self) -> None:
+    async def _wait_and_refresh(self) -> None:
         if self.version:
             with anyio.move_on_after(QUIET_S):
                 await self.changes.after(self._number)
             await anyio.sleep_until(self._due_s)
-        await self._turns.take(self, is_urgent=not self.version)
+        await self._throttle.take(self, is_urgent=not self.version)
         self._due_s = anyio.current_time() + 1 / PER_SECOND
 
     async def make(self) -> None:
-        """Read it; when it is not as it was, that is the next version."""
-        number = self.changes.number  # what is committed from here on leads to another version
+        """Read the rows again, and publish a new version if they have changed."""
+        number = self.changes.number  # read this first, so that any later commit triggers another refresh
         rows: dict[str, bytes] = {}
-        room = self._access.limits.reply_bytes
+        remaining_bytes = self._access.limits.reply_bytes
         for page in await self._source.read(self._access, self._query):
             row = msgspec.json.encode(page)
-            room -= len(row)
-            if room < 0 and rows:
+            remaining_bytes -= len(row)
+            if remaining_bytes < 0 and rows:
                 break
             rows[str(getattr(page, self._source.key))] = row
         changed = [row for key, row in rows.items() if self.rows.get(key) != row]
@@ -155,40 +170,51 @@ class LivePage:
         has_moved = keys != list(self.rows)
         if changed or has_moved or not self.version:
             at_ms = int(time.time() * 1000)
-            self._change = LivePageUpdate(
-                rows_json=_array(changed), moved=has_moved, keys=keys if has_moved else (), number=number, at_ms=at_ms
+            self._delta_update = LivePageUpdate(
+                rows_json=_json_array(changed),
+                moved=has_moved,
+                keys=keys if has_moved else (),
+                number=number,
+                at_ms=at_ms,
             )
-            self._whole = LivePageUpdate(
-                rows_json=_array(rows.values()), moved=True, keys=keys, number=number, at_ms=at_ms
+            self._full_update = LivePageUpdate(
+                rows_json=_json_array(rows.values()), moved=True, keys=keys, number=number, at_ms=at_ms
             )
             self.version += 1
         self.rows, self._number = rows, number
 
 
-def _array(rows: Any) -> bytes:
+def _json_array(rows: Any) -> bytes:
     return b"[" + b",".join(rows) + b"]"
 
 
 class Turns:
-    """Pages take turns in being made, and take SHARE of a core together."""
+    """A throttle that limits all page refreshes together to `CPU_SHARE` of one core."""
 
     def __init__(self) -> None:
         self._queue = anyio.Lock()
-        self._free_s = 0.0
+        self._next_allowed_s = 0.0
 
     async def take(self, page: LivePage, *, is_urgent: bool) -> None:
-        """`is_urgent`: somebody looks at an empty screen, so this one does not wait."""
+        """Refresh the page as soon as the CPU budget allows.
+
+        `is_urgent` skips the wait. It is set for a page's first load, when the user is looking at an empty screen.
+        """
         if not is_urgent:
             async with self._queue:
-                await anyio.sleep_until(self._free_s)
-        await Metered(page.make(), self._spend)  # reading state comes first: whoever is next finds its time spent
+                await anyio.sleep_until(self._next_allowed_s)
+        # A refresh reads the state before it first yields, so that cost is charged before the next refresh can start.
+        await Metered(page.make(), self._spend)
 
     def _spend(self, took_s: float) -> None:
-        self._free_s = max(self._free_s, anyio.current_time()) + took_s / SHARE
+        self._next_allowed_s = max(self._next_allowed_s, anyio.current_time()) + took_s / SHARE
 
 
 class Metered(Generator[Any, Any, None]):
-    """A coroutine to be awaited; `spend` is told each time how long it ran, without what others did while it waited."""
+    """An awaitable wrapper that measures a coroutine's CPU time.
+
+    After each step of the coroutine, `spend` receives the seconds used. Time spent in other tasks is not counted.
+    """
 
     def __init__(self, running: Coroutine[Any, Any, None], spend: Callable[[float], None]) -> None:
         self._running = running
@@ -212,30 +238,36 @@ class Metered(Generator[Any, Any, None]):
 
 
 class LivePages:
-    """All pages of one server that somebody watches."""
+    """The registry of a server's live views that currently have subscribers."""
 
     def __init__(self) -> None:
-        self._turns = Turns()
+        self._throttle = Turns()
         self._pages: dict[tuple[LiveQuery, tuple[str, ...]], LivePage] = {}
 
     async def watch(self, access: Access, query: LiveQuery) -> AsyncIterator[LivePageUpdate]:
-        """The page, then what changes in it. Refusal: invalid, not_found."""
+        """Yield the full page, followed by an update for each change.
+
+        Raises `Refusal` if the query is malformed (`invalid`) or its workflow or task does not exist (`not_found`).
+        """
         if query.list not in LISTS:
-            raise Refusal(f"there is no list {query.list[:80]!r}", field="list", hint=f"one of {', '.join(LISTS)}")
+            raise Refusal(f"unknown list {query.list[:80]!r}", field="list", hint=f"use one of {', '.join(LISTS)}")
         query = msgspec.structs.replace(query, limit=page_size(query.limit, access.limits))
-        with self._shared(access, query) as page:
+        with self._subscribe(access, query) as page:
             seen = 0
             while True:
                 seen, update = await page.next(seen)
                 yield update
 
     @contextmanager
-    def _shared(self, access: Access, query: LiveQuery) -> Iterator[LivePage]:
-        """The page for all who see the same of it; kept while somebody watches."""
+    def _subscribe(self, access: Access, query: LiveQuery) -> Iterator[LivePage]:
+        """Subscribe to the page shared by all callers with the same query and project access.
+
+        The page is discarded when its last subscriber leaves.
+        """
         key = (query, ("*",) if access.sees_all else tuple(access.scopes))
         page = self._pages.get(key)
         if page is None:
-            page = self._pages[key] = LivePage(query, access, access.engine.changes(query.workflow), self._turns)
+            page = self._pages[key] = LivePage(query, access, access.engine.changes(query.workflow), self._throttle)
         page.watchers_count += 1
         try:
             yield page

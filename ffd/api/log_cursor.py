@@ -1,9 +1,14 @@
-"""Where a reader of many replicas' logs stands, as one text that the reader hands back to resume exactly there.
+"""Encode a reader's position in many replicas' logs as a single cursor string, for resuming a log stream.
 
-Two facts: attempts that were given whole (per item, all up to one), and offsets within the others. Pure; used by
-`logs` and, as opaque text, by clients. The text has no spaces and fits an HTTP header while few replicas are open.
+A cursor records each item's last fully delivered attempt, and byte offsets for partly delivered attempts. For example:
 
-    roll/1=0-57,60;train/0/2/5@81920      items 0-57 and 60 of roll: attempt 1 whole; train, attempt 2, rank 5: 81,920
+    roll/1=0-57,60;train/0/2/5@81920
+
+Here, attempt 1 is complete for items 0-57 and 60 of the task `roll`. For item 0 of `train`, rank 5 of attempt 2
+continues at byte 81920.
+
+Clients treat the cursor as opaque. It contains no spaces, and it fits in an HTTP header as long as only a few logs are
+partly delivered.
 """
 
 from __future__ import annotations
@@ -14,50 +19,50 @@ from collections.abc import Iterable, Iterator
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
 
-MAX_ITEMS = 1_000_000  # what a cursor may name, however short its text
-_WHOLE = re.compile(r"([a-z0-9_]{1,64})/(\d{1,9})=([\d,-]+)")
-_OPEN = re.compile(r"([a-z0-9_]{1,64})/(\d{1,9})/(\d{1,9})/(\d{1,9})@(\d{1,18})")
+MAX_ITEMS = 1_000_000  # limits decoding, because a short range can expand to many items
+_FINISHED_ENTRY = re.compile(r"([a-z0-9_]{1,64})/(\d{1,9})=([\d,-]+)")
+_OFFSET_ENTRY = re.compile(r"([a-z0-9_]{1,64})/(\d{1,9})/(\d{1,9})/(\d{1,9})@(\d{1,18})")
 _SPAN = re.compile(r"(\d{1,9})(?:-(\d{1,9}))?")
 
 
 class Cursor:
-    """Mutable; one per reader. Attempts of one item are finished in ascending order."""
+    """One reader's mutable position in a set of logs. The attempts of each item must be finished in ascending order."""
 
     def __init__(self) -> None:
-        self._whole: dict[tuple[str, int], int] = {}
-        self._open: dict[tuple[str, int, int], dict[int, int]] = {}
-        self._whole_text: str | None = ""
+        self._finished: dict[tuple[str, int], int] = {}
+        self._offsets: dict[tuple[str, int, int], dict[int, int]] = {}
+        self._finished_text: str | None = ""
 
     def offset(self, attempt: AttemptId, rank: int) -> int | None:
-        """Where to read on; None when nothing of this replica was given yet."""
-        return self._open.get((attempt.task, attempt.item, attempt.attempt), {}).get(rank)
+        """Return the offset at which to resume a replica's log, or None if none of the log has been delivered."""
+        return self._offsets.get((attempt.task, attempt.item, attempt.attempt), {}).get(rank)
 
     def is_whole(self, attempt: AttemptId) -> bool:
-        """True when everything of this attempt was given."""
-        return self._whole.get((attempt.task, attempt.item), 0) >= attempt.attempt
+        """Return whether all of the attempt's logs have been delivered."""
+        return self._finished.get((attempt.task, attempt.item), 0) >= attempt.attempt
 
     def advance(self, attempt: AttemptId, rank: int, next_offset: int) -> None:
-        self._open.setdefault((attempt.task, attempt.item, attempt.attempt), {})[rank] = next_offset
+        self._offsets.setdefault((attempt.task, attempt.item, attempt.attempt), {})[rank] = next_offset
 
     def finish(self, attempt: AttemptId) -> None:
-        """Everything of this attempt was given, and of all before it."""
-        self._open.pop((attempt.task, attempt.item, attempt.attempt), None)
-        self._whole[(attempt.task, attempt.item)] = attempt.attempt
-        self._whole_text = None
+        """Mark the logs of this attempt, and of the item's earlier attempts, as fully delivered."""
+        self._offsets.pop((attempt.task, attempt.item, attempt.attempt), None)
+        self._finished[(attempt.task, attempt.item)] = attempt.attempt
+        self._finished_text = None
 
     def encode(self) -> str:
-        if self._whole_text is None:
-            self._whole_text = ";".join(self._encode_whole())
-        opened = (
+        if self._finished_text is None:
+            self._finished_text = ";".join(self._encode_finished())
+        partial = (
             f"{task}/{item}/{attempt}/{rank}@{offset}"
-            for (task, item, attempt), ranks in sorted(self._open.items())
+            for (task, item, attempt), ranks in sorted(self._offsets.items())
             for rank, offset in sorted(ranks.items())
         )
-        return ";".join(filter(None, (self._whole_text, *opened)))
+        return ";".join(filter(None, (self._finished_text, *partial)))
 
-    def _encode_whole(self) -> Iterator[str]:
+    def _encode_finished(self) -> Iterator[str]:
         groups: dict[tuple[str, int], list[int]] = {}
-        for (task, item), attempt in sorted(self._whole.items()):
+        for (task, item), attempt in sorted(self._finished.items()):
             groups.setdefault((task, attempt), []).append(item)
         for (task, attempt), items in groups.items():
             spans = (str(first) if first == last else f"{first}-{last}" for first, last in _spans(items))
@@ -65,25 +70,28 @@ class Cursor:
 
     @classmethod
     def decode(cls, text: str) -> Cursor:
-        """The cursor of a text that `encode` made; "" = the start. Refusal (invalid) for anything else."""
+        """Parse a cursor string produced by `encode`, where "" means the beginning.
+
+        Raises `Refusal` (`invalid`) if the string is malformed.
+        """
         cursor = cls()
         for entry in filter(None, text.split(";")):
-            if match := _WHOLE.fullmatch(entry):
+            if match := _FINISHED_ENTRY.fullmatch(entry):
                 task, number, spans = match.groups()
-                for item in _items(spans, MAX_ITEMS - len(cursor._whole)):
-                    cursor._whole[(task, item)] = int(number)
-            elif match := _OPEN.fullmatch(entry):
+                for item in _expand_spans(spans, MAX_ITEMS - len(cursor._finished)):
+                    cursor._finished[(task, item)] = int(number)
+            elif match := _OFFSET_ENTRY.fullmatch(entry):
                 task, index, number, rank, offset = match.groups()
                 attempt = AttemptId(0, task, int(index), int(number))
                 cursor.advance(attempt, int(rank), int(offset))
             else:
-                raise _refusal()
-        cursor._whole_text = None
+                raise _invalid_cursor()
+        cursor._finished_text = None
         return cursor
 
 
 def _spans(items: Iterable[int]) -> list[tuple[int, int]]:
-    """Ascending items as inclusive spans."""
+    """Group sorted item indexes into inclusive (first, last) ranges."""
     spans: list[tuple[int, int]] = []
     for item in items:
         if spans and spans[-1][1] == item - 1:
@@ -93,17 +101,19 @@ def _spans(items: Iterable[int]) -> list[tuple[int, int]]:
     return spans
 
 
-def _items(text: str, at_most: int) -> Iterator[int]:
+def _expand_spans(text: str, remaining: int) -> Iterator[int]:
     for part in text.split(","):
         match = _SPAN.fullmatch(part)
         if match is None:
-            raise _refusal()
+            raise _invalid_cursor()
         first, last = int(match[1]), int(match[2] or match[1])
-        at_most -= last - first + 1
-        if last < first or at_most < 0:
-            raise _refusal()
+        remaining -= last - first + 1
+        if last < first or remaining < 0:
+            raise _invalid_cursor()
         yield from range(first, last + 1)
 
 
-def _refusal() -> Refusal:
-    return Refusal("the cursor is not one that this API gave", field="cursor", hint='start over with cursor ""')
+def _invalid_cursor() -> Refusal:
+    return Refusal(
+        "invalid log cursor", field="cursor", hint="use a cursor from an earlier response, or omit it to start over"
+    )

@@ -1,9 +1,10 @@
-"""Reading and following logs over replicas, attempts, items and tasks: in order, no gap, no duplicate.
+"""Read and stream task logs across replicas, attempts, items and tasks, without gaps or duplicates.
 
-A follower learns from the workflow's story which attempts there are and when each is proven gone, and reads their bytes
-from the LogStore: first what is past, then what comes. Order: bytes of one replica ascending; attempts of one item one
-after the other; items side by side. What is read is bounded by the reader: a slow one makes the follower wait, never
-the writer of the log. Used by both transports; never here: how a batch is encoded.
+A follower watches the workflow's event log to learn when attempts start and end, and reads their output from the
+`LogStore`. It sends the existing output first and then waits for more. Each replica's bytes arrive in order, and so do
+each item's attempts. Different items are interleaved.
+
+A slow client applies backpressure to its follower, but never to the task that writes the log.
 """
 
 from __future__ import annotations
@@ -30,14 +31,23 @@ from ffd.plugins.ports import Chunk
 from ffd.protocol.shapes import LogBatch, LogChunk, LogLines
 
 FROM_THE_BEGINNING = "0.0"
-ELSEWHERE = b"[ffd] this log is on the disk of another head node; daemon.logs_dir names a place for the logs of all\n"
-IDLE_WAIT_MS = 60_000  # a wait ends with the attempt anyway; this only bounds one call of the LogStore
+ELSEWHERE = b"[ffd] this log is stored on another head node; set daemon.logs_dir to a shared directory\n"
+IDLE_WAIT_MS = 60_000  # timeout for one `LogStore.wait` call; the end of the attempt also interrupts it
 
 
 class LogQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """Which logs. `task` "" = all, `item` -1 = all, `attempt` 0 = all, `ranks` () = all. `offset`: where to start in
-    each replica's log, negative = before its end. `since_at_ms` instead: at the line that was being written then.
-    `cursor` resumes an earlier reader of the same query."""
+    """A selection of logs to read, and the position to start from.
+
+    Attributes:
+        task: The task name, or "" for all tasks.
+        item: The item index, or -1 for all items.
+        attempt: The attempt number, or 0 for all attempts.
+        ranks: The replica ranks, or () for all replicas.
+        offset: The byte offset to start at in each log. A negative offset counts back from the end.
+        since_at_ms: An alternative to `offset`, which starts at the line that was being written at this timestamp.
+        follow: Whether to wait for new output.
+        cursor: The position at which to resume an earlier stream with the same query.
+    """
 
     workflow: int
     task: str = ""
@@ -58,7 +68,7 @@ class LogQuery(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def ends_with(self, event: EventPage) -> bool:
-        """True when nothing that was asked for can follow this event (a user's retry apart)."""
+        """Return whether `event` ends the selected task, item or attempt, ignoring possible manual retries."""
         if event.kind == "TaskEnded":
             return bool(self.task) and event.task == self.task
         if self.item < 0 or (event.task, event.item) != (self.task, self.item):
@@ -67,10 +77,20 @@ class LogQuery(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def read(engine: Engine, query: LogQuery, rank: int, limit_bytes: int, limits: ApiLimits) -> LogChunk:
-    """One piece of one replica's log. `attempt` 0 = the last. An item that never started has an empty log. Refusal:
-    not_found (no such attempt), invalid (above log_read_bytes, for one)."""
+    """Read a chunk of one replica's log.
+
+    If `query.attempt` is 0, read the latest attempt. An item that has never started has an empty log.
+
+    Raises:
+        Refusal: If the attempt does not exist (`not_found`) or an argument is missing or out of range (`invalid`).
+    """
     if limit_bytes > limits.log_read_bytes:
-        raise too_much("limit_bytes", "log_read_bytes", limits.log_read_bytes, "read on at next_offset")
+        raise too_much(
+            "limit_bytes",
+            "log_read_bytes",
+            limits.log_read_bytes,
+            "request fewer bytes, then continue from next_offset",
+        )
     if not query.task:
         raise Refusal("task is required", field="task")
     if query.item < 0 or rank < 0 or limit_bytes < 0:
@@ -79,8 +99,8 @@ async def read(engine: Engine, query: LogQuery, rank: int, limit_bytes: int, lim
     number = query.attempt or (attempts[-1].attempt if attempts else 0)
     wanted = next((attempt for attempt in attempts if attempt.attempt == number), None)
     if wanted is not None:
-        c = await engine.logs.read(wanted, rank, query.offset, limit_bytes or limits.log_read_bytes)
-        return LogChunk(number, rank, c.offset, c.data, c.next_offset, c.dropped_bytes, c.eof)
+        chunk = await engine.logs.read(wanted, rank, query.offset, limit_bytes or limits.log_read_bytes)
+        return LogChunk(number, rank, chunk.offset, chunk.data, chunk.next_offset, chunk.dropped_bytes, chunk.eof)
     if number == 0:
         return LogChunk(0, rank, 0, b"", 0, eof=True)
     raise Refusal(f"{query.task}[{query.item}] has no attempt {number}", code="not_found", field="attempt")
@@ -88,12 +108,15 @@ async def read(engine: Engine, query: LogQuery, rank: int, limit_bytes: int, lim
 
 @asynccontextmanager
 async def follow(engine: Engine, query: LogQuery, limits: ApiLimits) -> AsyncIterator[AsyncIterator[LogBatch]]:
-    """`async with follow(...) as batches: async for batch in batches`. Ends when what was asked for has ended (or, with
-    `follow` False, when everything written so far was given). Errors of the engine are raised by the iterator."""
+    """Stream the selected logs, as a context manager that provides an async iterator of batches.
+
+    The iterator stops when the selected workflow, task, item or attempt ends. If `query.follow` is false, it stops
+    after the existing output. Engine errors are raised during iteration.
+    """
     if query.since_at_ms < 0 or (query.since_at_ms and query.offset):
-        raise Refusal("since_at_ms is an instant, and stands instead of an offset", field="since_at_ms")
+        raise Refusal("since_at_ms must not be negative and cannot be combined with offset", field="since_at_ms")
     cursor = Cursor.decode(query.cursor)
-    send, receive = anyio.create_memory_object_stream[_Given](limits.log_buffer_count)
+    send, receive = anyio.create_memory_object_stream[_Message](limits.log_buffer_count)
     follower = _Follower(engine, query, limits, Cursor.decode(query.cursor), send)
     try:
         async with anyio.create_task_group() as group, receive:
@@ -104,32 +127,32 @@ async def follow(engine: Engine, query: LogQuery, limits: ApiLimits) -> AsyncIte
         raise only_error(errors) from None
 
 
-_Given = LogLines | AttemptId | FfdError  # some lines; "this attempt was given whole"; how it ended
+_Message = LogLines | AttemptId | FfdError  # log output, a fully delivered attempt, or a fatal error
 
 
 async def _batches(
-    receive: MemoryObjectReceiveStream[_Given], cursor: Cursor, batch_bytes: int
+    receive: MemoryObjectReceiveStream[_Message], cursor: Cursor, batch_bytes: int
 ) -> AsyncIterator[LogBatch]:
-    """Everything that waits becomes one batch, so that a cursor costs little when much is written."""
+    """Combine buffered log output into batches, so that the cursor is encoded only once per batch."""
     async for first in receive:
-        given: _Given | None = first
+        message: _Message | None = first
         lines: list[LogLines] = []
         size = 0
-        while given is not None and not isinstance(given, FfdError):
-            if isinstance(given, LogLines):
-                lines.append(given)
-                size += len(given.data)
-                cursor.advance(_attempt_of(given), given.rank, given.next_offset)
+        while message is not None and not isinstance(message, FfdError):
+            if isinstance(message, LogLines):
+                lines.append(message)
+                size += len(message.data)
+                cursor.advance(_attempt_of(message), message.rank, message.next_offset)
             else:
-                cursor.finish(given)
-            given = _next_waiting(receive) if size < batch_bytes else None
+                cursor.finish(message)
+            message = _next_buffered(receive) if size < batch_bytes else None
         if lines:
             yield LogBatch(tuple(lines), cursor.encode())
-        if given is not None:
-            raise given
+        if message is not None:
+            raise message
 
 
-def _next_waiting(receive: MemoryObjectReceiveStream[_Given]) -> _Given | None:
+def _next_buffered(receive: MemoryObjectReceiveStream[_Message]) -> _Message | None:
     try:
         return receive.receive_nowait()
     except (anyio.WouldBlock, anyio.EndOfStream):
@@ -140,43 +163,46 @@ def _attempt_of(lines: LogLines) -> AttemptId:
     return AttemptId(0, lines.task, lines.item, lines.attempt)
 
 
-class _Reading:
-    """One attempt that is being read, over all its wanted ranks."""
+class _AttemptProgress:
+    """The progress of reading one attempt's logs, across all selected ranks."""
 
-    def __init__(self, attempt: AttemptId, ranks: tuple[int, ...], before: _Reading | None) -> None:
+    def __init__(self, attempt: AttemptId, ranks: tuple[int, ...], previous: _AttemptProgress | None) -> None:
         self.attempt = attempt
-        self.before = before  # the item's previous attempt: given first
-        self.ended = False  # what is there now is all that is to be given
-        self.gone = False  # and all there will ever be: nothing of it lives
+        self.previous = previous  # the item's previous attempt, which must be delivered first
+        self.ended = False  # if true, stop at the current end of the log
+        self.exited = False  # if true, all replicas have exited and the logs are final
         self.has_run = False
-        self.given = anyio.Event()
+        self.delivered = anyio.Event()
         self.ranks_left = len(ranks)
         self.waits: set[anyio.CancelScope] = set()
 
-    def end(self, *, gone: bool) -> None:
+    def end(self, *, exited: bool) -> None:
         self.ended = True
-        self.gone = self.gone or gone
+        self.exited = self.exited or exited
         for scope in self.waits:
             scope.cancel()
 
 
 class _Follower:
-    """Discovers attempts and runs at most `log_streams_count` readers, oldest attempt first."""
+    """A log follower that discovers attempts and reads their logs, oldest first.
+
+    It runs at most `limits.log_streams_count` readers concurrently.
+    """
 
     def __init__(
-        self, engine: Engine, query: LogQuery, limits: ApiLimits, start: Cursor, send: MemoryObjectSendStream[_Given]
+        self, engine: Engine, query: LogQuery, limits: ApiLimits, start: Cursor, send: MemoryObjectSendStream[_Message]
     ) -> None:
         self._engine = engine
         self._query = query
         self._limits = limits
-        self._given = start  # what needs no reading any more, and where to begin
+        self._cursor = start  # the attempts to skip and the offsets to resume at
         self._send = send
         self._tasks: dict[str, TaskPage] = {}
-        self._readings: dict[AttemptId, _Reading] = {}
-        self._latest: dict[tuple[str, int], _Reading] = {}
-        self._backlog: deque[tuple[_Reading, int]] = deque()
+        self._readings: dict[AttemptId, _AttemptProgress] = {}
+        self._latest: dict[tuple[str, int], _AttemptProgress] = {}
+        self._backlog: deque[tuple[_AttemptProgress, int]] = deque()
         self._readers_count = 0
-        self._attempt_ended = False  # the one attempt that was asked for
+        self._attempt_ended = False  # only used if the query selects a single attempt
 
     async def run(self) -> None:
         async with self._send:
@@ -184,31 +210,31 @@ class _Follower:
                 async with anyio.create_task_group() as group:
                     await self._discover(group)
             except* FfdError as errors:
-                await self._send.send(_refusal_in(errors))
+                await self._send.send(_unwrap_error(errors))
 
     # ------------------------------------------------------------------------------------------------- discovery
 
     async def _discover(self, group: TaskGroup) -> None:
-        await self._learn_tasks()
-        # asked before the story is read, so that the story then holds everything up to that end
+        await self._load_tasks()
+        # Check this before reading the event log, so that the read includes every event up to the end.
         has_ended = not self._query.follow or await self._has_ended()
-        token = await self._read_story(group, FROM_THE_BEGINNING)
+        token = await self._read_event_log(group, FROM_THE_BEGINNING)
         has_ended = has_ended or self._attempt_ended
         while not has_ended:
-            has_ended = True  # the watch ends with the workflow; after a gap it begins again behind what was read
+            has_ended = True  # the watch ends with the workflow, unless a gap forces us to resubscribe
             async with closing(self._engine.watch(self._query.workflow, token)) as pages:
                 async for page in pages:
                     if page.gap:
                         has_ended = False
                         break
                     token = page.token
-                    self._take(group, page.events)
+                    self._handle_events(group, page.events)
                     if any(self._query.ends_with(event) for event in page.events):
                         break
         for reading in self._readings.values():
-            reading.end(gone=False)
+            reading.end(exited=False)
 
-    async def _learn_tasks(self) -> None:
+    async def _load_tasks(self) -> None:
         after, size = "", self._limits.page_count
         while True:
             tasks = await self._engine.tasks(self._query.workflow, after, size)
@@ -220,46 +246,52 @@ class _Follower:
             handle = next((task.workflow for task in self._tasks.values()), "")
             raise no_task(handle, self._query.task, list(self._tasks))
         if self._query.item >= 0 and not self._query.task:
-            raise Refusal("item needs a task", field="item")
+            raise Refusal("task is required when item is given", field="item")
 
     async def _has_ended(self) -> bool:
         query = self._query
         if query.item >= 0:
             items = await self._engine.items(query.workflow, query.task, query.item - 1, 1)
             return any(item.item == query.item and item.state in TERMINAL for item in items)
-        return bool(query.task) and self._tasks[query.task].ended_at_ms > 0  # of a whole workflow the watch knows
+        # For a whole workflow, return False and let the event subscription detect the end.
+        return bool(query.task) and self._tasks[query.task].ended_at_ms > 0
 
-    async def _read_story(self, group: TaskGroup, token: str) -> str:
+    async def _read_event_log(self, group: TaskGroup, token: str) -> str:
         while True:
             page = await self._engine.story(self._query.workflow, token, self._limits.page_count)
             if not page.events:
                 return token
             token = page.token
-            self._take(group, page.events)
+            self._handle_events(group, page.events)
 
-    def _take(self, group: TaskGroup, events: tuple[EventPage, ...]) -> None:
+    def _handle_events(self, group: TaskGroup, events: tuple[EventPage, ...]) -> None:
         for event in filter(self._query.wants, events):
             attempt = AttemptId(self._query.workflow, event.task, event.item, event.attempt)
             self._attempt_ended |= self._query.attempt > 0 and self._query.ends_with(event)
-            if self._given.is_whole(attempt):
+            if self._cursor.is_whole(attempt):
                 continue
-            reading = self._readings.get(attempt) or self._begin(group, attempt)
+            reading = self._readings.get(attempt) or self._add_attempt(group, attempt)
             reading.has_run |= event.kind == "AttemptRunning"
             if event.kind == "AttemptEnded":
-                reading.end(gone=True)
+                reading.end(exited=True)
 
-    def _begin(self, group: TaskGroup, attempt: AttemptId) -> _Reading:
+    def _add_attempt(self, group: TaskGroup, attempt: AttemptId) -> _AttemptProgress:
         ranks = tuple(range(self._tasks[attempt.task].replicas))
         if self._query.ranks:
             ranks = tuple(rank for rank in ranks if rank in self._query.ranks)
-        place = (attempt.task, attempt.item)
-        reading = _Reading(attempt, ranks, self._latest.get(place))
-        self._readings[attempt] = self._latest[place] = reading
+        item_key = (attempt.task, attempt.item)
+        reading = _AttemptProgress(attempt, ranks, self._latest.get(item_key))
+        self._readings[attempt] = self._latest[item_key] = reading
         if not ranks:
             self._finish(reading)
         if len(self._backlog) + len(ranks) > self._limits.log_backlog_count:
-            hint = "follow one task, or one item"
-            raise over("log_backlog_count", "these are more logs than", self._limits.log_backlog_count, hint)
+            hint = "follow a single task or item"
+            raise over(
+                "log_backlog_count",
+                "the number of logs waiting to be read exceeds",
+                self._limits.log_backlog_count,
+                hint,
+            )
         for rank in ranks:
             self._backlog.append((reading, rank))
             if self._readers_count < self._limits.log_streams_count:
@@ -272,36 +304,38 @@ class _Follower:
     async def _reader(self) -> None:
         while self._backlog:
             reading, rank = self._backlog.popleft()
-            if reading.before is not None:
-                await reading.before.given.wait()
-            await self._read_whole(reading, rank)
+            if reading.previous is not None:
+                await reading.previous.delivered.wait()
+            await self._send_replica_log(reading, rank)
             reading.ranks_left -= 1
             if reading.ranks_left == 0:
-                if reading.gone:
+                if reading.exited:
                     await self._send.send(reading.attempt)
                 self._finish(reading)
         self._readers_count -= 1
 
-    def _finish(self, reading: _Reading) -> None:
-        self._given.finish(reading.attempt)
+    def _finish(self, reading: _AttemptProgress) -> None:
+        self._cursor.finish(reading.attempt)
         del self._readings[reading.attempt]
-        reading.before = None
-        reading.given.set()
+        reading.previous = None
+        reading.delivered.set()
 
-    async def _read_whole(self, reading: _Reading, rank: int) -> None:
-        """Give one replica's log up to its end. An unfinished line is held back until it is finished, long, its writer
-        pauses, or the attempt has ended."""
+    async def _send_replica_log(self, reading: _AttemptProgress, rank: int) -> None:
+        """Send one replica's log until it ends.
+
+        A partial line is held back until it is complete, it fills a chunk, the program pauses, or the attempt ends.
+        """
         logs, attempt, chunk_bytes = self._engine.logs, reading.attempt, self._limits.log_chunk_bytes
-        known = self._given.offset(attempt, rank)
-        offset = await self._start(attempt, rank) if known is None else known
+        resume_offset = self._cursor.offset(attempt, rank)
+        offset = await self._start_offset(attempt, rank) if resume_offset is None else resume_offset
         paused = False
         while True:
-            ended = reading.ended  # looked at before reading: then "nothing there" is final
+            ended = reading.ended  # check before reading, so that an empty read is known to be final
             chunk = await logs.read(attempt, rank, offset, chunk_bytes)
-            given = _lines(attempt, rank, chunk, unfinished=ended or paused)
-            if given is not None:
-                await self._send.send(given)
-                offset, paused = given.next_offset, False
+            lines = _complete_lines(attempt, rank, chunk, include_partial=ended or paused)
+            if lines is not None:
+                await self._send.send(lines)
+                offset, paused = lines.next_offset, False
             elif not chunk.eof:
                 offset = chunk.next_offset
             elif ended:
@@ -317,11 +351,14 @@ class _Follower:
                 paused = bool(chunk.data) and not grew
 
     async def _is_elsewhere(self, attempt: AttemptId, rank: int) -> bool:
-        """There is no log here, not even an empty one."""
+        """Return whether the log must be on another head node, because this node does not even have an empty file."""
         return is_apart(self._engine.logs) and rank not in await self._engine.logs.ranks(attempt)
 
-    async def _start(self, attempt: AttemptId, rank: int) -> int:
-        """Where to begin with a replica. A line that something was added to since the time asked for is given whole."""
+    async def _start_offset(self, attempt: AttemptId, rank: int) -> int:
+        """Return the offset at which to start reading a replica's log.
+
+        If `since_at_ms` falls in the middle of a line, start at the beginning of that line.
+        """
         if not self._query.since_at_ms:
             return self._query.offset
         logs, back_bytes = self._engine.logs, self._limits.log_chunk_bytes
@@ -329,12 +366,12 @@ class _Follower:
         start = max(0, since - back_bytes)
         chunk = await logs.read(attempt, rank, start, since + 1 - start)
         if chunk.next_offset != since + 1:
-            return since  # nothing more was written, or what stood before it was dropped
-        line = chunk.data.rfind(b"\n", 0, -1) + 1
-        return chunk.offset + line if line or not start else since
+            return since  # there is no newer output, or the preceding bytes were truncated
+        line_start = chunk.data.rfind(b"\n", 0, -1) + 1
+        return chunk.offset + line_start if line_start or not start else since
 
-    async def _wait(self, reading: _Reading, rank: int, offset: int, timeout_ms: int) -> bool:
-        """Until there is more, the attempt has ended (both True), or the time is up (False)."""
+    async def _wait(self, reading: _AttemptProgress, rank: int, offset: int, timeout_ms: int) -> bool:
+        """Wait until the log grows or the attempt ends. Return False if the wait times out."""
         grew = True
         with anyio.CancelScope() as scope:
             if not reading.ended:
@@ -346,12 +383,14 @@ class _Follower:
         return grew
 
 
-def _lines(attempt: AttemptId, rank: int, chunk: Chunk, *, unfinished: bool) -> LogLines | None:
-    """The whole lines of a chunk; None when it has none. An unfinished line is given too when it fills the chunk, or at
-    the end when it is to be given `unfinished`."""
+def _complete_lines(attempt: AttemptId, rank: int, chunk: Chunk, *, include_partial: bool) -> LogLines | None:
+    """Return the complete lines in a log chunk, or None if there is nothing to send yet.
+
+    A partial line is included if it fills the whole chunk, or if it ends the log and `include_partial` is true.
+    """
     data, next_offset = chunk.data, chunk.next_offset
-    whole_bytes = data.rfind(b"\n") + 1 or data.rfind(b"\r") + 1  # a progress bar ends its line when all is over
-    if not (unfinished and chunk.eof) and (whole_bytes or chunk.eof):
+    whole_bytes = data.rfind(b"\n") + 1 or data.rfind(b"\r") + 1  # progress bars use \r until they finish
+    if not (include_partial and chunk.eof) and (whole_bytes or chunk.eof):
         data, next_offset = data[:whole_bytes], chunk.offset + whole_bytes
     if not data:
         return None
@@ -360,7 +399,7 @@ def _lines(attempt: AttemptId, rank: int, chunk: Chunk, *, unfinished: bool) -> 
     )
 
 
-def _refusal_in(errors: BaseExceptionGroup[FfdError]) -> FfdError:
+def _unwrap_error(errors: BaseExceptionGroup[FfdError]) -> FfdError:
     error = only_error(errors)
     assert isinstance(error, FfdError)
     return error

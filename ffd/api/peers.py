@@ -1,7 +1,8 @@
-"""Who is at the other end of a connection, as the kernel tells: the `peer` text that Auth plugins get.
+"""Look up a connection's peer credentials, which auth plugins receive as the `peer` string.
 
-`unix:uid=N` for a unix socket, `loopback:uid=N` for a process of this machine that came over TCP, `remote` for
-everybody else and whenever the kernel does not tell. Called by `serving` once per connection without a token.
+The string is `unix:uid=N` for a Unix socket and `loopback:uid=N` for a local TCP connection. It is `remote` for all
+other connections, or if the kernel does not provide a UID. The lookup runs at most once per connection, and only for
+requests without a token.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ import anyio.to_thread
 
 REMOTE = "remote"
 _UID_COLUMN = 7
-_ESTABLISHED = "01"  # in other states the kernel reports uid 0
+_ESTABLISHED = "01"  # only this TCP state has a reliable UID; others may report UID 0
 _UCRED = struct.Struct("iII")  # pid, uid, gid
 _TABLES = {4: Path("/proc/net/tcp"), 6: Path("/proc/net/tcp6")}
 
 
 async def identify(transport: asyncio.BaseTransport) -> str:
-    """The peer text of a connection. Never raises."""
+    """Return the connection's peer identity, such as `unix:uid=1000`, or `remote` if it is unknown."""
     sock = transport.get_extra_info("socket")
     if sock is None:
         return REMOTE
@@ -40,23 +41,29 @@ def _unix_peer(sock: Any) -> str:
     return f"unix:uid={uid}"
 
 
-async def _loopback_peer(theirs: tuple[Any, ...], ours: tuple[Any, ...]) -> str:
-    """A file permission keeps other users from a unix socket; over TCP only the kernel's table tells whose it is."""
-    ip = ipaddress.ip_address(str(theirs[0]).partition("%")[0])
+async def _loopback_peer(peer_address: tuple[Any, ...], local_address: tuple[Any, ...]) -> str:
+    """Identify the user behind a loopback TCP connection from the kernel's socket tables.
+
+    Unlike a Unix socket, a TCP port has no file permissions to keep other local users out.
+    """
+    ip = ipaddress.ip_address(str(peer_address[0]).partition("%")[0])
     if not ip.is_loopback:
         return REMOTE
-    ends = [(str(host).partition("%")[0], port) for host, port, *_ in (theirs, ours)]
-    tables = {_TABLES[ip.version]: ends}
-    if ip.version == 4:  # many clients (Java, gRPC's own) reach 127.0.0.1 through an IPv6 socket
-        tables[_TABLES[6]] = [(f"::ffff:{host}", port) for host, port in ends]
+    endpoints = [(str(host).partition("%")[0], port) for host, port, *_ in (peer_address, local_address)]
+    tables = {_TABLES[ip.version]: endpoints}
+    if ip.version == 4:  # many clients, including Java and gRPC's C library, use an IPv6 socket for 127.0.0.1
+        tables[_TABLES[6]] = [(f"::ffff:{host}", port) for host, port in endpoints]
     uid = await anyio.to_thread.run_sync(_find_uid, tables)
     return REMOTE if uid is None else f"loopback:uid={uid}"
 
 
 def _find_uid(tables: dict[Path, list[tuple[str, int]]]) -> int | None:
-    """Whose socket has these two ends. `tables`: of the kernel, with the ends as each would show them."""
-    for table, ends in tables.items():
-        wanted = [*(_row(host, port) for host, port in ends), _ESTABLISHED]
+    """Return the UID that owns the TCP socket with the given endpoints, or None if there is no such socket.
+
+    `tables` maps each /proc/net file to the two endpoints to search for in that file.
+    """
+    for table, endpoints in tables.items():
+        wanted = [*(_format_endpoint(host, port) for host, port in endpoints), _ESTABLISHED]
         try:
             with table.open() as rows:
                 for row in rows:
@@ -64,12 +71,12 @@ def _find_uid(tables: dict[Path, list[tuple[str, int]]]) -> int | None:
                     if columns[1:4] == wanted:
                         return int(columns[_UID_COLUMN])
         except OSError:
-            continue  # another kernel, or one without IPv6
+            continue  # the system is not Linux, or IPv6 is disabled
     return None
 
 
-def _row(host: str, port: int) -> str:
-    """ADDRESS:PORT as the kernel writes it: 32-bit words in the machine's own byte order."""
+def _format_endpoint(host: str, port: int) -> str:
+    """Format ADDRESS:PORT as in /proc/net/tcp, with the address as hexadecimal 32-bit words in native byte order."""
     packed = ipaddress.ip_address(host).packed
     words = (int.from_bytes(packed[start : start + 4], sys.byteorder) for start in range(0, len(packed), 4))
     return "".join(f"{word:08X}" for word in words) + f":{port:04X}"

@@ -1,6 +1,6 @@
-"""ApiServer: binds the addresses, serves one engine on them, stops cleanly. The daemon makes one; tests make several.
+"""Start and stop the gRPC and HTTP servers.
 
-Runs on the asyncio loop it was started in; holds no global. `start` raises PluginError before anything is served.
+An `ApiServer` runs on the event loop that started it and has no global state, so tests can run several at once.
 """
 
 from __future__ import annotations
@@ -26,15 +26,21 @@ from ffd.plugins.ports import Auth, Capabilities
 if TYPE_CHECKING:
     from ffd.api.http.server import HttpServer
 
-EVERYTHING = Capabilities(runs_images=True)  # no document asks for more than that
+EVERYTHING = Capabilities(runs_images=True)  # used when the runtime's capabilities are not given
 SERVICES = ("ffd.v1.Workflows", "ffd.v1.Tasks", "ffd.v1.Logs", "ffd.v1.Cluster", "ffd.v1.Live")
 
 
 class ApiServer:
-    """`listen` are addresses for gRPC and HTTP/1.1, `http` those for HTTP/1.1 alone. `remote_auth`: `auth` tells who
-    calls from other machines (without it the server refuses to listen for them). `allowed_hosts`: names that HTTP
-    clients without a token may ask for, besides IP addresses and localhost. `stop` is called when an administrator asks
-    the daemon to stop. `capabilities`: of the runtime."""
+    """A server that exposes one engine over gRPC and HTTP.
+
+    Args:
+        listen: The addresses that serve both gRPC and HTTP/1.1.
+        http: The addresses that serve only HTTP/1.1.
+        stop: Called when an administrator asks the daemon to shut down.
+        remote_auth: Whether `auth` can identify callers from other machines. If not, only local addresses are allowed.
+        allowed_hosts: The host names accepted in HTTP requests without a token, besides IP addresses and localhost.
+        capabilities: The features that the runtime supports.
+    """
 
     def __init__(
         self,
@@ -61,23 +67,30 @@ class ApiServer:
         self._servers: list[GrpcServer | HttpServer] = []
 
     async def start(self) -> None:
-        """Bind everything, then serve. PluginError: nothing is bound and nothing is served."""
+        """Bind all addresses and start serving.
+
+        If any address cannot be bound, close all sockets and raise `PluginError` before serving any request.
+        """
         bound: list[Bound] = []
         try:
             for text in self._listen:
                 bound.append(bind(text, GRPC_SCHEMES, "h2 http/1.1", self._tls, self._remote_auth))
             for text in self._http:
                 bound.append(bind(text, HTTP_SCHEMES, "http/1.1", self._tls, self._remote_auth))
-            for number, each in enumerate(bound):
-                server = self._grpc(each) if number < len(self._listen) else self._rest(each)
+            for index, listener in enumerate(bound):
+                server = (
+                    self._create_grpc_server(listener)
+                    if index < len(self._listen)
+                    else self._create_http_server(listener)
+                )
                 self._servers.append(server)
                 await server.serve()
         except BaseException:
-            for each in bound:
-                each.close()
+            for listener in bound:
+                listener.close()
             raise
 
-    def _grpc(self, bound: Bound) -> GrpcServer:
+    def _create_grpc_server(self, bound: Bound) -> GrpcServer:
         serving = self._serving
         services = (
             Workflows(serving),
@@ -87,21 +100,24 @@ class ApiServer:
             Live(serving, self._live),
             Health(serving, SERVICES),
         )
-        return GrpcServer(services, bound, serving.limits, lambda: self._rest(bound))
+        return GrpcServer(services, bound, serving.limits, lambda: self._create_http_server(bound))
 
-    def _rest(self, bound: Bound) -> HttpServer:
-        from ffd.api.http.server import HttpServer  # a third of the daemon's imports: only for who serves HTTP
+    def _create_http_server(self, bound: Bound) -> HttpServer:
+        from ffd.api.http.server import HttpServer  # imported lazily: it adds a third of the daemon's imports
 
         return HttpServer(self._serving, bound, self._allowed_hosts)
 
     @property
     def addresses(self) -> list[str]:
-        """Where it listens, gRPC first, with the real ports."""
+        """The bound addresses with their actual ports, with the gRPC addresses first."""
         return [str(server.bound.address) for server in self._servers]
 
     async def aclose(self, grace_ms: int = 5_000) -> None:
-        """Streams end with UNAVAILABLE at once, calls get the grace; then all connections are closed. Idempotent; done
-        to its end also when the caller is cancelled."""
+        """Shut down gracefully.
+
+        Streams end immediately with UNAVAILABLE, and other calls get `grace_ms` to finish before all connections close.
+        This method is idempotent and shielded from cancellation.
+        """
         with anyio.CancelScope(shield=True):
             await self._serving.traffic.stop(grace_ms)
             servers, self._servers = self._servers, []

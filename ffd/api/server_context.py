@@ -1,4 +1,4 @@
-"""What all handlers of one server share, and the check that stands before each of them. One per ApiServer."""
+"""The state shared by a server's request handlers, and the authorization check that runs before each handler."""
 
 from __future__ import annotations
 
@@ -19,11 +19,14 @@ from ffd.api.submission import Submitter
 from ffd.errors import Unavailable, only_error
 from ffd.plugins.ports import Capabilities
 
-LOOK_AGAIN_S = 30.0  # how often the caller of an open stream is checked
+LOOK_AGAIN_S = 30.0  # how often the caller of an open stream is authenticated again
 
 
 class Serving:
-    """`stop` asks the daemon to stop; it returns at once."""
+    """The state shared by all request handlers of one `ApiServer`.
+
+    Calling `stop` asks the daemon to shut down and returns immediately.
+    """
 
     def __init__(
         self, engine: Engine, gate: Gate, limits: ApiLimits, stop: Callable[[], None], capabilities: Capabilities
@@ -37,7 +40,10 @@ class Serving:
         self._peers: WeakKeyDictionary[asyncio.BaseTransport, str] = WeakKeyDictionary()
 
     async def access(self, verb: str, authorization: str, transport: asyncio.BaseTransport | None) -> Access:
-        """The caller, permitted to use the verb. Refusal: unauthenticated, forbidden."""
+        """Authenticate the caller, check that it may perform the operation `verb`, and return its `Access`.
+
+        Raises `Refusal` (`unauthenticated` or `forbidden`) if a check fails.
+        """
         principal = ANYBODY
         if VERBS[verb] != "public":
             principal = await self._gate.principal(authorization, "" if authorization else await self._peer(transport))
@@ -48,26 +54,31 @@ class Serving:
     async def stream(
         self, access: Access, verb: str, authorization: str, transport: asyncio.BaseTransport | None
     ) -> AsyncIterator[None]:
-        """Around the life of a stream that `access` was given for. It ends as a new call would when the caller is not
-        let in any more; and with Unavailable, so that its client calls again, when the caller's rights have changed."""
+        """Track an open stream and periodically recheck its caller's credentials.
 
-        async def look() -> None:
+        If the caller has lost access, the stream fails with the error that a new call would get. If the caller's
+        permissions have only changed, the stream fails with `Unavailable`, so that the client reconnects.
+        """
+
+        async def reauthorize() -> None:
             while True:
                 await anyio.sleep(LOOK_AGAIN_S)
                 if (await self.access(verb, authorization, transport)).principal != access.principal:
-                    raise Unavailable("what you may do has changed", hint="call again")
+                    raise Unavailable(
+                        "your permissions changed while the stream was open", hint="reconnect to continue"
+                    )
 
         with self.traffic.stream(access.team):
             try:
                 async with anyio.create_task_group() as group:
-                    group.start_soon(look)
+                    group.start_soon(reauthorize)
                     yield
                     group.cancel_scope.cancel()
             except BaseExceptionGroup as raised:
                 raise only_error(raised) from None
 
     async def _peer(self, transport: asyncio.BaseTransport | None) -> str:
-        if transport is None:  # gone already
+        if transport is None:  # the client has already disconnected
             return REMOTE
         peer = self._peers.get(transport)
         if peer is None:
@@ -75,8 +86,8 @@ class Serving:
         return peer
 
     async def not_ready(self) -> str:
-        """Why this daemon cannot take commands now; "" when it can. Asked by load balancers and health checks."""
+        """Return the reason why the daemon cannot accept commands, or "" if it is ready. Health checks use this."""
         status = await self.engine.status()
         if status.role != "leader":
-            return f"it is {status.role}, not the leader"
+            return f"this daemon is not the leader (its role is {status.role})"
         return status.degraded

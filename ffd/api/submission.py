@@ -1,9 +1,11 @@
-"""From the text of a document to a Submit command: compile, resolve parameters, ask the engine. For both transports.
+"""Handle submissions: compile the workflow file, resolve its parameters and send a `Submit` command to the engine.
 
-A document that was compiled lately costs nothing again, with other params neither, unless fields that are settled now
-depend on them. A larger one is compiled in a thread, a very large one in a process, so that the daemon's loop never
-stands still for it; whoever may use the same projects takes turns, so that nobody waits for all that another team has
-sent. Never here: how a document is checked (`ffd.core.document`).
+Compiled workflows are kept in an LRU cache. An entry is reused with different parameters, unless a field that is
+evaluated at submission depends on them.
+
+To keep the event loop responsive, large files are compiled in a thread and very large files in a subprocess. Callers
+with the same projects compile one file at a time, so one team's backlog cannot block other teams. The compiler itself
+is in `ffd.core.document`.
 """
 
 from __future__ import annotations
@@ -37,49 +39,61 @@ from ffd.source import compile_source, compile_worker
 _USES = re.compile(rb"""\buse["']?\s*:""")
 DEFAULT_PROJECT = "default"
 FORMATS = ("auto", "yaml", "json")
-NO_PLACE = "tasks with `cache.files` always run: it is not known from where you submit (`base_dir`)"
+NO_PLACE = "tasks with `cache.files` are not cached: the submission has no `base_dir` to locate the files"
 
 
 class _Compiled(msgspec.Struct, frozen=True):
     spec: Spec
     spec_digest: str
     source_digest: str
-    kept_bytes: int  # so much of `compile_cache_bytes` it takes
+    kept_bytes: int  # the size counted against `compile_cache_bytes`
     warnings: tuple[Fault, ...]
-    lacking: tuple[str, ...]  # warnings: what the runtime cannot do for it
-    by_params: bool
-    asked: tenant_policy.RequestedResources  # what the operator decides about, by project
+    lacking: tuple[str, ...]  # warnings about features that the runtime does not support
+    by_params: bool  # whether the spec depends on the parameter values
+    asked: tenant_policy.RequestedResources  # resources that the project needs permission to use
     cache_files: tuple[str, ...]
-    with_files: tuple[str, ...]  # tasks
-    row: bytes = b""  # the encoded spec, of a document that is not small
+    with_files: tuple[str, ...]  # names of the cached tasks that produce file artifacts
+    row: bytes = b""  # the encoded spec; empty for small files that are compiled inline
 
 
 class Submitter:
-    """One per server: holds the compiled documents. `_places`: for those compiled in threads, and in processes, so that
-    none of usual size waits for a huge one. `_turns`: one at a time for the same projects."""
+    """A server's submission handler, which owns the cache of compiled workflows.
+
+    Threads and subprocesses have separate concurrency limits, so an ordinary file never waits for a very large one.
+    """
 
     def __init__(self, limits: ApiLimits, capabilities: Capabilities) -> None:
         self._limits = limits
         self._capabilities = capabilities
-        self._places = {is_huge: anyio.CapacityLimiter(limits.compile_threads_count) for is_huge in (False, True)}
-        self._turns: WeakValueDictionary[tuple[bool, tuple[str, ...]], anyio.Lock] = WeakValueDictionary()
-        self._kept_bytes = 0
+        self._compile_limiters = {
+            is_huge: anyio.CapacityLimiter(limits.compile_threads_count) for is_huge in (False, True)
+        }
+        self._team_locks: WeakValueDictionary[tuple[bool, tuple[str, ...]], anyio.Lock] = WeakValueDictionary()
+        self._cached_bytes = 0
         self._compiled: OrderedDict[tuple[str, ...], _Compiled] = OrderedDict()
 
     async def submit(self, access: Access, submission: Submission) -> SubmitResult:
-        """Durable on return. Refusal: DocumentRefusal with all faults; limit, invalid, forbidden, conflict."""
+        """Submit a workflow and return once it is stored durably.
+
+        Raises:
+            DocumentRefusal: If the workflow file is invalid.
+            Refusal: If the request is rejected for another reason (`limit`, `invalid`, `forbidden` or `conflict`).
+        """
         result, command = await self.prepare(access, submission)
         return result if command is None else await self.ask(access, command, result)
 
     async def prepare(self, access: Access, submission: Submission) -> tuple[SubmitResult, Submit | None]:
-        """All checks, nothing started. No command for a dry run."""
+        """Validate and compile a submission without starting it.
+
+        Returns a provisional result and the command to send. The command is None for a dry run.
+        """
         self._check(submission)
         compiled = await self._compile(submission, access.principal.projects)
-        params = resolve_params(compiled.spec, _given(compiled.spec, submission))
+        params = resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
         chosen = submission.project or compiled.spec.project or submission.default_project or DEFAULT_PROJECT
         project = access.check_project(chosen)
         tenant_policy.check(compiled.asked, project, self._capabilities)
-        warnings = tuple(render(fault, None, submission.filename) for fault in compiled.warnings) + compiled.lacking
+        warnings = tuple(render(warning, None, submission.filename) for warning in compiled.warnings) + compiled.lacking
         has_files = self._capabilities.has_files
         digests = {}
         if compiled.cache_files and has_files and submission.base_dir:
@@ -109,15 +123,18 @@ class Submitter:
         return result, command
 
     async def change(self, access: Access, submission: Submission, ref: str, project: str) -> Change:
-        """A mended document for a workflow that exists: what of it is settled now sees the params that the workflow was
-        given, too. Its other params are found out by the core."""
+        """Compile an updated workflow file for retrying an existing workflow.
+
+        Fields that are evaluated at submission use the workflow's existing parameters unless the submission overrides
+        them. The core resolves the final parameter values.
+        """
         self._check(submission)
-        had = await access.given_params(ref, project)
-        had = {name: value for name, value in had.items() if name not in submission.params_text}
-        seen = msgspec.structs.replace(submission, params={**had, **submission.params})
-        compiled = await self._compile(seen, access.principal.projects)
+        existing = await access.given_params(ref, project)
+        existing = {name: value for name, value in existing.items() if name not in submission.params_text}
+        merged = msgspec.structs.replace(submission, params={**existing, **submission.params})
+        compiled = await self._compile(merged, access.principal.projects)
         tenant_policy.check(compiled.asked, await access.project_of(ref, project), self._capabilities)
-        return Change(compiled.spec, _given(compiled.spec, submission))
+        return Change(compiled.spec, _submitted_params(compiled.spec, submission))
 
     async def ask(self, access: Access, command: Submit, prepared: SubmitResult) -> SubmitResult:
         answer = await access.engine.ask(command)
@@ -129,15 +146,19 @@ class Submitter:
     def _check(self, submission: Submission) -> None:
         limits = self._limits
         if _size(submission) > limits.document_bytes:
-            raise over("document_bytes", "the document is larger than", limits.document_bytes)
+            raise over("document_bytes", "the workflow file is larger than", limits.document_bytes)
         if submission.format not in FORMATS:
-            raise Refusal(f"format is {submission.format[:40]!r}", field="format", hint=f"write {', '.join(FORMATS)}")
+            raise Refusal(
+                f"unknown workflow file format {submission.format[:40]!r}",
+                field="format",
+                hint=f"use one of {', '.join(FORMATS)}",
+            )
         if submission.base_dir and not submission.base_dir.startswith("/"):
             raise Refusal("base_dir must be an absolute path", field="base_dir")
         if "\0" in submission.base_dir:
-            raise Refusal("base_dir must not hold a NUL", field="base_dir")
+            raise Refusal("base_dir must not contain a NUL character", field="base_dir")
         if len(submission.labels) > limits.labels_count:
-            raise over("labels_count", "there are more labels than", limits.labels_count)
+            raise over("labels_count", "the number of labels exceeds", limits.labels_count)
         for name, value in submission.labels.items():
             check_name(name, "labels", limits)
             check_name(value, "labels", limits)
@@ -145,38 +166,41 @@ class Submitter:
         check_name(submission.filename, "filename", limits)
         for path in submission.documents:
             check_name(path, "documents", limits)
-        both = submission.params.keys() & submission.params_text.keys()
-        if both:
-            raise Refusal(f"{min(both)} is given twice, typed and as text", field="params")
+        duplicates = submission.params.keys() & submission.params_text.keys()
+        if duplicates:
+            raise Refusal(f"parameter {min(duplicates)} is set in both params and params_text", field="params")
         if len(msgspec.json.encode([submission.params, submission.params_text])) > limits.params_bytes:
             raise over("params_bytes", "the parameters are larger than", limits.params_bytes)
 
     async def _compile(self, submission: Submission, projects: tuple[str, ...]) -> _Compiled:
         digest = _source_digest(submission)
-        found = self._known(submission, digest)
-        if found is not None:
-            return found
+        compiled = self._cache_get(submission, digest)
+        if compiled is not None:
+            return compiled
         size = _size(submission)
-        if size <= self._limits.compile_inline_bytes and not _USES.search(submission.source):  # that may be a lot more
-            return self._keep(submission, _compile(submission, digest, self._capabilities))
+        # Sub-workflows can make a small file expensive, so a file with `use:` is never compiled inline.
+        if size <= self._limits.compile_inline_bytes and not _USES.search(submission.source):
+            return self._cache_put(submission, _compile(submission, digest, self._capabilities))
         is_huge = size > self._limits.compile_thread_bytes
-        async with self._turn(is_huge, projects):
-            found = self._known(submission, digest)  # somebody else's, while we waited
-            if found is None:
-                answer = await _ask_apart(submission) if is_huge else None
-                found = await anyio.to_thread.run_sync(_compile, submission, digest, self._capabilities, answer, True)
-                self._keep(submission, found)
-        return found
+        async with self._compile_slot(is_huge, projects):
+            compiled = self._cache_get(submission, digest)  # another request may have compiled it by now
+            if compiled is None:
+                worker_output = await _compile_in_subprocess(submission) if is_huge else None
+                compiled = await anyio.to_thread.run_sync(
+                    _compile, submission, digest, self._capabilities, worker_output, True
+                )
+                self._cache_put(submission, compiled)
+        return compiled
 
     @asynccontextmanager
-    async def _turn(self, is_huge: bool, projects: tuple[str, ...]) -> AsyncIterator[None]:
-        lock = self._turns.get((is_huge, projects))
+    async def _compile_slot(self, is_huge: bool, projects: tuple[str, ...]) -> AsyncIterator[None]:
+        lock = self._team_locks.get((is_huge, projects))
         if lock is None:
-            lock = self._turns[is_huge, projects] = anyio.Lock()
-        async with lock, self._places[is_huge]:
+            lock = self._team_locks[is_huge, projects] = anyio.Lock()
+        async with lock, self._compile_limiters[is_huge]:
             yield
 
-    def _known(self, submission: Submission, digest: str) -> _Compiled | None:
+    def _cache_get(self, submission: Submission, digest: str) -> _Compiled | None:
         for by_params in (False, True):
             key = _cache_key(submission, digest, by_params)
             if key in self._compiled:
@@ -184,23 +208,29 @@ class Submitter:
                 return self._compiled[key]
         return None
 
-    def _keep(self, submission: Submission, compiled: _Compiled) -> _Compiled:
-        """The oldest make room; a document larger than the whole cache is not kept."""
+    def _cache_put(self, submission: Submission, compiled: _Compiled) -> _Compiled:
+        """Cache a compiled workflow, evicting the least recently used entries as needed.
+
+        A workflow larger than the whole cache is not stored.
+        """
         key = _cache_key(submission, compiled.source_digest, compiled.by_params)
         if key not in self._compiled and compiled.kept_bytes <= self._limits.compile_cache_bytes:
             self._compiled[key] = compiled
-            self._kept_bytes += compiled.kept_bytes
-            while self._kept_bytes > self._limits.compile_cache_bytes:
-                self._kept_bytes -= self._compiled.popitem(last=False)[1].kept_bytes
+            self._cached_bytes += compiled.kept_bytes
+            while self._cached_bytes > self._limits.compile_cache_bytes:
+                self._cached_bytes -= self._compiled.popitem(last=False)[1].kept_bytes
         return compiled
 
     async def submit_all(
         self, access: Access, submissions: list[Submission | FfdError]
     ) -> list[SubmitResult | FfdError]:
-        """Each by itself: its result, or why it was refused. All are checked first, then asked in this order at once,
-        so that they can share a commit. Refusal (limit) for too many."""
+        """Submit a batch of workflows, and return a result or an error for each one.
+
+        All submissions are validated first and then queued together, in order, so that they can share a commit. Raises
+        `Refusal` (`limit`) if the batch has too many entries.
+        """
         if len(submissions) > self._limits.submits_count:
-            raise over("submits_count", "these are more documents than", self._limits.submits_count)
+            raise over("submits_count", "the number of workflows in the batch exceeds", self._limits.submits_count)
         results: list[SubmitResult | FfdError] = []
         commands: list[tuple[int, Submit]] = []
         for submission in submissions:
@@ -215,23 +245,26 @@ class Submitter:
             if command is not None:
                 commands.append((len(results) - 1, command))
         async with anyio.create_task_group() as group:
-            for place, command in commands:
-                group.start_soon(self._ask_into, access, command, results, place)
+            for index, command in commands:
+                group.start_soon(self._submit_into, access, command, results, index)
         return results
 
-    async def _ask_into(
-        self, access: Access, command: Submit, results: list[SubmitResult | FfdError], place: int
+    async def _submit_into(
+        self, access: Access, command: Submit, results: list[SubmitResult | FfdError], index: int
     ) -> None:
-        prepared = results[place]
+        prepared = results[index]
         assert isinstance(prepared, SubmitResult)
         try:
-            results[place] = await self.ask(access, command, prepared)
+            results[index] = await self.ask(access, command, prepared)
         except FfdError as error:
-            results[place] = error
+            results[index] = error
 
 
 def _cache_key(submission: Submission, source_digest: str, by_params: bool) -> tuple[str, ...]:
-    """What a compiled document depends on. The filename may name the workflow."""
+    """Return a submission's key in the compile cache.
+
+    The key includes the file name because it can determine the workflow's name.
+    """
     key = (source_digest, submission.format, submission.filename)
     if not by_params:
         return key
@@ -244,59 +277,70 @@ def _size(submission: Submission) -> int:
 
 
 def _source_digest(submission: Submission) -> str:
-    """Names the document, with those that it uses."""
+    """Hash the workflow file together with its sub-workflow files."""
     digest = sha256(submission.source)
     for path, text in sorted(submission.documents.items()):
         digest.update(sha256(path.encode()).digest() + sha256(text).digest())
     return digest.hexdigest()
 
 
-def _seen(submission: Submission) -> Given:
-    """What the fields that are settled now may depend on."""
+def _compile_params(submission: Submission) -> Given:
+    """Return the parameters that the compiler needs for fields that are evaluated at submission."""
     return Given(submission.params, submission.params_text)
 
 
-async def _ask_apart(submission: Submission) -> bytes:
-    """Have a process of its own compile the document."""
-    question = compile_worker.question(
-        submission.source, submission.filename, submission.format, _seen(submission), submission.documents
+async def _compile_in_subprocess(submission: Submission) -> bytes:
+    """Compile the workflow file in a subprocess, and return the encoded result."""
+    request = compile_worker.question(
+        submission.source, submission.filename, submission.format, _compile_params(submission), submission.documents
     )
-    done = await anyio.run_process(compile_worker.COMMAND, input=question, check=False, stderr=None)
-    if done.returncode:
+    process = await anyio.run_process(compile_worker.COMMAND, input=request, check=False, stderr=None)
+    if process.returncode:
         raise Unavailable(
-            f"the process that read the document ended with {done.returncode}",
-            hint="call again; if that repeats, the daemon's machine may lack memory for so large a document",
+            f"the process compiling the workflow file exited with code {process.returncode}",
+            hint="try again; if the error persists, the daemon's host may have too little memory for a file this large",
         )
-    return done.stdout
+    return process.stdout
 
 
 def _compile(
     submission: Submission,
     source_digest: str,
     capabilities: Capabilities,
-    answer: bytes | None = None,
+    worker_output: bytes | None = None,
     keeps_row: bool = False,
 ) -> _Compiled:
-    """`answer`: of the process that compiled it. `keeps_row`: its encoded spec is to be stored as it is."""
-    if answer is None:
+    """Compile a submission and build its entry for the compile cache.
+
+    Args:
+        worker_output: The result from a compiler subprocess. If given, it is decoded instead of compiling again.
+        keeps_row: Whether to keep the encoded spec, so that it can be stored without encoding it again.
+    """
+    if worker_output is None:
         compiled = compile_source(
             submission.source,
             submission.filename,
             submission.format,
-            given=_seen(submission),
+            given=_compile_params(submission),
             documents=submission.documents,
         )
         spec, faults, warnings, by_params = compiled.spec, compiled.faults, compiled.warnings, compiled.by_params
         row = msgspec.msgpack.encode(spec)
     else:
-        told = msgspec.msgpack.decode(answer, type=compile_worker.Answer)
-        spec, faults, warnings, by_params, row = told.spec(), told.faults, told.warnings, told.by_params, told.row
+        result = msgspec.msgpack.decode(worker_output, type=compile_worker.Answer)
+        spec, faults, warnings, by_params, row = (
+            result.spec(),
+            result.faults,
+            result.warnings,
+            result.by_params,
+            result.row,
+        )
     if spec is None:
         raise DocumentRefusal(faults, submission.filename)
-    placed = tenant_policy.with_templates(spec, capabilities)
-    if placed is not spec:
-        spec, row = placed, msgspec.msgpack.encode(placed)
-    kept_bytes = max(_size(submission), len(row))  # a short document may use a workflow a thousand times
+    templated = tenant_policy.with_templates(spec, capabilities)
+    if templated is not spec:
+        spec, row = templated, msgspec.msgpack.encode(templated)
+    kept_bytes = max(_size(submission), len(row))  # sub-workflows can make the spec far larger than its source
     return _Compiled(
         spec,
         sha256(row).hexdigest(),
@@ -312,19 +356,25 @@ def _compile(
     )
 
 
-def _given(spec: Spec, submission: Submission) -> dict[str, Any]:
-    """The params that were given. Texts are read as their declarations say; nothing else is checked."""
+def _submitted_params(spec: Spec, submission: Submission) -> dict[str, Any]:
+    """Return the submitted parameters, with those in `params_text` converted to their declared types.
+
+    The other parameters are not validated here.
+    """
     if not submission.params_text:
         return submission.params
-    named = tuple(param for param in spec.params if param.name in submission.params_text)
-    texts = {param.name: submission.params_text[param.name] for param in named}
-    typed = resolve_params(msgspec.structs.replace(spec, params=named), texts, from_text=True)
+    declared = tuple(param for param in spec.params if param.name in submission.params_text)
+    texts = {param.name: submission.params_text[param.name] for param in declared}
+    typed = resolve_params(msgspec.structs.replace(spec, params=declared), texts, from_text=True)
     return {**submission.params_text, **submission.params, **typed}
 
 
 def _payload_digest(submission: Submission, source_digest: str, project: str) -> str:
-    """Names what was asked, so that a key used for something else is noticed. The filename is only for messages."""
-    asked = [
+    """Hash a submission, to detect an idempotency key that is reused for a different request.
+
+    The file name is not part of the hash.
+    """
+    payload = [
         source_digest,
         submission.format,
         project,
@@ -334,5 +384,5 @@ def _payload_digest(submission: Submission, source_digest: str, project: str) ->
         submission.params_text,
         submission.labels,
     ]
-    asked += ["no_cache"] if submission.no_cache else []  # else as earlier versions named it
-    return sha256(msgspec.json.encode(asked, order="sorted")).hexdigest()
+    payload += ["no_cache"] if submission.no_cache else []  # omitted when false, to match older digests
+    return sha256(msgspec.json.encode(payload, order="sorted")).hexdigest()

@@ -1,8 +1,8 @@
-"""Tenants, quotas and shares as one caller sees them; both transports come through here. The root is `/`, or `-`.
+"""The tenant, quota and fair share operations shared by the gRPC and HTTP APIs.
 
-A caller sees its projects, what is below them and the levels that they are charged to, and nothing of others (S23):
-neither names nor numbers, but for what a common level holds as a whole. Never here: who may change them (`authz`), what
-one does (`core.handlers.tenants`).
+A caller can see its own projects, their subprojects and their ancestors in the tenant tree. The names and usage of
+other tenants are hidden, except as part of a common ancestor's totals (invariant S23). Permissions are checked in
+`authz`, and changes are applied in `core.handlers.tenants`.
 """
 
 from __future__ import annotations
@@ -19,18 +19,21 @@ from ffd.core.pages import QuotaPage, SharePage, TenantPage
 from ffd.core.resources import amount_of
 from ffd.errors import Refusal
 
-ROOTS = ("/", "-")  # how people write the root; `-` where a path cannot hold a `/`
+ROOTS = ("/", "-")  # names for the root tenant; `-` is for URL paths, where `/` is a separator
 P = TypeVar("P", TenantPage, QuotaPage, SharePage)
 
 
 async def tenants(access: Access) -> list[TenantPage]:
-    return await _seen(access, await access.engine.tenants())
+    return await _filter_visible(access, await access.engine.tenants())
 
 
 async def quotas(access: Access, tenant: str = "") -> list[QuotaPage]:
-    """Of all tenants that are seen, or of one. Refusal: not_found."""
+    """List the quotas of `tenant`, or of all visible tenants if it is empty.
+
+    Raises `Refusal` (`not_found`) if the tenant does not exist or is hidden from the caller.
+    """
     if not tenant:
-        return await _seen(access, await access.engine.quotas())
+        return await _filter_visible(access, await access.engine.quotas())
     label = path_of(access, tenant) or "/"
     if all(page.tenant != label for page in await tenants(access)):
         raise Refusal(f"there is no tenant {label[:80]!r}", code="not_found", field="tenant")
@@ -38,48 +41,60 @@ async def quotas(access: Access, tenant: str = "") -> list[QuotaPage]:
 
 
 async def shares(access: Access) -> list[SharePage]:
-    return await _seen(access, await access.engine.shares())
+    return await _filter_visible(access, await access.engine.shares())
 
 
-async def _seen(access: Access, pages: list[P]) -> list[P]:
+async def _filter_visible(access: Access, pages: list[P]) -> list[P]:
     if access.sees_all:
         return pages
     parents: dict[str, str] = {page.tenant: page.parent for page in await access.engine.tenants()}
-    seen: dict[str, None] = {}
+    visible: dict[str, None] = {}
     for tenant in (*access.principal.projects, *[path for path in parents if access.may_use(path)]):
-        while tenant not in parents:  # never used yet: the level above that it would be made under
+        while tenant not in parents:  # the project has no tenant yet, so use its nearest existing ancestor
             tenant = tenant.rpartition("/")[0] or "/"
-        while tenant and tenant not in seen:
-            seen[tenant] = None
+        while tenant and tenant not in visible:
+            visible[tenant] = None
             tenant = parents[tenant]
-    return [page for page in pages if page.tenant in seen]
+    return [page for page in pages if page.tenant in visible]
 
 
 async def set_tenant(
     access: Access, tenant: str, key: str, *, weight: float | None, enabled: bool | None, parent: str | None
 ) -> TenantSet:
-    """Idempotent by `key`. Refusal: invalid, conflict, limit."""
-    path, above = path_of(access, tenant), None if parent is None else path_of(access, parent)
-    if weight is not None and not 0 < weight <= 1e6:  # NaN is not
-        raise Refusal(f"the weight is {weight:g}, expected more than 0, at most 1000000", field="weight")
+    """Create or update a tenant. `key` is an idempotency key.
+
+    Raises `Refusal` with the code `invalid`, `conflict` or `limit` if the change is rejected.
+    """
+    path, parent_path = path_of(access, tenant), None if parent is None else path_of(access, parent)
+    if weight is not None and not 0 < weight <= 1e6:  # also rejects NaN
+        raise Refusal(f"weight must be greater than 0 and at most 1000000, got {weight:g}", field="weight")
     weight_millis = None if weight is None else max(1, round(weight * 1_000))
-    return await _ask(access, SetTenant, path, key, weight_millis=weight_millis, enabled=enabled, parent=above)
+    return await _send_command(
+        access, SetTenant, path, key, weight_millis=weight_millis, enabled=enabled, parent=parent_path
+    )
 
 
 async def set_quota(
     access: Access, tenant: str, key: str, changes: dict[str, Any], *, replace: bool = False
 ) -> TenantSet:
-    """`changes` as people count: {"gpus": 64, "memory": {"nominal": "2Ti", "lend_max": null}, "pods": null}."""
-    fields = {resource: _fields(resource, change) for resource, change in changes.items()}
-    return await _ask(access, SetQuota, path_of(access, tenant), key, changes=fields, replace=replace)
+    """Change a tenant's quotas.
+
+    `changes` uses human-readable units, e.g. `{"gpus": 64, "memory": {"nominal": "2Ti", "lend_max": None}}`. A value of
+    None removes the quota or bound.
+    """
+    fields = {resource: _quota_fields(resource, change) for resource, change in changes.items()}
+    return await _send_command(access, SetQuota, path_of(access, tenant), key, changes=fields, replace=replace)
 
 
 async def remove_tenant(access: Access, tenant: str, key: str) -> TenantSet:
-    """Idempotent by `key`. Refusal: not_found, conflict (something is charged to it)."""
-    return await _ask(access, RemoveTenant, path_of(access, tenant), key)
+    """Delete an unused tenant. `key` is an idempotency key.
+
+    Raises `Refusal` if the tenant does not exist (`not_found`) or is still in use (`conflict`).
+    """
+    return await _send_command(access, RemoveTenant, path_of(access, tenant), key)
 
 
-async def _ask(access: Access, kind: type[OfTenants], tenant: str, key: str, **arguments: Any) -> TenantSet:
+async def _send_command(access: Access, kind: type[OfTenants], tenant: str, key: str, **arguments: Any) -> TenantSet:
     check_name(key, "key", access.limits)
     payload = msgspec.json.encode([kind.__name__, tenant, sorted(arguments.items())])
     command = kind(
@@ -96,13 +111,16 @@ async def _ask(access: Access, kind: type[OfTenants], tenant: str, key: str, **a
 
 
 def path_of(access: Access, text: str) -> str:
-    """The path of a tenant as it was written: "" for the root. Refusal: invalid."""
+    """Convert a tenant name from a request to its internal path, which is "" for the root.
+
+    Raises `Refusal` if the name is empty or too long.
+    """
     if not text:
-        raise Refusal("no tenant is named", field="tenant", hint="/ is the root")
+        raise Refusal("a tenant name is required", field="tenant", hint="use / for the root tenant")
     return "" if text in ROOTS else check_name(text, "tenant", access.limits)
 
 
-def _fields(resource: str, change: Any) -> dict[str, int | None] | None:
+def _quota_fields(resource: str, change: Any) -> dict[str, int | None] | None:
     if change is None:
         return None
     if not isinstance(change, dict):

@@ -145,15 +145,19 @@ class Cluster(cluster_grpc.ClusterBase):
 
     @streaming("snapshot")
     async def Snapshot(self, access: Access, request: pb.SnapshotRequest, send: Send) -> None:
-        """One at a time: each holds a copy of all that is live. Who does not read on is let go of."""
+        """Stream a snapshot of the live state.
+
+        Only one snapshot is served at a time, because each holds a full copy of the state in memory. The stream fails
+        if the client stops reading.
+        """
         async with self._snapshots:
             head, rows = await access.engine.snapshot()
             await send(pb.SnapshotPiece(head=to_proto(head)))
-            for piece in pieces(rows, access.limits.reply_bytes):
-                with anyio.move_on_after(access.limits.request_ms / 1000) as patience:
-                    await send(pb.SnapshotPiece(rows=piece))
-                if patience.cancelled_caught:
-                    raise Unavailable("the reader of the snapshot does not read on (limits.request_ms)")
+            for chunk in pieces(rows, access.limits.reply_bytes):
+                with anyio.move_on_after(access.limits.request_ms / 1000) as timeout:
+                    await send(pb.SnapshotPiece(rows=chunk))
+                if timeout.cancelled_caught:
+                    raise Unavailable("the client stopped reading the snapshot for longer than limits.request_ms")
 
     @unary("stop")
     async def Stop(self, access: Access, request: pb.StopRequest) -> pb.StopReply:
@@ -162,7 +166,10 @@ class Cluster(cluster_grpc.ClusterBase):
 
 
 class Health(health_grpc.HealthBase):
-    """The standard health protocol: SERVING while this daemon takes commands, for `""` and each of our services."""
+    """The standard gRPC health service.
+
+    It reports SERVING while the daemon accepts commands, both for the whole server (`""`) and for each ffd service.
+    """
 
     def __init__(self, serving: Serving, services: tuple[str, ...]) -> None:
         self.serving = serving
@@ -171,10 +178,12 @@ class Health(health_grpc.HealthBase):
     @unary("health")
     async def Check(self, access: Access, request: health_pb2.HealthCheckRequest) -> health_pb2.HealthCheckResponse:
         if request.service not in self._services:
-            raise Refusal("there is no such service here", code="not_found", field="service")
+            raise Refusal("unknown service name in the health check", code="not_found", field="service")
         states = health_pb2.HealthCheckResponse
         return states(status=states.NOT_SERVING if await self.serving.not_ready() else states.SERVING)
 
     @unary("health")
     async def Watch(self, access: Access, request: health_pb2.HealthCheckRequest) -> health_pb2.HealthCheckResponse:
-        raise Refusal("health is not streamed", code="unsupported", hint="call Check")
+        raise Refusal(
+            "streaming health checks are not supported", code="unsupported", hint="use the Check method instead"
+        )

@@ -1,4 +1,4 @@
-"""The gRPC service Live: decode, ask the LivePages, send."""
+"""The `Live` gRPC service, which streams list updates to dashboards."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ffd.proto.ffd.v1 import live_grpc, live_pb2
 
 
 class Live(live_grpc.LiveBase):
-    """`pages` are those of the whole server: what is watched on several addresses is made once."""
+    """The gRPC service for live views. All listeners share `pages`, so each view is computed only once."""
 
     def __init__(self, serving: Serving, pages: LivePages) -> None:
         self.serving = serving

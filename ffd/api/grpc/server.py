@@ -1,10 +1,11 @@
-"""gRPC: the machinery under all services. The only module that knows grpclib from inside. Who speaks HTTP/1.1 to the
-same address gets the HTTP API there.
+"""The gRPC server and the decorators for its handlers. HTTP/1.1 connections are passed on to the HTTP server.
 
-Why from inside: grpclib reads any message whole, whatever its size, and does not say who is at the other end;
-`_receive` and `_transport` do. Handlers are methods decorated with `unary` or `streaming`: they get an Access and a
-request, and return (or send) messages, or structs that `codec` turns into messages. Errors of `ffd.errors` become
-statuses. Deadlines are grpclib's business: it cancels the handler.
+A handler is a method decorated with `unary` or `streaming`. It receives an `Access` and a request, and responds with
+protobuf messages or with structs that `ffd.protocol.codec` can convert. Exceptions from `ffd.errors` become gRPC
+statuses. grpclib enforces client deadlines by cancelling the handler.
+
+`_receive` and `_transport` use grpclib internals, because its public API cannot limit message sizes or expose peer
+credentials. Keep all such server code in this module.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ Stream = grpclib.server.Stream[Any, Any]
 Handler = Callable[[Any, Stream], Coroutine[Any, Any, None]]
 Send = Callable[[Any], Awaitable[None]]
 CLOSE_WAIT_S = 1.0
-_PREFIX = struct.Struct(">?I")  # compressed, size
+_PREFIX = struct.Struct(">?I")  # gRPC message prefix: compression flag and length
 
 
 # ------------------------------------------------------------------------------------------------------------ handlers
@@ -55,20 +56,30 @@ _PREFIX = struct.Struct(">?I")  # compressed, size
 def unary(
     verb: str, *, many: bool = False, waits: bool = False
 ) -> Callable[[Callable[[Any, Access, Any], Awaitable[Any]]], Handler]:
-    """One reply to one request, or (`many`) to an iterator of requests. Without a deadline of its own a call gets
-    `limits.request_ms`; one that `waits` for others gets none, and ends when the server stops."""
+    """Decorate a gRPC handler that returns a single response.
+
+    If the client sets no deadline, the call times out after `limits.request_ms`.
+
+    Args:
+        verb: The operation name, which determines the required permission.
+        many: If true, the handler receives an async iterator of requests (client streaming).
+        waits: If true, the call has no default timeout and is interrupted when the server shuts down.
+    """
 
     def decorate(method: Callable[[Any, Access, Any], Awaitable[Any]]) -> Handler:
         @wraps(method)
         async def handler(self: Any, stream: Stream) -> None:
             serving: Serving = self.serving
-            with _as_status(stream), serving.traffic.call():
+            with _errors_as_status(stream), serving.traffic.call():
                 access = await serving.access(verb, _authorization(stream), _transport(stream))
                 with serving.traffic.waiting() if waits else _time_limit(stream, serving.limits):
-                    request = _requests(stream, serving.limits) if many else await _only(stream, serving.limits)
+                    request = (
+                        _requests(stream, serving.limits) if many else await _single_request(stream, serving.limits)
+                    )
                     reply = await method(self, access, request)
                 await stream.send_message(_message(reply))
-                # still within the call: a server that stops closes its connections when no call is left
+                # Send the trailers while the call is still tracked. During shutdown, the server closes its connections
+                # as soon as no calls remain.
                 await stream.send_trailing_metadata()
 
         return handler
@@ -77,19 +88,22 @@ def unary(
 
 
 def streaming(verb: str) -> Callable[[Callable[[Any, Access, Any, Send], Awaitable[None]]], Handler]:
-    """Many replies to one request, each by `await send(reply)`, where a slow reader makes the handler wait."""
+    """Decorate a server-streaming gRPC handler.
+
+    The handler calls `await send(reply)` for each response, which blocks if the client reads slowly.
+    """
 
     def decorate(method: Callable[[Any, Access, Any, Send], Awaitable[None]]) -> Handler:
         @wraps(method)
         async def handler(self: Any, stream: Stream) -> None:
             serving: Serving = self.serving
-            with _as_status(stream), serving.traffic.call():
+            with _errors_as_status(stream), serving.traffic.call():
                 authorization = _authorization(stream)
                 access = await serving.access(verb, authorization, _transport(stream))
                 with _time_limit(stream, serving.limits):
-                    request = await _only(stream, serving.limits)
+                    request = await _single_request(stream, serving.limits)
                 async with serving.stream(access, verb, authorization, _transport(stream)):
-                    await stream.send_initial_metadata()  # the client knows now that it is admitted
+                    await stream.send_initial_metadata()  # tells the client that the stream was accepted
                     await method(self, access, request, lambda reply: stream.send_message(_message(reply)))
 
         return handler
@@ -102,7 +116,7 @@ def _message(reply: Any) -> Any:
 
 
 @contextmanager
-def _as_status(stream: Stream) -> Iterator[None]:
+def _errors_as_status(stream: Stream) -> Iterator[None]:
     try:
         yield
     except FfdError as error:
@@ -125,7 +139,7 @@ def _authorization(stream: Stream) -> str:
     return str(stream.metadata.get("authorization", "")) if stream.metadata else ""
 
 
-# ------------------------------------------------------------------------------------------------------- from inside
+# ------------------------------------------------------------------------------------------------- grpclib internals
 
 
 def _transport(stream: Stream) -> asyncio.BaseTransport | None:
@@ -133,7 +147,7 @@ def _transport(stream: Stream) -> asyncio.BaseTransport | None:
 
 
 def _scheme(transport: asyncio.BaseTransport | None) -> str:
-    """Of the address that the client came by."""
+    """Return the scheme of the address that the client connected to."""
     if transport is None or transport.get_extra_info("sslcontext"):
         return "grpcs"
     return "unix" if isinstance(transport.get_extra_info("sockname"), str) else "grpc"
@@ -144,15 +158,18 @@ async def _requests(stream: Stream, limits: ApiLimits) -> AsyncIterator[Any]:
         yield request
 
 
-async def _only(stream: Stream, limits: ApiLimits) -> Any:
+async def _single_request(stream: Stream, limits: ApiLimits) -> Any:
     request = await _receive(stream, limits.message_bytes)
     if request is None:
-        raise Refusal("the call has no message")
+        raise Refusal("the gRPC call contains no request message")
     return request
 
 
 async def _receive(stream: Stream, limit_bytes: int) -> Any:
-    """The next message; None when the client has no more. Refused by its announced size, before it is read."""
+    """Read the next request message, or return None at the end of the stream.
+
+    An oversized message is rejected based on its length prefix, before its body is read.
+    """
     raw = stream._stream
     try:
         prefix = await raw.recv_data(_PREFIX.size)
@@ -160,52 +177,64 @@ async def _receive(stream: Stream, limit_bytes: int) -> Any:
             return None
         compressed, size = _PREFIX.unpack(prefix)
         if compressed:
-            raise Refusal("compressed messages are not supported", code="unsupported", hint="send them as they are")
+            raise Refusal(
+                "compressed messages are not supported",
+                code="unsupported",
+                hint="disable compression in your gRPC client",
+            )
         if size > limit_bytes:
-            raise over("message_bytes", "the message is larger than", limit_bytes, hint="large documents: SubmitStream")
+            raise over(
+                "message_bytes",
+                "the message is larger than",
+                limit_bytes,
+                hint="use SubmitStream for large workflow files",
+            )
         data = await raw.recv_data(size)
-    except AssertionError:  # grpclib's way to say that the stream ended within a message
-        raise Refusal("the message is cut short") from None
+    except AssertionError:  # grpclib raises this if the stream ends in the middle of a message
+        raise Refusal("the request message is truncated") from None
     try:
         return stream._recv_type.FromString(data)
     except DecodeError:
-        raise Refusal(f"the message is not a {stream._recv_type.DESCRIPTOR.full_name}") from None
+        raise Refusal(f"the request message is not a valid {stream._recv_type.DESCRIPTOR.full_name}") from None
 
 
 class _Connection(GatheredProtocol):
-    """One client's connection."""
+    """An HTTP/2 connection from one client, with a limit on concurrent streams."""
 
-    def __init__(self, like: H2Protocol, everyone: set[_Connection], limits: ApiLimits) -> None:
-        super().__init__(like.handler, like.config, like.h2_config)
-        self._everyone = everyone
+    def __init__(self, template: H2Protocol, connections: set[_Connection], limits: ApiLimits) -> None:
+        super().__init__(template.handler, template.config, template.h2_config)
+        self._connections = connections
         self._limits = limits
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        self._everyone.add(self)
+        self._connections.add(self)
         limit = self._limits.connection_streams_count
         self.connection._connection.update_settings({SettingCodes.MAX_CONCURRENT_STREAMS: limit})
         self.connection.flush()
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        self._everyone.discard(self)
+        self._connections.discard(self)
         super().connection_lost(exc)
 
     def close(self) -> None:
-        """After what is written already was sent."""
-        self.processor.close("the server closes the connection")
+        """Close the connection after flushing buffered data."""
+        self.processor.close("the server is closing the connection")
 
 
 class GrpcServer(grpclib.server.Server):
-    """Serves on one bound socket. `http` makes the server of those who speak HTTP/1.1: when the first one comes, for it
-    brings a third of the daemon's imports. Beyond the limit a connection is closed as soon as it is made."""
+    """A gRPC server for one listening socket. Connections over the limit are closed immediately.
+
+    The `http` factory creates the server for HTTP/1.1 clients. It is not called until the first such client connects,
+    because the HTTP server accounts for a third of the daemon's imports.
+    """
 
     def __init__(
         self, handlers: Collection[IServable], bound: Bound, limits: ApiLimits, http: Callable[[], HttpServer]
     ) -> None:
         super().__init__(handlers, status_details_codec=DetailsCodec())
         self.bound = bound
-        self._newcomers: set[ProtocolSniffer] = set()
+        self._sniffers: set[ProtocolSniffer] = set()
         self._connections: set[_Connection] = set()
         self._limits = limits
         self._make_http = http
@@ -213,10 +242,10 @@ class GrpcServer(grpclib.server.Server):
         self._http_lock = asyncio.Lock()
 
     def _protocol_factory(self) -> Any:
-        return ProtocolSniffer(self._newcomers, self._is_full, self._http2, self._http1)
+        return ProtocolSniffer(self._sniffers, self._is_full, self._http2, self._http1)
 
     def _is_full(self) -> bool:
-        count = len(self._newcomers) + len(self._connections) + (self._http.connections_count if self._http else 0)
+        count = len(self._sniffers) + len(self._connections) + (self._http.connections_count if self._http else 0)
         return count > self._limits.connections_count
 
     def _http2(self) -> asyncio.Protocol:
@@ -231,18 +260,18 @@ class GrpcServer(grpclib.server.Server):
         return self._http.connection()
 
     async def serve(self) -> None:
-        """Accept connections from now on; returns at once."""
+        """Start accepting connections in the background."""
         await self.start(sock=self.bound.socket, ssl=self.bound.context)
 
     async def aclose(self) -> None:
-        """Cancel what still runs, close all connections, wait until both is done."""
+        """Cancel running handlers, close all connections, and wait for the shutdown to complete."""
         self.close()
-        for newcomer in tuple(self._newcomers):
-            newcomer.close()
+        for sniffer in tuple(self._sniffers):
+            sniffer.close()
         for connection in tuple(self._connections):
             connection.close()
         if self._http is not None:
             await self._http.aclose()
-        with anyio.move_on_after(CLOSE_WAIT_S):  # a client in the middle of a TLS handshake may never end it
+        with anyio.move_on_after(CLOSE_WAIT_S):  # a client may never finish its TLS handshake
             await self.wait_closed()
         self.bound.close()

@@ -1,4 +1,4 @@
-"""The gRPC service Tasks: what the SDK inside a task asks. The task token alone says who calls."""
+"""The `Tasks` gRPC service, which the SDK calls from inside a task. The task token identifies the calling attempt."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Tasks(tasks_grpc.TasksBase):
     async def SetOutput(self, access: Access, request: pb.SetOutputRequest) -> pb.SetOutputReply:
         outputs = decode_object(request.outputs_json, "outputs")
         if not outputs:
-            raise Refusal("there is no output to set", field="outputs")
+            raise Refusal("the request must contain at least one output", field="outputs")
         await access.engine.tell(OutputsReported(access.attempt, outputs))
         return pb.SetOutputReply()
 

@@ -1,4 +1,4 @@
-"""The gRPC service Workflows: decode, ask the Access, encode. No rule of its own."""
+"""The `Workflows` gRPC service. Its handlers only decode requests, delegate the work and encode the responses."""
 
 from __future__ import annotations
 
@@ -39,18 +39,21 @@ class Workflows(workflows_grpc.WorkflowsBase):
         async with closing(parts):
             async for part in parts:
                 if (part.WhichOneof("part") == "header") != (header is None):
-                    raise Refusal("send the header once, first, then the document in pieces", field="part")
+                    raise Refusal(
+                        "the stream must contain exactly one header, followed by the chunks of the workflow file",
+                        field="part",
+                    )
                 header = header or part.header
                 source += part.source
                 if len(source) > limit:
-                    raise over("document_bytes", "the document is larger than", limit)
+                    raise over("document_bytes", "the workflow file is larger than", limit)
         if header is None or header.source:
-            raise Refusal("send a header without a document first", field="part")
+            raise Refusal("the stream must start with a header whose `source` is empty", field="part")
         return _reply(await self.serving.submitter.submit(access, _submission(header, bytes(source))))
 
     @unary("submit")
     async def SubmitBatch(self, access: Access, request: pb.SubmitBatchRequest) -> pb.SubmitBatchReply:
-        entries = [_entry(entry) for entry in request.entries]
+        entries = [_submission_or_error(entry) for entry in request.entries]
         results = await self.serving.submitter.submit_all(access, entries)
         return pb.SubmitBatchReply(entries=[_batch_entry(result) for result in results])
 
@@ -121,14 +124,14 @@ class Workflows(workflows_grpc.WorkflowsBase):
 
     @unary("retry")
     async def RetryWith(self, access: Access, request: pb.RetryWithRequest) -> Done:
-        change = await self._change(access, request)
+        change = await self._compile_update(access, request)
         return await access.retry(request.ref, request.project, request.key, change, may_lose=request.may_lose)
 
     @unary("preview_retry")
     async def PreviewRetry(self, access: Access, request: pb.RetryWithRequest) -> RetryPage:
-        return await access.preview_retry(request.ref, request.project, await self._change(access, request))
+        return await access.preview_retry(request.ref, request.project, await self._compile_update(access, request))
 
-    async def _change(self, access: Access, request: pb.RetryWithRequest) -> Change | None:
+    async def _compile_update(self, access: Access, request: pb.RetryWithRequest) -> Change | None:
         if not request.HasField("document"):
             return None
         submission = _submission(request.document, request.document.source)
@@ -148,7 +151,7 @@ class Workflows(workflows_grpc.WorkflowsBase):
 
     @streaming("watch")
     async def Watch(self, access: Access, request: pb.WatchRequest, send: Send) -> None:
-        found = await access.watch(
+        subscription = await access.watch(
             request.ref,
             request.project,
             request.token,
@@ -156,7 +159,7 @@ class Workflows(workflows_grpc.WorkflowsBase):
             scope=request.scope,
             follow=not request.until_now,
         )
-        async with closing(found) as pages:
+        async with closing(subscription) as pages:
             async for page in pages:
                 await send(page)
 
@@ -184,7 +187,7 @@ def _submission(request: pb.SubmitRequest, source: bytes) -> Submission:
     )
 
 
-def _entry(request: pb.SubmitRequest) -> Submission | FfdError:
+def _submission_or_error(request: pb.SubmitRequest) -> Submission | FfdError:
     try:
         return _submission(request, request.source)
     except FfdError as error:

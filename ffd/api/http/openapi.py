@@ -1,4 +1,4 @@
-"""The OpenAPI 3.1 document, made from the route table: nothing about the HTTP API is said twice."""
+"""Generate the OpenAPI 3.1 description from the route table."""
 
 from __future__ import annotations
 
@@ -20,18 +20,19 @@ if TYPE_CHECKING:
 
 REF = "#/components/schemas/{name}"
 DESCRIPTION = """\
-Documents are YAML or JSON; states are words, and a client must expect new ones. Instants are milliseconds since 1970.
-Errors are problems (RFC 9457) with a stable `code`, the `field` or limit they are about and a `hint`; those of a
-document list all `faults`. Calls that change something take an `Idempotency-Key`: a repeated one has no effect."""
+Workflow files are YAML or JSON. States are strings, and clients must tolerate new values. Timestamps are milliseconds
+since the Unix epoch. Errors are RFC 9457 problem details with a stable `code`, the affected `field` or limit, and a
+`hint`. For an invalid workflow file, `faults` lists all errors. Requests that change state accept an `Idempotency-Key`
+header. Repeating a request with the same key has no further effect."""
 PROBLEM = {
-    "description": "Refused",
+    "description": "The request failed",
     "content": {"application/problem+json": {"schema": {"$ref": "#/components/schemas/Problem"}}},
 }
 
 
 def describe(routes: Sequence[Route]) -> dict[str, Any]:
-    """The whole document, as plain data."""
-    kinds = _kinds(routes)
+    """Return the OpenAPI description of `routes` as JSON-compatible data."""
+    kinds = _schema_types(routes)
     schemas, components = msgspec.json.schema_components(kinds, ref_template=REF)
     by_kind = {str(kind): schema for kind, schema in zip(kinds, schemas, strict=True)}
     components["Problem"]["properties"]["faults"] = {"type": "array", "items": by_kind[str(Fault)]}
@@ -47,14 +48,14 @@ def describe(routes: Sequence[Route]) -> dict[str, Any]:
     }
 
 
-def _kinds(routes: Sequence[Route]) -> list[Any]:
-    """Every shape that a reply, a body or an event has, once."""
-    found: dict[str, Any] = {str(kind): kind for kind in (Problem, Fault, Envelope)}
+def _schema_types(routes: Sequence[Route]) -> list[Any]:
+    """Return the distinct types used in request bodies, responses and events."""
+    types: dict[str, Any] = {str(kind): kind for kind in (Problem, Fault, Envelope)}
     for route in routes:
         for kind in (route.reply, route.body, route.event, route.newer):
             if kind not in (None, str):
-                found[str(kind)] = kind
-    return list(found.values())
+                types[str(kind)] = kind
+    return list(types.values())
 
 
 def _operation(route: Route, schemas: dict[str, Any]) -> dict[str, Any]:
@@ -64,7 +65,7 @@ def _operation(route: Route, schemas: dict[str, Any]) -> dict[str, Any]:
         "parameters": [*_path_parameters(route), *_query_parameters(route), *_headers(route)],
         "responses": {str(route.status): _reply(route, schemas), "default": PROBLEM},
     }
-    if route.status == HTTPStatus.CREATED:  # 200: nothing was created, as by a dry run or a repeated key
+    if route.status == HTTPStatus.CREATED:  # a dry run or duplicate request creates nothing and returns 200
         operation["responses"]["200"] = operation["responses"]["201"]
     if VERBS[route.verb] != "public":
         operation["security"] = [{"token": []}, {}]
@@ -77,9 +78,9 @@ def _operation(route: Route, schemas: dict[str, Any]) -> dict[str, Any]:
 
 
 def _document_content(schemas: dict[str, Any]) -> dict[str, Any]:
-    document = {"type": "object", "description": "a document; see /schema/v1.json"}
+    document = {"type": "object", "description": "a workflow file; see /schema/v1.json"}
     return {
-        "application/yaml": {"schema": {"type": "string", "description": "a document; see /schema/v1.json"}},
+        "application/yaml": {"schema": {"type": "string", "description": "a workflow file; see /schema/v1.json"}},
         "application/json": {"schema": {"anyOf": [schemas[str(Envelope)], document]}},
     }
 
@@ -97,10 +98,10 @@ def _reply(route: Route, schemas: dict[str, Any]) -> dict[str, Any]:
         newer = {"anyOf": [schema, schemas[str(route.newer)]]} if route.newer else schema
         content["application/json"] = {"schema": newer}
     if route.event is not None:
-        described = f"Server-Sent Events; the data of each is {_name(route.event)}"
-        described += f", with version=1 {_name(route.newer)}" if route.newer else ""
-        content["text/event-stream"] = {"schema": {"type": "string", "description": described}}
-    return {"description": "Done", "content": content} if content else {"description": "Done"}
+        description = f"Server-Sent Events; each event's data has the schema {_name(route.event)}"
+        description += f", or {_name(route.newer)} if version=1" if route.newer else ""
+        content["text/event-stream"] = {"schema": {"type": "string", "description": description}}
+    return {"description": "Success", "content": content} if content else {"description": "Success"}
 
 
 def _name(kind: Any) -> str:

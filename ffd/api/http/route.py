@@ -1,7 +1,4 @@
-"""What an entry of the HTTP API's table is: a route, the call that its handler gets, the reply it may give.
-
-Used by `routes`, by parts of the table that have a file of their own, and by the server. Never here: handlers.
-"""
+"""The types that describe HTTP routes and their handlers' requests and responses."""
 
 from __future__ import annotations
 
@@ -22,7 +19,10 @@ PREFIX = "/api/v1"
 
 
 class Call(NamedTuple):
-    """One request, permitted, checked and decoded. `body` is the decoded JSON, or for a document its bytes."""
+    """An authorized, validated and decoded HTTP request.
+
+    `body` is the decoded JSON body, or the raw bytes if the route accepts a workflow file.
+    """
 
     access: Access
     serving: Serving
@@ -30,21 +30,27 @@ class Call(NamedTuple):
     query: Any
     body: Any
     content_type: str
-    key: str  # Idempotency-Key
+    key: str  # the Idempotency-Key header
     last_event_id: str
 
     def fitting(self, pages: list[P], size: int) -> tuple[list[P], bool]:
-        """As many as fit one reply, at least one; True when there is, or (`size` were asked for) may be, more."""
-        room = self.access.limits.reply_bytes
-        for place, page in enumerate(pages):
-            room -= len(msgspec.json.encode(page))
-            if room < 0 and place:
-                return pages[:place], True
+        """Truncate a list to fit the response size limit, always keeping the first entry.
+
+        Also return whether more entries may exist, because the list was truncated or has the requested `size`.
+        """
+        remaining_bytes = self.access.limits.reply_bytes
+        for index, page in enumerate(pages):
+            remaining_bytes -= len(msgspec.json.encode(page))
+            if remaining_bytes < 0 and index:
+                return pages[:index], True
         return pages, len(pages) == size
 
 
 class Reply(NamedTuple):
-    """A reply that is more than a struct with status 200."""
+    """An HTTP response with an explicit status, headers or content type.
+
+    For a JSON response with status 200, a handler can simply return a struct.
+    """
 
     status: int
     body: Any = None  # a struct, JSON data, or text
@@ -53,7 +59,10 @@ class Reply(NamedTuple):
 
 
 class EventSink(Protocol):
-    """Where a streamer puts its events. Errors before `open` become a problem, later ones an `error` event."""
+    """The destination for a streaming handler's Server-Sent Events.
+
+    An error raised before `open` becomes an HTTP error response. A later error is sent as an `error` event.
+    """
 
     async def open(self) -> None: ...
 
@@ -65,9 +74,18 @@ Streamer = Callable[[Call, EventSink], Awaitable[None]]
 
 
 class Route(NamedTuple):
-    """`document`: the body is a workflow document, or an envelope with one. `stream`: what events to send. `newer`: the
-    shape of reply and event that `version=1` asks for. `waits`: for others, so no time limit ends it, but the server's
-    end does."""
+    """The definition of one HTTP endpoint.
+
+    Attributes:
+        verb: The operation name, which determines the required permission.
+        handler: The handler for ordinary requests, or None if the route only streams.
+        reply: The type of the response body.
+        document: Whether the request body is a workflow file, either raw or in a JSON envelope.
+        stream: The handler that produces Server-Sent Events.
+        event: The type of each Server-Sent Event's data.
+        newer: The type that replaces `reply` and `event` when the client requests `version=1`.
+        waits: Whether the handler may block indefinitely. If so, it has no timeout and is interrupted at shutdown.
+    """
 
     method: str
     path: str

@@ -1,8 +1,10 @@
-"""The HTTP API as one table: method, path, verb, shapes, summary, handler. Routing, authorization, the checking of
-requests and the OpenAPI document all come from it. Handlers are thin: ask the Access, return a struct.
+"""The HTTP route table, and the handlers for workflows, events, logs and daemon status.
 
-A route with `stream` answers `Accept: text/event-stream` with Server-Sent Events: `id` resumes (as Last-Event-ID),
-`event: end` means that nothing will follow, `event: error` carries a problem.
+Routing, authorization, request validation and the OpenAPI description are all derived from `ROUTES`.
+
+A route with a `stream` handler responds to `Accept: text/event-stream` with Server-Sent Events (SSE). To resume, a
+client sends the last event's `id` as `Last-Event-ID`. An `end` event marks the end of the stream, and an `error` event
+contains problem details.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ from ffd.plugins.ports import ListQuery
 from ffd.protocol.shapes import Caller, EventBatch, Submission, SubmitResult, WatchPage
 
 DOCUMENT_TYPES = ("application/yaml", "application/x-yaml", "text/yaml")
-TEXT_TYPE = "text/plain; version=0.0.4; charset=utf-8"  # of Prometheus
+TEXT_TYPE = "text/plain; version=0.0.4; charset=utf-8"  # the Prometheus text format
 
 
 # -------------------------------------------------------------------------------------------------------- workflows
@@ -44,7 +46,11 @@ async def submit(call: Call) -> Reply:
 
 
 def _submission(call: Call) -> Submission:
-    """YAML: the document. JSON: an envelope, known by its `source`, or else the document itself."""
+    """Build a submission from an HTTP request.
+
+    A JSON body with a `source` field is an envelope that includes the options. Any other body is the workflow file
+    itself, and the options come from the query string.
+    """
     if call.content_type == JSON_TYPE and _is_envelope(call.body):
         try:
             envelope = msgspec.json.decode(call.body, type=shapes.Envelope)
@@ -54,8 +60,8 @@ def _submission(call: Call) -> Submission:
         values |= {"source": envelope.source.encode(), "documents": _encoded(envelope.documents)}
         return Submission(**values, key=call.key)
     options = msgspec.structs.asdict(call.query)
-    form = "json" if call.content_type == JSON_TYPE else "yaml"
-    return Submission(source=call.body, format=form, key=call.key, **options)
+    file_format = "json" if call.content_type == JSON_TYPE else "yaml"
+    return Submission(source=call.body, format=file_format, key=call.key, **options)
 
 
 def _encoded(documents: dict[str, str]) -> dict[str, bytes]:
@@ -63,26 +69,26 @@ def _encoded(documents: dict[str, str]) -> dict[str, bytes]:
 
 
 class _Probe(msgspec.Struct):
-    source: Any = msgspec.UNSET  # no document has this field
+    source: Any = msgspec.UNSET  # a workflow file never has this field
 
 
 def _is_envelope(body: bytes) -> bool:
     try:
         return msgspec.json.decode(body, type=_Probe).source is not msgspec.UNSET
     except (msgspec.DecodeError, RecursionError):
-        return False  # the document's own reader says what is wrong, and where
+        return False  # let the workflow parser report the error with its position
 
 
 async def list_workflows(call: Call) -> shapes.WorkflowList:
     query = call.query
     size = page_size(query.limit, call.access.limits)
-    found = await call.access.workflows(
+    pages = await call.access.workflows(
         ListQuery(
             project=query.project, name=query.name, states=query.state, by=query.by, before=query.before, limit=size
         )
     )
-    found, more = call.fitting(found, size)
-    return shapes.WorkflowList(found, found[-1].id if more else None)
+    pages, more = call.fitting(pages, size)
+    return shapes.WorkflowList(pages, pages[-1].id if more else None)
 
 
 async def get(call: Call) -> WorkflowPage:
@@ -91,22 +97,22 @@ async def get(call: Call) -> WorkflowPage:
 
 async def tasks(call: Call) -> shapes.TaskList:
     size = page_size(call.query.limit, call.access.limits)
-    found = await call.access.tasks(call.path["id"], call.query.project, call.query.after, size)
-    found, more = call.fitting(found, size)
-    return shapes.TaskList(found, found[-1].name if more else None)
+    pages = await call.access.tasks(call.path["id"], call.query.project, call.query.after, size)
+    pages, more = call.fitting(pages, size)
+    return shapes.TaskList(pages, pages[-1].name if more else None)
 
 
 async def items(call: Call) -> shapes.ItemList:
     size = page_size(call.query.limit, call.access.limits)
     query = call.query
-    found = await call.access.items(call.path["id"], query.project, call.path["task"], query.after, size, query.history)
-    found, more = call.fitting(found, size)
-    return shapes.ItemList(found, found[-1].item if more else None)
+    pages = await call.access.items(call.path["id"], query.project, call.path["task"], query.after, size, query.history)
+    pages, more = call.fitting(pages, size)
+    return shapes.ItemList(pages, pages[-1].item if more else None)
 
 
 async def attempts(call: Call) -> shapes.AttemptList:
-    found = await call.access.attempts(call.path["id"], call.query.project, call.path["task"], call.query.item)
-    return shapes.AttemptList([shapes.Attempt(a.workflow, a.task, a.item, a.attempt) for a in found])
+    attempt_ids = await call.access.attempts(call.path["id"], call.query.project, call.path["task"], call.query.item)
+    return shapes.AttemptList([shapes.Attempt(a.workflow, a.task, a.item, a.attempt) for a in attempt_ids])
 
 
 async def spec(call: Call) -> dict[str, Any]:
@@ -115,7 +121,7 @@ async def spec(call: Call) -> dict[str, Any]:
 
 async def why(call: Call) -> Explain:
     query = call.query
-    what_if = tuple(text.replace("= ", "=+") for text in query.what_if)  # a bare `+` of a query is a space
+    what_if = tuple(text.replace("= ", "=+") for text in query.what_if)  # URL decoding turns `+` into a space
     return await call.access.why(call.path["id"], query.project, query.task, query.item, what_if)
 
 
@@ -135,15 +141,15 @@ async def resume(call: Call) -> Done:
 async def retry(call: Call) -> Done:
     may_lose = call.body.may_lose
     return await call.access.retry(
-        call.path["id"], call.query.project, call.key, await _change(call), may_lose=may_lose
+        call.path["id"], call.query.project, call.key, await _compile_update(call), may_lose=may_lose
     )
 
 
 async def preview_retry(call: Call) -> RetryPage:
-    return await call.access.preview_retry(call.path["id"], call.query.project, await _change(call))
+    return await call.access.preview_retry(call.path["id"], call.query.project, await _compile_update(call))
 
 
-async def _change(call: Call) -> Change | None:
+async def _compile_update(call: Call) -> Change | None:
     body = call.body
     if not body.source:
         return None
@@ -186,12 +192,15 @@ def _event_list(page: WatchPage | EventBatch) -> shapes.EventList | shapes.Publi
 
 
 async def stream_events(call: Call, sink: EventSink) -> None:
-    """One SSE event for one or more whole commits; `event: gap` when events were lost to a slow reader."""
+    """Stream workflow events, with one or more complete commits in each Server-Sent Event.
+
+    A `gap` event means that events were dropped because the client read too slowly.
+    """
     query, token = call.query, call.last_event_id or call.query.token
-    found = await call.access.watch(
+    subscription = await call.access.watch(
         call.path.get("id", ""), query.project, token, version=query.version, scope=query.project, follow=query.follow
     )
-    async with closing(found) as pages:
+    async with closing(subscription) as pages:
         await sink.open()
         async for page in pages:
             await sink.send(page.token, "gap" if page.gap else "events", _event_list(page))
@@ -199,7 +208,7 @@ async def stream_events(call: Call, sink: EventSink) -> None:
 
 async def read_log(call: Call) -> shapes.LogPiece:
     query = call.query
-    found = await call.access.log_query(
+    log_query = await call.access.log_query(
         call.path["id"],
         query.project,
         task=query.task,
@@ -207,9 +216,9 @@ async def read_log(call: Call) -> shapes.LogPiece:
         attempt=query.attempt,
         offset=query.offset,
     )
-    piece = await logs.read(call.access.engine, found, query.rank or 0, query.limit_bytes, call.access.limits)
+    chunk = await logs.read(call.access.engine, log_query, query.rank or 0, query.limit_bytes, call.access.limits)
     return shapes.LogPiece(
-        piece.attempt, piece.rank, piece.offset, piece.next_offset, piece.dropped_bytes, piece.eof, _text(piece.data)
+        chunk.attempt, chunk.rank, chunk.offset, chunk.next_offset, chunk.dropped_bytes, chunk.eof, _text(chunk.data)
     )
 
 
@@ -223,14 +232,14 @@ TASK_ID = re.compile(r"(?P<ref>[^/]+)/(?P<task>[^/\[\]]+)(\[(?P<item>\d{1,9})\])
 async def stream_task_log(call: Call, sink: EventSink) -> None:
     match = TASK_ID.fullmatch(call.path["id"])
     if match is None:
-        raise Refusal("not the name of a task", field="id", hint="write NAME.N/TASK or NAME.N/TASK[ITEM]")
+        raise Refusal("invalid task reference", field="id", hint="use NAME.N/TASK or NAME.N/TASK[ITEM]")
     item = call.query.item if match["item"] is None else int(match["item"])
     await _stream_log(call, sink, match["ref"], match["task"], item)
 
 
 async def _stream_log(call: Call, sink: EventSink, ref: str, task: str, item: int | None) -> None:
     query, limit = call.query, call.access.limits.log_event_id_chars
-    found = await call.access.log_query(
+    log_query = await call.access.log_query(
         ref,
         query.project,
         task=task,
@@ -242,12 +251,17 @@ async def _stream_log(call: Call, sink: EventSink, ref: str, task: str, item: in
         follow=query.follow,
         cursor=call.last_event_id or query.cursor,
     )
-    async with logs.follow(call.access.engine, found, call.access.limits) as batches:
+    async with logs.follow(call.access.engine, log_query, call.access.limits) as batches:
         await sink.open()
         async for batch in batches:
             if len(batch.cursor) > limit:
-                hint = "follow one task or one item, or use gRPC"
-                raise over("log_event_id_chars", "so many replicas at once do not fit", limit, hint)
+                hint = "follow a single task or item, or use gRPC"
+                raise over(
+                    "log_event_id_chars",
+                    "too many replicas to follow over HTTP: the log cursor is longer than",
+                    limit,
+                    hint,
+                )
             data = shapes.LogEvent(
                 [
                     shapes.LogText(
@@ -301,7 +315,7 @@ async def document_schema(call: Call) -> dict[str, Any]:
 
 
 async def openapi(call: Call) -> dict[str, Any]:
-    from ffd.api.http.openapi import describe  # it describes this table
+    from ffd.api.http.openapi import describe
 
     return describe(ROUTES)
 
@@ -311,32 +325,32 @@ async def openapi(call: Call) -> dict[str, Any]:
 W = f"{PREFIX}/workflows"
 ROUTES: tuple[Route, ...] = (
     Route(
-        "POST", W, "submit", "Start a workflow", submit, SubmitResult, shapes.SubmitOptions, document=True, status=201,
+        "POST", W, "submit", "Submit a workflow", submit, SubmitResult, shapes.SubmitOptions, document=True, status=201,
     ),
     Route("GET", W, "list", "List workflows, newest first", list_workflows, shapes.WorkflowList, shapes.ListWorkflows),
-    Route("GET", W + "/{id}", "get", "Show a workflow", get, WorkflowPage, shapes.Scope),
+    Route("GET", W + "/{id}", "get", "Get a workflow", get, WorkflowPage, shapes.Scope),
     Route("DELETE", W + "/{id}", "cancel", "Cancel a workflow", cancel, Done, shapes.CancelOptions),
     Route("POST", W + "/{id}:cancel", "cancel", "Cancel a workflow", cancel, Done, shapes.Scope, shapes.CancelBody),
-    Route("POST", W + "/{id}:suspend", "suspend", "Start nothing new of it", suspend, Done, shapes.Scope, shapes.Body),
-    Route("POST", W + "/{id}:resume", "resume", "Undo a suspend", resume, Done, shapes.Scope, shapes.Body),
+    Route("POST", W + "/{id}:suspend", "suspend", "Suspend a workflow", suspend, Done, shapes.Scope, shapes.Body),
+    Route("POST", W + "/{id}:resume", "resume", "Resume a workflow", resume, Done, shapes.Scope, shapes.Body),
     Route(
-        "POST", W + "/{id}:retry", "retry", "Run again what went wrong and all behind it", retry, Done, shapes.Scope,
-        shapes.RetryBody,
+        "POST", W + "/{id}:retry", "retry", "Rerun unsuccessful tasks and their downstream tasks", retry, Done,
+        shapes.Scope, shapes.RetryBody,
     ),
     Route(
-        "POST", W + "/{id}:preview_retry", "preview_retry", "Show what a retry would run again", preview_retry,
+        "POST", W + "/{id}:preview_retry", "preview_retry", "List the tasks that a retry would rerun", preview_retry,
         RetryPage, shapes.Scope, shapes.RetryBody,
     ),
     Route(
-        "POST", W + "/{id}:approve", "approve", "Let a task start that waits for a person, or reject it", approve, Done,
+        "POST", W + "/{id}:approve", "approve", "Approve or reject a task that is awaiting approval", approve, Done,
         shapes.Scope, shapes.ApproveBody,
     ),
     Route(
-        "POST", W + "/{id}:priority", "set_priority", "Change its priority, 0 to 1000", set_priority, Done,
+        "POST", W + "/{id}:priority", "set_priority", "Set a workflow's priority (0 to 1000)", set_priority, Done,
         shapes.Scope, shapes.PriorityBody,
     ),
     Route(
-        "GET", W + "/{id}/tasks", "tasks", "List its tasks, in document order", tasks, shapes.TaskList,
+        "GET", W + "/{id}/tasks", "tasks", "List a workflow's tasks in definition order", tasks, shapes.TaskList,
         shapes.ListTasks,
     ),
     Route(
@@ -347,14 +361,14 @@ ROUTES: tuple[Route, ...] = (
         "GET", W + "/{id}/tasks/{task}/attempts", "attempts", "List the attempts of an item", attempts,
         shapes.AttemptList, shapes.OfItem,
     ),
-    Route("GET", W + "/{id}/spec", "spec", "Show its resolved document", spec, dict[str, Any], shapes.Scope),
-    Route("GET", W + "/{id}/why", "explain", "Say why it waits, or why it ended so", why, Explain, shapes.Why),
+    Route("GET", W + "/{id}/spec", "spec", "Get a workflow's compiled definition", spec, dict[str, Any], shapes.Scope),
+    Route("GET", W + "/{id}/why", "explain", "Explain why a workflow is waiting or ended", why, Explain, shapes.Why),
     Route(
-        "GET", W + "/{id}/events", "story", "Read its events, or follow them", events, shapes.EventList, shapes.Events,
-        stream=stream_events, event=shapes.EventList, newer=shapes.PublicEventList,
+        "GET", W + "/{id}/events", "story", "Read or follow a workflow's events", events, shapes.EventList,
+        shapes.Events, stream=stream_events, event=shapes.EventList, newer=shapes.PublicEventList,
     ),
     Route(
-        "GET", W + "/{id}/logs", "read_log", "Read a log, or follow all of them", read_log, shapes.LogPiece,
+        "GET", W + "/{id}/logs", "read_log", "Read one log, or follow a workflow's logs", read_log, shapes.LogPiece,
         shapes.Logs, stream=stream_log, event=shapes.LogEvent,
     ),
     Route(
@@ -368,11 +382,11 @@ ROUTES: tuple[Route, ...] = (
     *CLUSTER_ROUTES,
     *TENANT_ROUTES,
     *TASK_ROUTES,
-    Route("GET", PREFIX + "/whoami", "whoami", "Show what you may do", whoami, Caller),
-    Route("GET", PREFIX + "/status", "status", "Show the daemon", status, DaemonPage),
-    Route("GET", "/metrics", "metrics", "Metrics of the daemon, for Prometheus", prometheus, str),
-    Route("GET", "/healthz", "health", "The process is alive", health, shapes.Health),
-    Route("GET", "/readyz", "ready", "It takes commands", ready, shapes.Health),
-    Route("GET", "/schema/v1.json", "schema", "JSON Schema of a workflow document", document_schema, dict[str, Any]),
-    Route("GET", "/openapi.json", "openapi", "This description", openapi, dict[str, Any]),
+    Route("GET", PREFIX + "/whoami", "whoami", "Get your identity and permissions", whoami, Caller),
+    Route("GET", PREFIX + "/status", "status", "Get the daemon's status", status, DaemonPage),
+    Route("GET", "/metrics", "metrics", "Get the daemon's Prometheus metrics", prometheus, str),
+    Route("GET", "/healthz", "health", "Check that the daemon is running", health, shapes.Health),
+    Route("GET", "/readyz", "ready", "Check that the daemon is ready to accept commands", ready, shapes.Health),
+    Route("GET", "/schema/v1.json", "schema", "Get the workflow file JSON Schema", document_schema, dict[str, Any]),
+    Route("GET", "/openapi.json", "openapi", "Get the OpenAPI description of this API", openapi, dict[str, Any]),
 )  # fmt: skip

@@ -1,6 +1,7 @@
-"""What HTTP requests and replies look like, beyond the pages: query strings, JSON bodies, lists. Plain structs.
+"""The schemas of HTTP query strings, request bodies and responses.
 
-Unknown names are refused. A query's field may be given several times where it is a tuple. `project` "" = any.
+Unknown request fields are rejected. A query parameter with a tuple type may be repeated. An empty `project` filter
+matches any project.
 """
 
 from __future__ import annotations
@@ -27,13 +28,13 @@ from ffd.core.pages import (
 )
 
 DEFAULT_PAGE_COUNT = 100
-Int = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]  # what a row, or another client, can hold
+Int = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]  # the store and gRPC use 64-bit integers
 
 # ---------------------------------------------------------------------------------------------------------- queries
 
 
 class Query(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """What stands after the `?`."""
+    """The base class for query string schemas."""
 
 
 class Scope(Query):
@@ -68,7 +69,11 @@ class OfItem(Scope):
 
 
 class OfRestart(Query):
-    """Above 0: how often the processes that train together were started again. They all get the same."""
+    """The query parameters for reading a checkpoint.
+
+    `restart` counts how often the training processes have restarted within the attempt. All requests with the same
+    positive value get the same checkpoint.
+    """
 
     restart: Int = 0
 
@@ -80,8 +85,12 @@ class Why(Scope):
 
 
 class Events(Scope):
-    """`version` 1: public events, which keep their names; 0: as the daemon has them, which changes. `follow` false: a
-    stream ends when all is given that there is."""
+    """The query parameters for reading a workflow's events.
+
+    Attributes:
+        version: 1 for the stable public event format, or 0 for the internal format, which can change.
+        follow: If false, a stream ends after the existing events.
+    """
 
     token: str = ""
     limit: Int = DEFAULT_PAGE_COUNT
@@ -96,8 +105,11 @@ class AllEvents(Scope):
 
 
 class LogOptions(Scope):
-    """`item`, `rank`: absent means 0 for one piece (JSON) and all for a stream. `limit_bytes` is for a piece;
-    `since_at_ms`, `follow` and `cursor` are for a stream."""
+    """The query parameters for reading a log chunk or streaming logs.
+
+    If `item` or `rank` is omitted, a read uses 0 and a stream includes all values. `limit_bytes` applies only to reads.
+    `since_at_ms`, `follow` and `cursor` apply only to streams.
+    """
 
     item: Int | None = None
     attempt: Int = 0
@@ -114,7 +126,7 @@ class Logs(LogOptions):
 
 
 class SubmitOptions(Query):
-    """For a body that is a document; the JSON envelope says these inside."""
+    """The query parameters for submitting a raw workflow file. A JSON envelope has these options in its body."""
 
     filename: str = "<http>"
     project: str = ""
@@ -131,12 +143,18 @@ class CancelOptions(Scope):
 
 
 class Body(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """A JSON body; none at all counts as {}."""
+    """A JSON request body. An empty body is treated as `{}`."""
 
 
 class Envelope(Body):
-    """A document with its parameters. `source` is its text, YAML or JSON. `project` wins over the document's own;
-    `default_project` counts when neither is given. `documents`: the texts of workflows that it uses, by path."""
+    """A workflow file together with its parameters and submission options.
+
+    Attributes:
+        source: The contents of the workflow file, as YAML or JSON.
+        project: Overrides the project in the workflow file.
+        default_project: The project to use if neither `project` nor the file sets one.
+        documents: The contents of the sub-workflow files, keyed by path.
+    """
 
     source: str
     filename: str = "<http>"
@@ -157,8 +175,12 @@ class CancelBody(Body):
 
 
 class RetryBody(Body):
-    """Nothing, or a mended document: `source` is its text. `may_lose`: tasks that succeeded may run again, or be gone,
-    only because it was changed."""
+    """A request to retry a workflow. All fields are optional.
+
+    Attributes:
+        source: The contents of an updated workflow file to use for the retry.
+        may_lose: Whether the updated file may rerun or remove tasks that already succeeded.
+    """
 
     source: str = ""
     filename: str = "<http>"
@@ -169,7 +191,7 @@ class RetryBody(Body):
 
 
 class ApproveBody(Body):
-    """`reject`: it does not start, and fails; `reason` says why."""
+    """A request to approve a task. If `reject` is true, the task fails with the given `reason` instead of starting."""
 
     task: str
     reject: bool = False
@@ -181,7 +203,11 @@ class PriorityBody(Body):
 
 
 class NodesBody(Body):
-    """Which nodes: the one of the path or those named, and those that have all of `labels`."""
+    """A selection of nodes.
+
+    It includes the node in the URL path, or the `nodes` list if the path has no node. If `labels` is given, it also
+    includes every node that has all of those labels.
+    """
 
     nodes: tuple[str, ...] = ()
     labels: dict[str, str] = {}
@@ -192,14 +218,19 @@ class CordonBody(NodesBody):
 
 
 class DrainBody(CordonBody):
-    """`grace_ms`: how long each attempt may take to stop; null = its checkpoint grace. `preview`: change nothing."""
+    """A request to drain nodes.
+
+    Attributes:
+        grace_ms: How long each attempt may take to stop. Defaults to the task's checkpoint grace period.
+        preview: If true, report what the drain would do without changing anything.
+    """
 
     grace_ms: Int | None = None
     preview: bool = False
 
 
 class TenantBody(Body):
-    """What is not there, or null, stays as it is."""
+    """A request to create or update a tenant. Omitted or null fields stay unchanged."""
 
     weight: float | None = None
     enabled: bool | None = None
@@ -207,8 +238,11 @@ class TenantBody(Body):
 
 
 class QuotaBody(Body):
-    """All quotas of the tenant: resource -> an amount (nominal, and nothing is borrowed), or an object with `nominal`
-    and perhaps `borrow_max` and `lend_max`. Amounts: a number, or a size as "512Gi"."""
+    """A tenant's complete set of quotas, keyed by resource.
+
+    A plain amount sets the nominal quota and disables borrowing. Alternatively, use an object with `nominal` and
+    optionally `borrow_max` and `lend_max`. An amount is a number or a size such as "512Gi".
+    """
 
     quotas: dict[str, Any]
 
@@ -224,7 +258,7 @@ class MetricsBody(Body):
 
 
 class OutputsBody(Body):
-    """Names of declared outputs, and their values."""
+    """A task's output values, keyed by their declared names."""
 
     outputs: dict[str, Any]
 
@@ -234,7 +268,7 @@ class CheckpointBody(Body):
 
 
 class RankBody(Body):
-    """Which replica of the gang calls."""
+    """A request that identifies the calling replica by its rank."""
 
     rank: Int = 0
 
@@ -247,21 +281,21 @@ class BarrierBody(RankBody, kw_only=True):
 
 
 class WorkflowList(msgspec.Struct):
-    """`next`: ask again with it as `before`; null = this was the last page."""
+    """A page of workflows. Pass `next` as `before` to get the next page. `next` is null on the last page."""
 
     workflows: list[WorkflowPage]
     next: int | None
 
 
 class TaskList(msgspec.Struct):
-    """`next`: ask again with it as `after`; null = this was the last page."""
+    """A page of tasks. Pass `next` as `after` to get the next page. `next` is null on the last page."""
 
     tasks: list[TaskPage]
     next: str | None
 
 
 class ItemList(msgspec.Struct):
-    """`next`: ask again with it as `after`; null = this was the last page."""
+    """A page of items. Pass `next` as `after` to get the next page. `next` is null on the last page."""
 
     items: list[ItemPage]
     next: int | None
@@ -275,13 +309,13 @@ class Attempt(msgspec.Struct):
 
 
 class AttemptList(msgspec.Struct):
-    """Oldest first."""
+    """The attempts of an item, oldest first."""
 
     attempts: list[Attempt]
 
 
 class NodeList(msgspec.Struct):
-    """`next`: ask again with it as `after`; null = this was the last page."""
+    """A page of nodes. Pass `next` as `after` to get the next page. `next` is null on the last page."""
 
     nodes: list[NodePage]
     next: str | None
@@ -292,7 +326,12 @@ class GpuList(msgspec.Struct):
 
 
 class Drained(msgspec.Struct):
-    """Which nodes were marked; or with `preview` what would be stopped."""
+    """The result of a drain request.
+
+    Attributes:
+        marked: The nodes being drained, or null for a preview.
+        preview: The tasks that a drain would stop, or null if no preview was requested.
+    """
 
     marked: NodesMarked | None
     preview: DrainPage | None
@@ -315,21 +354,30 @@ class ShareList(msgspec.Struct):
 
 
 class EventList(msgspec.Struct):
-    """`token`: ask again with it for what follows; no events = no more now."""
+    """A page of events in the daemon's internal format.
+
+    Pass `token` in the next request to continue. An empty page means that there are no more events yet.
+    """
 
     events: tuple[EventPage, ...]
     token: str
 
 
 class PublicEventList(msgspec.Struct):
-    """What `version=1` asks for. `token`: ask again with it for what follows; no events = no more now."""
+    """A page of events in the stable public format (`version=1`).
+
+    Pass `token` in the next request to continue. An empty page means that there are no more events yet.
+    """
 
     events: tuple[PublicEvent, ...]
     token: str
 
 
 class LogPiece(msgspec.Struct):
-    """One piece of one replica's log. `text` is its bytes as UTF-8, wrong ones replaced; offsets count bytes."""
+    """A chunk of one replica's log.
+
+    `text` is decoded as UTF-8, with invalid bytes replaced. Offsets count bytes, not characters.
+    """
 
     attempt: int
     rank: int
@@ -341,7 +389,7 @@ class LogPiece(msgspec.Struct):
 
 
 class LogText(msgspec.Struct):
-    """Some lines of one replica, within an event."""
+    """Consecutive lines from one replica, as part of a log stream event."""
 
     task: str
     item: int
@@ -354,7 +402,7 @@ class LogText(msgspec.Struct):
 
 
 class LogEvent(msgspec.Struct):
-    """One event of a log stream; its `id` resumes behind it, for all replicas together."""
+    """One event in a log stream. Send its `id` as `Last-Event-ID` to resume all replicas' logs after this event."""
 
     lines: list[LogText]
 
@@ -364,12 +412,12 @@ class Health(msgspec.Struct):
 
 
 class Checkpoint(msgspec.Struct):
-    """`value` null: there is none."""
+    """A task's latest checkpoint. `value` is null if no checkpoint has been saved."""
 
     value: dict[str, Any] | None
 
 
 class StopReason(msgspec.Struct):
-    """Why the attempt is asked to stop; empty: it is not."""
+    """A heartbeat response. `stop_reason` says why the attempt should stop, or is empty if it should continue."""
 
     stop_reason: str

@@ -1,8 +1,13 @@
-"""HTTP: what happens to every request before and after its handler. The handlers are in `routes`.
+"""The HTTP server: connection handling, request validation, error responses and Server-Sent Events.
 
-In order: the Host must be ours and the Origin, when there is one, the same (so no web page reaches a personal daemon,
-also not by DNS rebinding); the caller must be permitted; query and body must be of the route's shapes and within
-limits. Every error is a problem document.
+Each request passes three checks before it reaches its handler in `routes`:
+
+1. The Host header must be allowed, and any Origin header must match it. This protects a local daemon from cross-site
+   requests (CSRF) and DNS rebinding.
+2. The caller must have permission for the operation.
+3. The query and body must match the route's schemas and stay within the limits.
+
+All errors are returned as RFC 9457 problem details.
 """
 
 from __future__ import annotations
@@ -37,13 +42,16 @@ PROBLEM_TYPE = "application/problem+json"
 HEADERS = {"X-Content-Type-Options": "nosniff", "Cache-Control": "no-store", "Server": "ffd"}
 RETRY_AFTER_S = "1"
 END = "end"  # the id of a stream's last event
-IDLE_S = 75.0  # a connection without a whole request is closed then: proxies keep theirs for up to a minute
+IDLE_S = 75.0  # idle connection timeout; longer than the 60 seconds that proxies commonly use
 _HOST = re.compile(r"(?P<name>\[[0-9A-Fa-f:.]+\]|[^:\[\]]+)(:\d+)?")
 Next = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class HttpServer:
-    """Serves on one bound socket. `allowed_hosts`: names besides IP addresses and localhost."""
+    """An HTTP server for one listening socket.
+
+    `allowed_hosts` lists the names accepted in the Host header, in addition to IP addresses and localhost.
+    """
 
     def __init__(self, serving: Serving, bound: Bound, allowed_hosts: frozenset[str]) -> None:
         self.bound = bound
@@ -57,22 +65,25 @@ class HttpServer:
             if route.method == "GET" and route.handler is not None:
                 app.router.add_route("HEAD", route.path, handler)
         self._runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=0.1)
-        # From the moment of accepting: a burst is accepted before any of it counts for aiohttp. Weak, for a failed TLS
-        # handshake closes a connection without a word.
+        # Count connections as soon as they are accepted, because aiohttp registers them too late to limit a burst. The
+        # set is weak because a failed TLS handshake closes a connection without calling `connection_lost`.
         self._connections: WeakSet[_Connection] = WeakSet()
 
     async def serve(self) -> None:
-        """Accept connections from now on; returns at once."""
+        """Start accepting connections in the background."""
         await self.open()
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(self._protocol, sock=self.bound.socket, ssl=self.bound.context)
 
     async def open(self) -> None:
-        """Be ready for `connection`: where somebody else accepts on the socket, this is used instead of `serve`."""
+        """Initialize the server without accepting connections.
+
+        Use this instead of `serve` when another server accepts connections and passes them on through `connection`.
+        """
         await self._runner.setup()
 
     def connection(self) -> asyncio.Protocol:
-        """The server's end of one more connection."""
+        """Create the asyncio protocol for a new connection."""
         assert self._runner.server is not None
         return _Connection(self._runner.server, self._connections)
 
@@ -81,16 +92,18 @@ class HttpServer:
         return len(self._connections)
 
     async def aclose(self) -> None:
-        """Cancel what still runs, close all connections, wait until both is done."""
+        """Cancel running handlers, close all connections, and wait for the shutdown to complete."""
         if self._server is not None:
             self._server.close()
         await self._runner.cleanup()
         self.bound.close()
 
     def _protocol(self) -> asyncio.Protocol:
-        most = self._serving.limits.connections_count
-        if self.connections_count >= most:
-            return _Refused(over("connections_count", "there are already", most, "close connections that are idle"))
+        limit = self._serving.limits.connections_count
+        if self.connections_count >= limit:
+            return _RejectedConnection(
+                over("connections_count", "the number of open connections has reached", limit, "close idle connections")
+            )
         return self.connection()
 
     # ---------------------------------------------------------------------------------------------------- every request
@@ -102,28 +115,31 @@ class HttpServer:
             with self._serving.traffic.call():
                 return await handler(request)
         except FfdError as error:
-            return _refuse(led_by(error, self.bound.address.scheme))
-        except web.HTTPException as error:  # no such route or method, or a body over all limits
-            return _refuse_http(request, error)
+            return _error_response(led_by(error, self.bound.address.scheme))
+        except web.HTTPException as error:  # e.g. an unknown route or method, or an oversized body
+            return _http_error_response(request, error)
 
     def _check_host(self, request: web.Request) -> None:
-        """Of a request with a token the Host may be any: no web page knows the token."""
-        host = ", ".join(request.headers.getall("Host", ()))  # more than one is none of ours
+        """Reject a request whose Host or Origin header is not allowed.
+
+        A request with a token may use any Host, because a malicious web page cannot know the token.
+        """
+        host = ", ".join(request.headers.getall("Host", ()))  # multiple Host headers never match an allowed name
         match = _HOST.fullmatch(host)
-        is_ours = match is not None and self._is_ours(match["name"].strip("[]").lower())
-        if not is_ours and "Authorization" not in request.headers:
+        is_allowed = match is not None and self._is_allowed_host(match["name"].strip("[]").lower())
+        if not is_allowed and "Authorization" not in request.headers:
             raise Refusal(
                 f"host {host[:200]!r} is not allowed",
                 code="forbidden",
                 field="Host",
-                hint="call it by IP address, as localhost, or by a name in daemon.allowed_hosts",
+                hint="connect to an IP address or localhost, or add the host name to daemon.allowed_hosts",
             )
         origin = request.headers.get("Origin")
         if origin is not None and origin.partition("://")[2] != host:
-            raise Refusal("requests from other web pages are refused", code="forbidden", field="Origin")
+            raise Refusal("cross-origin requests are not allowed", code="forbidden", field="Origin")
 
-    def _is_ours(self, name: str) -> bool:
-        """A rebinding attack needs a name of its own: IP addresses are safe."""
+    def _is_allowed_host(self, name: str) -> bool:
+        """Return whether a host is allowed. IP addresses always are, because DNS rebinding requires a domain name."""
         if name in self._allowed_hosts:
             return True
         try:
@@ -135,7 +151,7 @@ class HttpServer:
     def _handler(self, route: Route) -> Next:
         async def handle(request: web.Request) -> web.StreamResponse:
             try:
-                with anyio.fail_after(self._serving.limits.request_ms / 1000):  # a slow sender's time counts too
+                with anyio.fail_after(self._serving.limits.request_ms / 1000):  # includes reading the request body
                     call = await self._call(request, route)
                     if route.handler is not None and not route.waits and not _wants_stream(request, route):
                         return _response(await route.handler(call))
@@ -164,49 +180,49 @@ class HttpServer:
 
 
 class _Connection(web.RequestHandler):
-    """One client's connection. What no handler could answer is a problem, too: no HTTP at all, or a bug of ours."""
+    """An HTTP connection that reports malformed requests and internal errors as RFC 9457 problem details."""
 
-    __slots__ = ("__weakref__", "_others")
+    __slots__ = ("__weakref__", "_connections")
 
-    def __init__(self, server: web.Server, others: WeakSet[_Connection]) -> None:
+    def __init__(self, server: web.Server, connections: WeakSet[_Connection]) -> None:
         options: dict[str, Any] = {"access_log": None, "auto_decompress": False, "keepalive_timeout": IDLE_S}
         super().__init__(server, loop=asyncio.get_running_loop(), **options)
-        self._others = others
-        others.add(self)
+        self._connections = connections
+        connections.add(self)
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        self._others.discard(self)
+        self._connections.discard(self)
         super().connection_lost(exc)
 
-    def log_exception(self, *args: Any, **more: Any) -> None:
-        """What is not HTTP is the sender's fault, and it was told: no traceback for that."""
-        if not isinstance(more.get("exc_info"), HttpProcessingError):
-            super().log_exception(*args, **more)
+    def log_exception(self, *args: Any, **kwargs: Any) -> None:
+        """Log an exception, unless it comes from a malformed request and was already reported to the client."""
+        if not isinstance(kwargs.get("exc_info"), HttpProcessingError):
+            super().log_exception(*args, **kwargs)
 
     def handle_error(
         self, request: web.BaseRequest, status: int = 500, exc: BaseException | None = None, message: str | None = None
     ) -> web.StreamResponse:
-        super().handle_error(request, status, exc, message)  # it logs; and raises when a part of the answer is sent
+        super().handle_error(request, status, exc, message)  # logs, and raises if the response has already started
         if status == HTTPStatus.BAD_REQUEST:
-            why = (message or "").partition("\n")[0].rstrip(":")
-            response = _refuse(Refusal(f"not a request that HTTP/1.1 knows: {why[:200]}"))
+            reason = (message or "").partition("\n")[0].rstrip(":")
+            response = _error_response(Refusal(f"malformed HTTP/1.1 request: {reason[:200]}"))
         else:
-            hint = "the daemon's log has the details; please report it"
-            response = _refuse(FfdError("internal error while handling this request", hint=hint))
+            hint = "please report this bug and include the details from the daemon's log"
+            response = _error_response(FfdError("internal error while handling this request", hint=hint))
         response.force_close()
         return response
 
 
-class _Refused(asyncio.Protocol):
-    """A connection over the limit: told so, whatever it would have asked, and closed."""
+class _RejectedConnection(asyncio.Protocol):
+    """A protocol for connections over the limit. It sends an error and closes without reading the request."""
 
     def __init__(self, error: Refusal) -> None:
         self._error = error
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        found = problem(self._error)
-        body = msgspec.json.encode(found)
-        head = f"HTTP/1.1 {found.status} {HTTPStatus(found.status).phrase}\r\nConnection: close\r\n"
+        details = problem(self._error)
+        body = msgspec.json.encode(details)
+        head = f"HTTP/1.1 {details.status} {HTTPStatus(details.status).phrase}\r\nConnection: close\r\n"
         head += f"Content-Type: {PROBLEM_TYPE}\r\nContent-Length: {len(body)}\r\n\r\n"
         assert isinstance(transport, asyncio.WriteTransport)
         transport.write(head.encode() + body)
@@ -217,31 +233,37 @@ class _Refused(asyncio.Protocol):
 
 
 def _header(request: web.Request, name: str) -> str:
-    """Its text, "" without one. Bytes that are not UTF-8 come as halves of characters, which nothing else takes."""
+    """Return a header's value, or "" if it is missing.
+
+    Invalid UTF-8 is rejected here, because aiohttp decodes it to lone surrogates that cannot be encoded later.
+    """
     text = request.headers.get(name, "")
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise Refusal(f"{name} is not UTF-8", field=name) from None
+        raise Refusal(f"the {name} header is not valid UTF-8", field=name) from None
     return text
 
 
 def _query(request: web.Request, kind: type[Query]) -> Query:
-    many = {field.name for field in msgspec.structs.fields(kind) if isinstance(field.default, tuple)}
-    given: dict[str, Any] = {}
+    repeatable = {field.name for field in msgspec.structs.fields(kind) if isinstance(field.default, tuple)}
+    params: dict[str, Any] = {}
     for name in request.query:
         values = request.query.getall(name)
-        if name not in many and len(values) > 1:
-            raise Refusal(f"{name} is given more than once", field=name)
-        given[name] = values if name in many else values[0]
+        if name not in repeatable and len(values) > 1:
+            raise Refusal(f"query parameter {name} is given more than once", field=name)
+        params[name] = values if name in repeatable else values[0]
     try:
-        return msgspec.convert(given, kind, strict=False)
+        return msgspec.convert(params, kind, strict=False)
     except msgspec.ValidationError as error:
         raise misfit(error, kind, "query") from None
 
 
 async def _body(request: web.Request, route: Route, limits: ApiLimits) -> Body | bytes | None:
-    """None for a route without; bytes for a document; else the decoded struct."""
+    """Read the request body.
+
+    Returns raw bytes for a workflow file, a struct for other bodies, or None if the route takes no body.
+    """
     if route.document:
         _check_type(request, (JSON_TYPE, *DOCUMENT_TYPES))
         return await _read(request, "document_bytes", limits.document_bytes)
@@ -255,17 +277,17 @@ async def _body(request: web.Request, route: Route, limits: ApiLimits) -> Body |
     except msgspec.ValidationError as error:
         raise misfit(error, route.body, "body") from None
     except (msgspec.DecodeError, RecursionError) as error:
-        raise Refusal(f"the body is wrong: {error}", field="body") from None
+        raise Refusal(f"the request body is not valid JSON: {error}", field="body") from None
 
 
 def _check_type(request: web.Request, types: tuple[str, ...]) -> None:
     if request.content_type not in types or request.headers.get("Content-Encoding", "identity") != "identity":
-        raise web.HTTPUnsupportedMediaType(reason=f"send {' or '.join(types)}, not compressed")
+        raise web.HTTPUnsupportedMediaType(reason=f"the request body must be uncompressed {' or '.join(types)}")
 
 
 async def _read(request: web.Request, name: str, limit_bytes: int) -> bytes:
-    """The body; refused by its announced length, or as soon as it is over."""
-    refusal = over(name, "the body is larger than", limit_bytes)
+    """Read the request body, rejecting it as soon as its declared or actual size exceeds `limit_bytes`."""
+    refusal = over(name, "the request body is larger than", limit_bytes)
     if (request.content_length or 0) > limit_bytes:
         raise refusal
     data = bytearray()
@@ -294,20 +316,23 @@ def _response(result: Any) -> web.Response:
     return web.Response(status=reply.status, body=body, headers=headers)
 
 
-def _refuse(error: FfdError) -> web.Response:
-    found = problem(error)
+def _error_response(error: FfdError) -> web.Response:
+    details = problem(error)
     headers = {**HEADERS, "Content-Type": PROBLEM_TYPE}
-    if found.status == HTTPStatus.UNAUTHORIZED:
+    if details.status == HTTPStatus.UNAUTHORIZED:
         headers["WWW-Authenticate"] = "Bearer"
-    if found.status in (HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.TOO_MANY_REQUESTS):
+    if details.status in (HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.TOO_MANY_REQUESTS):
         headers["Retry-After"] = RETRY_AFTER_S
-    return web.Response(status=found.status, body=msgspec.json.encode(found), headers=headers)
+    return web.Response(status=details.status, body=msgspec.json.encode(details), headers=headers)
 
 
-def _refuse_http(request: web.Request, error: web.HTTPException) -> web.Response:
+def _http_error_response(request: web.Request, error: web.HTTPException) -> web.Response:
     codes = {404: "not_found", 405: "unsupported", 413: "limit", 415: "unsupported"}
-    details = {404: f"there is nothing at {request.path[:200]}", 405: f"{request.method} is not possible here"}
-    found = Problem(
+    details = {
+        404: f"there is no API endpoint at {request.path[:200]}",
+        405: f"this endpoint does not support {request.method}",
+    }
+    body = Problem(
         type="about:blank",
         title=HTTPStatus(error.status).phrase,
         status=error.status,
@@ -318,11 +343,11 @@ def _refuse_http(request: web.Request, error: web.HTTPException) -> web.Response
     headers = {**HEADERS, "Content-Type": PROBLEM_TYPE}
     if "Allow" in error.headers:
         headers["Allow"] = error.headers["Allow"]
-    return web.Response(status=error.status, body=msgspec.json.encode(found), headers=headers)
+    return web.Response(status=error.status, body=msgspec.json.encode(body), headers=headers)
 
 
-class _Events:
-    """Server-Sent Events on one response; opened by the streamer, or by the first event."""
+class _EventStream:
+    """A Server-Sent Events response. Its headers are sent by `open` or with the first event."""
 
     def __init__(self, request: web.Request) -> None:
         self.response = web.StreamResponse(headers={**HEADERS, "Content-Type": EVENTS_TYPE, "X-Accel-Buffering": "no"})
@@ -336,8 +361,8 @@ class _Events:
         head = f"id: {identity}\nevent: {event}\ndata: " if identity else f"event: {event}\ndata: "
         await self._write(head.encode() + msgspec.json.encode(data) + b"\n\n")
 
-    async def beat(self, interval_s: float) -> None:
-        """A comment now and then, so that both ends notice a dead connection."""
+    async def send_keepalives(self, interval_s: float) -> None:
+        """Send periodic keepalive comments, so that both sides detect a dead connection."""
         while True:
             await anyio.sleep(interval_s)
             if self.response.prepared:
@@ -351,19 +376,23 @@ class _Events:
 
 
 async def _stream(request: web.Request, route: Route, call: Call) -> web.StreamResponse:
-    """Events until the route's streamer returns (`end`) or fails (`error`; before the first event: a problem)."""
+    """Run a route's streaming handler and send its output as Server-Sent Events.
+
+    The stream finishes with an `end` or `error` event. If the handler fails before the stream opens, the client gets an
+    ordinary error response.
+    """
     assert route.stream is not None
-    if _header(request, "Last-Event-ID") == END:  # a browser that comes back after `end`: 204 tells it to stop
+    if _header(request, "Last-Event-ID") == END:  # a browser reconnected after `end`; 204 tells it to stop
         return web.StreamResponse(status=HTTPStatus.NO_CONTENT, headers=HEADERS)
-    events = _Events(request)
-    with suppress(ConnectionError):  # the reader is gone
+    events = _EventStream(request)
+    with suppress(ConnectionError):  # the client disconnected
         try:
             authorization = _header(request, "Authorization")
             async with (
                 call.serving.stream(call.access, route.verb, authorization, request.transport),
                 anyio.create_task_group() as group,
             ):
-                group.start_soon(events.beat, call.serving.limits.heartbeat_ms / 1000)
+                group.start_soon(events.send_keepalives, call.serving.limits.heartbeat_ms / 1000)
                 await route.stream(call, events)
                 group.cancel_scope.cancel()
             await events.send(END, "end", {})

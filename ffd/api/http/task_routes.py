@@ -1,6 +1,6 @@
-"""The part of the HTTP API's table that is for tasks: the service Tasks of gRPC, as JSON. Part of `routes.ROUTES`.
+"""The HTTP routes that running tasks call, equivalent to the `Tasks` gRPC service.
 
-The task token alone says which attempt calls, as in `grpc_tasks`. All calls are safe to repeat.
+The task token identifies the calling attempt. All calls are safe to retry.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ async def inputs(call: Call) -> TaskInputs:
 
 async def set_outputs(call: Call) -> Reply:
     if not call.body.outputs:
-        raise Refusal("there is no output to set", field="outputs")
+        raise Refusal("the request must contain at least one output", field="outputs")
     await call.access.engine.tell(OutputsReported(call.access.attempt, call.body.outputs))
     return Reply(204)
 
@@ -56,13 +56,13 @@ async def barrier(call: Call) -> BarrierState:
 
 T = f"{PREFIX}/task"
 TASK_ROUTES: tuple[Route, ...] = (
-    Route("GET", T + "/inputs", "inputs", "What this attempt was given", inputs, TaskInputs),
+    Route("GET", T + "/inputs", "inputs", "Get the calling task's inputs", inputs, TaskInputs),
     Route(
-        "POST", T + "/outputs", "set_output", "Set outputs of this attempt", set_outputs, None,
+        "POST", T + "/outputs", "set_output", "Set the calling task's outputs", set_outputs, None,
         body=shapes.OutputsBody, status=204,
     ),
     Route(
-        "GET", T + "/checkpoint", "get_checkpoint", "The last checkpoint that was saved", get_checkpoint,
+        "GET", T + "/checkpoint", "get_checkpoint", "Get the latest checkpoint", get_checkpoint,
         shapes.Checkpoint, shapes.OfRestart,
     ),
     Route(
@@ -70,11 +70,11 @@ TASK_ROUTES: tuple[Route, ...] = (
         body=shapes.CheckpointBody, status=204,
     ),
     Route(
-        "POST", T + "/heartbeat", "heartbeat", "Show a sign of life; learn whether to stop", heartbeat,
+        "POST", T + "/heartbeat", "heartbeat", "Send a heartbeat and check for a stop request", heartbeat,
         shapes.StopReason, body=shapes.RankBody,
     ),
     Route(
-        "POST", T + "/barrier", "barrier", "Arrive at a barrier, and wait for all replicas", barrier, BarrierState,
+        "POST", T + "/barrier", "barrier", "Wait for all replicas to reach a barrier", barrier, BarrierState,
         body=shapes.BarrierBody, waits=True,
     ),
     Route(

@@ -1,4 +1,4 @@
-"""The part of the HTTP API's table that is about tenants: who there is, quotas, shares. Part of `routes.ROUTES`."""
+"""The HTTP routes for tenants, quotas and fair shares."""
 
 from __future__ import annotations
 
@@ -37,20 +37,20 @@ async def set_quota(call: Call) -> shapes.QuotaList:
 
 T = f"{PREFIX}/tenants"
 TENANT_ROUTES: tuple[Route, ...] = (
-    Route("GET", T, "tenants", "List the tenants that one may see", list_tenants, shapes.TenantList),
+    Route("GET", T, "tenants", "List the tenants that you can see", list_tenants, shapes.TenantList),
     Route(
-        "PATCH", T + "/{id:.+}", "set_tenant", "Declare or change a tenant", set_tenant, TenantSet,
+        "PATCH", T + "/{id:.+}", "set_tenant", "Create or update a tenant", set_tenant, TenantSet,
         body=shapes.TenantBody,
     ),
     Route(
-        "DELETE", T + "/{id:.+}", "remove_tenant", "Forget a tenant that nothing is charged to", remove_tenant,
+        "DELETE", T + "/{id:.+}", "remove_tenant", "Delete an unused tenant", remove_tenant,
         TenantSet,
     ),
-    Route("GET", T + "/{id:.+}/quota", "quotas", "Show what a tenant holds, and may", list_quotas, shapes.QuotaList),
+    Route("GET", T + "/{id:.+}/quota", "quotas", "Get a tenant's quotas and usage", list_quotas, shapes.QuotaList),
     Route(
-        "PUT", T + "/{id:.+}/quota", "set_quota", "Give a tenant exactly these quotas", set_quota, shapes.QuotaList,
+        "PUT", T + "/{id:.+}/quota", "set_quota", "Replace a tenant's quotas", set_quota, shapes.QuotaList,
         body=shapes.QuotaBody,
     ),
-    Route("GET", PREFIX + "/quotas", "quotas", "List what tenants hold, and may", list_quotas, shapes.QuotaList),
-    Route("GET", PREFIX + "/shares", "shares", "List the shares of tenants", list_shares, shapes.ShareList),
+    Route("GET", PREFIX + "/quotas", "quotas", "List tenant quotas and usage", list_quotas, shapes.QuotaList),
+    Route("GET", PREFIX + "/shares", "shares", "List each tenant's cluster share", list_shares, shapes.ShareList),
 )  # fmt: skip
