@@ -1,6 +1,7 @@
-"""Plugins: storage, runtimes, logs and authentication behind the Protocols of `ports`; found by `registry`.
+"""Plugins for storage, runtimes, logs and authentication.
 
-A plugin knows core, the ports and errors, never another plugin, the daemon or the API.
+`ports` defines the interfaces, and `registry` finds the implementations. A plugin may import the core, `ports` and
+`ffd.errors`, but never another plugin, the daemon or the API.
 """
 
 from ffd import moved

@@ -1,7 +1,7 @@
-"""Small work on files: in the event loop as long as the disk is quick, else in a thread (decision 16).
+"""Run small file operations in the event loop while the disk is fast, and in a thread otherwise (decision 16).
 
-To wake a thread, and the loop again, costs more than to write a line to a quick disk. A slow one must not hold up the
-loop; nor must a network file system, which can stand still at any moment.
+Switching to a thread and back costs more than writing a line to a fast disk. However, a slow disk must not block the
+event loop. Network file systems can hang at any time, so they always use a thread.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ from typing import TypeVar
 
 import anyio.to_thread
 
-QUICK_S = 0.002  # as long as the last works took less than this, the next one is done in the loop
-NEWEST_PART = 0.1  # of that mean: one that took 20 ms keeps the next ones in a thread
-THREADS_COUNT = 32  # that wait for one disk at once, also when nobody waits for them any more
+QUICK_S = 0.002  # Operations run in the event loop while their average duration is below this.
+NEWEST_PART = 0.1  # Weight of the newest sample. One 20 ms operation moves the next ones to a thread.
+THREADS_COUNT = 32  # Maximum threads per disk, including those whose caller was cancelled.
 
 T = TypeVar("T")
 
 
 class Pace:
-    """What small work on a disk takes, lately. `mean_s`: until that is known."""
+    """An exponential moving average of the duration of disk operations. `mean_s` is the initial estimate."""
 
     def __init__(self, mean_s: float) -> None:
         self._mean_s = mean_s
@@ -41,16 +41,20 @@ class Pace:
 
 
 class Disk:
-    """`is_shared`: it is a network file system. Who waits for one can be cancelled: its thread goes on alone."""
+    """An executor for blocking file operations on one file system.
+
+    Set `is_shared` for a network file system. A caller can then be cancelled while its thread continues in the
+    background.
+    """
 
     def __init__(self, is_shared: bool) -> None:
-        self._pace = Pace(0.0)
+        self._latency = Pace(0.0)
         self._threads = anyio.CapacityLimiter(THREADS_COUNT)
-        self._shared = ThreadPoolExecutor(THREADS_COUNT, "ffd-shared-disk") if is_shared else None
+        self._shared_executor = ThreadPoolExecutor(THREADS_COUNT, "ffd-shared-disk") if is_shared else None
 
     async def run(self, work: Callable[..., T], *args: object) -> T:
-        if self._shared is not None:
-            return await asyncio.get_running_loop().run_in_executor(self._shared, partial(work, *args))
-        if self._pace.is_quick:
-            return self._pace.run(work, *args)
-        return await anyio.to_thread.run_sync(self._pace.run, work, *args, limiter=self._threads)
+        if self._shared_executor is not None:
+            return await asyncio.get_running_loop().run_in_executor(self._shared_executor, partial(work, *args))
+        if self._latency.is_quick:
+            return self._latency.run(work, *args)
+        return await anyio.to_thread.run_sync(self._latency.run, work, *args, limiter=self._threads)

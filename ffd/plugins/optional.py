@@ -28,78 +28,82 @@ def _supports(plugin: object, feature: Callable[..., Feature]) -> TypeGuard[Feat
 
 
 def capabilities_of(runtime: type[Runtime], settings: Any = None) -> Capabilities:
-    """Of a runtime's class; `settings` of its own table."""
+    """Return the capabilities of a runtime class, given the plugin's own settings."""
     if not _supports(runtime, ports.DeclaresCapabilities):
         return Capabilities(runs_images=runtime.runs_images)
-    found = runtime.capabilities(settings)
-    assert isinstance(found, Capabilities)
-    return found
+    capabilities = runtime.capabilities(settings)
+    assert isinstance(capabilities, Capabilities)
+    return capabilities
 
 
 async def stop(runtime: Runtime, order: Stop) -> None:
-    """Runtimes that keep the replicas of each tenant apart have to know whose it is."""
+    """Stop an attempt, passing its project if the runtime accepts that argument."""
     arguments = (order.attempt, order.ranks, order.grace_ms, order.reason)
-    if _takes(type(runtime).stop, "project"):
+    if _has_parameter(type(runtime).stop, "project"):
         await cast(ports.SupportsProjectStop, runtime).stop(*arguments, project=order.project)
     else:
         await runtime.stop(*arguments)
 
 
 @lru_cache
-def _takes(call: Callable[..., Any], parameter: str) -> bool:
+def _has_parameter(call: Callable[..., Any], parameter: str) -> bool:
     return parameter in inspect.signature(call).parameters
 
 
 def demand_of(runtime: Runtime) -> TellDemand | None:
-    """How to tell the runtime what waits for room; None when it does not want to know."""
+    """Return the runtime's callback for work that is waiting for capacity, or None if it has no such callback."""
     return runtime.demand if _supports(runtime, ports.SupportsDemand) else None
 
 
 async def checks_of(
     plugin: type[Runtime] | type[Store], settings: Any = None, projects: tuple[str, ...] = ()
 ) -> list[Finding]:
-    """What `ffd doctor` says of it; `settings` of its own table, `projects` that the daemon knows, if one runs."""
+    """Run a plugin's `ffd doctor` checks, if it has any.
+
+    `settings` is the plugin's own settings table. `projects` lists the daemon's projects, and is empty if no daemon is
+    running.
+    """
     if not _supports(plugin, ports.SupportsChecks):
         return []
-    if _takes(plugin.checks, "projects"):
+    if _has_parameter(plugin.checks, "projects"):
         return await cast(ports.SupportsProjectChecks, plugin).checks(settings, projects)
     return await plugin.checks(settings)
 
 
 def obstacles_of(runtime: Runtime, workflow: int) -> dict[AttemptId, str]:
-    """What keeps launched attempts of a workflow from starting, as far as the runtime can tell."""
+    """Return the runtime's reason for each launched attempt of the workflow that cannot start."""
     return runtime.obstacles(workflow) if _supports(runtime, ports.SupportsObstacles) else {}
 
 
 async def identify(runtime: Runtime | None, token: str) -> AttemptId:
-    """Whose token this is, of those that the runtime gives to replicas. Refusal (unauthenticated): nobody's."""
+    """Return the attempt that owns a runtime-issued token. Raise Refusal (unauthenticated) for an unknown token."""
     if not _supports(runtime, ports.SupportsIdentify):
-        raise Refusal("the runtime of this daemon gives no tokens to tasks", code="unauthenticated")
+        raise Refusal("this daemon's runtime does not issue task tokens", code="unauthenticated")
     return await runtime.identify(token)
 
 
 def outlives_store(runtime: Runtime) -> bool:
-    """Does it keep files by workflow id where a daemon with a new store would find them? Then ids must not repeat."""
+    """Return whether the runtime's files outlive the store, in which case a new store must not reuse workflow IDs."""
     return _supports(runtime, ports.DeclaresPersistentFiles) and bool(runtime.outlives_store)
 
 
 def is_durable(store: Store) -> bool:
-    """Does what it holds outlive this process?"""
+    """Return whether the store's data survives the exit of this process."""
     return not _supports(store, ports.DeclaresDurability) or bool(store.is_durable)
 
 
 def is_shared(store: Store) -> bool:
-    """May daemons on other machines lead on it, too?"""
+    """Return whether daemons on other machines can use this store and become the leader."""
     return _supports(store, ports.DeclaresSharing) and bool(store.is_shared)
 
 
 def is_apart(logs: LogStore) -> bool:
-    """Do other head nodes keep logs that are not here?"""
+    """Return whether other head nodes may hold logs that this log store does not have."""
     return _supports(logs, ports.DeclaresSeparateLogs) and bool(logs.is_apart)
 
 
 def copied(store: Store, name: str) -> CopiedStore:
-    """The same store; Refusal when it cannot be copied. `name`: of the plugin."""
+    """Return `store` if it supports copying, or raise Refusal. `name` is the plugin name for the error message."""
     if not _supports(store, CopiedStore):
-        raise Refusal(f"the store {name} cannot be copied", hint="sqlite and postgres can")
+        raise Refusal(f"the {name} store does not support copying", hint="use the sqlite or postgres store")
     return store

@@ -1,18 +1,19 @@
-"""The Protocols a plugin implements: Store, Runtime, LogStore, Auth. Small on purpose.
+"""The plugin interfaces: `Store`, `Runtime`, `LogStore` and `Auth`.
 
-These four list the required methods. Each optional feature is a separate Protocol, which a plugin implements by
-defining its members; no inheritance is needed. `plugins.optional` supplies the default for a missing feature, so a
-misspelled method is ignored at run time. To let a type checker catch that, declare what the plugin implements:
+These four Protocols list the required methods. Each optional feature is a separate Protocol, which a plugin implements
+by defining its members; no inheritance is needed. ffd supplies a default for each missing feature, so a misspelled
+method is ignored at run time. To let a type checker catch that mistake, declare the Protocols that the plugin
+implements:
 
     if TYPE_CHECKING:
         _supports_demand: type[SupportsDemand] = MyRuntime
 
-A plugin has settings of its own when its package names a struct of them in the entry points of the group
-`ffd.settings`, under the name of the plugin: that is the name of its table, too. Its constructor gets them as
-`settings`. Units, unknown names, wrong values and secrets are treated as in all tables (`ffd.settings`).
+To give a plugin its own settings, register a `msgspec.Struct` under the plugin's name in the entry point group
+`ffd.settings`. ffd reads the settings table with that name and passes the struct to the constructor as `settings`.
+Units, unknown keys, invalid values and secrets are handled in the same way as in the built-in tables.
 
-Never here: implementations. Called by `daemon` and `api`; implemented in `plugins/*`. What the first
-three promise `ffd.testing.conformance` checks, of every implementation and every fake.
+`ffd.testing.conformance` has test suites for stores, runtimes and log stores. The exceptions mentioned here are defined
+in `ffd.errors`. See docs/how-to/plugins.md for a complete example.
 """
 
 from __future__ import annotations
@@ -83,8 +84,14 @@ __all__ = [
 
 
 class Lease(msgspec.Struct, frozen=True):
-    """Leadership over one database. `epoch` grows by one with each new holder. It lasts `ttl_ms` from the instant
-    *before* the call that returned it, by the caller's own clock."""
+    """The exclusive, time-limited permission to write to a store.
+
+    Attributes:
+        epoch: The fencing token. It increases by one each time the lease is acquired.
+        owner: The unique name of the holder.
+        ttl_ms: How long the lease lasts. The holder measures this on its own clock, starting just *before* the
+            call that returned the lease.
+    """
 
     epoch: int
     owner: str
@@ -92,8 +99,13 @@ class Lease(msgspec.Struct, frozen=True):
 
 
 class LeaseInfo(msgspec.Struct, frozen=True):
-    """Who holds the lease now, as a standby sees it. `address` is where the holder serves, an address a line; the first
-    is what this machine is told to call."""
+    """The current lease holder, as seen by a standby.
+
+    Attributes:
+        epoch: The holder's epoch.
+        owner: The unique name of the holder.
+        address: The holder's API addresses, one per line, starting with the advertised address.
+    """
 
     epoch: int
     owner: str
@@ -101,27 +113,40 @@ class LeaseInfo(msgspec.Struct, frozen=True):
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """One by one; empty when the holder serves nobody."""
+        """The holder's API addresses, or an empty tuple if it does not serve the API."""
         return tuple(filter(None, self.address.split("\n")))
 
     @property
     def told(self) -> str:
-        """The first address."""
+        """The holder's advertised address, which is the first line of `address`."""
         return self.address.partition("\n")[0]
 
 
 class Head(msgspec.Struct, frozen=True):
-    """The last commit: number (0 = none) and chained digest."""
+    """A reference to the latest commit in a store.
+
+    Attributes:
+        number: The commit number, or 0 if the store is empty.
+        digest: A hash of the commit's contents and the previous commit's digest.
+    """
 
     number: int
     digest: bytes
 
 
 class Batch(msgspec.Struct, frozen=True):
-    """One commit: all of it or nothing. `number` is the previous head's plus one; `at_ms` is the instant of all its
-    events. `rows` are upserts of encoded rows; `listings` go with each workflow row that changed. `events` go to the
-    story in order, consecutive ones of one workflow as one entry. A meta row that is REMOVED (empty) is taken out.
-    `format`: of the rows and events (`core.storage_format`); the store keeps the highest with them."""
+    """The contents of one atomic commit.
+
+    Attributes:
+        epoch: The epoch of the writer's lease.
+        number: The commit number, which is one higher than that of the previous commit.
+        at_ms: The timestamp of all events in the batch, in Unix milliseconds.
+        events: The events to append to the event log, in order. Consecutive events of a workflow form one entry.
+        rows: The encoded rows to insert or update. An empty meta row (`REMOVED`) deletes the stored row.
+        listings: The searchable columns of each workflow in `rows.workflows`.
+        format: The storage format version of the rows and events. The store must record the highest version that
+            it has received, in the same transaction as the data.
+    """
 
     epoch: int
     number: int
@@ -133,7 +158,14 @@ class Batch(msgspec.Struct, frozen=True):
 
 
 class StoryEntry(msgspec.Struct, frozen=True):
-    """Some consecutive events of one commit. `index` is the position of the first in its commit."""
+    """An event log entry, which holds consecutive events from one commit.
+
+    Attributes:
+        number: The commit number.
+        index: The position of the entry's first event within the commit.
+        at_ms: The timestamp of the commit, in Unix milliseconds.
+        events: The events, in order.
+    """
 
     number: int
     index: int
@@ -142,20 +174,38 @@ class StoryEntry(msgspec.Struct, frozen=True):
 
 
 class Loaded(msgspec.Struct, frozen=True):
-    """Everything a reign starts from: the head, and rows of live workflows (with their specs) and all meta."""
+    """The stored state from which a new leader starts.
+
+    Attributes:
+        head: The latest commit.
+        rows: The rows and specs of all live (unfinished) workflows, and all meta rows.
+    """
 
     head: Head
     rows: Rows
 
 
 def is_within(project: str, scope: str) -> bool:
-    """Is it the project that `scope` names? One with a `/` at its end names all below it, too; "" names all."""
+    """Return whether `project` matches `scope`.
+
+    The scope "research" matches only that project, "research/" also matches its descendants, and "" matches every
+    project.
+    """
     return scope in ("", project) or (scope.endswith("/") and f"{project}/".startswith(scope))
 
 
 class ListQuery(msgspec.Struct, frozen=True):
-    """Keyset page of listings, newest first (descending workflow id). `before` 0 = from the newest; "" = any. `project`
-    as in `is_within`. `number` with `name` finds one handle; 0 = any."""
+    """The filters and pagination for `Store.list_workflows`. A filter that is empty or 0 matches every workflow.
+
+    Attributes:
+        project: A project scope, as defined by `is_within`.
+        name: The workflow name.
+        number: The run number. Combine it with `name` to look up a handle such as `sweep.1`.
+        states: The workflow states to include.
+        by: The user who submitted the workflow.
+        before: An exclusive upper bound on workflow IDs. Pass the last ID of one page to get the next page.
+        limit: The maximum number of results.
+    """
 
     project: str = ""
     name: str = ""
@@ -167,14 +217,20 @@ class ListQuery(msgspec.Struct, frozen=True):
 
 
 class Page(msgspec.Struct, frozen=True):
-    """Some rows of one table, as a store gives them to another."""
+    """A batch of rows from one table, used to copy data between stores."""
 
     table: str
     rows: list[tuple[Any, ...]]
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """Result of Store.verify: `faults` in words, empty = sound."""
+    """The result of `Store.verify`.
+
+    Attributes:
+        commits: The number of commits checked.
+        events: The number of events checked.
+        faults: A human-readable description of each problem. Empty if the store is intact.
+    """
 
     commits: int
     events: int
@@ -182,83 +238,142 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 class Store(Protocol):
-    """Durable rows + story + lease. One writer (the lease holder); any number of readers.
+    """Durable storage for the current state (rows), the event log and the leader lease.
 
-    A database with a higher format than FORMAT was written by a newer version: it is refused when it is opened
-    (WrongSettings, code newer_format; the hint says what to do).
+    Only the lease holder writes, but any number of processes may read. Cancelling a caller must never leave a partial
+    commit. The caller can use `head` to find out whether the commit took effect.
 
-    Errors: Fenced (a higher epoch exists), Unavailable (try again), Refusal(code="storage_full") from `commit` when the
-    disk is full: nothing was written and the same batch may be committed later, PluginError (operator must act).
-    Cancelling a caller never interrupts a commit half-way: it completes or not, and `head()` tells.
+    A database whose format version is higher than `FORMAT` was written by a newer ffd. Opening it must raise
+    `WrongSettings` with the code `newer_format` and a hint for the operator.
 
-    Optional features: CopiedStore, DeclaresDurability, DeclaresSharing, SupportsChecks, SupportsProjectChecks."""
+    Optional features: `CopiedStore`, `DeclaresDurability`, `DeclaresSharing`, `SupportsChecks` and
+    `SupportsProjectChecks`.
+
+    Any method may raise `Unavailable` for a temporary failure that the caller should retry, or `PluginError` for a
+    problem that the operator must fix.
+    """
 
     async def hold(self, owner: str, address: str, ttl_ms: int, now_ms: int, epoch: int = 0) -> Lease | LeaseInfo:
-        """Take the lease if it is free, expired by `ttl_ms` after its last renewal *as this caller measured it*, or
-        renew it when `epoch` is ours. Returns Lease when we hold it, else who does. Safe to call repeatedly. An owner
-        that asks without its epoch leads no more: it may get the next one at once.
-        Expiry is judged by the standby's own monotonic waiting: the row carries a renewal counter, and a standby that
-        saw the same counter for `ttl_ms` of its own `now_ms` (monotonic milliseconds) may take over."""
+        """Acquire or renew the lease. This method is safe to call repeatedly.
+
+        If `owner` and `epoch` match the current lease, renew it. Otherwise, acquire the lease with the next epoch if it
+        is free or has expired. A holder that passes `epoch=0` has stopped leading and may acquire the next epoch
+        immediately.
+
+        Never compare the clocks of different machines. Instead, store a renewal counter with the lease. The lease has
+        expired once this caller has seen no renewal and no commit for `ttl_ms`, measured with `now_ms`.
+
+        Args:
+            owner: The unique name of the caller.
+            address: The caller's API addresses, which standbys receive as `LeaseInfo.address`.
+            ttl_ms: How long the lease lasts without a renewal.
+            now_ms: The current time on the caller's monotonic clock.
+            epoch: The epoch of the lease to renew, or 0 to acquire a new lease.
+
+        Returns:
+            A `Lease` if the caller now holds the lease, or a `LeaseInfo` that describes the other holder.
+        """
         ...
 
     async def release(self, lease: Lease) -> None:
-        """Give the lease up so that a standby need not wait. No-op when not ours any more."""
+        """Release the lease so that a standby can take over immediately. Do nothing if it was already lost."""
         ...
 
     async def load(self, lease: Lease | None) -> Loaded:
-        """Rows of live workflows and the head, as of one commit: for a new reign. Without a lease only to look: nothing
-        is fenced or settled, and the writer is not held up."""
+        """Return a consistent snapshot of the head, the live workflows and the meta rows.
+
+        A new leader passes its lease, and gets `Fenced` if that lease is no longer current. A read-only caller passes
+        None. In that case, skip the checks for fencing and lost commits, and do not block the writer.
+        """
         ...
 
     async def commit(self, batch: Batch) -> Head:
-        """Durably append one batch. Refuses (Fenced) a lower epoch inside the transaction, and a number that does not
-        follow the head. Committing a batch that is already the head (same epoch, number) returns the head again."""
+        """Write a batch atomically, and return the new head once the batch is durable.
+
+        Retrying is safe. If the batch is already the latest commit (same epoch and number), return the current head.
+
+        Raises:
+            Fenced: The batch's epoch is outdated, or its number does not follow the head. The epoch must be checked
+                inside the transaction.
+            Refusal: The disk is full (code `storage_full`). Nothing was written, and the caller may commit the same
+                batch later.
+        """
         ...
 
-    async def head(self) -> Head: ...
+    async def head(self) -> Head:
+        """Return the number and digest of the latest commit."""
+        ...
 
     async def read_workflow(self, workflow: int) -> Rows:
-        """All rows of one workflow, live or ended, and its spec; empty when unknown."""
+        """Return the rows and spec of a live or finished workflow. The result is empty if the ID is unknown."""
         ...
 
     async def read_heads(self, workflows: Sequence[int]) -> dict[int, bytes]:
-        """The workflow rows alone, of those that are known."""
+        """Return the workflow row for each ID, without task or item rows. Omit unknown IDs."""
         ...
 
-    async def list_workflows(self, query: ListQuery) -> list[Listing]: ...
+    async def list_workflows(self, query: ListQuery) -> list[Listing]:
+        """Return the workflows that match `query`, newest (highest ID) first."""
+        ...
 
     async def read_story(self, after: tuple[int, int], workflow: int = 0, limit: int = 1000) -> list[StoryEntry]:
-        """Story entries after position (commit number, event index), oldest first; `workflow` 0 = all. `limit` counts
-        entries. An entry whose first index is before the position is cut."""
+        """Return event log entries, oldest first.
+
+        Args:
+            after: A position, given as (commit number, event index). Return only the events after this position,
+                and trim an entry that starts at or before it.
+            workflow: The ID of the workflow whose entries to return, or 0 for all entries.
+            limit: The maximum number of entries (not events) to return.
+        """
         ...
 
     async def sweep(self, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> list[int]:
-        """Retention: remove up to `limit` ended workflows (rows, story, specs nobody uses) older than the policy for
-        their state; returns their ids. 0 = keep for ever."""
+        """Delete finished workflows whose retention period has expired, and return their IDs.
+
+        Delete their rows, their event log entries and any specs that become unused. A workflow's own `Listing.keep_ms`,
+        if set, overrides the periods given here.
+
+        Args:
+            now_ms: The current time, in Unix milliseconds.
+            success_ms: How long to keep successful workflows. 0 keeps them forever.
+            failure_ms: How long to keep failed and cancelled workflows. 0 keeps them forever.
+            limit: The maximum number of workflows to delete.
+        """
         ...
 
     async def verify(self) -> Verdict:
-        """Check the digest chain of all commits and each stored story entry against it, and that the head is not below
-        the high-water mark."""
+        """Check the integrity of the stored history.
+
+        Verify the hash chain of all commits, and check each event log entry against the chain. Also check that the head
+        is not behind the high-water mark, which records the highest commit known to be durable.
+        """
         ...
 
-    async def close(self) -> None: ...
+    async def close(self) -> None:
+        """Close the store. Later operations raise `Unavailable`."""
+        ...
 
 
 class CopiedStore(Store, Protocol):
-    """A store that can be copied to another, and filled by one: with all it has, as it is."""
+    """A store that can export and import all of its data unchanged, for `ffd store copy`."""
 
     def pages(self) -> AsyncGenerator[Page]:
-        """All there is, as of one commit: table by table, each in the order of its key. Every store gives the same."""
+        """Yield a consistent snapshot of all data, one table at a time, in primary key order.
+
+        All store implementations must yield the same pages for the same data.
+        """
         ...
 
     async def has(self, head: Head) -> bool:
-        """Is it one of the commits that this store keeps?"""
+        """Return whether this store contains a commit with the given number and digest."""
         ...
 
     async def fill(self, pages: AsyncIterator[Page], lease: Lease, epoch: int) -> None:
-        """Put the pages of another in the place of all there is, or change nothing. Under `lease`, which ends with it;
-        the next one has a higher epoch than `epoch`, too."""
+        """Atomically replace all data with the pages exported by another store.
+
+        The caller must hold `lease`, and a successful call releases it. The next lease must have an epoch higher than
+        both `lease.epoch` and `epoch`, which is the source store's epoch.
+        """
         ...
 
 
@@ -266,7 +381,13 @@ class CopiedStore(Store, Protocol):
 
 
 class Found(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True):
-    """One replica that exists in reality. `ref` is the runtime's own handle (a pid, a pod uid), for people."""
+    """A live replica, as returned by `Runtime.list`.
+
+    Attributes:
+        attempt: The attempt that the replica belongs to.
+        rank: The replica's index in its gang.
+        ref: The runtime's own identifier, such as a PID or pod UID, for display.
+    """
 
     attempt: AttemptId
     rank: int
@@ -274,40 +395,74 @@ class Found(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True):
 
 
 class Offer(msgspec.Struct, frozen=True):
-    """A template of the operator's: who may name it in a document, and where its tasks may run. The runtime knows what
-    else it does."""
+    """The access and placement rules of an operator-defined task template.
 
-    tenants: tuple[str, ...] = ()  # projects, with all below them; () = all
-    node_labels: tuple[tuple[str, str], ...] = ()  # these two are added to the task's own (`Resources`)
+    The runtime is responsible for applying the rest of the template.
+
+    Attributes:
+        tenants: The projects that may use the template, including their descendants. Empty allows all projects.
+        node_labels: Required node labels, which are added to the task's `Resources`.
+        tolerate: Tolerated node taints, which are added to the task's `Resources`.
+    """
+
+    tenants: tuple[str, ...] = ()
+    node_labels: tuple[tuple[str, str], ...] = ()
     tolerate: tuple[str, ...] = ()
 
 
 class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
-    """What a runtime can do. Who submits a document that asks for more is warned (`api.capability_warnings`)."""
+    """The features that a runtime supports. Submitting a workflow that needs other features produces a warning.
 
-    runs_images: bool = False  # False: `image` is ignored
-    has_files: bool = True  # replicas see the files of the daemon's machine: what lies beside a document, `base_dir`
-    places_itself: bool = False  # the places of an order are a wish; reports say where each replica really is
-    is_of_one_machine: bool = False  # only a daemon on the same machine can go on with what runs: no shared store then
-    claims: tuple[str, ...] | None = None  # volume claims that documents may name (`rights`); None: it mounts none
-    secrets: tuple[str, ...] | None = None  # those that documents may name (`rights`); None: it has none
-    templates: dict[str, Offer] | None = None  # what documents may name as `template`; None: it is ignored
-    logs: str = "files"  # the log store (a plugin of `ffd.logs`) that has what its replicas write
-    keeps_logs: bool = False  # it writes the logs there, of each replica that ran one, if only an empty one
-    needs_image: bool = False  # a task that names no `image` fails
-    runs_functions: bool = True  # False: `call` fails
-    shares_gpus: bool = True  # False: a part of a GPU cannot be had
-    spans_mpi: bool = True  # False: `launcher: mpi` has one node only
+    Attributes:
+        runs_images: Tasks run in container images. If False, a task's `image` is ignored.
+        has_files: Replicas can access files on the daemon's machine, such as those next to the workflow file
+            (`Launch.base_dir`).
+        places_itself: The runtime treats `Launch.places` as a suggestion and reports each replica's actual placement.
+        is_of_one_machine: Only a daemon on the same machine can take over running tasks. By default, ffd rejects
+            the combination of such a runtime with a shared store.
+        claims: The volume claims that workflows may use, or None if the runtime does not mount volumes. In each
+            name, `{tenant}` stands for the project, and a trailing `*` matches any suffix.
+        secrets: The secrets that workflows may use, in the same form as `claims`, or None if secrets are unsupported.
+        templates: The templates that tasks may use, by name. If None, a task's `template` is ignored.
+        logs: The name of the log store that holds the replicas' output, from the entry point group `ffd.logs`.
+        keeps_logs: The runtime collects output into the log store, and creates a log (possibly empty) for every
+            replica that ran.
+        needs_image: A task without an `image` fails.
+        runs_functions: Tasks can use `call` to run a Python function. If False, such tasks fail.
+        shares_gpus: Tasks can request a fraction of a GPU.
+        spans_mpi: Tasks with `launcher: mpi` can run on more than one node.
+    """
+
+    runs_images: bool = False
+    has_files: bool = True
+    places_itself: bool = False
+    is_of_one_machine: bool = False
+    claims: tuple[str, ...] | None = None
+    secrets: tuple[str, ...] | None = None
+    templates: dict[str, Offer] | None = None
+    logs: str = "files"
+    keeps_logs: bool = False
+    needs_image: bool = False
+    runs_functions: bool = True
+    shares_gpus: bool = True
+    spans_mpi: bool = True
 
 
-TASK_AUDIENCE = "ffd.task"  # whom tokens of tasks are for
-Credentials = Callable[[], dict[str, str]]  # FFD_ADDRESS and FFD_TOKEN of the attempt; made when called
-TellDemand = Callable[[tuple[Waiting, ...]], Awaitable[None]]  # `SupportsDemand.demand`
-Reports = list[AnyReport]  # spelled here, because inside the class `list` is a method
+TASK_AUDIENCE = "ffd.task"  # The audience (`aud` claim) of task tokens.
+Credentials = Callable[[], dict[str, str]]  # Creates an attempt's FFD_ADDRESS and FFD_TOKEN variables.
+TellDemand = Callable[[tuple[Waiting, ...]], Awaitable[None]]  # The signature of `SupportsDemand.demand`.
+Reports = list[AnyReport]  # An alias is needed because `Runtime.list` shadows the built-in `list`.
 
 
 class Finding(NamedTuple):
-    """One check of `ffd doctor`. `verdict`: ok, warn (it works, with less) or fail (a daemon will not)."""
+    """The result of one `ffd doctor` check.
+
+    Attributes:
+        check: The name of the check.
+        verdict: "ok", "warn" if the daemon works with limitations, or "fail" if it cannot work.
+        detail: A human-readable description of the result.
+        hint: How to fix the problem.
+    """
 
     check: str
     verdict: Literal["ok", "warn", "fail"]
@@ -316,59 +471,88 @@ class Finding(NamedTuple):
 
 
 class Runtime(Protocol):
-    """Runs gangs. At-least-once and level-triggered: whatever is seen becomes a report; the core sorts out staleness.
+    """A backend that starts and stops the replicas of tasks and reports their status.
 
-    `launch` and `stop` are idempotent by (attempt, rank): launching what exists (or existed) starts nothing a second
-    time but reports it again; stopping what is gone reports its exit again.
+    The daemon creates a runtime each time it becomes the leader. A runtime that collects output itself can declare a
+    constructor parameter named `logs` to receive the log store selected by `Capabilities.logs`.
 
-    Optional features: DeclaresCapabilities, DeclaresPersistentFiles, SupportsChecks, SupportsProjectChecks,
-    SupportsDemand, SupportsIdentify, SupportsObstacles, SupportsProjectStop.
+    Report every status that you observe, at least once. The core discards duplicate and stale reports.
 
-    Its constructor may ask for `logs`, the log store that its capabilities name: to write what it collects.
+    `launch` and `stop` must be idempotent for each (attempt, rank). If asked to launch a replica that exists or has
+    already exited, report its status again without starting it. If asked to stop a replica that has exited, report its
+    exit again.
 
-    A stopped attempt never starts later, also when `stop` comes before `launch`, and when the daemon dies in between.
-    So something must stay behind until `forget`, which `launch` finds: a file, or where replicas are objects of an API
-    the object itself: created as one that never runs, and deleted by `forget` only.
+    A stopped attempt must never start afterwards, even if `stop` arrives before `launch` and the daemon crashes between
+    the two calls. `stop` must therefore leave a durable tombstone that `launch` checks and only `forget` deletes. The
+    tombstone can be a file, or an API object such as a pod that is configured never to run.
 
-    Outputs come with the exit where the runtime can read $FFD_OUTPUT. Where it cannot, they were set through the SDK
-    before, and `ReplicaExited.outputs` is empty: nothing is lost. `tail` may be empty, too: then the log has the last
-    lines. `Launch.artifacts` are outputs of rank 0, each a map {uri, size, sha256}; one that is missing is an `error`.
+    If you can read the replica's $FFD_OUTPUT file, include its contents in `ReplicaExited.outputs`. Otherwise, leave
+    that field empty; outputs that the task set through the SDK are already stored. You may also leave `tail` empty,
+    since the log has the same lines. Report each of `Launch.artifacts` as an output of rank 0 with the keys `uri`,
+    `size` and `sha256`. A missing artifact is a failure of kind `error`.
+
+    Optional features: `DeclaresCapabilities`, `DeclaresPersistentFiles`, `SupportsChecks`, `SupportsProjectChecks`,
+    `SupportsDemand`, `SupportsIdentify`, `SupportsObstacles` and `SupportsProjectStop`.
+
+    Attributes:
+        runs_images: Whether tasks run in container images. If False, submitting a task with an `image` produces a
+            warning. Define this as a class attribute. `DeclaresCapabilities` takes precedence over it.
     """
 
-    runs_images: bool  # False: who submits a task with an `image` is warned; `capabilities` says the same, and more
+    runs_images: bool
 
     async def launch(self, order: Launch, credentials: Credentials) -> None:
-        """Start all replicas, each with `credentials()` added to its environment (who starts nothing need not call it).
-        Returns when the starts were attempted; each rank then yields ReplicaStarted or LaunchFailed."""
+        """Start all replicas of an attempt, and return once every start has been attempted.
+
+        Report `ReplicaStarted` or `LaunchFailed` for each rank through `watch`.
+
+        Args:
+            order: The launch request.
+            credentials: A function that returns variables to add to each replica's environment. There is no need to
+                call it if no process is started.
+        """
         ...
 
     async def stop(self, attempt: AttemptId, ranks: int, grace_ms: int, reason: str) -> None:
-        """Ask (notice + TERM), wait `grace_ms` in the background, then KILL; yields ReplicaExited for each rank, also
-        for ranks that do not exist. Returns at once. A shorter grace on a second call wins."""
+        """Begin stopping an attempt, and return without waiting for it to exit.
+
+        Send each replica a stop notice and SIGTERM, followed by SIGKILL after the grace period. Report `ReplicaExited`
+        for every rank through `watch`, including ranks that do not exist.
+
+        Args:
+            attempt: The attempt to stop.
+            ranks: The number of replicas in the attempt.
+            grace_ms: The grace period. A later call may shorten it.
+            reason: Why the attempt is being stopped, as a `CauseKind`.
+        """
         ...
 
     async def list(self) -> list[Found]:
-        """Replicas that live now, sorted. Also adopts them: their exits will come from `watch`, and so do the exits of
-        replicas that ended while nobody watched (until the core forgets their workflow)."""
+        """Return all live replicas in sorted order, and start monitoring them.
+
+        After this call, `watch` must report their exits. It must also report replicas that exited while no daemon was
+        watching, unless their attempts were passed to `forget`.
+        """
         ...
 
     def watch(self) -> AsyncIterator[Reports]:
-        """Reports in batches, in the order seen, for ever; one consumer. Starts with what `list` found ended.
+        """Yield batches of reports indefinitely, in the order observed. There is only one consumer.
 
-        InventoryReported may be among them at any time: whenever nodes came, went or changed. Nobody asks `inventory`
-        again while a daemon leads."""
+        Start with the exits that `list` discovered. Yield `InventoryReported` whenever nodes are added, removed or
+        changed, because the daemon calls `inventory` only once per leader term.
+        """
         ...
 
     async def inventory(self) -> tuple[Node, ...]:
-        """All nodes there are now, sorted by name. Asked once, when a daemon begins to lead."""
+        """Return all current nodes, sorted by name. The daemon calls this once, when it becomes the leader."""
         ...
 
     async def forget(self, attempts: Sequence[AttemptId]) -> None:
-        """The end of these attempts is durable: their exits need not be reported again."""
+        """Discard the records of finished attempts. Their exits are stored and need not be reported again."""
         ...
 
     async def close(self) -> None:
-        """Stop watching; never stops a task."""
+        """Stop monitoring replicas, but leave them running."""
         ...
 
 
@@ -376,8 +560,15 @@ class Runtime(Protocol):
 
 
 class Chunk(msgspec.Struct, frozen=True):
-    """A piece of one replica's log. `offset` is where `data` starts in the stream of all bytes ever written, so
-    `offset - asked offset` bytes were dropped when > 0. `next_offset` is where to read on. `eof`: nothing more now."""
+    """A contiguous part of one replica's log.
+
+    Attributes:
+        offset: The position of `data` in the log. It exceeds the requested offset if those bytes were dropped.
+        data: The bytes that were read.
+        next_offset: The offset to pass to the next read.
+        dropped_bytes: The number of bytes before `data` that were skipped because the log was truncated.
+        eof: True if no more data is available at the moment.
+    """
 
     offset: int
     data: bytes
@@ -387,41 +578,50 @@ class Chunk(msgspec.Struct, frozen=True):
 
 
 class LogStore(Protocol):
-    """Reads what replicas wrote. Offsets count bytes from the replica's first, for ever (also past dropped ranges).
+    """Storage for the output of replicas.
 
-    Optional feature: DeclaresSeparateLogs."""
+    Offsets count bytes from the start of a replica's output. They never change, even if part of the log is dropped.
+
+    Optional feature: `DeclaresSeparateLogs`.
+    """
 
     async def read(self, attempt: AttemptId, rank: int, offset: int, limit_bytes: int) -> Chunk:
-        """From `offset`; negative = that many bytes before the end. An unknown log reads as empty with eof."""
+        """Read up to `limit_bytes` of a replica's log, starting at `offset`.
+
+        A negative offset counts back from the end. If the log does not exist, return an empty chunk with `eof` set.
+        """
         ...
 
     async def wait(self, attempt: AttemptId, rank: int, offset: int, timeout_ms: int) -> bool:
-        """Return True as soon as there are bytes past `offset`, False after the timeout."""
+        """Wait until the log is longer than `offset` bytes and return True, or return False on timeout."""
         ...
 
     async def ranks(self, attempt: AttemptId) -> list[int]:
-        """Ranks that have a log, ascending."""
+        """Return the attempt's ranks that have a log, in ascending order."""
         ...
 
     async def offset_at(self, attempt: AttemptId, rank: int, at_ms: int) -> int:
-        """Where to begin for everything that was written since `at_ms` (Unix ms), and as little else as is known: the
-        log's end when nothing was."""
+        """Return an offset from which to read all output written since `at_ms` (Unix milliseconds).
+
+        If the exact offset is unknown, return the closest earlier offset. If nothing was written since that time,
+        return the end of the log.
+        """
         ...
 
     async def touched_at_ms(self, attempt: AttemptId) -> int:
-        """When any replica of the attempt last wrote (Unix ms); 0 = never or unknown."""
+        """Return the time of the attempt's latest output in Unix milliseconds, or 0 if no output is known."""
         ...
 
     async def remove(self, workflow: int) -> None:
-        """Delete all logs and files of a workflow (retention)."""
+        """Delete all logs and files of a workflow whose retention period has expired."""
         ...
 
 
 class LogWriter(Protocol):
-    """A log store that is given what replicas write, by the runtime that collects it."""
+    """A log store that accepts the output collected by a runtime."""
 
     async def write(self, attempt: AttemptId, rank: int, data: bytes, at_ms: int) -> None:
-        """The next bytes of this replica's log. `at_ms`: when they were written (Unix ms)."""
+        """Append `data` to a replica's log. `at_ms` is when the replica wrote it, in Unix milliseconds."""
         ...
 
 
@@ -429,18 +629,26 @@ class LogWriter(Protocol):
 
 
 Permission = Literal["read", "write", "operate", "admin"]
-INCLUDED: dict[Permission, tuple[Permission, ...]] = {  # what each permission brings along
-    "read": ("read",),  # see workflows, their logs and events, the queue and nodes
-    "write": ("read", "write"),  # submit workflows; cancel, suspend, resume, retry them, change their priority
-    "operate": ("read", "operate"),  # cordon, uncordon and drain nodes
-    "admin": ("read", "write", "operate", "admin"),  # all projects; tenants, quotas, and the daemon itself
+INCLUDED: dict[Permission, tuple[Permission, ...]] = {  # Maps each permission to the permissions it implies.
+    "read": ("read",),  # View workflows, logs, events, the queue and nodes.
+    "write": ("read", "write"),  # Submit, cancel, suspend, resume, retry and reprioritize workflows.
+    "operate": ("read", "operate"),  # Cordon, uncordon and drain nodes.
+    "admin": ("read", "write", "operate", "admin"),  # Manage all projects, tenants, quotas and the daemon.
 }
 
 
 class Principal(msgspec.Struct, frozen=True):
-    """Who calls. `kind` user: `projects` are where it may use its `permissions`, with all below them ("*" = all);
-    `admin` is short for the permission admin. None = read and write. kind task: bound to one attempt. `groups`: what
-    documents may name to have something approved."""
+    """An authenticated caller.
+
+    Attributes:
+        name: The caller's name.
+        kind: "user", or "task" for a caller that may act only for one attempt.
+        admin: Shorthand for including "admin" in `permissions`.
+        projects: The projects in which a user's permissions apply, including their descendants. "*" matches all.
+        attempt: The attempt that the caller belongs to, if `kind` is "task".
+        permissions: A user's permissions. None means read and write.
+        groups: The user's groups, which workflow files can name as approvers.
+    """
 
     name: str
     kind: Literal["user", "task"] = "user"
@@ -452,19 +660,31 @@ class Principal(msgspec.Struct, frozen=True):
 
     @property
     def granted(self) -> tuple[Permission, ...]:
-        """All permissions that it has, in the order of INCLUDED; a task has none."""
+        """All explicit and implied permissions, in the order of `INCLUDED`. A task has no permissions."""
         if self.kind != "user":
             return ()
-        named = ("write",) if self.permissions is None else self.permissions
-        found = {one for name in (*named, *(("admin",) if self.admin else ())) for one in INCLUDED[name]}
-        return tuple(one for one in INCLUDED if one in found)
+        explicit = ("write",) if self.permissions is None else self.permissions
+        implied = {
+            permission for name in (*explicit, *(("admin",) if self.admin else ())) for permission in INCLUDED[name]
+        }
+        return tuple(permission for permission in INCLUDED if permission in implied)
 
 
 class Auth(Protocol):
-    """Turns a bearer token (or "" with the transport's own identity) into a Principal, or raises Refusal
-    (unauthenticated)."""
+    """An authentication method for API calls."""
 
-    async def authenticate(self, token: str, peer: str) -> Principal: ...
+    async def authenticate(self, token: str, peer: str) -> Principal:
+        """Return the identity and permissions of a caller.
+
+        Args:
+            token: The caller's bearer token, or "" if it sent none.
+            peer: The caller's identity according to the transport: `unix:uid=N` for a Unix socket, `loopback:uid=N`
+                for TCP from this machine, or `remote`.
+
+        Raises:
+            Refusal: The caller cannot be authenticated (code `unauthenticated`).
+        """
+        ...
 
 
 # ---------------------------------------------------------------------------------------------- optional features

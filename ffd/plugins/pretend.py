@@ -1,6 +1,6 @@
-"""Pretend nodes: `16x8:H100` is sixteen nodes of eight H100. For laptops and demos: control is real, the GPUs are not.
+"""Simulated nodes for laptops, demos and `ffd simulate`.
 
-Called by the runtimes and by `ffd simulate`. Never here: what runs on them.
+For example, `16x8:H100` describes 16 nodes with 8 H100 GPUs each. Scheduling works as usual, but the GPUs do not exist.
 """
 
 from __future__ import annotations
@@ -13,25 +13,27 @@ from ffd.errors import Refusal
 NODES_MOST, GPUS_MOST = 20_000, 64
 NODES_PER_RACK, RACKS_PER_BLOCK, NUMA_NODES = 16, 4, 2
 
-_FORM = re.compile(r"([0-9]{1,5})x([0-9]{1,2})(?::([A-Za-z0-9._-]{1,40}))?")
+_NODE_GROUP = re.compile(r"([0-9]{1,5})x([0-9]{1,2})(?::([A-Za-z0-9._-]{1,40}))?")
 
 
 def parse_pretend(text: str) -> tuple[Node, ...]:
-    """`NODESxGPUS[:MODEL]`, or several of these with commas between -> nodes named `node-0000` ..., sixteen to a rack,
-    four racks to a block; each has 128 cpus, 1 TiB of memory and two NUMA nodes. Raises Refusal that says what was
-    expected."""
-    found: list[Node] = []
+    """Create simulated nodes from a comma-separated list of `NODESxGPUS[:MODEL]` groups.
+
+    The nodes are named `node-0000`, `node-0001` and so on, with 16 nodes per rack and 4 racks per block. Each node has
+    128 CPUs, 1 TiB of memory and 2 NUMA nodes. Raises Refusal if `text` is invalid.
+    """
+    nodes: list[Node] = []
     for group in text.split(","):
-        match = _FORM.fullmatch(group)
+        match = _NODE_GROUP.fullmatch(group)
         count, gpus = (int(match[1]), int(match[2])) if match else (0, 0)
-        if not match or not 1 <= count <= NODES_MOST - len(found) or gpus > GPUS_MOST:
+        if not match or not 1 <= count <= NODES_MOST - len(nodes) or gpus > GPUS_MOST:
             raise Refusal(
-                f"pretend nodes are {text!r}, expected NODESxGPUS:MODEL",
+                f"invalid simulated nodes {text!r}: expected NODESxGPUS:MODEL",
                 field="daemon.pretend",
-                hint="for example 16x8:H100 or 16x8:H100,4x8:A100; 4x0 for nodes without GPUs",
+                hint="for example 16x8:H100 or 16x8:H100,4x8:A100; use 4x0 for nodes without GPUs",
             )
-        found += [_node(number, gpus, match[3] or "GPU") for number in range(len(found), len(found) + count)]
-    return tuple(found)
+        nodes += [_node(number, gpus, match[3] or "GPU") for number in range(len(nodes), len(nodes) + count)]
+    return tuple(nodes)
 
 
 def _node(number: int, gpus: int, model: str) -> Node:

@@ -1,7 +1,7 @@
-"""The registry: names of plugins -> plugins, through entry points (`ffd.store`, `ffd.runtime`, `ffd.logs`, `ffd.auth`).
+"""Look up plugins by name and instantiate them.
 
-A plugin is a class; its constructor says by parameter name what it wants of what the daemon offers (`make`). Called by
-`daemon.bootstrap`. Never here: what a plugin does, or where entry points are found (`ffd.extensions`).
+A plugin is a class registered in the entry point group `ffd.store`, `ffd.runtime`, `ffd.logs` or `ffd.auth`. Its
+constructor arguments are injected by parameter name.
 """
 
 from __future__ import annotations
@@ -18,39 +18,42 @@ KINDS = ("store", "runtime", "logs", "auth")
 
 
 def names(kind: str) -> list[str]:
-    """All plugins of a kind, sorted."""
+    """Return the sorted names of all plugins of the given kind."""
     return sorted(extensions.places(f"ffd.{kind}"))
 
 
 def find(kind: str, name: str) -> Any:
-    """The plugin's class. PluginError: unknown (with near names), or it cannot be imported."""
-    found = extensions.places(f"ffd.{kind}")
-    if "://" in name or "=" in name:  # not repeated: it may hold a password
-        hint = f"known: {', '.join(sorted(found))}; the address of a database goes into postgres.dsn"
-        raise WrongSettings(f"expected the name of a {kind}, got an address", hint=hint, field=f"daemon.{kind}")
-    if name not in found:
-        hint = did_you_mean(name, found) or f"known: {', '.join(sorted(found))}"
-        raise WrongSettings(f"there is no {kind} plugin {name!r}", hint=hint, field=f"daemon.{kind}")
+    """Import and return a plugin's class. Raise WrongSettings if the name is unknown or the import fails."""
+    targets = extensions.places(f"ffd.{kind}")
+    if "://" in name or "=" in name:  # Do not echo the value, because it may contain a password.
+        hint = f"available plugins: {', '.join(sorted(targets))}; put a database address in postgres.dsn"
+        raise WrongSettings(f"expected the name of a {kind} plugin, got an address", hint=hint, field=f"daemon.{kind}")
+    if name not in targets:
+        hint = did_you_mean(name, targets) or f"available plugins: {', '.join(sorted(targets))}"
+        raise WrongSettings(f"unknown {kind} plugin {name!r}", hint=hint, field=f"daemon.{kind}")
     try:
-        return extensions.load(found[name])
+        return extensions.load(targets[name])
     except (ImportError, AttributeError) as error:
         raise WrongSettings(f"the {kind} plugin {name!r} cannot be loaded: {error}", field=f"daemon.{kind}") from error
 
 
 def make(kind: str, name: str, offered: Mapping[str, Any]) -> Any:
-    """An instance, given those of `offered` that its constructor names. PluginError when it wants something else."""
+    """Instantiate a plugin, passing the values in `offered` that match its constructor's parameter names.
+
+    Raises WrongSettings if a required parameter is not in `offered`.
+    """
     plugin = find(kind, name)
-    wanted = inspect.signature(plugin).parameters.values()
-    given = {}
-    for parameter in wanted:
+    parameters = inspect.signature(plugin).parameters.values()
+    arguments = {}
+    for parameter in parameters:
         if parameter.name in offered:
-            given[parameter.name] = offered[parameter.name]
+            arguments[parameter.name] = offered[parameter.name]
         elif parameter.default is parameter.empty and parameter.kind not in (
             parameter.VAR_POSITIONAL,
             parameter.VAR_KEYWORD,
         ):
             raise WrongSettings(
-                f"the {kind} plugin {name!r} asks for {parameter.name!r}, which no daemon offers",
-                hint=f"offered: {', '.join(offered)}",
+                f"the {kind} plugin {name!r} requires the unknown constructor argument {parameter.name!r}",
+                hint=f"available arguments: {', '.join(offered)}",
             )
-    return plugin(**given)
+    return plugin(**arguments)

@@ -1,10 +1,9 @@
-"""What a project may use of the cluster, where the operator says it by tenant. Pure.
+"""Per-tenant access control for volume claims, secrets and templates. This module performs no I/O.
 
-    {tenant}      in a setting stands for the project that a workflow belongs to, as a name that Kubernetes takes:
-                  `research/llm` is `research--llm`. No two projects have the same one.
+In a setting, `{tenant}` expands to the workflow's project, converted to a unique Kubernetes name. For example,
+`research/llm` becomes `research--llm`.
 
-Asked when a workflow is submitted (`api.submission`), and by runtimes when they start it: what was allowed then may not
-be any more.
+The API checks access at submission. Runtimes check again when a task starts, because the settings may have changed.
 """
 
 from __future__ import annotations
@@ -21,16 +20,19 @@ from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities, Offer, is_within
 
 TENANT = "{tenant}"
-TENANT_CHARS = 40  # at most, of 63 that a name may have
+TENANT_CHARS = 40  # Maximum length of a tenant name. The full Kubernetes name is limited to 63 characters.
 DIGEST_CHARS = 16
 _LEVEL = "[a-z0-9]+(-[a-z0-9]+)*"
 PLAIN = re.compile(f"{_LEVEL}(/{_LEVEL})*")
-HINT = "the operator of the daemon says in its settings who may use what"
+HINT = "ask the operator to grant access in the daemon's settings"
 
 
 def tenant_name(project: str) -> str:
-    """Levels are joined by `--`, which no level of a plain path has in it. Any other path, or a long one, ends in
-    `---` and a digest."""
+    """Convert a project path to a unique name that is valid in Kubernetes.
+
+    Each `/` becomes `--`. If the result would be too long, invalid or ambiguous, return a readable prefix followed by
+    `---` and a hash of the path.
+    """
     name = project.replace("/", "--")
     if PLAIN.fullmatch(project) and len(name) <= TENANT_CHARS:
         return name
@@ -39,36 +41,39 @@ def tenant_name(project: str) -> str:
 
 
 def filled(rule: str, project: str) -> str:
-    """What a setting with {tenant} says for this project."""
+    """Replace `{tenant}` in a setting with the project's tenant name."""
     return rule.replace(TENANT, tenant_name(project)) if TENANT in rule else rule
 
 
 def with_templates(spec: Spec, capabilities: Capabilities) -> Spec:
-    """The same one if no task names a template that says where it may run: the scheduler must know."""
+    """Add each template's node labels and tolerations to the tasks that use it, so that the scheduler sees them.
+
+    Returns `spec` itself if no task uses a template.
+    """
     if not any(task.template for task in spec.tasks + spec.finally_tasks):
         return spec
     offers = capabilities.templates or {}
     return replace(
         spec,
-        tasks=tuple(_placed(task, offers.get(task.template)) for task in spec.tasks),
-        finally_tasks=tuple(_placed(task, offers.get(task.template)) for task in spec.finally_tasks),
+        tasks=tuple(_with_template(task, offers.get(task.template)) for task in spec.tasks),
+        finally_tasks=tuple(_with_template(task, offers.get(task.template)) for task in spec.finally_tasks),
     )
 
 
-def _placed(task: Task, offer: Offer | None) -> Task:
+def _with_template(task: Task, offer: Offer | None) -> Task:
     if offer is None or not (offer.node_labels or offer.tolerate):
         return task
-    own = task.resources
-    labels, taints = {*own.node_labels, *offer.node_labels}, {*own.tolerate, *offer.tolerate}
-    asked = replace(own, node_labels=tuple(sorted(labels)), tolerate=tuple(sorted(taints)))
-    return replace(task, resources=asked)
+    resources = task.resources
+    labels, taints = {*resources.node_labels, *offer.node_labels}, {*resources.tolerate, *offer.tolerate}
+    merged = replace(resources, node_labels=tuple(sorted(labels)), tolerate=tuple(sorted(taints)))
+    return replace(task, resources=merged)
 
 
 class RequestedResources(msgspec.Struct, frozen=True):
-    """What a document names that the operator decides about. Found once: documents may be large."""
+    """The access-controlled resources that a workflow uses. They are collected once, because workflows can be large."""
 
     claims: frozenset[str]
-    secrets: frozenset[str]  # as NAME/KEY
+    secrets: frozenset[str]  # Each has the form NAME/KEY.
     templates: frozenset[str]
 
 
@@ -81,7 +86,7 @@ def asked(spec: Spec) -> RequestedResources:
 
 
 def check(asked: RequestedResources, project: str, capabilities: Capabilities) -> None:
-    """Refusal (forbidden): it names what the project may not use."""
+    """Raise Refusal (forbidden) if the project may not use a requested volume claim, secret or template."""
     if capabilities.claims is not None:
         check_claims(sorted(asked.claims), project, capabilities.claims)
     if capabilities.secrets is not None:
@@ -92,15 +97,18 @@ def check(asked: RequestedResources, project: str, capabilities: Capabilities) -
 
 
 def check_template(name: str, project: str, offers: Mapping[str, Offer]) -> None:
-    """One that the project may not use does not exist for it."""
+    """Raise Refusal (forbidden) unless the project may use the template.
+
+    The error does not reveal whether the template exists for other projects.
+    """
     usable = [
-        one
-        for one, offer in offers.items()
+        template
+        for template, offer in offers.items()
         if not offer.tenants or any(is_within(project, f"{tenant}/") for tenant in offer.tenants)
     ]
     if name not in usable:
-        there = f"there are {', '.join(sorted(usable))}" if usable else "there is none"
-        message = f"there is no template {name} for the project {project}: {there}"
+        available = f"available templates: {', '.join(sorted(usable))}" if usable else "no templates are available"
+        message = f"template {name} not found for project {project} ({available})"
         raise Refusal(message, code="forbidden", field="template", hint=HINT)
 
 
@@ -109,15 +117,15 @@ def check_claims(claims: Iterable[str], project: str, allowed: tuple[str, ...]) 
 
 
 def check_secrets(secrets: Iterable[str], project: str, allowed: tuple[str, ...]) -> None:
-    """`secrets`: as NAME/KEY."""
+    """Raise Refusal (forbidden) unless the project may use all `secrets`, each given as NAME/KEY."""
     _check_names("secret", {secret.partition("/")[0] for secret in secrets}, project, allowed, "secrets")
 
 
-def _check_names(what: str, names: Iterable[str], project: str, allowed: tuple[str, ...], field: str) -> None:
-    """`allowed`: names; `*` at the end stands for whatever follows."""
+def _check_names(noun: str, names: Iterable[str], project: str, allowed: tuple[str, ...], field: str) -> None:
+    """Raise Refusal (forbidden) unless each name matches a pattern in `allowed`. A trailing `*` matches any suffix."""
     rules = [filled(rule, project) for rule in allowed]
     for name in names:
         if not any(name == rule or (rule[-1] == "*" and name.startswith(rule[:-1])) for rule in rules):
-            said = f"it may use {', '.join(rules)}" if rules else "this daemon allows none"
-            message = f"the project {project} may not use the {what} {name}: {said}"
+            detail = f"allowed: {', '.join(rules)}" if rules else f"this daemon allows no {noun}s"
+            message = f"project {project} may not use the {noun} {name} ({detail})"
             raise Refusal(message, code="forbidden", field=field, hint=HINT)

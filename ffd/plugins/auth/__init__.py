@@ -1,1 +1,1 @@
-"""Auth plugins: who a caller is. `local` trusts the kernel, `tokens` a file of hashed bearer tokens."""
+"""Authentication plugins: `local` checks the caller's user ID, and `tokens` checks bearer tokens against a file."""

@@ -1,7 +1,8 @@
-"""A personal daemon: its owner is the administrator, nobody else gets in. Needs no secret.
+"""Authentication by peer credentials, for a single-user daemon. No secret is needed.
 
-The kernel says who is at the other end (`peer`): over a unix socket the owner or root, over loopback TCP the owner only
-(root there may be a proxy that speaks for others). Everybody else, and every token, is refused.
+The kernel reports the caller's user ID, and the daemon's owner is accepted as the administrator. Root is also accepted
+over a Unix socket, but not over loopback TCP, where it could be a proxy for other users. All other callers and all
+tokens are rejected.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ ROOT_UID = 0
 
 
 class LocalAuth:
-    """`owner_uid` defaults to the user this process runs as."""
+    """An auth plugin that accepts the daemon's owner. `owner_uid` defaults to the user running this process."""
 
     def __init__(self, owner_uid: int | None = None) -> None:
         self._owner_uid = os.getuid() if owner_uid is None else owner_uid
@@ -30,16 +31,16 @@ class LocalAuth:
             raise Refusal(
                 "unknown token",
                 code="unauthenticated",
-                hint="call without a token over its unix socket, or start it with a tokens file",
+                hint="connect to the daemon's Unix socket without a token, or start the daemon with a tokens file",
             )
         match = _PEER.fullmatch(peer)
         uid = int(match[2]) if match else -1
         if match and (uid == self._owner_uid or (match[1] == "unix" and uid == ROOT_UID)):
             return Principal(name=_user_name(uid), admin=True)
         raise Refusal(
-            "without a token this daemon serves only its owner",
+            "only the daemon's owner can connect without a token",
             code="unauthenticated",
-            hint=f"call as the user {_user_name(self._owner_uid)}, or present a token if it has a tokens file",
+            hint=f"connect as user {_user_name(self._owner_uid)}, or use a token if the daemon has a tokens file",
         )
 
 
@@ -47,7 +48,7 @@ class LocalAuth:
 def _user_name(uid: int) -> str:
     try:
         return pwd.getpwuid(uid).pw_name
-    except KeyError:  # a container's user without an entry
+    except KeyError:  # In a container, the user may have no passwd entry.
         return f"uid-{uid}"
 
 

@@ -1,15 +1,17 @@
-"""Static bearer tokens from a TOML file that only the daemon's user may read. The file holds hashes, never a token:
+"""Authentication with static bearer tokens.
+
+The tokens file is a TOML file that only the daemon's user may read. It stores hashes, never the tokens themselves:
 
     [[token]]
-    name = "ci"                       # shown as who did it
-    sha256 = "9f86d081884c7d65..."    # of the token's text
-    projects = ["research/llm"]       # what it may use, with all below; ["*"] = all
-    permissions = ["read"]            # read, write, operate, admin (see ports.INCLUDED); without: write
-    admin = false                     # short for the permission admin
-    groups = ["llm-leads"]            # what `approve` of a document may name
+    name = "ci"                       # the caller's name, recorded with its actions
+    sha256 = "9f86d081884c7d65..."    # the hash of the token
+    projects = ["research/llm"]       # allowed projects and their descendants; ["*"] allows all
+    permissions = ["read"]            # read, write (default), operate or admin; see ports.INCLUDED
+    admin = false                     # shorthand for the admin permission
+    groups = ["llm-leads"]            # groups that a workflow file can name in `approve`
 
-Tokens are random (`new_token`), so one round of SHA-256 is enough: there is nothing to guess. An edited file counts
-from the next call on. Callers without a token go to `fallback` (the owner on the unix socket), when there is one.
+Tokens are long random strings, so one round of SHA-256 is sufficient. Changes to the file take effect on the next
+request.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ _SHA256 = re.compile(r"[0-9a-f]{64}")
 
 
 def new_token() -> tuple[str, str]:
-    """A new random token, to be shown once, and the hash to write into the file."""
+    """Generate a random token, and return it together with the hash to store in the tokens file."""
     token = TOKEN_PREFIX + secrets.token_urlsafe(32)
     return token, digest(token)
 
@@ -51,12 +53,15 @@ def add_token(
     permissions: Sequence[Permission] = (),
     groups: Sequence[str] = (),
 ) -> str:
-    """Make a token and write its hash into the file, which is made if need be. The token itself is kept nowhere. A name
-    may have several: so one is replaced without a gap. PluginError when the file is wrong already."""
+    """Generate a token, append its hash to the tokens file and return the token.
+
+    The file is created if necessary, and the token itself is never stored. One name can have several tokens, which
+    allows rotation without downtime. Raises PluginError if the file is invalid or cannot be written.
+    """
     token, sha256 = new_token()
     projects = [project_name(project) for project in projects]
     if "" in projects:
-        raise Refusal("no project is named", field="--project", hint='"*" is all of them')
+        raise Refusal("the project name is empty", field="--project", hint='use "*" to allow all projects')
     try:
         file = os.fdopen(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600), "wb", buffering=0)
     except OSError as error:
@@ -74,13 +79,13 @@ def add_token(
             *([f"groups = [{', '.join(map(_quoted, groups))}]"] if groups else ()),
             "",
         ]
-        file.write("\n".join(lines).encode())  # at once: a daemon may be reading
+        file.write("\n".join(lines).encode())  # Use a single write, because a daemon may be reading the file.
         os.fsync(file.fileno())
     return token
 
 
 def project_name(text: str) -> str:
-    """`research/`, as people write what stands above others, is `research`."""
+    """Strip surrounding whitespace and slashes from a project name, so that `research/` becomes `research`."""
     return text.strip().strip("/")
 
 
@@ -108,14 +113,22 @@ class _File(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def closed_to(owner: int) -> int:
-    """What nobody else may do with the file. One that root gave to our group, as Kubernetes does with a secret, may be
-    read by that group."""
+    """Return the permission bits that must not be set on a secret file owned by the UID `owner`.
+
+    Group read access is allowed if root owns the file and this process is not root, because Kubernetes mounts secrets
+    that way.
+    """
     return 0o037 if owner == 0 != os.geteuid() else 0o077
 
 
 class TokenAuth:
-    """PluginError at construction when the file is missing, readable by others or malformed. When it becomes so
-    later no token is accepted: callers get Unavailable, and the reason is for the operator's eyes."""
+    """An auth plugin that checks bearer tokens against the tokens file at `path`.
+
+    Requests without a token are passed to `fallback`, if given.
+
+    The constructor raises PluginError if the file is missing, malformed or accessible to other users. If such a problem
+    appears later, every token check raises Unavailable and the reason appears only in the daemon's log.
+    """
 
     def __init__(self, path: str | Path, fallback: Auth | None = None) -> None:
         self._path = Path(path)
@@ -130,14 +143,16 @@ class TokenAuth:
         try:
             self._refresh()
         except PluginError as error:
-            logging.getLogger(__name__).error("no token is accepted: %s", error.message)
-            raise Unavailable("the daemon cannot check tokens now", hint="its log says why") from None
+            logging.getLogger(__name__).error("rejecting all tokens: %s", error.message)
+            raise Unavailable(
+                "the daemon cannot check tokens at the moment", hint="see the daemon's log for the cause"
+            ) from None
         principal = self._principals.get(digest(token)) if 0 < len(token) <= MAX_TOKEN_CHARS else None
         if principal is None:
             raise Refusal(
-                "the token is not known here" if token else "a token is needed",
+                "the daemon does not recognize this token" if token else "a token is required",
                 code="unauthenticated",
-                hint="log in with a token that the daemon's tokens file lists",
+                hint="log in with a token that is listed in the daemon's tokens file",
             )
         return principal
 
@@ -149,12 +164,13 @@ class TokenAuth:
                 if stamp == self._stamp:
                     return
                 if stat.S_IMODE(status.st_mode) & closed_to(status.st_uid):
-                    raise WrongSettings(f"{self._path} can be read by others", hint=f"chmod 600 {self._path}")
+                    raise WrongSettings(f"{self._path} is accessible to other users", hint=f"chmod 600 {self._path}")
                 if status.st_size > MAX_FILE_BYTES:
                     raise WrongSettings(f"{self._path} is larger than {MAX_FILE_BYTES} bytes")
                 content = file.read()
         except OSError as error:
-            hint = "`ffd daemon token NAME --config FILE` makes it" if isinstance(error, FileNotFoundError) else ""
+            is_missing = isinstance(error, FileNotFoundError)
+            hint = "create it with `ffd daemon token NAME --config FILE`" if is_missing else ""
             raise WrongSettings(f"cannot read the tokens file {self._path}: {error.strerror}", hint=hint) from None
         self._principals = self._parse(content)
         self._stamp = stamp
@@ -165,7 +181,7 @@ class TokenAuth:
             entries = msgspec.convert(tables, _File).token
         except (UnicodeDecodeError, tomllib.TOMLDecodeError, msgspec.ValidationError) as error:
             raise WrongSettings(
-                f"{self._path}: {error}", hint="see the tokens file's format in the reference"
+                f"{self._path}: {error}", hint="see docs/how-to/run-a-daemon.md for the tokens file format"
             ) from None
         principals = {}
         for entry in entries:

@@ -1,2 +1,4 @@
-"""Log stores: where logs of replicas are read. `files` and `memory` implement ports.LogStore,
-`inotify` tells `files` of changes."""
+"""Log stores, which hold the output of replicas.
+
+`files` and `memory` implement `ports.LogStore`. `inotify` provides change notifications for `files`.
+"""

@@ -1,14 +1,15 @@
-"""Logs as one file a replica, read by offset. Replicas of the local runtime write theirs themselves: nothing is copied.
-For runtimes that collect logs from elsewhere there is `write`.
+"""A log store with one log file per replica.
 
-    <root>/<replica's path>.log      all bytes ever written, at their offsets
-    <root>/<replica's path>.dropped  "start end": what was given back to the disk
-    <root>/<replica's path>.times    "instant size", a line each: how long it was then; of long-lived ones
+Replicas of the local runtime write directly to their log files. Runtimes that collect remote logs call `write`.
 
-The root is `runs` in the state directory, or a directory that several head nodes share (`daemon.logs_dir`). That may be
-on a network file system, which can stand still: then nothing here waits for it in the event loop.
+    <root>/<replica path>.log      the output, with every byte at its original offset
+    <root>/<replica path>.dropped  "START END": the byte range that log truncation removed
+    <root>/<replica path>.times    "TIMESTAMP SIZE" lines: the log's size over time, for long-running replicas
 
-Never here: trimming logs (the runtime), following several at once (`api.logs`).
+The root is either `runs` in the state directory or a directory that several head nodes share (`daemon.logs_dir`). A
+shared directory may be on a network file system that can hang, so it is never accessed from the event loop.
+
+The runtime truncates long logs, and `api.logs` follows several logs at once.
 """
 
 from __future__ import annotations
@@ -28,29 +29,35 @@ from ffd.plugins.file_io import Disk
 from ffd.plugins.logs.inotify import Changes
 from ffd.plugins.ports import Chunk
 
-LOOK_S = 0.05  # between looks at a log that is not there yet
-LOOK_MOST_S = 0.25  # and at one of which no change can be told
-AGE_MS = 20  # a file may look that much older than it is: the kernel's clock for files goes in steps
-TIMES = re.compile(rb"^(\d+) (\d+)\n", re.MULTILINE)  # what a full disk left of a line is none
+LOOK_S = 0.05  # Polling interval for a log that does not exist yet.
+LOOK_MOST_S = 0.25  # Polling interval when change notifications are unavailable.
+AGE_MS = 20  # A file's mtime can lag by this much, because the kernel uses a coarse clock.
+TIMES = re.compile(rb"^(\d+) (\d+)\n", re.MULTILINE)  # Skips partial lines left by a full disk.
 
 
 class FileLogs:
-    """Reads below `<state_dir>/runs`, or below `logs_dir`, which others may write to as well. Unknown logs read as
-    empty. `is_apart`: other head nodes keep logs on disks of their own. Close it when it is not needed any more."""
+    """A log store that keeps files in `<state_dir>/runs`, or in `logs_dir` if several daemons share a directory.
+
+    A missing log reads as empty. Set `is_apart` if other head nodes keep logs on their own disks. Call `close` when the
+    store is no longer needed.
+    """
 
     def __init__(self, state_dir: Path, logs_dir: Path | None = None, is_apart: bool = False) -> None:
         self.is_apart = is_apart
         self._root = os.path.abspath(logs_dir or f"{state_dir}/runs")
         self._disk = Disk(is_shared=logs_dir is not None)
-        self._is_told = logs_dir is None  # the kernel tells of changes; not of those that another machine makes
-        self._changes: Changes | None = None  # made when somebody waits for the first time
+        self._uses_inotify = logs_dir is None  # inotify does not report writes from other machines.
+        self._watcher: Changes | None = None  # Created on first use.
 
     async def read(self, attempt: AttemptId, rank: int, offset: int, limit_bytes: int) -> Chunk:
         return await self._disk.run(read, self._path(attempt, rank), offset, limit_bytes)
 
     async def write(self, attempt: AttemptId, rank: int, data: bytes, at_ms: int, offset: int = -1) -> None:
-        """`offset`: where these bytes belong; -1 = at the end. So a head node that leads no more, and does not know it,
-        writes what its successor writes, to the same place."""
+        """Write `data` to a replica's log at `offset`, or append it if `offset` is -1.
+
+        An explicit offset makes the write idempotent. A former leader that has not yet noticed the failover writes the
+        same bytes to the same position as the new leader.
+        """
         path = f"{self._path(attempt, rank)}.log"
         await self._disk.run(_write, path, data, at_ms, offset)
 
@@ -61,29 +68,33 @@ class FileLogs:
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 while await self._disk.run(_size, path) <= offset:
-                    await self._change(path, offset)
+                    await self._wait_for_change(path, offset)
         except TimeoutError:
             return False
         return True
 
-    async def _change(self, path: str, offset: int) -> None:
-        """Return when there may be more than `offset` bytes."""
-        if not self._is_told:
+    async def _wait_for_change(self, path: str, offset: int) -> None:
+        """Wait until the file may have grown beyond `offset` bytes."""
+        if not self._uses_inotify:
             await asyncio.sleep(LOOK_MOST_S)
             return
-        if self._changes is None:
-            self._changes = Changes()
-        changed = self._changes.next_of(path)
+        if self._watcher is None:
+            self._watcher = Changes()
+        changed = self._watcher.next_of(path)
         if changed is None:
             await asyncio.sleep(LOOK_MOST_S if os.path.exists(path) else LOOK_S)
-        elif _size(path) <= offset:  # asked again: it may have grown before the watch began
+        elif _size(path) <= offset:  # Check again, because the file may have grown before the watch started.
             await changed
 
     async def ranks(self, attempt: AttemptId) -> list[int]:
         return await self._disk.run(self._ranks, attempt)
 
     def _ranks(self, attempt: AttemptId) -> list[int]:
-        """The first has its log beside the directory of the others, which is there for gangs only."""
+        """Return the ranks that have a log file.
+
+        The log of rank 0 is next to the attempt's directory. That directory holds the other ranks' logs and exists only
+        for gangs.
+        """
         first = [0] if os.path.exists(f"{self._path(attempt, 0)}.log") else []
         try:
             names = os.listdir(f"{self._root}/{attempt.path()}")
@@ -112,48 +123,50 @@ class FileLogs:
         await anyio.to_thread.run_sync(lambda: shutil.rmtree(path, ignore_errors=True))
 
     async def close(self) -> None:
-        if self._changes is not None:
-            self._changes.close()
-            self._changes = None
+        if self._watcher is not None:
+            self._watcher.close()
+            self._watcher = None
 
     def _path(self, attempt: AttemptId, rank: int) -> str:
         return f"{self._root}/{attempt.replica_path(rank)}"
 
 
 def read(path: str, offset: int, limit_bytes: int) -> Chunk:
-    """A chunk of the log `<path>.log`; see ports.LogStore.read. Every byte given is one that was written: what is given
-    back to the disk while we read is seen afterwards, and read again."""
+    """Read a chunk of `<path>.log`, as specified by `ports.LogStore.read`.
+
+    If the log is truncated during the read, the read is repeated so that it never returns zeros from the dropped range.
+    """
     try:
         fd = os.open(f"{path}.log", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     except FileNotFoundError:
         return Chunk(max(0, offset), b"", max(0, offset), eof=True)
     try:
-        about = os.fstat(fd)
-        size = about.st_size if stat.S_ISREG(about.st_mode) else 0
-        asked = offset if offset >= 0 else max(0, size + offset)
-        dropped = _dropped(path)
+        status = os.fstat(fd)
+        size = status.st_size if stat.S_ISREG(status.st_mode) else 0
+        requested = offset if offset >= 0 else max(0, size + offset)
+        dropped = _dropped_range(path)
         while True:
-            begin, most = _readable(asked, limit_bytes, dropped)
-            data = os.pread(fd, most, begin) if begin < size else b""
-            before, dropped = dropped, _dropped(path)
+            begin, length = _readable_range(requested, limit_bytes, dropped)
+            data = os.pread(fd, length, begin) if begin < size else b""
+            before, dropped = dropped, _dropped_range(path)
             if dropped == before:
                 break
     finally:
         os.close(fd)
-    following = begin + len(data)
-    return Chunk(begin, data, following, begin - asked, eof=following >= size)
+    next_offset = begin + len(data)
+    return Chunk(begin, data, next_offset, begin - requested, eof=next_offset >= size)
 
 
-def _readable(asked: int, limit_bytes: int, dropped: tuple[int, int]) -> tuple[int, int]:
-    """(where to begin, how much) so that nothing of the dropped range is read."""
+def _readable_range(requested: int, limit_bytes: int, dropped: tuple[int, int]) -> tuple[int, int]:
+    """Return the (offset, length) to read, adjusted to avoid the dropped byte range."""
     start, end = dropped
-    if start <= asked < end:
+    if start <= requested < end:
         return end, limit_bytes
-    return asked, min(limit_bytes, start - asked) if asked < start else limit_bytes
+    return requested, min(limit_bytes, start - requested) if requested < start else limit_bytes
 
 
 def _write(path: str, data: bytes, at_ms: int, offset: int) -> None:
-    """It is as old as what was written last."""
+    """Write `data` at `offset`, or append it if `offset` is negative. Set the file's mtime to `at_ms`."""
     flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | (os.O_APPEND if offset < 0 else 0)
     try:
         fd = os.open(path, flags, 0o666)
@@ -168,12 +181,12 @@ def _write(path: str, data: bytes, at_ms: int, offset: int) -> None:
 
 def _offset_at(path: str, at_ms: int) -> int:
     try:
-        about = os.stat(f"{path}.log")
+        status = os.stat(f"{path}.log")
     except FileNotFoundError:
         return 0
-    if about.st_mtime_ns // 1_000_000 + AGE_MS < at_ms:
-        return about.st_size
-    return max((int(size) for noted_at_ms, size in _times(path) if int(noted_at_ms) <= at_ms), default=0)
+    if status.st_mtime_ns // 1_000_000 + AGE_MS < at_ms:
+        return status.st_size
+    return max((int(size) for sampled_at_ms, size in _times(path) if int(sampled_at_ms) <= at_ms), default=0)
 
 
 def _size(path: str) -> int:
@@ -191,8 +204,8 @@ def _times(path: str) -> list[tuple[bytes, bytes]]:
         return []
 
 
-def _dropped(path: str) -> tuple[int, int]:
-    """[start, end) of what was given back; an empty range beyond all offsets when nothing was."""
+def _dropped_range(path: str) -> tuple[int, int]:
+    """Return the byte range [start, end) removed by truncation, or an empty range beyond any real offset."""
     try:
         with open(f"{path}.dropped", encoding="ascii") as file:
             start, end = file.read().split()

@@ -1,7 +1,4 @@
-"""Tells when a file changes: inotify on Linux, through the C library. Where there is none, callers look now and then.
-
-Called by `files`. Never here: what is in a file.
-"""
+"""File change notifications through Linux inotify. On other systems, callers must poll."""
 
 from __future__ import annotations
 
@@ -11,13 +8,12 @@ import os
 import struct
 
 _IN_MODIFY, _IN_ONESHOT = 0x002, 0x80000000
-_EVENT = struct.Struct("iIII")  # watch, mask, cookie, length of the name that follows (none for a file)
+_EVENT = struct.Struct("iIII")  # struct inotify_event: watch, mask, cookie, name length (0 for a watched file).
 _READ_BYTES = 64 << 10
 
 
 class Changes:
-    """One inotify instance in the running event loop. Bounded by the kernel (max_user_watches): then `next_of` gives
-    None, as it does where there is no inotify."""
+    """An inotify instance attached to the running event loop."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -27,10 +23,14 @@ class Changes:
         if hasattr(self._libc, "inotify_init1"):
             self._fd = self._libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
         if self._fd >= 0:
-            self._loop.add_reader(self._fd, self._ready)
+            self._loop.add_reader(self._fd, self._on_readable)
 
     def next_of(self, path: str) -> asyncio.Future[None] | None:
-        """Done at the next write to a file, from now on; cancel it when nobody waits any more. None: cannot tell."""
+        """Return a future that completes on the next write to `path`. Cancel the future to stop waiting.
+
+        Returns None if the file does not exist, inotify is unavailable or the kernel's `max_user_watches` limit is
+        reached.
+        """
         if self._fd < 0:
             return None
         watch = self._libc.inotify_add_watch(self._fd, os.fsencode(path), ctypes.c_uint32(_IN_MODIFY | _IN_ONESHOT))
@@ -41,21 +41,21 @@ class Changes:
         self._waiting[watch] = [*waiting, future]
         return future
 
-    def _ready(self) -> None:
+    def _on_readable(self) -> None:
         try:
             data = os.read(self._fd, _READ_BYTES)
         except BlockingIOError:
             return
-        at = 0
-        while at < len(data):
-            watch, _, _, length = _EVENT.unpack_from(data, at)
-            at += _EVENT.size + length
+        offset = 0
+        while offset < len(data):
+            watch, _, _, length = _EVENT.unpack_from(data, offset)
+            offset += _EVENT.size + length
             for future in self._waiting.pop(watch, ()):
                 if not future.done():
                     future.set_result(None)
 
     def close(self) -> None:
-        """Whoever waits looks for itself."""
+        """Close the inotify instance and wake all waiters so that they check their files again."""
         if self._fd >= 0:
             self._loop.remove_reader(self._fd)
             os.close(self._fd)

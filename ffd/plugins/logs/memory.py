@@ -1,4 +1,4 @@
-"""A log store that holds what it is given, for runtimes that run nothing: tests, the simulation."""
+"""An in-memory log store for tests and simulations."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from ffd.plugins.ports import Chunk
 
 
 class MemoryLogs:
-    """`write` appends as a replica would."""
+    """A log store that keeps logs in memory. Call `write` to simulate a replica's output."""
 
     def __init__(self) -> None:
         self._logs: dict[tuple[AttemptId, int], bytearray] = {}
-        self._times: dict[tuple[AttemptId, int], list[tuple[int, int]]] = {}  # of writes: (Unix ms, size before)
+        self._times: dict[tuple[AttemptId, int], list[tuple[int, int]]] = {}  # (Unix ms, offset) of each write.
         self._grown = asyncio.Condition()
 
     async def write(self, attempt: AttemptId, rank: int, data: bytes, at_ms: int) -> None:
@@ -42,7 +42,7 @@ class MemoryLogs:
         return True
 
     async def ranks(self, attempt: AttemptId) -> list[int]:
-        return sorted(rank for found, rank in self._logs if found == attempt)
+        return sorted(rank for owner, rank in self._logs if owner == attempt)
 
     async def offset_at(self, attempt: AttemptId, rank: int, at_ms: int) -> int:
         times = self._times.get((attempt, rank), ())
@@ -50,7 +50,7 @@ class MemoryLogs:
         return next((size for written_at_ms, size in times if written_at_ms >= at_ms), end)
 
     async def touched_at_ms(self, attempt: AttemptId) -> int:
-        return max((times[-1][0] for (found, _), times in self._times.items() if found == attempt), default=0)
+        return max((times[-1][0] for (owner, _), times in self._times.items() if owner == attempt), default=0)
 
     async def remove(self, workflow: int) -> None:
         for key in [key for key in self._logs if key[0].workflow == workflow]:

@@ -1,5 +1,5 @@
-"""Stores: durable rows, the story of events, and the lease. One file per backend, all alike to their callers.
+"""Stores, which persist the current state (rows), the event log and the leader lease.
 
-`memory` and `sqlite` implement `ports.Store`; `story` (encoding and chain) and `lease` (who may lead) are the rules
-they share. Never here: what a row means. Made by the registry; called by `daemon`.
+`sqlite`, `postgres` and `memory` implement `ports.Store` and behave identically. They share `event_log` (encoding and
+hash chain) and `lease` (leader election). Stores treat rows as opaque bytes.
 """

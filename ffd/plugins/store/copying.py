@@ -1,5 +1,6 @@
-"""The tables of a store as others get them (`ffd store copy`): the same rows in the same order, whichever database they
-come from. Only names; shared by the stores that speak SQL.
+"""The tables and columns that `ffd store copy` transfers.
+
+The SQL stores share these definitions so that they export the same rows in the same order.
 """
 
 from __future__ import annotations
@@ -8,7 +9,14 @@ import msgspec
 
 
 class Table(msgspec.Struct, frozen=True):
-    """`columns` begin with the `key_count` of its key. `page_count`: rows that are passed on at once."""
+    """A table to copy between stores.
+
+    Attributes:
+        name: The SQL table name.
+        columns: The column names, starting with the primary key.
+        key_count: The number of primary key columns.
+        page_count: The number of rows to transfer at a time.
+    """
 
     name: str
     columns: tuple[str, ...]
@@ -16,7 +24,7 @@ class Table(msgspec.Struct, frozen=True):
     page_count: int = 500
 
     def select(self, schema: str = "") -> str:
-        """All rows, in the order of their key."""
+        """Return a query that selects all rows in primary key order."""
         key = ", ".join(self.columns[: self.key_count])
         return f"SELECT {', '.join(self.columns)} FROM {schema}{self.name} ORDER BY {key}"
 
@@ -24,7 +32,7 @@ class Table(msgspec.Struct, frozen=True):
 TABLES = {
     table.name: table
     for table in (
-        Table("specs", ("digest", "row"), page_count=10),  # a document may have megabytes
+        Table("specs", ("digest", "row"), page_count=10),  # A spec can be several megabytes.
         Table(
             "workflows",
             (
@@ -40,4 +48,4 @@ TABLES = {
         Table("story", ("number", "idx", "workflow", "at_ms", "count", "spec", "digest", "events"), 2, 100),
     )
 }  # fmt: skip
-LIVE = TABLES["workflows"].columns.index("live")  # a truth value, which SQLite gives as a number
+LIVE = TABLES["workflows"].columns.index("live")  # A boolean column, which SQLite returns as an integer.

@@ -1,14 +1,18 @@
-"""How a batch becomes story entries and a commit, how commits are chained, and how both are read and checked again.
+"""Encode, decode and verify the event log and its hash chain.
 
-Pure: shared by every store, so that all of them give the same digests and find the same faults. Never here: where the
-bytes are kept. A document is stored once: its story entry names the spec row instead of repeating it.
+All stores share this module, so they compute the same digests and detect the same corruption. It performs no I/O.
+
+A commit's events are split into entries, one for each run of consecutive events of the same workflow. For example,
+events for workflows 1, 1, 2, 1 become three entries at indexes 0, 2 and 3. An entry that adds a workflow spec refers to
+the spec row, so the spec is stored only once.
 
     entry digest   = blake2b-16(number, index, workflow, at_ms, count, events)
     payload digest = blake2b-32(entry digests, in order)
     commit digest  = blake2b-32(previous commit digest, epoch, number, at_ms, payload digest)
 
-Retention deletes entries but no commit above them, so the chain stays whole; an entry that is left proves itself by its
-own digest, and a commit that still has all of its entries proves them by the payload digest too.
+Retention can delete any entry, but it deletes commits only from the start of the chain, so the chain has no gaps. Each
+remaining entry is verified against its own digest. If a commit still has all of its entries, they are also verified
+against the payload digest.
 """
 
 from __future__ import annotations
@@ -36,20 +40,33 @@ from ffd.core.storage_format import FORMAT
 from ffd.errors import Fenced, WrongSettings
 from ffd.plugins.ports import Batch, Head, StoryEntry, Verdict
 
-GENESIS = Head(0, bytes(32))  # the head of an empty store
-FAULTS_COUNT = 100  # faults one verdict tells; the rest is counted
+GENESIS = Head(0, bytes(32))  # The head of an empty store.
+FAULTS_COUNT = 100  # Maximum number of problems that a Verdict lists. Further problems are only counted.
 
 
 class SpecStored(Event, frozen=True, gc=False):
-    """Stands for SpecAdded in a stored entry when the same commit wrote the spec row, which `row_digest` proves."""
+    """The stored form of a `SpecAdded` event whose spec row was written in the same commit.
+
+    `digest` is the key of that row, and `row_digest` is a checksum of its contents.
+    """
 
     digest: str
     row_digest: bytes
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
-    """A story entry as it is kept. `events` holds `count` encoded events, the first at `index` of its commit; `spec`
-    is the digest of the document that this entry adds, else ""."""
+    """An event log entry in its stored form.
+
+    Attributes:
+        number: The commit number.
+        index: The position of the entry's first event within the commit.
+        workflow: The workflow ID, or 0 if the events do not belong to a workflow.
+        at_ms: The timestamp of the commit.
+        count: The number of events.
+        spec: The digest of the workflow spec that this entry adds, or "".
+        digest: The entry's checksum.
+        events: The events, encoded as MessagePack.
+    """
 
     number: int
     index: int
@@ -62,7 +79,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
 
 
 class Commit(msgspec.Struct, frozen=True, gc=False):
-    """A commit as it is kept; it had `entries` story entries when it was made."""
+    """A stored commit record. `entries` is the number of event log entries that the commit originally had."""
 
     number: int
     epoch: int
@@ -81,21 +98,24 @@ _decode = msgspec.msgpack.Decoder(tuple[AnyEvent | SpecStored, ...]).decode
 _decode_spec = msgspec.msgpack.Decoder(Spec).decode
 
 
-def _alone(kind: type[Event]) -> bytes:
-    """How an entry of nothing but one event of this kind begins: up to the first field, each 0 here being one byte."""
+def _single_event_prefix(kind: type[Event]) -> bytes:
+    """Return the byte prefix of an encoded entry that contains exactly one event of type `kind`.
+
+    The prefix is found by encoding an event whose fields are all 0 and removing those fields, which take one byte each.
+    """
     count = len(kind.__struct_fields__)
     return _encode([[kind.__name__, *[0] * count]])[:-count]
 
 
-# (kind, by): an event of the kind tells nothing that a later one of the other does not tell
+# Pairs of entry prefixes. An event of the first type is redundant once an event of the second type follows it.
 OUTDATED = tuple(
-    (_alone(kind), _alone(by))
+    (_single_event_prefix(kind), _single_event_prefix(by))
     for kind, by in ((NodesChanged, NodesChanged), (NodesUpdated, NodesChanged), (UsageNoted, UsageNoted))
 )
 
 
 def _run_key(event: AnyEvent) -> int | str:
-    """What tells one run of events from the next: the workflow, 0 for none; each added document stands alone."""
+    """Return the key that groups events into entries: the spec digest for `SpecAdded`, or else the workflow ID or 0."""
     return event.digest if type(event) is SpecAdded else subject_of(event).workflow
 
 
@@ -103,7 +123,10 @@ def _run_key(event: AnyEvent) -> int | str:
 
 
 def entries_of(batch: Batch) -> list[Entry]:
-    """The story entries of a batch: one per run of consecutive events of one workflow, each document on its own."""
+    """Encode a batch's events as event log entries.
+
+    Consecutive events of the same workflow share an entry, and each added spec gets its own entry.
+    """
     entries = []
     index = 0
     for key, run in groupby(batch.events, _run_key):
@@ -120,19 +143,19 @@ def entries_of(batch: Batch) -> list[Entry]:
 
 
 def commit_of(batch: Batch, entries: Sequence[Entry], previous: bytes) -> Commit:
-    """The commit of these entries after the commit whose digest is `previous`."""
+    """Build the commit record for a batch. `previous` is the digest of the preceding commit."""
     payload = _payload_digest(entries)
     digest = _commit_digest(previous, batch.epoch, batch.number, batch.at_ms, payload)
     return Commit(batch.number, batch.epoch, batch.at_ms, len(entries), payload, digest)
 
 
 def is_same(last: Commit, batch: Batch, entries: Sequence[Entry]) -> bool:
-    """Is the batch already the last commit? Then it was committed before and its caller did not learn of it."""
+    """Return whether the batch is already stored as `last`, which happens when a successful commit is retried."""
     return (last.number, last.epoch) == (batch.number, batch.epoch) and last.payload == _payload_digest(entries)
 
 
 def follow(last: Commit | None, batch: Batch) -> bytes:
-    """The digest that the batch is chained to. Fenced when it was not decided on what is stored."""
+    """Return the digest of the commit before `batch`. Raise Fenced if the batch does not directly follow `last`."""
     head = last.head if last else GENESIS
     if batch.number != head.number + 1:
         raise Fenced(f"commit {batch.number} does not follow commit {head.number}", hint="load the state again")
@@ -140,31 +163,33 @@ def follow(last: Commit | None, batch: Batch) -> bytes:
 
 
 def fenced(epoch: int, current: int) -> Fenced:
-    """The refusal of a commit or load under `epoch` when the lease is at `current`."""
-    return Fenced(f"epoch {epoch} is not the leader's: the store is at epoch {current}", hint="load the state again")
+    """Build the error for a commit or load whose `epoch` differs from the lease's `current` epoch."""
+    return Fenced(
+        f"epoch {epoch} does not hold the lease: the store is at epoch {current}", hint="load the state again"
+    )
 
 
 def vanished(workflow: int) -> Fenced:
-    """The refusal to reopen a workflow that retention has removed meanwhile."""
-    return Fenced(f"workflow {workflow} was removed by retention meanwhile", hint="load the state again")
+    """Build the error for reopening a workflow that the retention policy has already deleted."""
+    return Fenced(f"workflow {workflow} has been deleted by the retention policy", hint="load the state again")
 
 
 def newer_format(database: str, number: int) -> WrongSettings:
-    """The refusal to open what a newer version wrote."""
+    """Build the error for opening a database that a newer version of ffd wrote."""
     return WrongSettings(
-        f"{database} was written by a newer ffd (format {number}, known: {FORMAT})",
+        f"{database} was written by a newer ffd (format {number}; this version supports up to {FORMAT})",
         code="newer_format",
-        hint="start that newer version, or restore a backup from before the upgrade",
+        hint="run the newer version, or restore a backup from before the upgrade",
     )
 
 
 def accepted_specs(batch: Batch) -> dict[int, str]:
-    """Which document each workflow that enters uses."""
+    """Return the spec digest of each workflow that the batch accepts, by workflow ID."""
     return {event.workflow: event.spec for event in batch.events if isinstance(event, WorkflowAccepted)}
 
 
 def reopened(batch: Batch) -> list[int]:
-    """Workflows that come back from the store: their rows must still be there."""
+    """Return the IDs of the finished workflows that the batch reopens. Their rows must still exist."""
     return [event.workflow for event in batch.events if isinstance(event, WorkflowReopened)]
 
 
@@ -188,20 +213,22 @@ def _commit_digest(previous: bytes, epoch: int, number: int, at_ms: int, payload
 
 
 def story_entry(entry: Entry, spec_row: bytes | None, after: tuple[int, int]) -> StoryEntry | None:
-    """The entry as readers see it, without its events up to position `after`; None when nothing is left of it.
-    `spec_row` is the row of the document it adds. Raises msgspec.DecodeError when it is damaged."""
-    events = tuple(_restored(event, spec_row) for event in _decode(entry.events))
+    """Decode a stored entry, keeping only the events after position `after`. Return None if no events remain.
+
+    `spec_row` is the encoded spec that the entry adds, if any. Raises msgspec.DecodeError if the entry is corrupt.
+    """
+    events = tuple(_restore_spec(event, spec_row) for event in _decode(entry.events))
     index = entry.index
     if entry.number == after[0] and index <= after[1]:
         events, index = events[after[1] + 1 - index :], after[1] + 1
     return StoryEntry(entry.number, index, entry.at_ms, events) if events else None
 
 
-def _restored(event: AnyEvent | SpecStored, spec_row: bytes | None) -> AnyEvent:
+def _restore_spec(event: AnyEvent | SpecStored, spec_row: bytes | None) -> AnyEvent:
     if not isinstance(event, SpecStored):
         return event
     if spec_row is None:
-        raise msgspec.DecodeError(f"document {event.digest} is missing")
+        raise msgspec.DecodeError(f"workflow definition {event.digest} is missing")
     return SpecAdded(event.digest, _decode_spec(spec_row))
 
 
@@ -209,24 +236,31 @@ def _restored(event: AnyEvent | SpecStored, spec_row: bytes | None) -> AnyEvent:
 
 
 class Audit:
-    """Checks commits in ascending order, each with the entries that are left of it. `spec_row` looks up a spec row."""
+    """An integrity checker for the event log.
+
+    Pass it the commits in ascending order, each with its remaining entries. `spec_row` looks up an encoded spec by
+    digest.
+    """
 
     def __init__(self, spec_row: Callable[[str], bytes | None]) -> None:
         self._spec_row = spec_row
         self._last: Commit | None = None
         self._commits = 0
         self._events = 0
-        self._faults: list[str] = []
-        self._untold_count = 0
+        self._problems: list[str] = []
+        self._omitted_count = 0
 
     def fault(self, text: str) -> None:
-        if len(self._faults) < FAULTS_COUNT:
-            self._faults.append(text)
+        if len(self._problems) < FAULTS_COUNT:
+            self._problems.append(text)
         else:
-            self._untold_count += 1
+            self._omitted_count += 1
 
     def commit(self, commit: Commit, entries: Sequence[Entry]) -> None:
-        """The next commit. The first one may be any: retention removes from the front."""
+        """Check the next commit and its entries.
+
+        The first commit can have any number, because retention deletes the oldest commits.
+        """
         where, last = f"commit {commit.number}", self._last
         previous = GENESIS.digest if commit.number == 1 else None
         if last is not None:
@@ -235,34 +269,34 @@ class Audit:
                 previous = None
                 self.fault(f"commits {last.number + 1} to {commit.number - 1} are missing")
             if commit.epoch < last.epoch:
-                self.fault(f"{where} has epoch {commit.epoch}, lower than the one before")
+                self.fault(f"{where} has epoch {commit.epoch}, which is lower than the previous commit's epoch")
         if previous is not None:
             expected = _commit_digest(previous, commit.epoch, commit.number, commit.at_ms, commit.payload)
             if expected != commit.digest:
                 self.fault(f"{where} does not match its digest")
         if len(entries) > commit.entries:
-            self.fault(f"{where} has {len(entries)} story entries, more than the {commit.entries} it was made with")
+            self.fault(f"{where} has {len(entries)} event log entries, but was written with only {commit.entries}")
         elif len(entries) == commit.entries and _payload_digest(entries) != commit.payload:
-            self.fault(f"the story entries of {where} are not those it was made with")
+            self.fault(f"the event log entries of {where} do not match the commit's payload digest")
         for entry in entries:
             self.entry(entry)
         self._last = commit
         self._commits += 1
 
     def early(self, entry: Entry) -> None:
-        """An entry from before the first commit there is. Retention leaves some, but none of a workflow."""
+        """Check an entry that precedes the oldest stored commit. Such an entry must not belong to a workflow."""
         if entry.workflow:
             self.stray(entry)
         else:
             self.entry(entry)
 
     def stray(self, entry: Entry) -> None:
-        """An entry without a commit that it could be of."""
-        self.fault(f"commit {entry.number} is missing, but not its story entry at event {entry.index}")
+        """Report an entry whose commit is missing."""
+        self.fault(f"commit {entry.number} is missing, but its event log entry at event {entry.index} exists")
 
     def entry(self, entry: Entry) -> None:
-        """One story entry by itself."""
-        where = f"the story entry at commit {entry.number}, event {entry.index}"
+        """Check that an entry matches its digest, can be decoded and refers only to intact specs."""
+        where = f"the event log entry at commit {entry.number}, event {entry.index}"
         digest = _entry_digest(entry.number, entry.index, entry.workflow, entry.at_ms, entry.count, entry.events)
         if digest != entry.digest:
             self.fault(f"{where} does not match its digest")
@@ -275,15 +309,15 @@ class Audit:
         self._events += len(events)
         for event in events:
             if isinstance(event, SpecStored):
-                self._spec(event, where)
+                self._check_spec(event, where)
 
-    def _spec(self, event: SpecStored, where: str) -> None:
+    def _check_spec(self, event: SpecStored, where: str) -> None:
         row = self._spec_row(event.digest)
         if row is None:
-            self.fault(f"{where} adds document {event.digest}, which is missing")
+            self.fault(f"{where} adds workflow definition {event.digest}, which is missing")
         elif _short_digest(row) != event.row_digest:
-            self.fault(f"document {event.digest} does not match the digest that {where} has of it")
+            self.fault(f"workflow definition {event.digest} does not match the digest in {where}")
 
     def verdict(self) -> Verdict:
-        more = (f"and {self._untold_count} more",) if self._untold_count else ()
-        return Verdict(self._commits, self._events, (*self._faults, *more))
+        more = (f"and {self._omitted_count} more",) if self._omitted_count else ()
+        return Verdict(self._commits, self._events, (*self._problems, *more))

@@ -1,8 +1,11 @@
-"""Who may lead: the rules of the lease, shared by every store. The store reads and writes the row, and owns the lock.
+"""Lease-based leader election, shared by all stores. Each store supplies the lease row and the lock.
 
-Nobody compares clocks. A holder bumps the row's counter, or commits; a standby that saw neither for the whole time to
-live, by its own monotonic clock, may take over under the next epoch. Being wrong about it is safe: every commit
-checks the epoch. A lock that dies with its process (where the store has one) saves that waiting after a crash.
+Clocks on different machines are never compared. The leader shows that it is alive by incrementing the renewal counter
+or by committing. A standby that sees neither for a full TTL, on its own monotonic clock, may take over with the next
+epoch. A premature takeover is safe, because every commit checks the epoch.
+
+Some stores also have a lock that is released when its process dies. A standby can then take over immediately after a
+crash.
 """
 
 from __future__ import annotations
@@ -15,8 +18,17 @@ from ffd.plugins.ports import Lease, LeaseInfo
 
 
 class LeaseRow(msgspec.Struct, frozen=True):
-    """The stored lease. `locked`: the holder of this epoch also holds the lock, so finding the lock free proves that it
-    is dead. `commit_number` (not stored with it) is that of the last commit, which proves life as a renewal does."""
+    """The stored state of the lease.
+
+    Attributes:
+        epoch: The epoch of the current or most recent holder.
+        owner: The holder's unique name.
+        address: The holder's API addresses.
+        renewals: A counter that increases with every acquisition and renewal.
+        held: False if the lease is free.
+        locked: The holder also acquired the lock, so a free lock proves that the holder has died.
+        commit_number: The latest commit number, read from the commits table. A new commit counts as a renewal.
+    """
 
     epoch: int = 0
     owner: str = ""
@@ -31,7 +43,7 @@ class LeaseRow(msgspec.Struct, frozen=True):
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """What `Store.hold` was asked."""
+    """The arguments of a `Store.hold` call."""
 
     owner: str
     address: str
@@ -44,37 +56,40 @@ class Claim(msgspec.Struct, frozen=True):
 
 
 class Lock(Protocol):
-    """Held by at most one store instance; freed by the system when the process of its holder dies."""
+    """An exclusive lock that the operating system releases when the holder's process dies."""
 
     def acquire(self) -> bool:
-        """Take it if it is free; True when it is ours, also when it already was. Never waits."""
+        """Try to acquire the lock without blocking. Return True on success or if this instance already holds it."""
         ...
 
     def release(self) -> None:
-        """No-op when it is not ours."""
+        """Release the lock if this instance holds it."""
         ...
 
 
 class Candidate:
-    """One store instance that leads or waits to: what it saw of the lease and when. Not thread-safe."""
+    """The leader election state of one store instance. Not thread-safe."""
 
     def __init__(self, lock: Lock) -> None:
         self._lock = lock
-        self._epoch = 0  # under which this instance leads; 0 = it does not
-        self._seen: tuple[int, int, int] = (0, 0, 0)  # epoch, renewals and commit number of the row ...
-        self._seen_at_ms = 0  # ... and when this instance saw them first
+        self._epoch = 0  # The epoch that this instance holds, or 0 if it is not the leader.
+        self._seen: tuple[int, int, int] = (0, 0, 0)  # The last observed (epoch, renewals, commit number).
+        self._seen_at_ms = 0  # When those values were first observed.
 
     def judge(self, row: LeaseRow, claim: Claim) -> LeaseRow | None:
-        """The row to write for `claim` to hold the lease, or None when somebody else holds it. Same row, same answer:
-        may be asked before a transaction and again inside it."""
+        """Return the lease row to write if `claim` can acquire or renew the lease, or None if another owner holds it.
+
+        The same row gives the same result, so a store can call this before a transaction and again inside it.
+        """
         if row.held and (row.epoch, row.owner) == (claim.epoch, claim.owner):
             return self._row(row, claim, row.epoch)
         lost = self._epoch != row.epoch
         if lost:
-            self._lock.release()  # so that the new holder can have it
+            self._lock.release()  # Let the new leader acquire the lock.
         expired = self._observe(row, claim.now_ms) >= claim.ttl_ms
-        given_up = not claim.epoch and row.owner == claim.owner  # its holder asks anew: it could not release it
-        if not row.held or expired or given_up or (lost and row.locked and self._lock.acquire()):
+        # The holder stepped down but failed to release the lease.
+        abandoned = not claim.epoch and row.owner == claim.owner
+        if not row.held or expired or abandoned or (lost and row.locked and self._lock.acquire()):
             return self._row(row, claim, row.epoch + 1)
         return None
 
@@ -83,22 +98,22 @@ class Candidate:
         return LeaseRow(epoch, claim.owner, claim.address, row.renewals + 1, True, locked, row.commit_number)
 
     def _observe(self, row: LeaseRow, now_ms: int) -> int:
-        """For how many milliseconds this instance has seen the row like this."""
+        """Record an observation of the lease row, and return how many milliseconds it has been unchanged."""
         seen = (row.epoch, row.renewals, row.commit_number)
         if self._seen != seen:
             self._seen, self._seen_at_ms = seen, now_ms
         return now_ms - self._seen_at_ms
 
     def won(self, row: LeaseRow) -> None:
-        """The row that `judge` gave is durable."""
+        """Record that this instance holds the lease, once `row` has been written durably."""
         self._epoch = row.epoch
 
     def missed(self) -> None:
-        """The row that `judge` gave could not be written."""
+        """Handle a failed write of the lease row by releasing the lock, unless this instance is already the leader."""
         if not self._epoch:
             self._lock.release()
 
     def resigned(self) -> None:
-        """This instance does not lead any more."""
+        """Record that this instance is no longer the leader, and release the lock."""
         self._epoch = 0
         self._lock.release()

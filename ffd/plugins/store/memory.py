@@ -1,7 +1,7 @@
-"""The store in memory: the same answers as the others, gone with its database object. For tests, demos, simulation.
+"""An in-memory store for tests, demos and simulations, with the same behavior as the SQL stores.
 
-Several `MemoryStore`s over one `MemoryDatabase` are as several processes over one database: each has its own view of
-the lease, and `close` is the death of its process. Nothing here awaits, so no operation can be seen half done.
+Several `MemoryStore` objects can share a `MemoryDatabase` to simulate several processes. Each store has its own view of
+the lease, and `close` simulates the death of its process. Operations never yield to the event loop, so they are atomic.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _position = attrgetter("number", "index")
 
 
 class MemoryDatabase:
-    """What would be on disk. `entries` is in ascending order of position."""
+    """The data that a persistent store would keep on disk. `entries` is sorted by (commit number, event index)."""
 
     def __init__(self) -> None:
         self.commits: list[Commit] = []
@@ -44,7 +44,7 @@ class MemoryDatabase:
         self.lock_holder: object | None = None
 
     def rows_of(self, workflow: int) -> Rows:
-        """All rows of one workflow, by key."""
+        """Return all rows of a workflow, sorted by key."""
         if workflow not in self.workflows:
             return Rows()
         spec = self.spec_of[workflow]
@@ -63,7 +63,7 @@ class MemoryDatabase:
         for entry in entries:
             self.by_workflow.setdefault(entry.workflow, []).append(entry)
         for digest, row in batch.rows.specs.items():
-            self.specs.setdefault(digest, row)  # named by its content: the same digest is the same row
+            self.specs.setdefault(digest, row)  # Specs are content-addressed, so an existing row is identical.
         specs = event_log.accepted_specs(batch)
         listings = {listing.workflow: listing for listing in batch.listings}
         for workflow, row in batch.rows.workflows.items():
@@ -80,10 +80,10 @@ class MemoryDatabase:
         self.format = max(self.format, batch.format)
 
     def remove(self, workflows: Collection[int]) -> None:
-        """Forget ended workflows, and documents that nobody uses any more."""
+        """Delete finished workflows and any specs that become unused."""
         if not workflows:
             return
-        gone = set(workflows)
+        deleted = set(workflows)
         specs = {self.spec_of.pop(workflow) for workflow in workflows}
         for rows in (self.listings, self.workflows, self.tasks, self.items, self.by_workflow):
             for workflow in workflows:
@@ -91,21 +91,25 @@ class MemoryDatabase:
         unused = specs - set(self.spec_of.values()) - {""}
         for spec in unused:
             self.specs.pop(spec, None)
-        self._keep(lambda entry: entry.workflow not in gone and entry.spec not in unused)
+        self._filter_entries(lambda entry: entry.workflow not in deleted and entry.spec not in unused)
 
     def trim(self) -> None:
-        """Before the first story of a workflow: what later entries outdate does not matter any more, and no commit."""
+        """Delete the commits and superseded cluster events that precede the oldest workflow event."""
         last = self.commits[-1].number if self.commits else 0
         floor = next((entry.number for entry in self.entries if entry.workflow), last)
         early = [entry for entry in self.by_workflow.get(0, ()) if entry.number < floor and entry.count == 1]
-        drop: set[tuple[int, int]] = set()  # only asked
-        for kind, by in event_log.OUTDATED:
-            latest = max([(0, 0), *(_position(entry) for entry in early if entry.events.startswith(by))])
-            drop |= {_position(one) for one in early if one.events.startswith(kind) and _position(one) < latest}
-        self._keep(lambda entry: _position(entry) not in drop)
+        drop: set[tuple[int, int]] = set()  # Used only for membership tests.
+        for kind, superseded_by in event_log.OUTDATED:
+            latest = max([(0, 0), *(_position(entry) for entry in early if entry.events.startswith(superseded_by))])
+            drop |= {
+                _position(candidate)
+                for candidate in early
+                if candidate.events.startswith(kind) and _position(candidate) < latest
+            }
+        self._filter_entries(lambda entry: _position(entry) not in drop)
         self.commits = [commit for commit in self.commits if commit.number >= floor]
 
-    def _keep(self, wanted: Callable[[Entry], bool]) -> None:
+    def _filter_entries(self, wanted: Callable[[Entry], bool]) -> None:
         self.entries = [entry for entry in self.entries if wanted(entry)]
         self.by_workflow[0] = [entry for entry in self.by_workflow.get(0, ()) if wanted(entry)]
 
@@ -125,14 +129,17 @@ class _MemoryLock:
 
 
 class MemoryStore:
-    """`ports.Store` over a `MemoryDatabase`, its own when none is given. `probe` is called with the name of each site a
-    commit passes (commit.before, commit.written, commit.after); what it raises happens there."""
+    """A `ports.Store` backed by a `MemoryDatabase`. A private database is created if none is given.
+
+    `probe` is a fault injection hook that may raise an exception. Each commit calls it with `commit.before`,
+    `commit.written` and `commit.after`.
+    """
 
     def __init__(self, database: MemoryDatabase | None = None, *, probe: Callable[[str], None] | None = None) -> None:
-        self.is_durable = database is not None  # one that was given is there after us, too
+        self.is_durable = database is not None  # A database supplied by the caller outlives this store.
         self.database = database or MemoryDatabase()
         if self.database.format > FORMAT:
-            raise event_log.newer_format("the database in memory", self.database.format)
+            raise event_log.newer_format("the in-memory database", self.database.format)
         self._probe = probe
         self._candidate = Candidate(_MemoryLock(self.database))
         self._closed = False
@@ -141,7 +148,7 @@ class MemoryStore:
     async def open(
         cls, state_dir: Path | str = "", *, accept_loss: bool = False, probe: Callable[[str], None] | None = None
     ) -> Self:
-        """As every store opens; `state_dir` and `accept_loss` mean nothing here, where nothing can be lost."""
+        """Create an empty store. `state_dir` and `accept_loss` are accepted for compatibility and ignored."""
         return cls(probe=probe)
 
     async def __aenter__(self) -> Self:
@@ -154,7 +161,7 @@ class MemoryStore:
         self._closed = True
         self._candidate.resigned()
 
-    def _open(self) -> MemoryDatabase:
+    def _require_open(self) -> MemoryDatabase:
         if self._closed:
             raise Unavailable("the store is closed")
         return self.database
@@ -162,41 +169,41 @@ class MemoryStore:
     # ------------------------------------------------------------------------------------------------------ writing
 
     async def hold(self, owner: str, address: str, ttl_ms: int, now_ms: int, epoch: int = 0) -> Lease | LeaseInfo:
-        db = self._open()
+        db = self._require_open()
         claim = Claim(owner, address, ttl_ms, now_ms, epoch)
-        mine = self._candidate.judge(db.lease, claim)
-        if mine is None:
+        new_row = self._candidate.judge(db.lease, claim)
+        if new_row is None:
             return db.lease.info()
-        db.lease = mine
-        self._candidate.won(mine)
-        return claim.lease(mine.epoch)
+        db.lease = new_row
+        self._candidate.won(new_row)
+        return claim.lease(new_row.epoch)
 
     async def release(self, lease: Lease) -> None:
-        db = self._open()
+        db = self._require_open()
         row = db.lease
         if (row.epoch, row.owner) == (lease.epoch, lease.owner):
             db.lease = replace(row, held=False)
             self._candidate.resigned()
 
     async def load(self, lease: Lease | None) -> Loaded:
-        db = self._open()
+        db = self._require_open()
         if lease is not None and lease.epoch != db.lease.epoch:
             raise event_log.fenced(lease.epoch, db.lease.epoch)
         rows = Rows(meta=dict(sorted(db.meta.items())))
         for workflow in sorted(db.listings):
             if db.listings[workflow].live:
-                found = db.rows_of(workflow)
-                rows.workflows.update(found.workflows)
-                rows.tasks.update(found.tasks)
-                rows.items.update(found.items)
-                rows.specs.update(found.specs)
+                workflow_rows = db.rows_of(workflow)
+                rows.workflows.update(workflow_rows.workflows)
+                rows.tasks.update(workflow_rows.tasks)
+                rows.items.update(workflow_rows.items)
+                rows.specs.update(workflow_rows.specs)
         rows.specs = dict(sorted(rows.specs.items()))
         return Loaded(await self.head(), rows)
 
     async def commit(self, batch: Batch) -> Head:
-        db = self._open()
+        db = self._require_open()
         entries = event_log.entries_of(batch)
-        self._reach("commit.before")
+        self._failpoint("commit.before")
         row = db.lease
         if not 0 < batch.epoch == row.epoch:
             raise event_log.fenced(batch.epoch, row.epoch)
@@ -207,77 +214,77 @@ class MemoryStore:
         if last is not None and event_log.is_same(last, batch, entries):
             return last.head
         commit = event_log.commit_of(batch, entries, event_log.follow(last, batch))
-        self._reach("commit.written")
+        self._failpoint("commit.written")
         db.write(batch, commit, entries)
-        self._reach("commit.after")
+        self._failpoint("commit.after")
         return commit.head
 
     async def sweep(self, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> list[int]:
-        db = self._open()
+        db = self._require_open()
         policy = {"succeeded": success_ms, "failed": failure_ms, "cancelled": failure_ms}
-        due = []
+        expired = []
         for workflow, listing in db.listings.items():
             keep_ms = listing.keep_ms or policy.get(listing.state, 0)
             if not listing.live and keep_ms > 0 and listing.ended_at_ms + keep_ms <= now_ms:
-                due.append((listing.ended_at_ms + keep_ms, workflow))
-        workflows = [workflow for _, workflow in sorted(due)[: max(0, limit)]]
+                expired.append((listing.ended_at_ms + keep_ms, workflow))
+        workflows = [workflow for _, workflow in sorted(expired)[: max(0, limit)]]
         db.remove(workflows)
         db.trim()
         return workflows
 
-    def _reach(self, site: str) -> None:
+    def _failpoint(self, site: str) -> None:
         if self._probe is not None:
             self._probe(site)
 
     # ------------------------------------------------------------------------------------------------------ reading
 
     async def head(self) -> Head:
-        commits = self._open().commits
+        commits = self._require_open().commits
         return commits[-1].head if commits else event_log.GENESIS
 
     async def read_workflow(self, workflow: int) -> Rows:
-        return self._open().rows_of(workflow)
+        return self._require_open().rows_of(workflow)
 
     async def read_heads(self, workflows: Sequence[int]) -> dict[int, bytes]:
-        rows = self._open().workflows
+        rows = self._require_open().workflows
         return {workflow: rows[workflow] for workflow in workflows if workflow in rows}
 
     async def list_workflows(self, query: ListQuery) -> list[Listing]:
-        listings = self._open().listings
+        listings = self._require_open().listings
         newest = (listings[workflow] for workflow in sorted(listings, reverse=True))
-        found = [listing for listing in newest if _matches(listing, query)]
-        return found[: max(0, query.limit)]
+        matches = [listing for listing in newest if _matches(listing, query)]
+        return matches[: max(0, query.limit)]
 
     async def read_story(self, after: tuple[int, int], workflow: int = 0, limit: int = 1000) -> list[StoryEntry]:
-        db = self._open()
+        db = self._require_open()
         entries = db.by_workflow.get(workflow, []) if workflow else db.entries
         start = bisect_left(entries, (after[0], after[1] + 1), key=_position)
         if start and entries[start - 1].number == after[0]:
-            start -= 1  # it may reach beyond the position
-        found: list[StoryEntry] = []
+            start -= 1  # The previous entry may contain events after the position.
+        results: list[StoryEntry] = []
         for entry in entries[start:]:
-            if len(found) >= limit:
+            if len(results) >= limit:
                 break
-            left = event_log.story_entry(entry, db.specs.get(entry.spec), after)
-            if left is not None:
-                found.append(left)
-        return found
+            decoded = event_log.story_entry(entry, db.specs.get(entry.spec), after)
+            if decoded is not None:
+                results.append(decoded)
+        return results
 
     async def verify(self) -> Verdict:
-        db = self._open()
+        db = self._require_open()
         audit = Audit(db.specs.get)
         first = db.commits[0].number if db.commits else 0
         entries = iter(db.entries)
-        waiting = next(entries, None)
-        while waiting is not None and waiting.number < first:
-            audit.early(waiting)
-            waiting = next(entries, None)
+        entry = next(entries, None)
+        while entry is not None and entry.number < first:
+            audit.early(entry)
+            entry = next(entries, None)
         for commit in db.commits:
-            own = []
-            while waiting is not None and waiting.number == commit.number:
-                own.append(waiting)
-                waiting = next(entries, None)
-            audit.commit(commit, own)
+            commit_entries = []
+            while entry is not None and entry.number == commit.number:
+                commit_entries.append(entry)
+                entry = next(entries, None)
+            audit.commit(commit, commit_entries)
         return audit.verdict()
 
 

@@ -1,6 +1,6 @@
-"""What the SQLite store keeps beside its database: a private directory, the leader's lock, the high-water mark.
+"""Manage the store's files in the state directory, including the leader lock and the high-water mark.
 
-Blocking file calls, made from the store's own thread (and once at open). Never here: SQL.
+These functions perform blocking file I/O.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from ffd.plugins.ports import Head
 
 DIRECTORY_MODE = 0o700
 FILE_MODE = 0o600
-ZEROS_BYTES = 1 << 20  # written at once
-MARKS = {"high-water": "sqlite", "high-water-postgres": "postgres"}  # which store writes which file
+ZEROS_BYTES = 1 << 20  # Size of each write when a file is preallocated.
+MARKS = {"high-water": "sqlite", "high-water-postgres": "postgres"}  # Maps each high-water file to its store.
 NETWORK_FILESYSTEMS = frozenset(
     {
         "9p", "afs", "beegfs", "ceph", "cifs", "fuse.beegfs", "fuse.ceph", "fuse.gcsfuse", "fuse.glusterfs",
@@ -27,12 +27,15 @@ NETWORK_FILESYSTEMS = frozenset(
 
 
 def prepare(directory: Path, database: Path) -> None:
-    """Make the directory and an empty database file, for their owner only. PluginError when that cannot be, or when
-    the directory is on a network file system (file locks and shared memory do not work there)."""
+    """Create the state directory and an empty database file if they are missing, accessible only to their owner.
+
+    Raises PluginError if this fails or if the directory is on a network file system, where file locks and shared memory
+    do not work.
+    """
     try:
         directory.mkdir(mode=DIRECTORY_MODE, parents=True, exist_ok=True)
         refuse_network(directory, mounts())
-        # An existing database is never opened here: closing it would drop the locks SQLite holds on it.
+        # Never open an existing database here, because closing the descriptor would release SQLite's locks.
         with contextlib.suppress(FileExistsError):
             os.close(os.open(database, os.O_CREAT | os.O_EXCL | os.O_WRONLY, FILE_MODE))
         database.chmod(FILE_MODE)
@@ -44,7 +47,7 @@ def prepare(directory: Path, database: Path) -> None:
 
 
 def lengthen(path: Path, size_bytes: int) -> None:
-    """Make a file that long, with zeros that are on the disk when this returns. OSError: it is as long as before."""
+    """Extend a file to `size_bytes` with zeros and sync it. On OSError, restore the original size and re-raise."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
     try:
         before = os.fstat(descriptor).st_size
@@ -61,17 +64,20 @@ def lengthen(path: Path, size_bytes: int) -> None:
 
 
 def refuse_network(directory: Path, mounts: str) -> None:
-    """PluginError when `directory` is on a network file system by `mounts`, the text of /proc/self/mounts."""
+    """Raise WrongSettings if `directory` is on a network file system. `mounts` is the text of /proc/self/mounts."""
     kind = filesystem_of(directory.resolve(), mounts)
     if kind in NETWORK_FILESYSTEMS:
         raise WrongSettings(
             f"the state directory {directory} is on a network file system ({kind}): SQLite would lose data there",
-            hint="put it on a local disk (daemon.state_dir)",
+            hint="set daemon.state_dir to a directory on a local disk",
         )
 
 
 def filesystem_of(path: Path, mounts: str) -> str:
-    """The type of the file system that holds `path`, "" when unknown. Of mounts on one point, the last one counts."""
+    """Return the type of the file system that contains `path`, or "" if it is unknown.
+
+    If several file systems share a mount point, the last one takes precedence.
+    """
     depth, kind = -1, ""
     for line in mounts.splitlines():
         fields = line.split(" ")
@@ -84,7 +90,7 @@ def filesystem_of(path: Path, mounts: str) -> str:
 
 
 def mounts() -> str:
-    """What is mounted where; "" when the system does not tell."""
+    """Return the contents of /proc/self/mounts, or "" if it cannot be read."""
     try:
         return Path("/proc/self/mounts").read_text(encoding="utf-8", errors="surrogateescape")
     except OSError:
@@ -92,8 +98,11 @@ def mounts() -> str:
 
 
 class FileLock:
-    """A lock on a file that the system frees when the process dies, also by kill -9. Children that exec do not inherit
-    it (the descriptor closes on exec). The descriptor stays open, so running out of them cannot cost the lock."""
+    """A file lock that the operating system releases when the process dies, even from SIGKILL.
+
+    The descriptor is closed on exec, so child programs do not inherit the lock. It otherwise stays open, so locking
+    still works if the process runs out of file descriptors.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -113,22 +122,24 @@ class FileLock:
             fcntl.flock(self._descriptor, fcntl.LOCK_UN)
 
     def close(self) -> None:
-        """Also frees it."""
+        """Close the file, which also releases the lock."""
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
 
 
 class HighWater:
-    """The highest commit that was seen durable, in a file outside the database: a lower bound, written now and then.
+    """A file outside the database that records the highest commit known to be durable (the high-water mark).
 
-    A database whose head is below it, or that has another digest at its number, has lost commits."""
+    The file is updated periodically, so it is a lower bound. A database has lost commits if its head is below the mark,
+    or if it has a different digest for the marked commit.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
 
     def read(self) -> Head | None:
-        """None when nothing was written yet. PluginError when the file is not ours."""
+        """Return the recorded commit, or None if the file does not exist. Raise WrongSettings if it is malformed."""
         try:
             text = self._path.read_bytes()
         except FileNotFoundError:
@@ -138,40 +149,48 @@ class HighWater:
             return Head(int(number), bytes.fromhex(digest.decode()))
         except ValueError:
             raise WrongSettings(
-                f"{self._path} is not a high-water mark", code="lost_commits", hint="start without it: --accept-loss"
+                f"{self._path} is not a valid high-water mark file",
+                code="lost_commits",
+                hint="start the daemon with --accept-loss to reset the file",
             ) from None
 
     def refuse_switch(self, head: Head) -> None:
-        """WrongSettings when this directory was last used with the other store, and that got further than `head`. A
-        leader would kill the tasks that it does not know, and run finished ones again."""
-        own = MARKS[self._path.name]
+        """Reject a switch between SQLite and Postgres that would lose state.
+
+        Raises WrongSettings if the other store used this state directory more recently and has commits beyond `head`. A
+        leader with the older state would kill the tasks that it does not know and rerun finished tasks.
+        """
+        current = MARKS[self._path.name]
         used_ns = self._path.stat().st_mtime_ns if self._path.exists() else 0
         for name, other in MARKS.items():
             path = self._path.with_name(name)
-            is_newer = other != own and path.exists() and path.stat().st_mtime_ns > used_ns
+            is_newer = other != current and path.exists() and path.stat().st_mtime_ns > used_ns
             mark = HighWater(path).read() if is_newer else None
             if mark is not None and mark.number > head.number:
                 raise WrongSettings(
-                    f"{path.parent} was last used with the store {other}, up to commit {mark.number}, but {own} ends at"
-                    f" commit {head.number}",
+                    f"{path.parent} was last used with the {other} store, up to commit {mark.number},"
+                    f" but the {current} store ends at commit {head.number}",
                     code="lost_commits",
                     field="daemon.store",
-                    hint=f'run `ffd store copy {other} {own}` first, or set daemon.store = "{other}";'
-                    " to give up that state and its running tasks: --accept-loss",
+                    hint=f'run `ffd store copy {other} {current}` first, or set daemon.store = "{other}";'
+                    " to discard that state and its running tasks, pass --accept-loss",
                 )
 
     def raise_to(self, head: Head) -> None:
-        """Never lowers it: a leader that was paused may come late. OSError when it cannot be written."""
+        """Advance the mark to `head`. Raise OSError if the file cannot be written.
+
+        An older `head` is ignored, because it may come from a former leader that was paused.
+        """
         written = self.read()
         if written is None or written.number < head.number:
             self.write(head)
 
     def write(self, head: Head) -> None:
-        """Replace it, all or nothing."""
-        draft = self._path.with_name(f"{self._path.name}.{os.getpid()}")  # daemons may share the directory
-        descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, FILE_MODE)
+        """Atomically replace the mark with `head`."""
+        temp_path = self._path.with_name(f"{self._path.name}.{os.getpid()}")  # Several daemons may share the directory.
+        descriptor = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, FILE_MODE)
         with os.fdopen(descriptor, "wb") as file:
             file.write(f"{head.number} {head.digest.hex()}\n".encode())
             file.flush()
             os.fsync(descriptor)
-        draft.replace(self._path)
+        temp_path.replace(self._path)

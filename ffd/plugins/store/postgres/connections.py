@@ -1,10 +1,10 @@
-"""Connections to one Postgres database: where it is, how each is made, and made again after it broke.
+"""Postgres connection management: DSN validation, reconnection, timeouts and pooling.
 
-A link serves one user at a time, in the order they asked, and never for longer than it was told: a server that has
-fallen silent is given up, and what became of the last statement is for the caller to find out.
+Each connection serves one caller at a time, in FIFO order and with a timeout. If the server stops responding, the
+connection is dropped and the caller must find out whether its last statement took effect.
 
-Behind a pooler such as PgBouncer each transaction may meet another server process. Then no prepared statement is kept,
-and nothing else here lasts longer than a transaction anyway. Never here: SQL of the store (postgres_schema).
+Behind a pooler such as PgBouncer, each transaction may use a different server process. The prepared statement cache is
+disabled in that case, and the store needs no other session state.
 """
 
 from __future__ import annotations
@@ -27,86 +27,96 @@ from ffd.plugins.store.postgres.settings import PostgresSettings
 
 CONNECT_S = 10.0
 CLOSE_S = 2.0
-SURE_S = 0.2  # a connection that was idle for longer is tried first: its server may have gone
-STATEMENTS_COUNT = 256  # prepared ones that a connection keeps
-IDLE = (
-    "SET LOCAL idle_in_transaction_session_timeout = '5s'"  # a process that hangs in a transaction blocks nobody long
-)
+SURE_S = 0.2  # A connection that has been idle for longer than this is pinged before use.
+STATEMENTS_COUNT = 256  # Size of each connection's prepared statement cache.
+# Limits how long a process that hangs inside a transaction can block other processes.
+IDLE = "SET LOCAL idle_in_transaction_session_timeout = '5s'"
 SCHEMES = ("postgres", "postgresql")
-FILES = ("sslrootcert", "sslcert", "sslkey", "sslcrl")  # options of a dsn that name one
-EXPECTED = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE; write special characters of the password as %XX"
-# What the driver says of a dsn, by how it begins: what is wrong with it, and what to do. Its other words may repeat a
-# part of the password.
+FILES = ("sslrootcert", "sslcert", "sslkey", "sslcrl")  # DSN options whose value is a file path.
+EXPECTED = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE; encode special characters in the password as %XX"
+# Maps the prefix of a driver error to a (message, hint) pair. The driver's own text is never shown, because it may
+# contain part of the password.
 OPTION_FAULTS = {
     "root certificate file": (
-        "sslmode of the dsn of [postgres] asks who vouches for the database, and nothing says whom to believe",
-        "add &sslrootcert=FILE, with the certificate of its authority",
+        "the sslmode in the Postgres DSN requires a CA certificate, but none was found",
+        "add &sslrootcert=FILE to the DSN, where FILE is the server's CA certificate",
     ),
     "`sslmode`": (
-        "the dsn of [postgres] has an unknown sslmode", "disable, allow, prefer, require, verify-ca or verify-full",
+        "the Postgres DSN has an unknown sslmode", "use disable, allow, prefer, require, verify-ca or verify-full",
     ),
     "target_session_attrs": (
-        "the dsn of [postgres] has an unknown target_session_attrs", "read-write is what ffd needs",
+        "the Postgres DSN has an unknown target_session_attrs", "use target_session_attrs=read-write",
     ),
 }  # fmt: skip
-BROKEN = (*errors.ERRORS, AttributeError)  # the latter from a driver whose connection we drop
+BROKEN = (*errors.ERRORS, AttributeError)  # asyncpg can raise AttributeError after a connection is terminated.
 
 Connection = asyncpg.Connection
 
 
 class Server:
-    """The database that the settings name. `name` is for people: host, port and database, never a password."""
+    """A factory for connections to the configured database.
+
+    `name` describes the host, port and database for use in messages. It never contains the password.
+    """
 
     def __init__(self, settings: PostgresSettings) -> None:
         self._settings = settings
-        self._is_pooled = True  # until we know: works everywhere
-        self._has_worked = False
-        self.name = _named(self._dsn())
+        self._is_pooled = True  # Assume a pooler until the server is inspected, since that mode always works.
+        self._has_connected = False
+        self.name = _describe_dsn(self._dsn())
 
     def _dsn(self) -> str:
-        given = self._settings
-        if bool(given.dsn) == bool(given.dsn_file):
-            how = "both postgres.dsn and postgres.dsn_file say" if given.dsn else "nothing says"
-            raise WrongSettings(
-                f"{how} where the database is",
-                field="postgres.dsn",
-                hint="put postgres://USER:PASSWORD@HOST:PORT/DATABASE into postgres.dsn, or into a postgres.dsn_file",
+        settings = self._settings
+        if bool(settings.dsn) == bool(settings.dsn_file):
+            problem = (
+                "both postgres.dsn and postgres.dsn_file are set"
+                if settings.dsn
+                else "no Postgres database is configured"
             )
-        if given.dsn:
-            return given.dsn
-        if "://" in given.dsn_file or "password=" in given.dsn_file:
+            raise WrongSettings(
+                problem,
+                field="postgres.dsn",
+                hint="put postgres://USER:PASSWORD@HOST:PORT/DATABASE either in postgres.dsn"
+                " or in the file named by postgres.dsn_file",
+            )
+        if settings.dsn:
+            return settings.dsn
+        if "://" in settings.dsn_file or "password=" in settings.dsn_file:
             raise WrongSettings(
                 "postgres.dsn_file is a connection string, not a path",
                 field="postgres.dsn_file",
-                hint="write it into a file and name that, or use postgres.dsn",
+                hint="save the connection string in a file and give that file's path, or use postgres.dsn",
             )
         try:
-            return Path(given.dsn_file).read_text(encoding="utf-8").strip()
+            return Path(settings.dsn_file).read_text(encoding="utf-8").strip()
         except (OSError, UnicodeDecodeError) as error:
-            told = error.strerror if isinstance(error, OSError) else "not UTF-8"
+            reason = error.strerror if isinstance(error, OSError) else "not UTF-8"
             raise WrongSettings(
-                f"cannot read {given.dsn_file}: {told}",
-                hint="make it readable for the daemon",
+                f"cannot read {settings.dsn_file}: {reason}",
+                hint="make sure that the daemon's user can read the file",
                 field="postgres.dsn_file",
             ) from None
 
     async def connect(self, timeout_s: float) -> Connection:
-        """Raises errors of ours. Once it has worked a refusal is no reason to give up: somebody changes the password,
-        or writes the file with the dsn."""
+        """Open a connection, translating driver errors to ffd errors.
+
+        After the first successful connection, configuration errors are raised as Unavailable so that callers retry. The
+        operator may be in the middle of rotating the password or rewriting the DSN file.
+        """
         try:
             db = await self._connect(timeout_s)
         except WrongSettings as error:
-            if not self._has_worked:
+            if not self._has_connected:
                 raise
             raise Unavailable(error.message, hint=error.hint) from None
-        self._has_worked = True
+        self._has_connected = True
         return db
 
     async def _connect(self, timeout_s: float) -> Connection:
         dsn = self._dsn()
-        self.name = _named(dsn)  # a file may have changed
+        self.name = _describe_dsn(dsn)  # The DSN file may have changed.
         _check_files(dsn)
-        lasting = {"plan_cache_mode": "force_generic_plan"}  # planning a commit takes as long as making it
+        session_settings = {"plan_cache_mode": "force_generic_plan"}  # Planning a commit takes as long as executing it.
         try:
             return await asyncpg.connect(
                 dsn,
@@ -114,28 +124,30 @@ class Server:
                 statement_cache_size=0 if self._is_pooled else STATEMENTS_COUNT,
                 max_cached_statement_lifetime=0,
                 max_cacheable_statement_size=0,
-                server_settings={"application_name": "ffd", **({} if self._is_pooled else lasting)},
+                server_settings={"application_name": "ffd", **({} if self._is_pooled else session_settings)},
             )
-        except ssl.SSLCertVerificationError as error:  # a ValueError, too
+        except ssl.SSLCertVerificationError as error:  # A subclass of ValueError, so it must be caught first.
             raise Unavailable(
                 f"{self.name} has a certificate that is not trusted: {error.verify_message}",
-                hint="the dsn must use a host name of that certificate, and name its authority with sslrootcert=FILE",
+                hint="in the DSN, use a host name from the certificate and set sslrootcert=FILE to its CA certificate",
             ) from None
         except (ValueError, asyncpg.ClientConfigurationError) as error:
-            raise _not_a_dsn(str(error)) from None
+            raise _invalid_dsn_error(str(error)) from None
         except (asyncpg.UndefinedObjectError, asyncpg.InvalidParameterValueError) as error:
             raise WrongSettings(
-                f"{self.name} does not take an option of the dsn: {error}",
+                f"{self.name} rejected an option in the DSN: {error}",
                 field="postgres.dsn",
-                hint="mend it, or take it out",
+                hint="correct or remove the option",
             ) from None
         except errors.ERRORS as error:
             is_in_file = self._settings.dsn_file != ""
             raise errors.translate(error, self.name, is_in_file) from None
 
     async def look(self, db: Connection) -> None:
-        """Find out over the first connection who answers: a pooler greets with a number that is no process of the
-        server. Refuse what would lose acknowledged commits."""
+        """Detect a connection pooler, and raise WrongSettings if the server could lose acknowledged commits.
+
+        A pooler is recognized because the PID in its handshake differs from that of the actual server process.
+        """
         self._is_pooled = await db.fetchval("SELECT pg_backend_pid()") != db.get_server_pid()
         if await db.fetchval("SELECT current_setting('synchronous_commit')") == "off":
             raise WrongSettings(
@@ -145,57 +157,62 @@ class Server:
             )
 
 
-def _named(dsn: str) -> str:
-    """How people call the database. WrongSettings when `dsn` is none, also when a special character of the password cut
-    it in the wrong place."""
+def _describe_dsn(dsn: str) -> str:
+    """Return a description of the database for messages, without the password.
+
+    Raises WrongSettings if the DSN is malformed, e.g. because the password contains an unescaped special character.
+    """
     try:
         parts = urlsplit(dsn)
     except ValueError:
-        raise _not_a_dsn() from None
+        raise _invalid_dsn_error() from None
     if parts.scheme not in SCHEMES or "@" in f"{parts.path}{parts.query}{parts.fragment}":
-        raise _not_a_dsn()
-    hosts = parts.netloc.rpartition("@")[2] or "this machine"  # there may be several, each with its port
+        raise _invalid_dsn_error()
+    hosts = parts.netloc.rpartition("@")[2] or "this machine"  # A DSN can list several HOST:PORT pairs.
     return f"the database {unquote(parts.path[1:]) or parts.username or ''} at {hosts}"
 
 
 def _check_files(dsn: str) -> None:
-    """The driver would say the same as of a socket that is missing."""
+    """Check that the TLS files in the DSN are readable. The driver reports a missing file like a missing socket."""
     for option, path in parse_qsl(urlsplit(dsn).query):
         if option in FILES and not os.access(path, os.R_OK):
             raise WrongSettings(
-                f"cannot read {path}, which the dsn of [postgres] names as {option}",
+                f"cannot read {path}, the {option} file in the Postgres DSN",
                 field="postgres.dsn",
-                hint="name a file that the daemon may read",
+                hint="check that the file exists and that the daemon's user can read it",
             )
 
 
-def _not_a_dsn(told: str = "") -> PluginError:
-    for beginning, (message, hint) in OPTION_FAULTS.items():
-        if told.startswith(beginning):
+def _invalid_dsn_error(driver_message: str = "") -> PluginError:
+    for prefix, (message, hint) in OPTION_FAULTS.items():
+        if driver_message.startswith(prefix):
             return WrongSettings(message, hint=hint, field="postgres.dsn")
-    return WrongSettings("the dsn of [postgres] does not say where a database is", hint=EXPECTED, field="postgres.dsn")
+    return WrongSettings("the Postgres DSN is not a valid connection URL", hint=EXPECTED, field="postgres.dsn")
 
 
 class Link:
-    """One connection, made when it is first needed."""
+    """A database connection that opens on first use and reconnects after a failure."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
         self._db: Connection | None = None
-        self._turn = asyncio.Lock()
-        self._used_s = 0.0
+        self._lock = asyncio.Lock()
+        self._last_used_s = 0.0
         self._is_closed = False
 
     @asynccontextmanager
     async def use(self, timeout_s: float) -> AsyncIterator[Connection]:
-        """Errors of the driver become ours. Unavailable may mean that the last statement took effect all the same."""
-        async with self._turn:
+        """Use the connection exclusively for up to `timeout_s`, translating driver errors to ffd errors.
+
+        If Unavailable is raised, the last statement may still have taken effect.
+        """
+        async with self._lock:
             if self._is_closed:
                 raise Unavailable("the store is closed")
             is_usable = False
-            watch = asyncio.get_running_loop().call_later(timeout_s, self._drop)  # who waits gets an error
+            timer = asyncio.get_running_loop().call_later(timeout_s, self._drop)  # Makes a pending query fail.
             try:
-                if self._db is None or not await self._lives(self._db):
+                if self._db is None or not await self._is_alive(self._db):
                     self._db = await self._server.connect(timeout_s)
                 yield self._db
                 is_usable = True
@@ -203,24 +220,24 @@ class Link:
                 is_usable = True
                 raise
             except BROKEN as error:
-                if watch.when() <= asyncio.get_running_loop().time():
-                    raise Unavailable(f"{self._server.name} did not answer within {timeout_s:.1f} s") from error
+                if timer.when() <= asyncio.get_running_loop().time():
+                    raise Unavailable(f"{self._server.name} did not respond within {timeout_s:.1f} s") from error
                 is_usable = errors.leaves_connection(error)
                 raise errors.translate(error, self._server.name) from error
             finally:
-                watch.cancel()
-                self._used_s = time.monotonic()
+                timer.cancel()
+                self._last_used_s = time.monotonic()
                 if not is_usable:
                     self._drop()
 
-    async def _lives(self, db: Connection) -> bool:
+    async def _is_alive(self, db: Connection) -> bool:
         if db.is_closed():
             return False
-        if time.monotonic() - self._used_s > SURE_S:
+        if time.monotonic() - self._last_used_s > SURE_S:
             try:
                 await db.execute("SELECT")
             except BROKEN:
-                if self._db is None:  # the time is over
+                if self._db is None:  # The timeout has already dropped the connection.
                     raise
                 self._drop()
                 return False
@@ -228,7 +245,7 @@ class Link:
 
     @asynccontextmanager
     async def transaction(self, timeout_s: float, *, reads: bool = False) -> AsyncIterator[Connection]:
-        """All or nothing; `reads`: one snapshot."""
+        """Run the block in a transaction. If `reads` is set, the transaction is read-only and sees one snapshot."""
         async with (
             self.use(timeout_s) as db,
             db.transaction(isolation="repeatable_read" if reads else None, readonly=reads),
@@ -242,17 +259,17 @@ class Link:
             self._db = None
 
     async def close(self) -> None:
-        """After who uses it now."""
-        async with self._turn:
+        """Wait for the current caller to finish, then close the connection."""
+        async with self._lock:
             self._is_closed = True
             if self._db is not None:
-                with contextlib.suppress(*errors.ERRORS):  # it is gone anyway
+                with contextlib.suppress(*errors.ERRORS):  # The connection is being discarded anyway.
                     await self._db.close(timeout=CLOSE_S)
             self._drop()
 
 
 class Links:
-    """Some connections, for readers: whoever comes gets one that is free, the last one used first."""
+    """A fixed-size connection pool for readers, which hands out the most recently used connection first."""
 
     def __init__(self, server: Server, count: int) -> None:
         self._all = [Link(server) for _ in range(count)]

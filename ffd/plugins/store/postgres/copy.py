@@ -1,6 +1,6 @@
-"""The Postgres database as pages for another store, and filled with those of another (`ffd store copy`).
+"""Export and import a Postgres store's data for `ffd store copy`.
 
-Each within a transaction of its caller: interrupted, nothing of it is there.
+Both operations run in the caller's transaction, so an interrupted import changes nothing.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from ffd.plugins.store.copying import TABLES
 from ffd.plugins.store.postgres import schema
 from ffd.plugins.store.postgres.connections import Connection
 
-PATIENT = "SET LOCAL idle_in_transaction_session_timeout = '10min'"  # for the other store to write or read a page
+PATIENT = "SET LOCAL idle_in_transaction_session_timeout = '10min'"  # Allows for a slow peer store.
 AT_MS = {name: TABLES[name].columns.index("at_ms") for name in schema.HISTORY}
 
 
 async def pages(db: Connection) -> AsyncIterator[Page]:
-    """All there is, in one snapshot."""
+    """Yield the format version and the contents of all tables from one snapshot."""
     await db.execute(PATIENT)
     yield Page("format", [(await db.fetchval(schema.FORMAT),)])
     for table in TABLES.values():
@@ -29,7 +29,7 @@ async def pages(db: Connection) -> AsyncIterator[Page]:
 
 
 async def fill(db: Connection, given: AsyncIterator[Page], epoch: int) -> None:
-    """Put the pages in the place of all there is. `epoch`: no lower one leads from now on."""
+    """Replace all data with the given pages, release the lease and raise the stored epoch to at least `epoch`."""
     await db.execute(PATIENT)
     for table in schema.HISTORY:
         for (week,) in await db.fetch(schema.WEEKS, f"ffd.{table}"):

@@ -1,7 +1,6 @@
-"""What `ffd doctor` says of a database: does it answer, may a daemon keep its state there, does a commit end, who can
-read the password.
+"""The `ffd doctor` checks for Postgres: connectivity, privileges, commit completion and DSN file permissions.
 
-Changes nothing: the commit that it tries has no rows. Called through the store's `checks`.
+The checks change no data. The test commit writes no rows.
 """
 
 from __future__ import annotations
@@ -17,9 +16,9 @@ from ffd.plugins.store.postgres.connections import CONNECT_S, Link, Server
 from ffd.plugins.store.postgres.errors import replica
 from ffd.plugins.store.postgres.settings import PostgresSettings
 
-COMMIT_S = 5.0  # a commit that takes longer waits for something
-TRIAL = "SELECT pg_logical_emit_message(true, 'ffd doctor', '')"  # written to the log of the server, and to no table
-FOR_OTHERS, FOR_ALL = 0o077, 0o007  # of a file's mode: all but its owner; all but its group, too
+COMMIT_S = 5.0  # A test commit that takes longer than this is considered blocked.
+TRIAL = "SELECT pg_logical_emit_message(true, 'ffd doctor', '')"  # Writes to the WAL but not to any table.
+FOR_OTHERS, FOR_ALL = 0o077, 0o007  # File mode masks for "group and others" and "others only".
 
 
 async def check_database(settings: PostgresSettings) -> list[Finding]:
@@ -27,15 +26,15 @@ async def check_database(settings: PostgresSettings) -> list[Finding]:
         server = Server(settings)
         link = Link(server)
         try:
-            found = [await _database(server, link)]
+            findings = [await _check_server(server, link)]
         finally:
             await link.close()
     except FfdError as error:
-        found = [Finding("database", "fail", error.message, error.hint)]
-    return found + _secret(settings.dsn_file)
+        findings = [Finding("database", "fail", error.message, error.hint)]
+    return findings + _check_dsn_file(settings.dsn_file)
 
 
-async def _database(server: Server, link: Link) -> Finding:
+async def _check_server(server: Server, link: Link) -> Finding:
     async with link.use(CONNECT_S) as db:
         await server.look(db)
         version = await db.fetchval("SELECT current_setting('server_version')")
@@ -49,33 +48,42 @@ async def _database(server: Server, link: Link) -> Finding:
             return Finding(
                 "database",
                 "fail",
-                f"{server.name} lets us make no tables",
-                "make its user the owner: ALTER DATABASE ... OWNER TO ...",
+                f"the Postgres user is not allowed to create tables in {server.name}",
+                "make that user the database owner: ALTER DATABASE ... OWNER TO ...",
             )
         try:
             await db.execute(TRIAL, timeout=COMMIT_S)
         except TimeoutError:
-            return _stuck(server.name, await db.fetchval("SELECT current_setting('synchronous_standby_names')"))
+            return _commit_timeout_finding(
+                server.name, await db.fetchval("SELECT current_setting('synchronous_standby_names')")
+            )
     return Finding("database", "ok", f"Postgres {version}, {server.name}")
 
 
-def _stuck(name: str, replicas: str) -> Finding:
-    """`replicas`: which ones must confirm a commit, as the server is set; "" = none."""
+def _commit_timeout_finding(name: str, replicas: str) -> Finding:
+    """Build the finding for a test commit that timed out. `replicas` is the server's `synchronous_standby_names`."""
     if not replicas:
-        return Finding("database", "fail", f"{name} did not finish a commit in {COMMIT_S:g} s", "look at its disk")
+        return Finding(
+            "database", "fail", f"{name} did not finish a commit in {COMMIT_S:g} s", "check the database server's disk"
+        )
     return Finding(
         "database",
         "fail",
-        f"{name} finishes no commit: no replica confirms it",
-        f'start enough of those in synchronous_standby_names, "{replicas}", or change that setting',
+        f"{name} cannot finish commits because no synchronous replica confirms them",
+        f'start enough of the replicas in synchronous_standby_names ("{replicas}"), or change that setting',
     )
 
 
-def _secret(path: str) -> list[Finding]:
-    """One that belongs to somebody else, as a secret of Kubernetes, is read by way of its group."""
+def _check_dsn_file(path: str) -> list[Finding]:
+    """Warn if other users can access the DSN file.
+
+    Group access is allowed if another user owns the file, because Kubernetes mounts secrets that way.
+    """
     try:
-        about = os.stat(path)
-    except OSError:  # said already; or none is named
+        status = os.stat(path)
+    except OSError:  # Either no file is configured, or the database check has reported the error.
         return []
-    is_open = about.st_mode & (FOR_OTHERS if about.st_uid == os.getuid() else FOR_ALL)
-    return [Finding("dsn-file", "warn", f"{path} can be read by others", f"chmod 600 {path}")] if is_open else []
+    is_exposed = status.st_mode & (FOR_OTHERS if status.st_uid == os.getuid() else FOR_ALL)
+    return (
+        [Finding("dsn-file", "warn", f"{path} is accessible to other users", f"chmod 600 {path}")] if is_exposed else []
+    )

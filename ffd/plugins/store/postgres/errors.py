@@ -1,5 +1,8 @@
-"""What an error of Postgres, or of the way to it, means to the caller of a store: who must act. Never shows a password:
-texts of the server name users and databases, and nothing here repeats what was in the settings."""
+"""Translate Postgres and network errors to ffd errors.
+
+The messages never contain a password. Server errors mention only users and databases, and this module does not echo the
+settings.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from asyncpg import exceptions as pg
 
 from ffd.errors import FfdError, PluginError, Refusal, Unavailable, WrongSettings
 
-# All that the driver and the network raise.
+# All exceptions that the driver or the network can raise.
 ERRORS = (asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError, OSError, TimeoutError, EOFError)
 
 REFUSED = (
@@ -26,47 +29,50 @@ LATER = (
 
 
 def leaves_connection(error: Exception) -> bool:
-    """The server has answered, and did not hang up."""
+    """Return whether the connection is still usable after `error`."""
     return isinstance(error, asyncpg.PostgresError) and not isinstance(error, LATER[:2])
 
 
 def translate(error: Exception, where: str, is_in_file: bool = False) -> Exception:
-    """What to raise instead of `error`; `where` names the database. Errors that only our own mistakes cause come back
-    as they are. `is_in_file`: the password is, so it may change while a daemon waits for it."""
-    told = str(error) or type(error).__name__
+    """Return the ffd error for a driver error. Errors that indicate a bug in ffd are returned unchanged.
+
+    `where` describes the database. `is_in_file` means that the password comes from a file, so the daemon can wait for a
+    wrong password to be corrected.
+    """
+    detail = str(error) or type(error).__name__
     if isinstance(error, FfdError):
         return error
     if isinstance(error, pg.InvalidSQLStatementNameError):
         return WrongSettings(
-            f"a connection pooler before {where} mixes up prepared statements",
-            hint="connect to Postgres itself, or through PgBouncer 1.18 or newer",
+            f"a connection pooler in front of {where} does not handle prepared statements correctly",
+            hint="connect to Postgres directly, or through PgBouncer 1.18 or newer",
             field="postgres.dsn",
         )
     if isinstance(error, FULL):
         return Refusal(
             f"no space is left for {where}",
             code="storage_full",
-            hint="free some disk space on its server; nothing was written; the daemon then continues by itself",
+            hint="free disk space on the database server and the daemon will resume; nothing was written",
         )
     if isinstance(error, REPLICA):
         return replica(where)
     if isinstance(error, REFUSED):
         return WrongSettings(
-            f"{where} refuses us: {told}",
-            hint="check user, password, database and rights",
+            f"{where} denied access: {detail}",
+            hint="check the user name, password, database name and privileges",
             field="postgres.dsn",
             code="wrong_password" if is_in_file and isinstance(error, pg.InvalidPasswordError) else "",
         )
     if isinstance(error, DAMAGED):
-        return PluginError(f"{where} is damaged: {told}", code="damaged", hint="restore a backup")
+        return PluginError(f"{where} is damaged: {detail}", code="damaged", hint="restore a backup")
     if isinstance(error, LATER):
-        return Unavailable(f"{where} does not answer: {told}", hint="check that it runs and can be reached")
+        return Unavailable(f"{where} is unavailable: {detail}", hint="check that the server is running and reachable")
     return error
 
 
 def replica(where: str) -> Unavailable:
-    """The database takes no commits."""
+    """Build the error for a connection to a read-only replica."""
     return Unavailable(
-        f"{where} is a replica that only reads",
-        hint="name the primary, or all servers with ?target_session_attrs=read-write, in postgres.dsn",
+        f"{where} is a read-only replica",
+        hint="point postgres.dsn at the primary, or list all servers and add ?target_session_attrs=read-write",
     )

@@ -1,5 +1,7 @@
-"""The highest commit that one daemon has seen, made by itself or by the leader while it stands by: known at once, in a
-file within a second. So a shared database that comes back without its last commits is noticed by each of them.
+"""Track the highest commit that this daemon has seen, as the leader or as a standby.
+
+The value is updated in memory immediately and saved to a file within a second. Each daemon can therefore detect that
+the shared database has lost its latest commits.
 """
 
 from __future__ import annotations
@@ -12,11 +14,11 @@ from ffd.errors import PluginError
 from ffd.plugins.ports import Head
 from ffd.plugins.store.statedir import HighWater
 
-NOTE_S = 1.0  # between a commit and its place in the file
+NOTE_S = 1.0  # Delay between seeing a commit and saving it to the file.
 
 
 class HighWaterTracker:
-    """Over the file `mark`, which outlives the daemon."""
+    """The highest commit seen so far, saved in the file `mark` so that it survives restarts."""
 
     def __init__(self, mark: HighWater) -> None:
         self._mark = mark
@@ -26,7 +28,7 @@ class HighWaterTracker:
 
     @property
     def number(self) -> int:
-        """0 as long as this process has seen none."""
+        """The highest commit number that this process has seen, or 0 if it has seen no commits."""
         return self._head.number
 
     def see(self, head: Head) -> None:
@@ -34,32 +36,35 @@ class HighWaterTracker:
             return
         self._head = head
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(NOTE_S, self._note_aside)
+            self._timer = asyncio.get_running_loop().call_later(NOTE_S, self._flush_in_thread)
 
-    def _note_aside(self) -> None:
+    def _flush_in_thread(self) -> None:
         self._timer = None
-        asyncio.get_running_loop().run_in_executor(None, self._note)  # it waits for the disk
+        asyncio.get_running_loop().run_in_executor(None, self._flush)  # The write blocks on fsync.
 
-    def _note(self) -> None:
-        """Failing loses nothing: the file stays a lower bound."""
+    def _flush(self) -> None:
+        """Save the highest commit to the file. Errors are ignored, because the old value is still a lower bound."""
         with self._lock, contextlib.suppress(OSError, PluginError):
             if self._head.number:
                 self._mark.raise_to(self._head)
 
     def highest(self) -> Head | None:
-        """Of this process and those before it; None when nothing was seen. PluginError when the file is not ours."""
-        noted = self._mark.read()
-        return self._head if self._head.number > (noted.number if noted else 0) else noted
+        """Return the highest commit seen by this process or an earlier one, or None if there is no such commit.
+
+        Raises PluginError if the file is malformed.
+        """
+        saved = self._mark.read()
+        return self._head if self._head.number > (saved.number if saved else 0) else saved
 
     def reset(self, head: Head) -> None:
-        """From now on this one counts, although it may be lower. OSError when it cannot be written."""
+        """Set the mark to `head`, even if that lowers it. Raise OSError if the file cannot be written."""
         with self._lock:
             self._head = head
             self._mark.write(head)
 
     def close(self) -> None:
-        """Note it now."""
+        """Cancel the timer and save the mark immediately."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._note()
+        self._flush()

@@ -1,9 +1,11 @@
-"""Removal of ended workflows from the Postgres database, in slices, so that commits get their turn in between.
+"""Delete expired workflows from Postgres in small transactions, so that commits can run in between.
 
-As in SQLite (`sqlite_retention`): a workflow leaves the list at once (`unlist`), and the table `leaving` remembers that
-its other rows must follow. A week in which nothing but such workflows has history is dropped as a whole, with what they
-left there (`drop_weeks`); the rest goes row by row (`remove_slice`, `trim_slice`). Each function is one transaction, or
-makes its own, and locks the fence first: so none runs beside a commit that reopens a workflow.
+1. `unlist` deletes the workflow rows and records their IDs in the `leaving` table.
+2. `drop_weeks` drops the weekly history partitions that no remaining workflow needs.
+3. `remove_slice` and `trim_slice` delete the rest row by row.
+
+`drop_weeks` opens its own transactions, and the other functions run in the caller's transaction. Each transaction first
+locks the `fence` row, so it cannot race with a commit that reopens a workflow.
 """
 
 from __future__ import annotations
@@ -15,12 +17,13 @@ from ffd.plugins.store import event_log
 from ffd.plugins.store.postgres import schema
 from ffd.plugins.store.postgres.connections import Connection
 
-SLICE_ROW_COUNT = 5_000  # rows removed in one transaction: some ten milliseconds
-LOCK = "SET LOCAL lock_timeout = '500ms'"  # who reads history keeps its partitions; others wait behind us so long
+SLICE_ROW_COUNT = 5_000  # Rows deleted per transaction, which takes tens of milliseconds.
+# Dropping a partition waits for its readers and blocks other queries meanwhile, so the wait must be short.
+LOCK = "SET LOCAL lock_timeout = '500ms'"
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """What `Store.sweep` was asked. 0 = keep for ever."""
+    """The arguments of a `Store.sweep` call. A retention period of 0 keeps workflows forever."""
 
     now_ms: int
     success_ms: int
@@ -29,21 +32,21 @@ class Policy(msgspec.Struct, frozen=True):
 
 
 async def unlist(db: Connection, policy: Policy) -> list[int]:
-    """Take the workflows that are due off the list, longest due first, at most `policy.limit`."""
+    """Mark up to `policy.limit` expired workflows for deletion, earliest expiry first, and return their IDs."""
     await db.execute(schema.FENCE)
-    due = list(await db.fetch(schema.DUE_BY_ITSELF, policy.now_ms, policy.limit))
-    keeps = (("succeeded", policy.success_ms), ("failed", policy.failure_ms), ("cancelled", policy.failure_ms))
-    for state, keep_ms in keeps:
+    expired = list(await db.fetch(schema.DUE_BY_ITSELF, policy.now_ms, policy.limit))
+    periods = (("succeeded", policy.success_ms), ("failed", policy.failure_ms), ("cancelled", policy.failure_ms))
+    for state, keep_ms in periods:
         if keep_ms > 0:
-            due += await db.fetch(schema.DUE_BY_POLICY, keep_ms, state, policy.now_ms, policy.limit)
-    workflows = [workflow for _, workflow in sorted(map(tuple, due))[: policy.limit]]
+            expired += await db.fetch(schema.DUE_BY_POLICY, keep_ms, state, policy.now_ms, policy.limit)
+    workflows = [workflow for _, workflow in sorted(map(tuple, expired))[: policy.limit]]
     if workflows:
         await db.execute(schema.UNLIST, workflows)
     return workflows
 
 
 async def remove_slice(db: Connection) -> bool:
-    """Remove some rows of workflows that are leaving; False when none was left."""
+    """Delete one batch of rows of the workflows marked for deletion. Return False if there was nothing to delete."""
     await db.execute(schema.FENCE)
     budget = SLICE_ROW_COUNT
     while budget > 0:
@@ -52,8 +55,8 @@ async def remove_slice(db: Connection) -> bool:
             return budget < SLICE_ROW_COUNT
         workflow, spec = leaving
         for statement in schema.REMOVE_ROWS:
-            budget -= _count(await db.execute(statement, workflow, max(0, budget)))
-        if budget > 0:  # so none of its rows is left
+            budget -= _row_count(await db.execute(statement, workflow, max(0, budget)))
+        if budget > 0:  # Leftover budget means that all of this workflow's rows are deleted.
             await db.execute(schema.GONE, workflow)
             if not await db.fetchval(schema.SPEC_IS_USED, spec):
                 for statement in schema.REMOVE_SPEC:
@@ -63,30 +66,33 @@ async def remove_slice(db: Connection) -> bool:
 
 
 async def trim_slice(db: Connection) -> bool:
-    """Remove some of what no workflow's story needs any more; False when nothing was left. The last commit stays."""
+    """Delete one batch of the commits and superseded cluster events that precede the oldest workflow event.
+
+    The latest commit is always kept. Returns False if there was nothing to delete.
+    """
     await db.execute(schema.FENCE)
     floor = await db.fetchval(schema.FLOOR)
     removed = 0
-    for kind, by in event_log.OUTDATED:
-        removed += _count(await db.execute(schema.TRIM_STORY, floor, SLICE_ROW_COUNT, kind, by))
-    return removed + _count(await db.execute(schema.TRIM_COMMITS, floor, SLICE_ROW_COUNT)) > 0
+    for kind, superseded_by in event_log.OUTDATED:
+        removed += _row_count(await db.execute(schema.TRIM_STORY, floor, SLICE_ROW_COUNT, kind, superseded_by))
+    return removed + _row_count(await db.execute(schema.TRIM_COMMITS, floor, SLICE_ROW_COUNT)) > 0
 
 
 async def drop_weeks(db: Connection) -> None:
-    """Drop the partitions of weeks that no workflow needs any more. The last week stays: it has the last commit."""
+    """Drop the weekly partitions that no workflow needs. Keep the newest week, which holds the latest commit."""
     try:
         for week in [week for (week,) in await db.fetch(schema.WEEKS, "ffd.story")][:-1]:
             if not await db.fetchval(schema.WEEK_IS_NEEDED, week):
-                await _drop(db, "story", week)
+                await _drop_partition(db, "story", week)
         floor = await db.fetchval(schema.FLOOR_WITHOUT_LEAVING)
         for week in [week for (week,) in await db.fetch(schema.WEEKS, "ffd.commits")][:-1]:
             if await db.fetchval(schema.LAST_OF_WEEK, week) < floor:
-                await _drop(db, "commits", week)
+                await _drop_partition(db, "commits", week)
     except asyncpg.LockNotAvailableError:
-        pass  # somebody reads there: row by row this time, and the next sweep drops what is empty
+        pass  # The partition is in use. This sweep deletes its rows, and the next sweep drops it.
 
 
-async def _drop(db: Connection, table: str, week: int) -> None:
+async def _drop_partition(db: Connection, table: str, week: int) -> None:
     async with db.transaction():
         await db.execute(schema.FENCE)
         await db.execute(LOCK)
@@ -95,6 +101,6 @@ async def _drop(db: Connection, table: str, week: int) -> None:
         await db.execute(schema.DROP_WEEK.format(table=table, week=week))
 
 
-def _count(done: str) -> int:
-    """Of the rows that a statement changed: "DELETE 7"."""
-    return int(done.rpartition(" ")[2])
+def _row_count(status: str) -> int:
+    """Return the number of affected rows from a command status such as "DELETE 7"."""
+    return int(status.rpartition(" ")[2])

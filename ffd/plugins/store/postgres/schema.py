@@ -1,8 +1,9 @@
-"""The tables of the Postgres store and the statements on them. Text only; used by `postgres*` and nobody else.
+"""Table definitions and SQL statements for the Postgres store.
 
-They are those of SQLite (`schema`), in a schema named `ffd`, with two differences. `fence` is what each commit locks:
-apart from `lease`, so that a renewal never waits for a commit. And history (`commits`, `story`) is in partitions, one a
-week: retention drops a week as a whole.
+The tables are in a schema named `ffd` and match those in `sqlite.schema`, with two differences:
+
+* Each commit locks the `fence` row. It is separate from `lease` so that a renewal never waits for a commit.
+* `commits` and `story` (the event log) are partitioned by week, so that retention can drop a whole week at once.
 """
 
 from __future__ import annotations
@@ -11,9 +12,9 @@ from collections.abc import Sequence
 from functools import cache
 
 WEEK_MS = 7 * 86_400_000
-LAST_NUMBER = 2**63 - 1  # no commit has a higher one
-KEPT_WEEK = -1  # of what outlives its week: the few events that belong to no workflow and still count
-HISTORY = ("commits", "story")  # the tables with partitions
+LAST_NUMBER = 2**63 - 1  # The highest possible commit number.
+KEPT_WEEK = -1  # The partition that preserves non-workflow events after their week is dropped.
+HISTORY = ("commits", "story")  # The partitioned tables.
 
 TABLES = f"""
 CREATE SCHEMA IF NOT EXISTS ffd;
@@ -68,9 +69,10 @@ SET_FORMAT = "UPDATE ffd.format SET number = $1"
 
 # ---------------------------------------------------------------------------------------------------------- one commit
 
-# $1 epoch, $2 number, $3 week, $4 at_ms, $5 entries, $6 payload, $7 digest, $8 week and $9 digest of the one before.
-# Nothing is written unless the epoch is the leader's and the commit follows the last one: all else selects from `gate`.
-# Two tries of one commit at once meet at its key.
+# Parameters: $1 epoch, $2 number, $3 week, $4 at_ms, $5 entries, $6 payload, $7 digest. $8 and $9 are the week and
+# digest of the previous commit.
+# Every write selects from `gate`, which is empty unless the epoch is current and the previous commit matches.
+# Concurrent retries of the same commit conflict on its primary key.
 _FENCE = "fence AS MATERIALIZED (SELECT FROM ffd.fence WHERE epoch = $1 FOR NO KEY UPDATE)"
 _GATE = """gate AS MATERIALIZED (SELECT FROM fence WHERE EXISTS (
     SELECT FROM ffd.commits WHERE number = $2::bigint - 1 AND week = $8::integer AND digest = $9::bytea))"""
@@ -79,7 +81,7 @@ _FIRST_GATE = """gate AS MATERIALIZED (SELECT FROM fence
 _FIXED_COUNT = 9
 _COMMIT = "INSERT INTO ffd.commits SELECT $3, $2, $1, $4, $5, $6, $7 FROM gate"
 
-# What a batch may have beside: the types of its columns, which come as arrays, and what is done with them.
+# The optional parts of a commit, as (column types, statement). Each column is passed as an array.
 _PUTS = {
     "specs": (("text", "bytea"), "INSERT INTO ffd.specs SELECT new.* FROM gate, {new} ON CONFLICT DO NOTHING"),
     "workflows": (
@@ -114,14 +116,17 @@ _PUTS = {
 
 @cache
 def commit_sql(is_first: bool, parts: Sequence[str]) -> str:
-    """One statement that makes a commit whole. `parts`: which of _PUTS it has; their columns follow $9 as arrays."""
-    steps, taken = [_FENCE, _FIRST_GATE if is_first else _GATE], _FIXED_COUNT
+    """Build a single statement that writes an entire commit.
+
+    `parts` lists the keys of `_PUTS` to include. Their columns are passed as array parameters, starting at $10.
+    """
+    steps, parameter_count = [_FENCE, _FIRST_GATE if is_first else _GATE], _FIXED_COUNT
     for name in parts:
         types, put = _PUTS[name]
-        arrays = ", ".join(f"${taken + n}::{kind}[]" for n, kind in enumerate(types, 1))
+        arrays = ", ".join(f"${parameter_count + n}::{kind}[]" for n, kind in enumerate(types, 1))
         columns = ", ".join(f"c{n}" for n in range(1, len(types) + 1))
         steps.append(f"put_{name} AS ({put.format(new=f'unnest({arrays}) AS new({columns})')})")
-        taken += len(types)
+        parameter_count += len(types)
     return f"WITH {', '.join(steps)} {_COMMIT}"
 
 
@@ -154,7 +159,7 @@ LIVE_SPECS = """SELECT digest, row FROM ffd.specs WHERE digest IN (SELECT spec F
     ORDER BY digest"""
 META = "SELECT name, row FROM ffd.meta ORDER BY name"
 
-# One statement, hence one snapshot: kind, name, item, row.
+# Selects (kind, name, item, row). A single statement guarantees a consistent snapshot.
 WORKFLOW = """
     SELECT 'workflow' AS kind, '' COLLATE "C" AS name, 0::bigint AS item, row FROM ffd.workflows WHERE id = $1
     UNION ALL SELECT 'spec', s.digest, 0, s.row
@@ -168,7 +173,7 @@ LISTING = "SELECT id, project, name, number, state, by, live, accepted_at_ms, en
 
 _ENTRY = """SELECT e.number, e.idx, e.workflow, e.at_ms, e.count, e.spec, e.digest, e.events, s.row
     FROM ffd.story e LEFT JOIN ffd.specs s ON s.digest = e.spec AND e.spec <> ''"""
-# From the entry that holds the position (its start may lie before it) or the next one.
+# Starts at the entry that contains the given position, or at the next entry.
 STORY = f"""{_ENTRY} WHERE (e.number, e.idx) >= ($1::bigint, coalesce(
         (SELECT max(idx) FROM ffd.story WHERE number = $1 AND idx <= $2::bigint), $2::bigint))
     ORDER BY e.number, e.idx LIMIT $3"""
@@ -186,7 +191,7 @@ COMMIT_DIGEST = "SELECT digest FROM ffd.commits WHERE number = $1"
 
 # ----------------------------------------------------------------------------------------------------------- retention
 
-# Ended workflows by when they are due: under the store-wide policy of their state, or by their own.
+# Select expired workflows in order of expiry, using either the default retention period or the workflow's own.
 DUE_BY_POLICY = """SELECT ended_at_ms + $1::bigint, id FROM ffd.workflows WHERE NOT live AND keep_ms = 0 AND state = $2
     AND ended_at_ms <= $3::bigint - $1::bigint ORDER BY ended_at_ms, id LIMIT $4"""
 DUE_BY_ITSELF = """SELECT ended_at_ms + keep_ms, id FROM ffd.workflows WHERE NOT live AND keep_ms > 0
@@ -194,7 +199,7 @@ DUE_BY_ITSELF = """SELECT ended_at_ms + keep_ms, id FROM ffd.workflows WHERE NOT
 UNLIST = """WITH gone AS (DELETE FROM ffd.workflows WHERE id = ANY($1::bigint[]) RETURNING id, spec)
     INSERT INTO ffd.leaving SELECT id, spec FROM gone ON CONFLICT DO NOTHING"""
 NEXT_LEAVING = "SELECT workflow, spec FROM ffd.leaving ORDER BY workflow LIMIT 1"
-# At most $2 rows each. The story goes from its end, so what is left of it can always be replayed.
+# Each statement deletes at most $2 rows. Events are deleted newest first, so the remainder can still be replayed.
 REMOVE_ROWS = (
     """DELETE FROM ffd.items WHERE workflow = $1 AND (task, item) IN (
         SELECT task, item FROM ffd.items WHERE workflow = $1 LIMIT $2)""",
@@ -206,8 +211,8 @@ GONE = "DELETE FROM ffd.leaving WHERE workflow = $1"
 SPEC_IS_USED = """SELECT EXISTS(SELECT FROM ffd.workflows WHERE spec = $1)
     OR EXISTS(SELECT FROM ffd.leaving WHERE spec = $1)"""
 REMOVE_SPEC = ("DELETE FROM ffd.specs WHERE digest = $1", "DELETE FROM ffd.story WHERE spec = $1 AND spec <> ''")
-# Before the floor no workflow has any story. There entries of one event that begin with $3 are outdated by the last one
-# that begins with $4, and no commit matters any more.
+# The floor is the oldest commit that has a workflow event. Commits before the floor can be deleted. So can single-event
+# entries with prefix $3, if a later entry with prefix $4 supersedes them and is also before the floor.
 FLOOR = """SELECT coalesce((SELECT number FROM ffd.story WHERE workflow > 0 ORDER BY number, idx LIMIT 1),
     (SELECT max(number) FROM ffd.commits), 0)"""
 TRIM_STORY = """DELETE FROM ffd.story WHERE workflow = 0 AND (number, idx) IN (SELECT number, idx FROM ffd.story
@@ -223,13 +228,13 @@ TRIM_COMMITS = """DELETE FROM ffd.commits WHERE number < $1
 WEEKS = """SELECT substring(relname FROM '_w([0-9]+)$')::integer AS week FROM pg_inherits
     JOIN pg_class ON pg_class.oid = inhrelid
     WHERE inhparent = $1::text::regclass AND relname ~ '_w[0-9]+$' ORDER BY week"""
-# Attaching locks out nobody who reads or writes, which CREATE TABLE ... PARTITION OF does.
+# Unlike CREATE TABLE ... PARTITION OF, attaching a partition does not block readers or writers.
 ADD_WEEK = """CREATE TABLE ffd.{table}_w{week}(LIKE ffd.{table});
     ALTER TABLE ffd.{table} ATTACH PARTITION ffd.{table}_w{week} FOR VALUES IN ({week})"""
-# Does a workflow that stays have story in this week?
+# Checks whether the week has events of any workflow that is not marked for deletion.
 WEEK_IS_NEEDED = """SELECT EXISTS(SELECT FROM ffd.story e WHERE week = $1 AND workflow > 0
     AND NOT EXISTS (SELECT FROM ffd.leaving l WHERE l.workflow = e.workflow))"""
-# As FLOOR, once all that is leaving has left.
+# Like FLOOR, but ignores the workflows that are marked for deletion.
 FLOOR_WITHOUT_LEAVING = """SELECT coalesce((SELECT number FROM ffd.story e WHERE workflow > 0
     AND NOT EXISTS (SELECT FROM ffd.leaving l WHERE l.workflow = e.workflow) ORDER BY number, idx LIMIT 1),
     (SELECT max(number) FROM ffd.commits), 0)"""

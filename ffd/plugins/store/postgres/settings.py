@@ -1,4 +1,4 @@
-"""The table [postgres]: settings of the store `postgres`. Apart from it, so that reading a file imports no driver."""
+"""The `[postgres]` settings table. It has its own module so that reading settings does not import the driver."""
 
 from __future__ import annotations
 
@@ -9,4 +9,4 @@ import msgspec
 
 class PostgresSettings(msgspec.Struct, frozen=True, kw_only=True):
     dsn: Annotated[str, msgspec.Meta(extra={"secret": True})] = ""  # postgres://USER:PASSWORD@HOST:PORT/DATABASE
-    dsn_file: str = ""  # a file with nothing but the same, read again for each connection
+    dsn_file: str = ""  # A file that contains only the DSN. It is read again for each new connection.

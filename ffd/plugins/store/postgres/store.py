@@ -1,14 +1,12 @@
-"""The store in a Postgres database, for daemons on several machines: each may lead, and any other takes over.
+"""The Postgres store, which supports failover between daemons on different machines.
 
-A commit is one statement, hence one transaction that the server finishes alone: a daemon that dies or freezes in it
-holds nothing up. It locks the fence and checks the epoch there. When the connection breaks meanwhile, the same commit
-is asked for again, and its number tells whether it was made. The lease is renewed over a connection of its own, and
-reads have theirs. No advisory locks, no notifications.
+A normal commit is a single statement that locks the `fence` row and checks the epoch. The server finishes it without
+further input, so a daemon that crashes or hangs cannot block its successor. If the connection breaks, the commit is
+retried, and its number reveals whether the first try succeeded. Commits, lease renewals and reads use separate
+connections. The store uses neither advisory locks nor notifications.
 
-Each daemon keeps the highest commit it has seen (`seen`), also while it stands by: so a database that comes back
-without its last commits, as from a replica that was behind, is noticed.
-
-Errors are those of `ports.Store`. Never here: SQL (postgres_schema), connections (postgres_link), rules (story, lease).
+Every daemon, including a standby, records the highest commit that it has seen (`high_water`). This detects lost
+commits, e.g. after a failover to a lagging replica.
 """
 
 from __future__ import annotations
@@ -49,18 +47,18 @@ from ffd.plugins.store.statedir import HighWater
 
 T = TypeVar("T")
 
-READERS_COUNT = 4  # connections for reading
-WRITE_S = 30.0  # a commit, or a slice of a removal, that takes longer is given up and looked up
-READ_S = 15.0  # who reads through a leader that is cut off is to look for the next one soon
-LOAD_S = 600.0  # all that is live, and checks
+READERS_COUNT = 4  # Size of the read connection pool.
+WRITE_S = 30.0  # Timeout for a commit or one retention transaction.
+READ_S = 15.0  # Kept short so that clients of a disconnected leader soon look for the new leader.
+LOAD_S = 600.0  # Timeout for `load` and `verify`.
 COPY_S = 7 * 86_400.0
-RENEWAL_PART, RENEWAL_S = 0.3, 0.5  # how long a renewal may take: a part of the lease, but not less than this
-LOOP_EVENTS_COUNT = 2_000  # of a commit; more are encoded in a thread
-AUDIT_PAGE_COUNT = 500  # commits that verify reads at once
-TRIES_COUNT = 3  # of one commit, before its caller hears that the database is away
+RENEWAL_PART, RENEWAL_S = 0.3, 0.5  # Lease renewal timeout: the fraction of the TTL, and the minimum.
+LOOP_EVENTS_COUNT = 2_000  # Commits with more events than this are encoded in a thread.
+AUDIT_PAGE_COUNT = 500  # Number of commits that `verify` reads at a time.
+TRIES_COUNT = 3  # Tries per commit before Unavailable is raised.
 
 
-# What making the tables raises when somebody else makes them.
+# The errors raised when another daemon creates the tables concurrently.
 MADE_MEANWHILE = (
     asyncpg.DuplicateObjectError, asyncpg.DuplicateSchemaError, asyncpg.DuplicateTableError,
     asyncpg.UniqueViolationError,
@@ -68,7 +66,7 @@ MADE_MEANWHILE = (
 
 
 class NoLock:
-    """No lock dies with a process on another machine: time alone decides."""
+    """A lock that can never be acquired. A crash on another machine is detected only by lease expiry."""
 
     def acquire(self) -> bool:
         return False
@@ -78,29 +76,34 @@ class NoLock:
 
 
 class Last(msgspec.Struct, frozen=True):
-    """The last commit, and the partition it is in."""
+    """The latest commit and the weekly partition that contains it."""
 
     week: int
     commit: Commit
 
 
 class PostgresStore:
-    """`ports.Store` in the database that `settings` name. `state_dir` has the high-water mark. `accept_loss`: lead, or
-    stand by, although commits are lost."""
+    """A `ports.Store` backed by Postgres.
+
+    Args:
+        settings: The connection settings.
+        state_dir: The directory for the high-water mark file.
+        accept_loss: Run as the leader or a standby even if the database has lost commits.
+    """
 
     is_shared = True
 
     def __init__(self, settings: PostgresSettings, state_dir: Path | str, *, accept_loss: bool = False) -> None:
         self._server = server = Server(settings)
-        self._writer, self._leaser, self._readers = Link(server), Link(server), Links(server, READERS_COUNT)
+        self._writer, self._lease_connection, self._readers = Link(server), Link(server), Links(server, READERS_COUNT)
         self._mark = HighWater(Path(state_dir).absolute() / "high-water-postgres")
-        self._seen = HighWaterTracker(self._mark)
+        self._high_water = HighWaterTracker(self._mark)
         self._accept_loss = accept_loss
         self._candidate = Candidate(NoLock())
-        self._format = 0  # of the database, as far as we know
-        self._weeks: set[int] = set()  # that have their partitions
-        self._last: Last | None = None  # as we know it; whoever commits after another leader looks again
-        self._writing: set[asyncio.Task[Any]] = set()
+        self._format = 0  # The database's last known format version.
+        self._weeks: set[int] = set()  # Weeks whose partitions are known to exist.
+        self._last: Last | None = None  # The cached latest commit. It is read again after a leader change.
+        self._pending_writes: set[asyncio.Task[Any]] = set()
         self._is_open = False
 
     @staticmethod
@@ -110,11 +113,11 @@ class PostgresStore:
     async def __aenter__(self) -> Self:
         if not self._is_open:
             try:
-                async with self._leaser.use(WRITE_S) as db:
+                async with self._lease_connection.use(WRITE_S) as db:
                     await self._server.look(db)
                 await self._create()
             except BaseException:
-                await self._hang_up()
+                await self._disconnect()
                 raise
             self._is_open = True
         return self
@@ -123,25 +126,25 @@ class PostgresStore:
         await self.close()
 
     async def close(self) -> None:
-        """Finish what was asked and hang up. The lease stays: release it before."""
+        """Wait for pending writes and close all connections. This does not release the lease."""
         if not self._is_open:
             return
         self._is_open = False
-        if self._writing:
-            await asyncio.wait(self._writing)
-        self._seen.close()
-        await self._hang_up()
+        if self._pending_writes:
+            await asyncio.wait(self._pending_writes)
+        self._high_water.close()
+        await self._disconnect()
 
-    async def _hang_up(self) -> None:
+    async def _disconnect(self) -> None:
         await self._writer.close()
-        await self._leaser.close()
+        await self._lease_connection.close()
         await self._readers.close()
 
     async def _create(self) -> None:
-        """Make the tables where there are none; refuse those of a newer ffd."""
+        """Create the tables if they do not exist. Raise WrongSettings if a newer ffd wrote the database."""
         async with self._writer.use(WRITE_S) as db:
             if not await db.fetchval(schema.ARE_THERE):
-                # Another daemon may do the same now: one of both fails, whole.
+                # If two daemons create the tables at once, one transaction fails and is rolled back.
                 with contextlib.suppress(*MADE_MEANWHILE):
                     async with db.transaction():
                         await db.execute(schema.TABLES)
@@ -154,71 +157,74 @@ class PostgresStore:
         if not self._is_open:
             raise Unavailable("the store is closed")
 
-    async def _finished(self, job: Coroutine[Any, Any, T]) -> T:
-        """The job goes on when its caller is cancelled."""
+    async def _run_shielded(self, job: Coroutine[Any, Any, T]) -> T:
+        """Run `job` in a task that continues even if the caller is cancelled."""
         if not self._is_open:
             job.close()
             raise Unavailable("the store is closed")
         task = asyncio.create_task(job)
-        self._writing.add(task)
-        task.add_done_callback(self._done)
+        self._pending_writes.add(task)
+        task.add_done_callback(self._on_task_done)
         return await asyncio.shield(task)
 
-    def _done(self, task: asyncio.Task[Any]) -> None:
-        """Whoever asked may be gone: then nobody else looks at its error."""
-        self._writing.discard(task)
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
+        """Forget a finished task, and retrieve its exception in case the caller was cancelled."""
+        self._pending_writes.discard(task)
         if not task.cancelled():
             task.exception()
 
     # -------------------------------------------------------------------------------------------------------- the lease
 
     async def hold(self, owner: str, address: str, ttl_ms: int, now_ms: int, epoch: int = 0) -> Lease | LeaseInfo:
-        return await self._finished(self._hold(Claim(owner, address, ttl_ms, now_ms, epoch)))
+        return await self._run_shielded(self._hold(Claim(owner, address, ttl_ms, now_ms, epoch)))
 
     async def _hold(self, claim: Claim) -> Lease | LeaseInfo:
-        """Fenced when the database has lost commits of ours meanwhile: a replica took over that lacks them. Who
-        begins to stand by looks for a loss as `load` does."""
-        async with self._leaser.use(_renewal_s(claim.ttl_ms)) as db:
+        """Acquire or renew the lease, and check for lost commits.
+
+        A renewal raises Fenced if the database has lost this leader's commits, e.g. after a failover to a lagging
+        replica. A new standby performs the same check for lost commits as `load`.
+        """
+        async with self._lease_connection.use(_renewal_timeout_s(claim.ttl_ms)) as db:
             if claim.epoch:
-                made = self._seen.number
-                found = await db.fetchval(schema.RENEW, claim.epoch, claim.owner, claim.address)
-                if found is not None and found < made:
+                highest_seen = self._high_water.number
+                stored_number = await db.fetchval(schema.RENEW, claim.epoch, claim.owner, claim.address)
+                if stored_number is not None and stored_number < highest_seen:
                     raise Fenced(
-                        f"{self._server.name} ends at commit {found}, but commit {made} was made",
+                        f"{self._server.name} ends at commit {stored_number}, but had reached commit {highest_seen}",
                         hint="load the state again",
                     )
-                if found is not None:
+                if stored_number is not None:
                     return claim.lease(claim.epoch)
             row = _lease_row(await db.fetchrow(schema.LEASE))
             if self._candidate.judge(row, claim) is None:
-                if not self._seen.number:  # it stands by from now on: better refused today than when it is needed
-                    await self._settle_loss(db)
-                if row.commit_number > self._seen.number:  # a standby notes how far the leader is
-                    self._seen.see(head_of(await last_commit(db)))
+                if not self._high_water.number:  # A new standby should report lost commits now, not during a failover.
+                    await self._check_lost_commits(db)
+                if row.commit_number > self._high_water.number:  # Track the leader's progress.
+                    self._high_water.see(head_of(await last_commit(db)))
                 return row.info()
-        async with self._leaser.transaction(WRITE_S) as db:
-            await db.execute(schema.FENCE)  # behind the commit under way, which proves life
+        async with self._lease_connection.transaction(WRITE_S) as db:
+            await db.execute(schema.FENCE)  # Wait for any commit in flight, which shows that the leader is alive.
             row = _lease_row(await db.fetchrow(f"{schema.LEASE} FOR UPDATE"))
-            mine = self._candidate.judge(row, claim)
-            if mine is None:
+            new_row = self._candidate.judge(row, claim)
+            if new_row is None:
                 return row.info()
-            await db.execute(schema.PUT_LEASE, mine.epoch, mine.owner, mine.address, mine.renewals)
-            await db.execute(schema.PUT_FENCE, mine.epoch)
-        self._candidate.won(mine)
-        return claim.lease(mine.epoch)
+            await db.execute(schema.PUT_LEASE, new_row.epoch, new_row.owner, new_row.address, new_row.renewals)
+            await db.execute(schema.PUT_FENCE, new_row.epoch)
+        self._candidate.won(new_row)
+        return claim.lease(new_row.epoch)
 
     async def release(self, lease: Lease) -> None:
-        await self._finished(self._release(lease))
+        await self._run_shielded(self._release(lease))
 
     async def _release(self, lease: Lease) -> None:
-        async with self._leaser.use(_renewal_s(lease.ttl_ms)) as db:
+        async with self._lease_connection.use(_renewal_timeout_s(lease.ttl_ms)) as db:
             if await db.execute(schema.RELEASE, lease.epoch, lease.owner) != "UPDATE 0":
                 self._candidate.resigned()
 
     # ------------------------------------------------------------------------------------------------------- the commit
 
     async def commit(self, batch: Batch) -> Head:
-        return await self._finished(self._commit(batch))
+        return await self._run_shielded(self._commit(batch))
 
     async def _commit(self, batch: Batch) -> Head:
         if len(batch.events) > LOOP_EVENTS_COUNT:
@@ -229,17 +235,19 @@ class PostgresStore:
         while True:
             tries += 1
             try:
-                return await self._try(batch, entries)
+                return await self._try_commit(batch, entries)
             except Unavailable:
-                self._last = None  # the next try finds out what became of this one
+                self._last = None  # The next try must check whether this one succeeded.
                 if tries == TRIES_COUNT:
                     raise
 
-    async def _try(self, batch: Batch, entries: list[Entry]) -> Head:
+    async def _try_commit(self, batch: Batch, entries: list[Entry]) -> Head:
         async with self._writer.use(WRITE_S) as db:
             last = self._last
-            is_sure = last is not None and last.commit.number + 1 == batch.number and not event_log.reopened(batch)
-            if is_sure and await self._write(db, batch, entries, last):
+            can_use_fast_path = (
+                last is not None and last.commit.number + 1 == batch.number and not event_log.reopened(batch)
+            )
+            if can_use_fast_path and await self._write(db, batch, entries, last):
                 assert self._last is not None
                 return self._last.commit.head
             self._last = None
@@ -257,21 +265,21 @@ class PostgresStore:
                 return last.commit.head
             event_log.follow(last.commit if last else None, batch)
             if not await self._write(db, batch, entries, last):
-                raise Unavailable(f"{self._server.name} did not take commit {batch.number}")
+                raise Unavailable(f"{self._server.name} did not accept commit {batch.number}")
         assert self._last is not None
         return self._last.commit.head
 
     async def _write(self, db: Connection, batch: Batch, entries: list[Entry], last: Last | None) -> bool:
-        """Make the commit, if the epoch is right and `last` is the last one."""
-        before = last or Last(0, Commit(0, 0, 0, 0, b"", event_log.GENESIS.digest))
-        commit = event_log.commit_of(batch, entries, before.commit.digest)
-        week = max(before.week, batch.at_ms // schema.WEEK_MS)
-        await self._open_week(db, week)
+        """Write the commit and return True, or return False if the epoch or `last` is out of date."""
+        previous = last or Last(0, Commit(0, 0, 0, 0, b"", event_log.GENESIS.digest))
+        commit = event_log.commit_of(batch, entries, previous.commit.digest)
+        week = max(previous.week, batch.at_ms // schema.WEEK_MS)
+        await self._ensure_partitions(db, week)
         parts = {name: columns for name, columns in _columns(batch, entries, self._format).items() if columns}
         sql = schema.commit_sql(last is None, tuple(parts))
         arrays = [column for columns in parts.values() for column in columns]
         try:
-            done = await db.execute(
+            status = await db.execute(
                 sql,
                 commit.epoch,
                 commit.number,
@@ -280,20 +288,20 @@ class PostgresStore:
                 commit.entries,
                 commit.payload,
                 commit.digest,
-                before.week,
-                before.commit.digest,
+                previous.week,
+                previous.commit.digest,
                 *arrays,
             )
         except asyncpg.UniqueViolationError:
-            return False  # an earlier try of it was still under way
-        if done != "INSERT 0 1":
+            return False  # An earlier try of this commit was still in flight.
+        if status != "INSERT 0 1":
             return False
         self._last, self._format = Last(week, commit), max(self._format, batch.format)
-        self._seen.see(commit.head)
+        self._high_water.see(commit.head)
         return True
 
-    async def _open_week(self, db: Connection, week: int) -> None:
-        """Each week has partitions of its own, made by its first commit."""
+    async def _ensure_partitions(self, db: Connection, week: int) -> None:
+        """Create the history partitions for `week` if they do not exist."""
         if week in self._weeks:
             return
         async with db.transaction():
@@ -305,10 +313,10 @@ class PostgresStore:
 
     async def sweep(self, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> list[int]:
         policy = retention.Policy(now_ms, success_ms, failure_ms, max(0, limit))
-        return await self._finished(self._sweep(policy))
+        return await self._run_shielded(self._sweep(policy))
 
     async def _sweep(self, policy: retention.Policy) -> list[int]:
-        """In slices, each a transaction of its own, so that commits get their turn in between."""
+        """Delete expired workflows in small transactions, so that commits can run in between."""
         async with self._readers.one() as link:
             async with link.transaction(WRITE_S) as db:
                 workflows = await retention.unlist(db, policy)
@@ -329,15 +337,18 @@ class PostgresStore:
             return list(await db.fetch(sql, *parameters))
 
     async def load(self, lease: Lease | None) -> Loaded:
-        """WrongSettings(lost_commits) when the database falls short of what this daemon has seen. A loss is accepted
-        once."""
+        """Load the live state, as specified by `ports.Store.load`.
+
+        Raises WrongSettings (lost_commits) if the database lacks commits that this daemon has seen. `accept_loss`
+        suppresses only the first such check.
+        """
         self._check_open()
         async with self._readers.one() as link, link.transaction(LOAD_S, reads=True) as db:
             if lease is not None:
                 epoch = await db.fetchval(schema.EPOCH)
                 if epoch != lease.epoch:
                     raise event_log.fenced(lease.epoch, epoch)
-                await self._settle_loss(db)
+                await self._check_lost_commits(db)
                 self._mark.refuse_switch(head_of(await last_commit(db)))
             rows = Rows(
                 workflows=_mapping(await db.fetch(schema.LIVE_WORKFLOWS)),
@@ -348,22 +359,22 @@ class PostgresStore:
             )
             return Loaded(head_of(await last_commit(db)), rows)
 
-    async def _settle_loss(self, db: Connection) -> None:
+    async def _check_lost_commits(self, db: Connection) -> None:
         if self._accept_loss:
-            self._seen.reset(head_of(await last_commit(db)))
+            self._high_water.reset(head_of(await last_commit(db)))
             self._accept_loss = False
-        elif loss := await lost_commits(db, self._seen, self._server.name):
+        elif loss := await lost_commits(db, self._high_water, self._server.name):
             if await db.fetchval(schema.IS_REPLICA):
-                raise replica(self._server.name)  # it may only be behind
+                raise replica(self._server.name)  # A replica may just be lagging.
             raise WrongSettings(
                 loss,
                 code="lost_commits",
-                hint="bring the server back that has them, or continue without them: --accept-loss",
+                hint="restore the server that has the missing commits, or pass --accept-loss to continue without them",
             )
 
     async def head(self) -> Head:
-        """Behind the commits under way, so it also tells what became of one whose caller was cancelled."""
-        return await self._finished(self._head())
+        """Return the latest commit after waiting for pending commits, including those whose caller was cancelled."""
+        return await self._run_shielded(self._head())
 
     async def _head(self) -> Head:
         async with self._writer.use(WRITE_S) as db:
@@ -383,16 +394,16 @@ class PostgresStore:
 
     async def read_story(self, after: tuple[int, int], workflow: int = 0, limit: int = 1000) -> list[StoryEntry]:
         limit = max(0, limit)
-        parameters = (*after, limit + 1)  # the first one may be cut away wholly
+        parameters = (*after, limit + 1)  # The first entry may have no events after the position.
         if workflow:
             rows = await self._read(schema.WORKFLOW_STORY, *parameters, workflow)
         else:
             rows = await self._read(schema.STORY, *parameters)
-        try:  # in a thread: an entry may hold thousands of events, or a document of megabytes
+        try:  # Decode in a thread, because an entry can hold thousands of events or a very large spec.
             return (await asyncio.to_thread(_decoded, rows, after))[:limit]
         except msgspec.DecodeError as error:
             raise PluginError(
-                f"{self._server.name} is damaged: {error}", code="damaged", hint="see `ffd fsck`"
+                f"{self._server.name} is damaged: {error}", code="damaged", hint="run `ffd fsck` for details"
             ) from error
 
     async def pages(self) -> AsyncGenerator[Page]:
@@ -414,12 +425,12 @@ class PostgresStore:
             head = head_of(await last_commit(db))
         self._last = None
         self._weeks.clear()
-        self._seen.reset(head)
+        self._high_water.reset(head)
 
     async def verify(self) -> Verdict:
-        """Reads one snapshot, page by page."""
+        """Check the integrity of the event log, reading one snapshot page by page."""
         self._check_open()
-        specs: dict[str, bytes] = {}  # of the page
+        specs: dict[str, bytes] = {}  # The specs of the current page.
         audit = Audit(specs.get)
         async with self._readers.one() as link, link.transaction(LOAD_S, reads=True) as db:
             first = await db.fetchval(schema.FIRST_COMMIT)
@@ -432,8 +443,8 @@ class PostgresStore:
             for entry in await _entries(db, first, schema.LAST_NUMBER, specs):
                 audit.stray(entry)
             try:
-                loss = await lost_commits(db, self._seen, self._server.name)
-            except PluginError as error:  # of the mark
+                loss = await lost_commits(db, self._high_water, self._server.name)
+            except PluginError as error:  # The high-water mark file is malformed.
                 loss = error.message
             if loss:
                 audit.fault(loss)
@@ -441,31 +452,35 @@ class PostgresStore:
 
 
 def _columns(batch: Batch, entries: list[Entry], known_format: int) -> dict[str, list[Any]]:
-    """What a batch writes, part by part (postgres_schema), column by column."""
+    """Convert a batch to column arrays, keyed by the part names that `schema.commit_sql` accepts."""
     rows, specs = batch.rows, event_log.accepted_specs(batch)
     listings = {listing.workflow: listing for listing in batch.listings}
     return {
-        "specs": _turned(rows.specs.items()),
-        "workflows": _turned((*astuple(listings[key]), specs.get(key, ""), row) for key, row in rows.workflows.items()),
-        "tasks": _turned((*key, row) for key, row in rows.tasks.items()),
-        "items": _turned((*key, row) for key, row in rows.items.items()),
-        "meta": _turned(one for one in rows.meta.items() if one[1] != REMOVED),
-        "removed": _turned((name,) for name, row in rows.meta.items() if row == REMOVED),
-        "story": _turned((one.index, one.workflow, one.count, one.spec, one.digest, one.events) for one in entries),
+        "specs": _transpose(rows.specs.items()),
+        "workflows": _transpose(
+            (*astuple(listings[key]), specs.get(key, ""), row) for key, row in rows.workflows.items()
+        ),
+        "tasks": _transpose((*key, row) for key, row in rows.tasks.items()),
+        "items": _transpose((*key, row) for key, row in rows.items.items()),
+        "meta": _transpose((name, row) for name, row in rows.meta.items() if row != REMOVED),
+        "removed": _transpose((name,) for name, row in rows.meta.items() if row == REMOVED),
+        "story": _transpose(
+            (entry.index, entry.workflow, entry.count, entry.spec, entry.digest, entry.events) for entry in entries
+        ),
         "format": [[batch.format]] if batch.format > known_format else [],
     }
 
 
-def _renewal_s(ttl_ms: int) -> float:
+def _renewal_timeout_s(ttl_ms: int) -> float:
     return max(RENEWAL_S, ttl_ms / 1000 * RENEWAL_PART)
 
 
 def _mapping(rows: list[Any]) -> dict[Any, bytes]:
-    """Of rows with a key and a value."""
+    """Convert (key, value) rows to a dictionary."""
     return dict(map(tuple, rows))
 
 
-def _turned(rows: Iterable[tuple[Any, ...]]) -> list[Any]:
+def _transpose(rows: Iterable[tuple[Any, ...]]) -> list[Any]:
     return list(zip(*rows, strict=True))
 
 
@@ -475,12 +490,12 @@ def _lease_row(row: Any) -> LeaseRow:
 
 
 def _decoded(rows: list[Any], after: tuple[int, int]) -> list[StoryEntry]:
-    found = (event_log.story_entry(Entry(*row), spec_row, after) for *row, spec_row in rows)
-    return [entry for entry in found if entry is not None]
+    entries = (event_log.story_entry(Entry(*row), spec_row, after) for *row, spec_row in rows)
+    return [entry for entry in entries if entry is not None]
 
 
 async def weeks_of(db: Connection, table: str) -> list[int]:
-    """The weeks for which a table of the history has partitions."""
+    """Return the weeks for which `table` has a partition."""
     return [week for (week,) in await db.fetch(schema.WEEKS, f"ffd.{table}")]
 
 
@@ -494,20 +509,20 @@ def head_of(last: Last | None) -> Head:
 
 
 async def lost_commits(db: Connection, seen: HighWaterTracker, name: str) -> str:
-    """How the database falls short of what was seen, in words; "" when it does not."""
+    """Return an error message if the database lacks commits that this daemon has seen, or "" otherwise."""
     known, head = seen.highest(), head_of(await last_commit(db))
     if known is None:
         return ""
     if head.number < known.number:
-        return f"{name} ends at commit {head.number}, but commit {known.number} was made: commits are lost"
+        return f"{name} has lost commits: it ends at commit {head.number}, but previously reached commit {known.number}"
     digest = await db.fetchval(schema.COMMIT_DIGEST, known.number)
     if digest is not None and digest != known.digest:
-        return f"commit {known.number} in {name} is not the one that was made: it comes from another history"
+        return f"commit {known.number} in {name} differs from the one seen earlier: the history has diverged"
     return ""
 
 
 async def _entries(db: Connection, first: int, last: int, specs: dict[str, bytes]) -> list[Entry]:
-    """Story entries of these commits; `specs` becomes the documents that they add."""
+    """Return the event log entries of commits `first` to `last`, and refill `specs` with the specs that they add."""
     entries = [Entry(*row) for row in await db.fetch(schema.ENTRIES, first, last)]
     specs.clear()
     specs.update(_mapping(await db.fetch(schema.SPEC_ROWS, list({entry.spec for entry in entries if entry.spec}))))

@@ -1,6 +1,6 @@
-"""A SQLite database as pages for another store, and filled with those of another (`ffd store copy`).
+"""Export and import a SQLite store's data for `ffd store copy`.
 
-Over a connection of its own. Filling is one transaction: interrupted, nothing of it is there.
+Each operation opens its own connection. An import is one transaction, so an interrupted import changes nothing.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from ffd.plugins.store.sqlite import schema
 
 
 async def pages(database: str) -> AsyncIterator[Page]:
-    """All there is, as of one commit; `database` is a URI."""
+    """Yield the format version and the contents of all tables from one snapshot. `database` is a SQLite URI."""
     async with aiosqlite.connect(database, uri=True, isolation_level=None) as db:
         await db.execute("BEGIN")
         for (number,) in await db.execute_fetchall("PRAGMA user_version"):
@@ -31,7 +31,7 @@ async def pages(database: str) -> AsyncIterator[Page]:
 
 
 async def fill(database: Path, given: AsyncIterator[Page], lease: Lease, epoch: int) -> None:
-    """Put the pages in the place of all there is. `epoch`: no lower one leads from now on."""
+    """Replace all data with the given pages, release the lease and raise the stored epoch to at least `epoch`."""
     async with aiosqlite.connect(database, isolation_level=None) as db:
         for pragma in ("synchronous = FULL", "fullfsync = ON"):
             await db.execute(f"PRAGMA {pragma}")
@@ -46,7 +46,7 @@ async def fill(database: Path, given: AsyncIterator[Page], lease: Lease, epoch: 
                 await db.execute(f"PRAGMA user_version = {page.rows[0][0]:d}")
                 continue
             columns = TABLES[page.table].columns
-            places = ", ".join("?" * len(columns))
-            await db.executemany(f"INSERT INTO {page.table}({', '.join(columns)}) VALUES({places})", page.rows)
+            placeholders = ", ".join("?" * len(columns))
+            await db.executemany(f"INSERT INTO {page.table}({', '.join(columns)}) VALUES({placeholders})", page.rows)
         await db.execute("UPDATE lease SET epoch = max(epoch, ?), held = 0, locked = 0", (epoch,))
         await db.execute("COMMIT")

@@ -1,4 +1,4 @@
-"""What an SQLite error means to the caller of a store: who must act, and whether the outcome is known."""
+"""Classify SQLite errors and translate them to ffd errors."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from pathlib import Path
 
 from ffd.errors import FfdError, PluginError, Refusal, Unavailable
 
-PRIMARY_MASK = 0xFF  # the low byte of an extended result code
-LITTLE_SPACE_BYTES = 1 << 20  # with less than this left, a failed write was a full disk
+PRIMARY_MASK = 0xFF  # The primary result code is the low byte of the extended code.
+LITTLE_SPACE_BYTES = 1 << 20  # With less free space than this, an I/O error is treated as a full disk.
 
 
 def _code(error: sqlite3.Error) -> int:
@@ -18,18 +18,21 @@ def _code(error: sqlite3.Error) -> int:
 
 
 def is_unclear(error: sqlite3.Error) -> bool:
-    """An I/O error: whether the transaction became durable must be read back. SQLite shows a commit to its connections
-    only after the log was synced, so what can be read is durable."""
+    """Return whether `error` is an I/O error, after which the transaction may or may not have committed.
+
+    The caller can find out by reading the data back. SQLite makes a commit visible only after syncing the write-ahead
+    log, so a visible commit is durable.
+    """
     return _code(error) == sqlite3.SQLITE_IOERR
 
 
 def is_busy(error: sqlite3.Error) -> bool:
-    """Somebody else holds a lock that is needed; nothing was done."""
+    """Return whether the operation was rejected because another connection holds a lock."""
     return _code(error) in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
 
 
 def is_full(error: sqlite3.Error, database: Path) -> bool:
-    """No space. SQLite reports some of these (its shared memory file) as I/O errors."""
+    """Return whether the disk is full. SQLite reports this as an I/O error if it affects the shared memory file."""
     return _code(error) == sqlite3.SQLITE_FULL or (is_unclear(error) and _free_bytes(database) < LITTLE_SPACE_BYTES)
 
 
@@ -39,21 +42,23 @@ def _free_bytes(database: Path) -> int:
 
 
 def translate(error: sqlite3.Error, database: Path) -> FfdError | sqlite3.Error:
-    """What to raise instead of `error`, after which nothing of the failed operation is stored. Errors that only our own
-    mistakes cause come back as they are."""
+    """Return the ffd error for a SQLite operation that failed without storing anything.
+
+    Errors that indicate a bug in ffd are returned unchanged.
+    """
     code = _code(error)
     if is_full(error, database):
         return Refusal(
             f"no space is left for the database {database}",
             code="storage_full",
-            hint="free some disk space; nothing was written; a running daemon then continues by itself",
+            hint="free some disk space and a running daemon will resume; nothing was written",
         )
     if is_busy(error):
         return Unavailable(
             f"another process has locked the database {database}", hint="close the other program that has it open"
         )
     if code == sqlite3.SQLITE_IOERR:
-        return Unavailable(f"the disk failed under the database {database}: {error}", hint="check the disk")
+        return Unavailable(f"cannot read or write the database {database}: {error}", hint="check the disk")
     if code in (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_PERM, sqlite3.SQLITE_AUTH):
         return PluginError(
             f"the database {database} cannot be written: {error}",
@@ -65,7 +70,7 @@ def translate(error: sqlite3.Error, database: Path) -> FfdError | sqlite3.Error:
 
 
 def translate_os(error: OSError, database: Path) -> FfdError:
-    """The same for a failed file operation beside the database."""
+    """Return the ffd error for a failed file operation in the state directory."""
     where = error.filename or database.parent
     if error.errno == errno.ENOSPC:
         return Refusal(f"no space is left for {where}", code="storage_full", hint="free some disk space")
@@ -74,5 +79,7 @@ def translate_os(error: OSError, database: Path) -> FfdError:
 
 def damaged(database: Path, how: str) -> PluginError:
     return PluginError(
-        f"the database {database} is damaged: {how}", code="damaged", hint="see `ffd fsck`, or restore a copy"
+        f"the database {database} is damaged: {how}",
+        code="damaged",
+        hint="run `ffd fsck` for details, or restore a backup",
     )

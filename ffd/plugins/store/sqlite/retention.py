@@ -1,7 +1,10 @@
-"""Removal of ended workflows from the SQLite database, in slices, so that commits get their turn in between.
+"""Delete expired workflows from SQLite in small transactions, so that commits can run in between.
 
-A workflow leaves the list at once (`unlist`); its other rows follow (`remove_slice`), also after a crash: the table
-`leaving` remembers. Then what nobody needs any more of the story's front (`trim_slice`). Runs in the writer thread.
+1. `unlist` deletes the workflow rows and records their IDs in the `leaving` table, so deletion survives a crash.
+2. `remove_slice` deletes the remaining rows of those workflows.
+3. `trim_slice` deletes obsolete commits and events from the start of the event log.
+
+All functions run in the writer thread.
 """
 
 from __future__ import annotations
@@ -14,11 +17,11 @@ from ffd.plugins.store import event_log
 from ffd.plugins.store.sqlite import schema
 from ffd.plugins.store.sqlite.writer import Writer
 
-SLICE_ROW_COUNT = 5_000  # rows removed in one transaction: some ten milliseconds
+SLICE_ROW_COUNT = 5_000  # Rows deleted per transaction, which takes tens of milliseconds.
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """What `Store.sweep` was asked. 0 = keep for ever."""
+    """The arguments of a `Store.sweep` call. A retention period of 0 keeps workflows forever."""
 
     now_ms: int
     success_ms: int
@@ -27,27 +30,27 @@ class Policy(msgspec.Struct, frozen=True):
 
 
 def unlist(writer: Writer, policy: Policy) -> list[int]:
-    """Take the workflows that are due off the list, longest due first, at most `policy.limit`."""
+    """Mark up to `policy.limit` expired workflows for deletion, earliest expiry first, and return their IDs."""
     with writer.transaction() as db:
-        due = sorted(_due(db, policy))[: max(0, policy.limit)]
-        workflows = [workflow for _, workflow in due]
+        expired = sorted(_find_expired(db, policy))[: max(0, policy.limit)]
+        workflows = [workflow for _, workflow in expired]
         for statement in schema.UNLIST:
             db.execute(statement, (msgspec.json.encode(workflows).decode(),))
     return workflows
 
 
-def _due(db: sqlite3.Connection, policy: Policy) -> list[tuple[int, int]]:
+def _find_expired(db: sqlite3.Connection, policy: Policy) -> list[tuple[int, int]]:
     limit = max(0, policy.limit)
-    due: list[tuple[int, int]] = db.execute(schema.DUE_BY_ITSELF, (policy.now_ms, limit)).fetchall()
-    keeps = (("succeeded", policy.success_ms), ("failed", policy.failure_ms), ("cancelled", policy.failure_ms))
-    for state, keep_ms in keeps:
+    expired: list[tuple[int, int]] = db.execute(schema.DUE_BY_ITSELF, (policy.now_ms, limit)).fetchall()
+    periods = (("succeeded", policy.success_ms), ("failed", policy.failure_ms), ("cancelled", policy.failure_ms))
+    for state, keep_ms in periods:
         if keep_ms > 0:
-            due += db.execute(schema.DUE_BY_POLICY, (keep_ms, state, policy.now_ms, limit)).fetchall()
-    return due
+            expired += db.execute(schema.DUE_BY_POLICY, (keep_ms, state, policy.now_ms, limit)).fetchall()
+    return expired
 
 
 def remove_slice(writer: Writer) -> bool:
-    """Remove some rows of workflows that are leaving; False when none was left."""
+    """Delete one batch of rows of the workflows marked for deletion. Return False if there was nothing to delete."""
     with writer.transaction() as db:
         budget = SLICE_ROW_COUNT
         while budget > 0:
@@ -57,7 +60,7 @@ def remove_slice(writer: Writer) -> bool:
             workflow, spec = leaving
             for statement in schema.REMOVE_ROWS:
                 budget -= db.execute(statement, (workflow, budget)).rowcount
-            if budget > 0:  # so none of its rows is left
+            if budget > 0:  # Leftover budget means that all of this workflow's rows are deleted.
                 db.execute(schema.GONE, (workflow,))
                 _remove_spec(db, spec)
                 budget -= 1
@@ -71,9 +74,12 @@ def _remove_spec(db: sqlite3.Connection, spec: str) -> None:
 
 
 def trim_slice(writer: Writer) -> bool:
-    """Remove some of what no workflow's story needs any more; False when nothing was left. The last commit stays."""
+    """Delete one batch of the commits and superseded cluster events that precede the oldest workflow event.
+
+    The latest commit is always kept. Returns False if there was nothing to delete.
+    """
     with writer.transaction() as db:
         (floor,) = db.execute(schema.FLOOR).fetchone()
-        given = (floor, SLICE_ROW_COUNT)
-        entries = sum(db.execute(schema.TRIM_STORY, (*given, *kinds)).rowcount for kinds in event_log.OUTDATED)
-        return entries + db.execute(schema.TRIM_COMMITS, given).rowcount > 0
+        parameters = (floor, SLICE_ROW_COUNT)
+        entries = sum(db.execute(schema.TRIM_STORY, (*parameters, *kinds)).rowcount for kinds in event_log.OUTDATED)
+        return entries + db.execute(schema.TRIM_COMMITS, parameters).rowcount > 0

@@ -1,4 +1,4 @@
-"""The tables of the SQLite store and the statements on them. Text only; used by `sqlite*` and nobody else."""
+"""Table definitions and SQL statements for the SQLite store. The `story` table holds the event log."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from functools import cache
 
 import msgspec
 
-LAST_NUMBER = 2**63 - 1  # no commit has a higher one
+LAST_NUMBER = 2**63 - 1  # The highest possible commit number.
 
 TABLES = (
     """CREATE TABLE commits(
@@ -23,9 +23,9 @@ TABLES = (
         id INTEGER PRIMARY KEY, project TEXT NOT NULL, name TEXT NOT NULL, number INTEGER NOT NULL,
         state TEXT NOT NULL, by TEXT NOT NULL, live INTEGER NOT NULL, accepted_at_ms INTEGER NOT NULL,
         ended_at_ms INTEGER NOT NULL, keep_ms INTEGER NOT NULL, spec TEXT NOT NULL, row BLOB NOT NULL)""",
-    # Recovery walks this one, so its time does not depend on how much history there is.
+    # Recovery scans this index, so its duration does not depend on the size of the history.
     "CREATE INDEX workflows_live ON workflows(id) WHERE live = 1",
-    # Every index ends in the id, so pages in the order of ids come straight from each of these three.
+    # SQLite appends the ID to every index, so the next three indexes return pages in ID order without sorting.
     "CREATE INDEX workflows_state ON workflows(state)",
     "CREATE INDEX workflows_project ON workflows(project)",
     "CREATE INDEX workflows_name ON workflows(name)",
@@ -42,13 +42,13 @@ TABLES = (
         one INTEGER PRIMARY KEY CHECK(one = 1), epoch INTEGER NOT NULL, owner TEXT NOT NULL, address TEXT NOT NULL,
         renewals INTEGER NOT NULL, held INTEGER NOT NULL, locked INTEGER NOT NULL)""",
     "INSERT INTO lease VALUES(1, 0, '', '', 0, 0, 0)",
-    # Workflows that retention took off the list and whose other rows are still being removed.
+    # Expired workflows whose remaining rows are still being deleted.
     "CREATE TABLE leaving(workflow INTEGER PRIMARY KEY, spec TEXT NOT NULL)",
 )
 
 
 class Put(msgspec.Struct, frozen=True):
-    """A statement that writes any number of rows of `width` values at once: `head` VALUES (?..), (?..) `tail`."""
+    """A template for a multi-row insert, `<head> VALUES (?, ...), (?, ...) <tail>`, with `width` values per row."""
 
     head: str
     width: int
@@ -61,7 +61,7 @@ def put_sql(put: Put, row_count: int) -> str:
     return f"{put.head} VALUES {','.join([row] * row_count)} {put.tail}"
 
 
-PUT_SPECS = Put("INSERT OR IGNORE INTO specs", 2)  # named by their content: the same digest is the same row
+PUT_SPECS = Put("INSERT OR IGNORE INTO specs", 2)  # Specs are content-addressed, so an existing row is identical.
 PUT_WORKFLOWS = Put(
     "INSERT INTO workflows",
     12,
@@ -92,7 +92,7 @@ LIVE_SPECS = """SELECT digest, row FROM specs
 REMOVE_META = "DELETE FROM meta WHERE name IN (SELECT value FROM json_each(?1))"
 META = "SELECT name, row FROM meta ORDER BY name"
 
-# One statement, hence one snapshot: kind, name, item, row.
+# Selects (kind, name, item, row). A single statement guarantees a consistent snapshot.
 WORKFLOW = """
     SELECT 'workflow', '', 0, row FROM workflows WHERE id = ?1
     UNION ALL SELECT 'spec', s.digest, 0, s.row FROM workflows w JOIN specs s ON s.digest = w.spec WHERE w.id = ?1
@@ -103,7 +103,7 @@ HEADS = "SELECT id, row FROM workflows WHERE id IN (SELECT value FROM json_each(
 LISTING = "SELECT id, project, name, number, state, by, live, accepted_at_ms, ended_at_ms, keep_ms FROM workflows"
 
 ENTRY = "SELECT e.number, e.idx, e.workflow, e.at_ms, e.count, e.spec, e.digest, e.events, s.row FROM story e"
-# From the entry that holds the position (its start may lie before it) or the next one.
+# Starts at the entry that contains the given position, or at the next entry.
 STORY = f"""{ENTRY} LEFT JOIN specs s ON s.digest = e.spec
     WHERE (e.number, e.idx) >= (?1, coalesce((SELECT max(idx) FROM story WHERE number = ?1 AND idx <= ?2), ?2))
     ORDER BY e.number, e.idx LIMIT ?3"""
@@ -112,7 +112,7 @@ WORKFLOW_STORY = f"""{ENTRY} INDEXED BY story_workflow LEFT JOIN specs s ON s.di
         (SELECT max(idx) FROM story WHERE workflow = ?4 AND number = ?1 AND idx <= ?2), ?2))
     ORDER BY e.number, e.idx LIMIT ?3"""
 
-# Retention. Ended workflows by when they are due: under the store-wide policy of their state, or by their own.
+# Select expired workflows in order of expiry, using either the default retention period or the workflow's own.
 DUE_BY_POLICY = """SELECT ended_at_ms + ?1, id FROM workflows WHERE live = 0 AND keep_ms = 0 AND state = ?2
     AND ended_at_ms <= ?3 - ?1 ORDER BY ended_at_ms, id LIMIT ?4"""
 DUE_BY_ITSELF = """SELECT ended_at_ms + keep_ms, id FROM workflows WHERE live = 0 AND keep_ms > 0
@@ -122,7 +122,7 @@ UNLIST = (
     "DELETE FROM workflows WHERE id IN (SELECT value FROM json_each(?1))",
 )
 NEXT_LEAVING = "SELECT workflow, spec FROM leaving ORDER BY workflow LIMIT 1"
-# At most ?2 rows each. The story goes from its end, so what is left of it can always be replayed.
+# Each statement deletes at most ?2 rows. Events are deleted newest first, so the remainder can still be replayed.
 REMOVE_ROWS = (
     """DELETE FROM items WHERE workflow = ?1 AND (task, item) IN (
         SELECT task, item FROM items WHERE workflow = ?1 LIMIT ?2)""",
@@ -133,8 +133,8 @@ REMOVE_ROWS = (
 GONE = "DELETE FROM leaving WHERE workflow = ?1"
 SPEC_IS_USED = "SELECT EXISTS(SELECT 1 FROM workflows WHERE spec = ?1) OR EXISTS(SELECT 1 FROM leaving WHERE spec = ?1)"
 REMOVE_SPEC = ("DELETE FROM specs WHERE digest = ?1", "DELETE FROM story WHERE spec = ?1 AND spec <> ''")
-# Before the floor no workflow has any story. There entries of one event that begin with ?3 are outdated by the last one
-# that begins with ?4, and no commit matters any more.
+# The floor is the oldest commit that has a workflow event. Commits before the floor can be deleted. So can single-event
+# entries with prefix ?3, if a later entry with prefix ?4 supersedes them and is also before the floor.
 FLOOR = """SELECT coalesce((SELECT number FROM story WHERE workflow <> 0 ORDER BY number, idx LIMIT 1),
     (SELECT max(number) FROM commits), 0)"""
 TRIM_STORY = """DELETE FROM story WHERE (number, idx) IN (SELECT number, idx FROM story INDEXED BY story_workflow
@@ -145,7 +145,7 @@ TRIM_STORY = """DELETE FROM story WHERE (number, idx) IN (SELECT number, idx FRO
 TRIM_COMMITS = """DELETE FROM commits WHERE number < ?1
     AND number < (SELECT number FROM commits ORDER BY number LIMIT 1) + ?2"""
 
-# Checking.
+# Integrity checks.
 COMMITS = (
     "SELECT number, epoch, at_ms, entries, payload, digest FROM commits WHERE number >= ?1 ORDER BY number LIMIT ?2"
 )

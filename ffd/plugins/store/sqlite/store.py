@@ -1,12 +1,13 @@
-"""The store in one SQLite file: `<state_dir>/ffd.db`, for one machine. Survives kill -9, power cuts and full disks.
+"""The SQLite store, which keeps one machine's state in `<state_dir>/ffd.db`.
 
-This is the asynchronous face. Whatever writes goes over one connection (sqlite_writer), in the order it was asked, in a
-thread of its own, where it is finished even when the caller is cancelled; but a small commit on a quick disk is made at
-once, in the loop (decision 16). Reads go through a read-only connection of their own. A lease renewal queues behind at
-most the commits under way and one slice of a removal: each is bounded, and a commit proves life as well as a renewal
-does.
+The data survives SIGKILL, power failures and full disks.
 
-Errors are those of `ports.Store`. Never here: SQL (schema), rules (story, lease).
+This module provides the asynchronous interface. All writes use one connection (`writer`) and run in order on a
+dedicated thread, where they finish even if the caller is cancelled. As an exception, a small commit on a fast disk runs
+directly in the event loop (decision 16). Reads use a separate, read-only connection.
+
+A lease renewal waits at most for the pending commits and one retention transaction. Both are bounded in size, and a
+commit also counts as a renewal.
 """
 
 from __future__ import annotations
@@ -39,20 +40,25 @@ from ffd.plugins.store.statedir import HighWater
 
 T = TypeVar("T")
 
-JOBS_COUNT = 256  # jobs of the writer thread that wait or run; more are refused as Unavailable
-SMALL_COUNT = 64  # events of a commit that may be made in the loop
-BUSY_MS = 2_000  # how long to wait for another process that has the database locked
-TIDY_MS = 1_000  # at most this often, while there are commits, the high-water mark is noted and the log brought in
-LOOP_ROWS_COUNT = 10_000  # of a workflow; more are sorted out in a thread
-AUDIT_PAGE_COUNT = 500  # commits that verify reads at once
+JOBS_COUNT = 256  # Maximum number of queued and running writer jobs. Further writes raise Unavailable.
+SMALL_COUNT = 64  # Maximum number of events in a commit that runs in the event loop.
+BUSY_MS = 2_000  # How long to wait if another process has locked the database.
+TIDY_MS = 1_000  # Interval between high-water mark updates and WAL checkpoints while there are commits.
+LOOP_ROWS_COUNT = 10_000  # If a workflow has more rows than this, they are grouped in a thread.
+AUDIT_PAGE_COUNT = 500  # Number of commits that `verify` reads at a time.
 
 
 class SqliteStore:
-    """`ports.Store` in `state_dir`. Open it with `await SqliteStore.open(...)` or `async with SqliteStore(...)`.
+    """A `ports.Store` backed by SQLite. Open it with `await SqliteStore.open(...)` or `async with SqliteStore(...)`.
 
-    `accept_loss`: lead although commits are lost (`load` resets the high-water mark). `probe` is called in the writer
-    thread with the name of each site a commit passes (commit.before, commit.written, commit.after); what it raises
-    happens there."""
+    Args:
+        state_dir: The directory that contains the database.
+        accept_loss: Become the leader even if the database has lost commits. `load` then resets the high-water mark.
+        probe: A fault injection hook that may raise an exception. Each commit calls it with `commit.before`,
+            `commit.written` and `commit.after`, on the thread that performs the commit.
+        busy_ms: How long to wait if another process has locked the database.
+        tidy_ms: The interval between high-water mark updates and WAL checkpoints.
+    """
 
     def __init__(
         self,
@@ -68,29 +74,29 @@ class SqliteStore:
         self._tidy_ms = tidy_ms
         self._writer = Writer(self._database, busy_ms, probe)
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="ffd-store")
-        self._jobs_count = 0  # of the thread: waiting, running, or not yet told
-        self._pace = Pace(1.0)  # of commits
-        self._reader: aiosqlite.Connection | None = None  # None before open and after close
-        self._tidying: asyncio.TimerHandle | None = None
+        self._jobs_count = 0  # Writer jobs whose result has not reached the event loop yet.
+        self._commit_latency = Pace(1.0)
+        self._reader: aiosqlite.Connection | None = None  # None unless the store is open.
+        self._checkpoint_timer: asyncio.TimerHandle | None = None
 
     @classmethod
     async def open(
         cls, state_dir: Path | str, *, accept_loss: bool = False, probe: Probe | None = None, tidy_ms: int = TIDY_MS
     ) -> Self:
-        """PluginError when the directory or the database cannot be used; it names the path."""
+        """Create and open a store. Raise PluginError with the path if the directory or database is unusable."""
         return await cls(state_dir, accept_loss=accept_loss, probe=probe, tidy_ms=tidy_ms).__aenter__()
 
     async def __aenter__(self) -> Self:
         if self._reader is not None:
-            return self  # `async with await SqliteStore.open(...)`
+            return self  # Already open, as in `async with await SqliteStore.open(...)`.
         try:
             await self._submit(self._writer.open)
             self._reader = await aiosqlite.connect(_read_only(self._database), uri=True)
         except sqlite3.Error as error:
-            await self._shut()
+            await self._close_writer()
             raise errors.translate(error, self._database) from error
         except BaseException:
-            await self._shut()
+            await self._close_writer()
             raise
         return self
 
@@ -98,83 +104,92 @@ class SqliteStore:
         await self.close()
 
     async def close(self) -> None:
-        """Finish what was asked, note the high-water mark, let go of files. The lease stays: release it before."""
+        """Finish pending writes, save the high-water mark and close all files. This does not release the lease."""
         reader, self._reader = self._reader, None
         if reader is not None:
             await reader.close()
-            await self._shut()
+            await self._close_writer()
 
-    async def _shut(self) -> None:
-        if self._tidying is not None:
-            self._tidying.cancel()
+    async def _close_writer(self) -> None:
+        if self._checkpoint_timer is not None:
+            self._checkpoint_timer.cancel()
         await self._submit(self._writer.close)
         self._thread.shutdown()
 
     # -------------------------------------------------------------------------------------------------- the threads
 
-    def _open(self) -> aiosqlite.Connection:
+    def _require_open(self) -> aiosqlite.Connection:
         if self._reader is None:
             raise Unavailable("the store is closed")
         return self._reader
 
     async def _write(self, job: Callable[..., T], *args: Any) -> T:
-        self._open()
+        self._require_open()
         if self._jobs_count >= JOBS_COUNT:
-            raise Unavailable(f"{JOBS_COUNT} writes wait for the disk already")
+            raise Unavailable(f"the store is overloaded: {JOBS_COUNT} writes are already waiting for the disk")
         return await self._submit(job, *args)
 
     def _submit(self, job: Callable[..., T], *args: Any) -> asyncio.Future[T]:
-        """Run a job in the writer thread. Cancelling the caller does not take it out of the queue. Its outcome comes
-        back in one turn of the loop, where asyncio's own way takes three: every commit waits for it."""
+        """Queue a job for the writer thread. The job runs even if the caller is cancelled.
+
+        The result arrives in one event loop iteration, whereas asyncio's own helpers need three. This reduces the
+        latency of every commit.
+        """
         loop = asyncio.get_running_loop()
         waiter: asyncio.Future[T] = loop.create_future()
         self._jobs_count += 1
 
-        def settle(outcome: Future[T]) -> None:
+        def deliver(outcome: Future[T]) -> None:
             self._jobs_count -= 1
-            _settle(waiter, outcome)
+            _copy_result(waiter, outcome)
 
-        def tell(outcome: Future[T]) -> None:
-            with suppress(RuntimeError):  # the loop is closed: nobody waits any more
-                loop.call_soon_threadsafe(settle, outcome)
+        def on_done(outcome: Future[T]) -> None:
+            with suppress(RuntimeError):  # The event loop is closed, so no caller is waiting.
+                loop.call_soon_threadsafe(deliver, outcome)
 
-        self._thread.submit(self._writer.call, job, *args).add_done_callback(tell)
+        self._thread.submit(self._writer.call, job, *args).add_done_callback(on_done)
         return waiter
 
     async def _read(self, sql: str, parameters: Iterable[Any]) -> list[Any]:
         try:
-            return list(await self._open().execute_fetchall(sql, parameters))
+            return list(await self._require_open().execute_fetchall(sql, parameters))
         except sqlite3.Error as error:
             raise errors.translate(error, self._database) from error
 
-    def _tidy_soon(self) -> None:
-        if self._tidying is None:
-            self._tidying = asyncio.get_running_loop().call_later(self._tidy_ms / 1000, self._tidy)
+    def _schedule_checkpoint(self) -> None:
+        if self._checkpoint_timer is None:
+            self._checkpoint_timer = asyncio.get_running_loop().call_later(self._tidy_ms / 1000, self._checkpoint)
 
-    def _tidy(self) -> None:
-        self._tidying = None
+    def _checkpoint(self) -> None:
+        self._checkpoint_timer = None
         future = self._submit(self._writer.tidy)
-        future.add_done_callback(lambda done: done.result())  # what it raises is our mistake: to the loop's handler
+        future.add_done_callback(lambda done: done.result())  # Pass bugs to the event loop's exception handler.
 
     # ------------------------------------------------------------------------------------------------------ writing
 
     async def hold(self, owner: str, address: str, ttl_ms: int, now_ms: int, epoch: int = 0) -> Lease | LeaseInfo:
-        """As `ports.Store.hold`; beyond it, a holder that died on this machine is succeeded at once: it had a lock on
-        `leader.lock`, which the system frees with the process. One that is merely frozen keeps it: then the time to
-        live decides. (Frozen in the middle of a commit it also keeps the database locked, and all others get
-        Unavailable until it goes on or is killed.)"""
+        """Acquire or renew the lease, as specified by `ports.Store.hold`.
+
+        If the leader dies, the operating system releases its lock on `leader.lock`, and a standby takes over
+        immediately. A leader that hangs keeps the lock, so the standby must wait for the lease to expire. If the leader
+        hangs during a commit, it also keeps the database locked. Other processes then get Unavailable until it resumes
+        or is killed.
+        """
         return await self._write(self._writer.hold, Claim(owner, address, ttl_ms, now_ms, epoch))
 
     async def release(self, lease: Lease) -> None:
         await self._write(self._writer.release, lease)
 
     async def load(self, lease: Lease | None) -> Loaded:
-        """PluginError(lost_commits) when the database falls short of the high-water mark. A loss is accepted once. Who
-        only looks does so in a thread and over a connection of its own."""
+        """Load the live state, as specified by `ports.Store.load`.
+
+        Raises WrongSettings (lost_commits) if the database is behind the high-water mark. `accept_loss` suppresses only
+        the first such check. A read-only load (`lease=None`) uses its own thread and connection.
+        """
         if lease is None:
-            self._open()
+            self._require_open()
             try:
-                return await asyncio.to_thread(_look, self._database)
+                return await asyncio.to_thread(_load_read_only, self._database)
             except sqlite3.Error as error:
                 raise errors.translate(error, self._database) from error
         loaded = await self._write(self._writer.load, lease, self._accept_loss)
@@ -182,16 +197,16 @@ class SqliteStore:
         return loaded
 
     async def commit(self, batch: Batch) -> Head:
-        self._open()
-        self._tidy_soon()
+        self._require_open()
+        self._schedule_checkpoint()
         is_small = len(batch.events) <= SMALL_COUNT and not batch.rows.specs
-        if is_small and self._pace.is_quick and not self._jobs_count:
+        if is_small and self._commit_latency.is_quick and not self._jobs_count:
             return self._writer.call(self._commit, batch)
         return await self._write(self._commit, batch)
 
     def _commit(self, batch: Batch) -> Head:
-        """In the thread or in the loop, never in both: the loop does nothing while the thread has a job."""
-        return self._pace.run(self._writer.commit, batch)
+        """Commit a batch and measure the latency. The event loop may call this only while the writer thread is idle."""
+        return self._commit_latency.run(self._writer.commit, batch)
 
     async def sweep(self, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> list[int]:
         policy = retention.Policy(now_ms, success_ms, failure_ms, limit)
@@ -204,7 +219,7 @@ class SqliteStore:
     # ------------------------------------------------------------------------------------------------------ reading
 
     async def head(self) -> Head:
-        """Behind the commits under way, so it also tells what became of one whose caller was cancelled."""
+        """Return the latest commit after waiting for pending commits, including those whose caller was cancelled."""
         return await self._write(self._writer.head)
 
     async def read_workflow(self, workflow: int) -> Rows:
@@ -225,18 +240,18 @@ class SqliteStore:
 
     async def read_story(self, after: tuple[int, int], workflow: int = 0, limit: int = 1000) -> list[StoryEntry]:
         limit = max(0, limit)
-        parameters = (*after, limit + 1)  # the first one may be cut away wholly
+        parameters = (*after, limit + 1)  # The first entry may have no events after the position.
         if workflow:
             rows = await self._read(schema.WORKFLOW_STORY, (*parameters, workflow))
         else:
             rows = await self._read(schema.STORY, parameters)
-        try:  # in a thread: an entry may hold thousands of events, or a document of megabytes
+        try:  # Decode in a thread, because an entry can hold thousands of events or a very large spec.
             return (await asyncio.to_thread(_decoded, rows, after))[:limit]
         except msgspec.DecodeError as error:
             raise errors.damaged(self._database, str(error)) from error
 
     async def pages(self) -> AsyncGenerator[Page]:
-        self._open()
+        self._require_open()
         try:
             async for page in copy.pages(_read_only(self._database)):
                 yield page
@@ -247,7 +262,7 @@ class SqliteStore:
         return [(head.digest,)] == await self._read(schema.COMMIT_DIGEST, (head.number,))
 
     async def fill(self, pages: AsyncIterator[Page], lease: Lease, epoch: int) -> None:
-        self._open()
+        self._require_open()
         try:
             await copy.fill(self._database, pages, lease, epoch)
         except sqlite3.Error as error:
@@ -255,23 +270,23 @@ class SqliteStore:
         await self._submit(self._writer.mark.write, await self.head())
 
     async def verify(self) -> Verdict:
-        """Also runs SQLite's own check of its pages. Reads one snapshot in a thread of its own."""
-        self._open()
+        """Verify the event log and run SQLite's `quick_check`, reading one snapshot in a separate thread."""
+        self._require_open()
         try:
             return await asyncio.to_thread(_verify, self._database, self._writer.mark)
         except sqlite3.Error as error:
             raise errors.translate(error, self._database) from error
 
 
-def _look(database: Path) -> Loaded:
+def _load_read_only(database: Path) -> Loaded:
     with closing(sqlite3.connect(_read_only(database), uri=True, isolation_level=None)) as db:
         db.execute("BEGIN")
         return loaded_of(db)
 
 
-def _settle(waiter: asyncio.Future[T], outcome: Future[T]) -> None:
+def _copy_result(waiter: asyncio.Future[T], outcome: Future[T]) -> None:
     if waiter.done():
-        return  # cancelled
+        return  # The caller was cancelled.
     error = outcome.exception()
     if error is None:
         waiter.set_result(outcome.result())
@@ -284,8 +299,8 @@ def _read_only(database: Path) -> str:
 
 
 def _decoded(rows: list[Any], after: tuple[int, int]) -> list[StoryEntry]:
-    found = (event_log.story_entry(Entry(*row), spec_row, after) for *row, spec_row in rows)
-    return [entry for entry in found if entry is not None]
+    entries = (event_log.story_entry(Entry(*row), spec_row, after) for *row, spec_row in rows)
+    return [entry for entry in entries if entry is not None]
 
 
 def _verify(database: Path, mark: HighWater) -> Verdict:
@@ -296,18 +311,18 @@ def _verify(database: Path, mark: HighWater) -> Verdict:
             for (text,) in db.execute("PRAGMA quick_check"):
                 if text != "ok":
                     audit.fault(text)
-            _audit_story(db, audit)
+            _audit_event_log(db, audit)
             loss = lost_commits(db, mark)
             if loss:
                 audit.fault(loss)
         except sqlite3.DatabaseError as error:
-            audit.fault(f"the database cannot be read on: {error}")
-        except PluginError as error:  # of the mark
+            audit.fault(f"cannot read the rest of the database: {error}")
+        except PluginError as error:  # The high-water mark file is malformed.
             audit.fault(error.message)
         return audit.verdict()
 
 
-def _audit_story(db: sqlite3.Connection, audit: Audit) -> None:
+def _audit_event_log(db: sqlite3.Connection, audit: Audit) -> None:
     first: int = db.execute(schema.FIRST_COMMIT).fetchone()[0]
     for row in db.execute(schema.ENTRIES, (0, first - 1)):
         audit.early(Entry(*row))

@@ -1,10 +1,10 @@
-"""The one connection that writes the SQLite database and checkpoints it. What runs here is never cancelled: it is a job
-of the store's one writer thread, or, while that has none, a small commit in the event loop. One at a time.
+"""The SQLite connection that performs all writes and write-ahead log (WAL) checkpoints.
 
-Rows go in as few large statements: each step of a statement gives up the interpreter lock, and getting it back from a
-busy event loop can cost a whole switch interval (1,000 rows by `executemany`: seconds instead of milliseconds).
+Operations run one at a time and are never cancelled. They run on the store's writer thread, except that a small commit
+can run in the event loop while that thread is idle.
 
-Never here: reading for the API (sqlite), what is due for removal (sqlite_retention).
+Rows are inserted with a few large statements. Each statement releases the GIL, and reacquiring it from a busy event
+loop can take a full switch interval. With `executemany`, 1,000 rows would take seconds instead of milliseconds.
 """
 
 from __future__ import annotations
@@ -33,15 +33,15 @@ from ffd.plugins.store.statedir import FileLock, HighWater, lengthen, prepare
 Probe = Callable[[str], None]
 T = TypeVar("T")
 
-STATEMENT_ROW_COUNT = 512  # rows of the largest statement; a power of two
+STATEMENT_ROW_COUNT = 512  # Maximum rows per statement. Must be a power of two.
 CACHED_STATEMENTS_COUNT = 256
-CHECKPOINT_PAGE_COUNT = 4_000  # of 4 KiB in the write-ahead log: a commit that passes it checkpoints
-SWITCH_RETRY_S = 0.002  # between two tries to become a database with a write-ahead log; it takes one disk sync
-LOG_LIMIT_BYTES = 64 << 20  # a larger log file is cut after a checkpoint
-LOG_FIRST_BYTES = 8 << 20  # what the log file has from the beginning
+CHECKPOINT_PAGE_COUNT = 4_000  # A commit triggers a checkpoint once the WAL has this many 4 KiB pages.
+SWITCH_RETRY_S = 0.002  # Delay between tries to enable WAL mode, which takes one disk sync.
+LOG_LIMIT_BYTES = 64 << 20  # A larger WAL file is truncated after a checkpoint.
+LOG_FIRST_BYTES = 8 << 20  # The preallocated size of the WAL file.
 PRAGMAS = (
-    "synchronous = FULL",  # an acknowledged commit survives a power cut
-    "fullfsync = ON",  # the same where fsync alone does not reach the disk; no effect elsewhere
+    "synchronous = FULL",  # Acknowledged commits must survive a power failure.
+    "fullfsync = ON",  # Needed on macOS, where fsync does not flush the drive's cache. No effect elsewhere.
     "checkpoint_fullfsync = ON",
     f"wal_autocheckpoint = {CHECKPOINT_PAGE_COUNT}",
     f"journal_size_limit = {LOG_LIMIT_BYTES}",
@@ -52,7 +52,7 @@ PRAGMAS = (
 
 
 class Writer:
-    """What writes. Use each through `call`, which turns SQLite's errors into ours."""
+    """The store's blocking write operations. Invoke them through `call`, which translates errors."""
 
     def __init__(self, database: Path, busy_ms: int, probe: Probe | None) -> None:
         self.database = database
@@ -62,13 +62,13 @@ class Writer:
         self._connection: sqlite3.Connection | None = None
         self._lock = FileLock(database.with_name("leader.lock"))
         self._candidate = Candidate(self._lock)
-        self._format = 0  # of the database, as it was when it was opened or written last
-        self._variables_count = 0  # of one statement
-        self._committed: Head | None = None  # last commit made here: known durable
-        self._last: event_log.Commit | None = None  # the same, to compare the next one with
+        self._format = 0  # The database's format version as of the last open or commit.
+        self._max_parameters = 0  # Maximum number of parameters per statement.
+        self._committed: Head | None = None  # This writer's latest durable commit.
+        self._last: event_log.Commit | None = None  # The full record of that commit, cached for the next commit.
 
     def call(self, job: Callable[..., T], *args: Any) -> T:
-        """Run one job."""
+        """Run `job`, translating SQLite and OS errors to ffd errors."""
         try:
             return job(*args)
         except sqlite3.Error as error:
@@ -79,57 +79,64 @@ class Writer:
     # ------------------------------------------------------------------------------------------------- connection
 
     def open(self) -> None:
-        """Make what is missing; refuse what cannot be used (PluginError). Close it also when this fails."""
+        """Open the database, creating it if necessary.
+
+        Raises PluginError if the database is unusable. Call `close` even if this method fails.
+        """
         prepare(self.database.parent, self.database)
         self._connect()
 
     def _connect(self) -> None:
         self._connection = db = sqlite3.connect(
             self.database,
-            isolation_level=None,  # transactions are ours
+            isolation_level=None,  # Transactions are managed explicitly.
             timeout=self._busy_ms / 1000,
             cached_statements=CACHED_STATEMENTS_COUNT,
-            check_same_thread=False,  # one at a time all the same
+            check_same_thread=False,  # Two threads use the connection, but never concurrently.
         )
-        self._variables_count = db.getlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER)  # 999 before SQLite 3.32
-        if self._journal_mode(db) != "wal":
+        self._max_parameters = db.getlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER)  # 999 before SQLite 3.32
+        if self._enable_wal(db) != "wal":
             raise PluginError(f"the database {self.database} cannot use a write-ahead log", hint="use a local disk")
         for pragma in PRAGMAS:
             db.execute(f"PRAGMA {pragma}")
         self._create(db)
-        with contextlib.suppress(OSError, sqlite3.Error):  # then it grows as it is written
-            self._lengthen_log()
+        with contextlib.suppress(OSError, sqlite3.Error):  # If preallocation fails, the WAL grows on demand.
+            self._preallocate_wal()
 
-    def _journal_mode(self, db: sqlite3.Connection) -> str:
-        """Use a write-ahead log, if possible. While somebody else makes the same database, SQLite refuses at once,
-        without its busy timeout (both hold a shared lock, and waiting for each other would be a deadlock): then ask
-        again, as long as that timeout."""
+    def _enable_wal(self, db: sqlite3.Connection) -> str:
+        """Try to enable WAL mode, and return the resulting journal mode.
+
+        If another process is creating the same database, both hold a shared lock, and SQLite fails immediately to avoid
+        a deadlock. This method therefore retries until the busy timeout expires.
+        """
         give_up_at_s = time.monotonic() + self._busy_ms / 1000
         while True:
             try:
-                return str(_one(db, "PRAGMA journal_mode = WAL"))
+                return str(_scalar(db, "PRAGMA journal_mode = WAL"))
             except sqlite3.OperationalError as error:
                 if not errors.is_busy(error) or time.monotonic() >= give_up_at_s:
                     raise
             time.sleep(SWITCH_RETRY_S)
 
-    def _lengthen_log(self) -> None:
-        """A commit that makes the log longer takes twice as long to sync as one that writes over what is there. Nobody
-        else writes to the log meanwhile, and zeros at its end are no commits."""
+    def _preallocate_wal(self) -> None:
+        """Preallocate the WAL file, because a commit that extends the file takes twice as long to sync.
+
+        The transaction keeps other writers out, and SQLite ignores trailing zeros in the WAL.
+        """
         log = self.database.with_name(f"{self.database.name}-wal")
         if log.stat().st_size < LOG_FIRST_BYTES:
             with self.transaction():
                 lengthen(log, LOG_FIRST_BYTES)
 
     def _create(self, connection: sqlite3.Connection) -> None:
-        """Make the tables in an empty database; refuse one of a newer ffd."""
-        version = _one(connection, "PRAGMA user_version")
+        """Create the tables if the database is empty. Raise WrongSettings if a newer ffd wrote the database."""
+        version = _scalar(connection, "PRAGMA user_version")
         if version > FORMAT:
             raise event_log.newer_format(f"the database {self.database}", version)
         self._format = version or FORMAT
         if version == 0:
             with self.transaction() as db:
-                if _one(db, "PRAGMA user_version") == 0:  # nobody else made them meanwhile
+                if _scalar(db, "PRAGMA user_version") == 0:  # Another process may have just created the tables.
                     for table in schema.TABLES:
                         db.execute(table)
                     db.execute(f"PRAGMA user_version = {FORMAT}")
@@ -142,7 +149,7 @@ class Writer:
 
     @contextlib.contextmanager
     def transaction(self, begin: str = "BEGIN IMMEDIATE") -> Iterator[sqlite3.Connection]:
-        """All or nothing. A full disk has already rolled back: then there is nothing left to roll back."""
+        """Run the block in a transaction. On error, roll back unless SQLite already has, as it does on a full disk."""
         db = self.db
         db.execute(begin)
         try:
@@ -153,7 +160,7 @@ class Writer:
                 db.execute("ROLLBACK")
 
     def close(self) -> None:
-        """Note the high-water mark and let go of the database and of the lock. The lease stays as it is."""
+        """Save the high-water mark, close the database and release the file lock. The lease row is not changed."""
         try:
             self.tidy()
         finally:
@@ -163,9 +170,12 @@ class Writer:
             self._lock.close()
 
     def tidy(self) -> None:
-        """Note the high-water mark and bring the log into the database. Failing (a full disk) loses nothing: the mark
-        stays a lower bound and the log as long as it is. Only who leads does so: before SQLite 3.51.3 a checkpoint
-        beside another connection's commit may spoil the database."""
+        """Save the high-water mark and checkpoint the WAL.
+
+        Errors such as a full disk are ignored, because the old mark is still a lower bound and the WAL keeps its data.
+        Only a writer that has committed runs checkpoints. Before SQLite 3.51.3, a checkpoint that overlaps another
+        connection's commit can corrupt the database.
+        """
         if self._committed is None:
             return
         with contextlib.suppress(OSError, sqlite3.Error, PluginError):
@@ -180,27 +190,30 @@ class Writer:
         return LeaseRow(epoch, owner, address, renewals, bool(held), bool(locked), commit_number)
 
     def hold(self, claim: Claim) -> Lease | LeaseInfo:
-        """A standby that only looks does not write, so it never delays the leader's commits."""
+        """Acquire or renew the lease. A waiting standby only reads, so it never delays the leader's commits."""
         try:
             row = self._lease_row()
             if self._candidate.judge(row, claim) is None:
                 return row.info()
             with self.transaction() as db:
                 row = self._lease_row()
-                mine = self._candidate.judge(row, claim)
-                if mine is None:
+                new_row = self._candidate.judge(row, claim)
+                if new_row is None:
                     return row.info()
-                db.execute(schema.PUT_LEASE, (mine.epoch, mine.owner, mine.address, mine.renewals, 1, mine.locked))
+                db.execute(
+                    schema.PUT_LEASE,
+                    (new_row.epoch, new_row.owner, new_row.address, new_row.renewals, 1, new_row.locked),
+                )
         except (sqlite3.Error, OSError):
             self._candidate.missed()
             raise
-        self._candidate.won(mine)
-        return claim.lease(mine.epoch)
+        self._candidate.won(new_row)
+        return claim.lease(new_row.epoch)
 
     def release(self, lease: Lease) -> None:
         with self.transaction() as db:
-            mine = db.execute(schema.RELEASE, (lease.epoch, lease.owner)).rowcount
-        if mine:
+            released = db.execute(schema.RELEASE, (lease.epoch, lease.owner)).rowcount
+        if released:
             self._candidate.resigned()
 
     # ------------------------------------------------------------------------------------------------------- load
@@ -213,18 +226,20 @@ class Writer:
             current = self._lease_row().epoch
             if current != lease.epoch:
                 raise event_log.fenced(lease.epoch, current)
-            self._settle_loss(db, self.head(), accept_loss)
+            self._check_lost_commits(db, self.head(), accept_loss)
             return loaded_of(db)
 
-    def _settle_loss(self, db: sqlite3.Connection, head: Head, accept_loss: bool) -> None:
-        """Refuse to lead a database that lost commits, unless told that this is known."""
+    def _check_lost_commits(self, db: sqlite3.Connection, head: Head, accept_loss: bool) -> None:
+        """Raise WrongSettings if the database has lost commits. With `accept_loss`, reset the mark instead."""
         if accept_loss:
             self.mark.write(head)
             return
         loss = lost_commits(db, self.mark)
         if loss:
             raise WrongSettings(
-                loss, code="lost_commits", hint="restore the newest backup, or continue without them: --accept-loss"
+                loss,
+                code="lost_commits",
+                hint="restore the newest backup, or pass --accept-loss to continue without the missing commits",
             )
         self.mark.refuse_switch(head)
 
@@ -232,11 +247,11 @@ class Writer:
 
     def commit(self, batch: Batch) -> Head:
         entries = event_log.entries_of(batch)
-        self._reach("commit.before")
+        self._failpoint("commit.before")
         try:
             self._committed = self._write(batch, entries)
         except sqlite3.Error as error:
-            self._committed = self._outcome(error, batch, entries)
+            self._committed = self._recover_commit(error, batch, entries)
         return self._committed
 
     def _write(self, batch: Batch, entries: list[event_log.Entry]) -> Head:
@@ -250,13 +265,13 @@ class Writer:
             db.execute(schema.PUT_COMMIT, astuple(commit))
             if batch.format > self._format:
                 db.execute(f"PRAGMA user_version = {batch.format:d}")
-            self._reach("commit.written")
+            self._failpoint("commit.written")
         self._last, self._format = commit, max(self._format, batch.format)
-        self._reach("commit.after")
+        self._failpoint("commit.after")
         return commit.head
 
-    def _outcome(self, error: sqlite3.Error, batch: Batch, entries: list[event_log.Entry]) -> Head:
-        """What became of the commit that `error` interrupted: its head when it is durable after all, else the error."""
+    def _recover_commit(self, error: sqlite3.Error, batch: Batch, entries: list[event_log.Entry]) -> Head:
+        """Return the new head if the batch was committed despite `error`. Otherwise, raise `error`."""
         if errors.is_unclear(error):
             last = last_commit(self.db)
             if last is not None and event_log.is_same(last, batch, entries):
@@ -264,7 +279,10 @@ class Writer:
         raise error
 
     def _fence(self, db: sqlite3.Connection, batch: Batch) -> event_log.Commit | None:
-        """The last commit, if the batch may follow it."""
+        """Check that the batch may be committed, and return the latest commit.
+
+        Raises Fenced if the batch has the wrong epoch or reopens a deleted workflow.
+        """
         epoch, number = db.execute(schema.FENCE).fetchone()
         if not 0 < batch.epoch == epoch:
             raise event_log.fenced(batch.epoch, epoch)
@@ -275,7 +293,7 @@ class Writer:
 
     def _put_rows(self, batch: Batch) -> None:
         rows, specs = batch.rows, event_log.accepted_specs(batch)
-        for spec in rows.specs.items():  # one by one: they can be large
+        for spec in rows.specs.items():  # Specs can be large, so insert them one at a time.
             self._put(schema.PUT_SPECS, [spec])
         listings = {listing.workflow: listing for listing in batch.listings}
         self._put(
@@ -290,9 +308,9 @@ class Writer:
             self.db.execute(schema.REMOVE_META, (msgspec.json.encode(removed).decode(),))
 
     def _put(self, put: Put, rows: list[tuple[Any, ...]]) -> None:
-        """In statements of 1, 2, 4 ... rows: few different ones, which stay prepared."""
+        """Insert rows in batches whose sizes are powers of two, so that only a few prepared statements are needed."""
         start, size = 0, STATEMENT_ROW_COUNT
-        while rows and size * len(rows[0]) > self._variables_count:
+        while rows and size * len(rows[0]) > self._max_parameters:
             size //= 2
         while start < len(rows):
             while size > len(rows) - start:
@@ -300,12 +318,12 @@ class Writer:
             self.db.execute(schema.put_sql(put, size), list(chain.from_iterable(rows[start : start + size])))
             start += size
 
-    def _reach(self, site: str) -> None:
+    def _failpoint(self, site: str) -> None:
         if self._probe is not None:
             self._probe(site)
 
 
-def _one(db: sqlite3.Connection, sql: str) -> Any:
+def _scalar(db: sqlite3.Connection, sql: str) -> Any:
     return db.execute(sql).fetchone()[0]
 
 
@@ -315,7 +333,7 @@ def last_commit(db: sqlite3.Connection) -> event_log.Commit | None:
 
 
 def loaded_of(db: sqlite3.Connection) -> Loaded:
-    """Within a transaction: what is live as of its commit."""
+    """Read the head, the live workflows and the meta rows. Call this in a transaction to get a consistent snapshot."""
     rows = Rows(
         workflows=dict(db.execute(schema.LIVE_WORKFLOWS)),
         tasks={(workflow, task): row for workflow, task, row in db.execute(schema.LIVE_TASKS)},
@@ -332,13 +350,16 @@ def head_of(db: sqlite3.Connection) -> Head:
 
 
 def lost_commits(db: sqlite3.Connection, mark: HighWater) -> str:
-    """How the database falls short of the high-water mark, in words; "" when it does not."""
+    """Return an error message if the high-water mark shows that the database has lost commits, or "" otherwise."""
     known, head = mark.read(), head_of(db)
     if known is None:
         return ""
     if head.number < known.number:
-        return f"the database ends at commit {head.number}, but commit {known.number} was made: commits are lost"
+        return (
+            f"the database has lost commits: it ends at commit {head.number},"
+            f" but previously reached commit {known.number}"
+        )
     row = db.execute(schema.COMMIT_DIGEST, (known.number,)).fetchone()
     if row and row[0] != known.digest:
-        return f"commit {known.number} in the database is not the one that was made: it comes from another history"
+        return f"commit {known.number} in the database differs from the one seen earlier: the history has diverged"
     return ""
