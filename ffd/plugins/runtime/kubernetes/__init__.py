@@ -1,8 +1,13 @@
-"""The runtime `kubernetes`: each replica is a pod.
+"""The Kubernetes runtime, which runs each replica as a pod.
 
-Top to bottom: `runtime` (the port, and the life of a replica) -> `pod` (what is sent to the cluster), `gang` (how the
-pods of one attempt start together) -> `fate` (what a pod's status means), `refusal` (what it means that there is none)
--> `logs` (what replicas write) -> `nodes` (the inventory) -> `reflector` (a copy of what the API server has) -> `api`
-(calls), `access` (where it is, and who we are), `identity` (which of our pods calls us). Beside them `objects` (the
-fields that are read), `settings` (the table [kubernetes]) and `checkup` (what `ffd doctor` says).
+* `runtime` manages the replica lifecycle.
+* `pod_spec` builds pod manifests, `pod_client` submits them, and `pod_status` interprets their status.
+* `gang` and the `gang_*` backends start the pods of an attempt together.
+* `logs` and `log_resume` collect pod logs.
+* `nodes` maintains the node inventory.
+* `reflector` lists and watches objects, whose fields are declared in `objects`.
+* `api`, `api_errors`, `api_discovery` and `kubeconfig` form the API client.
+* `pod_tokens` authenticates calls from pods, and `sdk_volume` provides them with the SDK.
+* `previous_namespaces` keeps track of pods after the namespace setting changes.
+* `settings` defines the `[kubernetes]` settings, and `doctor` implements the checks for `ffd doctor`.
 """

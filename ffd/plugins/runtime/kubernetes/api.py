@@ -1,11 +1,7 @@
-"""Calls to the API server, over aiohttp, with a limit on everything: time, calls at once, tries.
+"""A minimal aiohttp client for the Kubernetes API server, with timeouts, a concurrency limit and bounded retries.
 
-    call      one request, one answer. A server that is busy (429) is asked again when it says; one that does not take
-              our token (401) once more, with a fresh one
-    stream    an answer without an end: a watch, a followed log
-
-Refused: the server understood and said no. Unavailable: nobody knows; every call of ours may be repeated. Never here:
-what is asked for.
+`Refused` means that the server rejected the request. `Unavailable` means that the outcome is unknown. All of the
+runtime's requests are idempotent, so callers can safely retry them.
 """
 
 from __future__ import annotations
@@ -25,23 +21,30 @@ T = TypeVar("T")
 
 CALL_S = 30.0
 CONNECT_S = 10.0
-IDLE_S = 75.0  # a connection is kept for so long: a new one costs more than a call, and the server closes it after 90 s
-CALLS_COUNT = 32  # at once; others wait for their turn
-TRIES_COUNT = 4  # for a server that is busy
+# Keep-alive time. Connecting costs more than a request, and the server closes idle connections after 90 seconds.
+IDLE_S = 75.0
+CALLS_COUNT = 32  # Maximum number of concurrent requests. Further requests wait.
+TRIES_COUNT = 4  # Maximum number of attempts when the server throttles a request.
 RETRY_AFTER_S, RETRY_AFTER_MOST_S = 1.0, 30.0
 SAID_CHARS = 1_000
-AHEAD_BYTES = 1 << 20  # of a stream: the server need not wait for a reader who is slow for a moment
+AHEAD_BYTES = 1 << 20  # Read buffer per stream, so that a briefly slow reader does not block the server.
 
 
 class Status(msgspec.Struct, frozen=True):
-    """How the API server says no."""
+    """The body of an error response from the Kubernetes API server."""
 
     message: str = ""
     reason: str = ""
 
 
 class Refused(Exception):
-    """`status` is the HTTP status, `reason` a word such as AlreadyExists, `message` the server's sentence."""
+    """Raised when the Kubernetes API server rejects a request.
+
+    Attributes:
+        status: The HTTP status code.
+        reason: The machine-readable reason, such as `AlreadyExists`.
+        message: The server's human-readable explanation.
+    """
 
     def __init__(self, status: int, reason: str, message: str) -> None:
         super().__init__(f"{status} {reason}: {message}")
@@ -51,11 +54,11 @@ class Refused(Exception):
 
 
 class Api:
-    """One API server. Open it in the event loop that uses it."""
+    """A client for one Kubernetes API server. Create it in the event loop that will use it."""
 
     def __init__(self, access: Access) -> None:
         self._access = access
-        self._turns = asyncio.Semaphore(CALLS_COUNT)
+        self._request_slots = asyncio.Semaphore(CALLS_COUNT)
         connector = aiohttp.TCPConnector(ssl=access.tls or True, limit=0, keepalive_timeout=IDLE_S)
         timeout = aiohttp.ClientTimeout(total=CALL_S, sock_connect=CONNECT_S)
         self._http = aiohttp.ClientSession(access.server, connector=connector, timeout=timeout)
@@ -66,30 +69,34 @@ class Api:
     async def call(
         self, method: str, path: str, kind: type[T], body: Any = None, content_type: str = "application/json"
     ) -> T:
-        """The answer's fields that `kind` has."""
+        """Send a request and decode the JSON response as type `kind`.
+
+        A throttled request (429) is retried after the delay in `Retry-After`. If authentication fails (401), the
+        request is retried once with refreshed credentials.
+        """
         data = None if body is None else msgspec.json.encode(body)
-        async with self._turns:
-            for number in range(TRIES_COUNT):
-                status, answer, wait_s = await self._once(method, path, data, content_type)
+        async with self._request_slots:
+            for attempt in range(TRIES_COUNT):
+                status, response, wait_s = await self._request(method, path, data, content_type)
                 if status == 429:
                     await asyncio.sleep(wait_s)
-                elif status == 401 and number == 0:
+                elif status == 401 and attempt == 0:
                     await self._access.renew()
                 else:
                     break
         if status < 300:
-            return msgspec.json.decode(answer, type=kind)
-        raise _no(status, answer)
+            return msgspec.json.decode(response, type=kind)
+        raise _response_error(status, response)
 
-    async def _once(self, method: str, path: str, data: bytes | None, content_type: str) -> tuple[int, bytes, float]:
+    async def _request(self, method: str, path: str, data: bytes | None, content_type: str) -> tuple[int, bytes, float]:
         headers = {"Content-Type": content_type, **await self._headers()}
         try:
             async with self._http.request(
                 method, path, data=data, headers=headers, proxy=self._access.proxy or None
-            ) as answer:
-                return answer.status, await answer.read(), _retry_after_s(answer.headers.get("Retry-After", ""))
+            ) as response:
+                return response.status, await response.read(), _retry_after_s(response.headers.get("Retry-After", ""))
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise _away(error) from None
+            raise _connection_error(error) from None
 
     async def _headers(self) -> dict[str, str]:
         authorization = await self._access.authorization()
@@ -97,7 +104,10 @@ class Api:
 
     @asynccontextmanager
     async def stream(self, path: str, params: dict[str, str], silence_s: float) -> AsyncIterator[AsyncIterator[bytes]]:
-        """Pieces as they come. Unavailable when none came for so long, or the connection broke."""
+        """Open a streaming response, such as a watch or a pod log, and provide an iterator over its chunks.
+
+        Raises Unavailable if the connection breaks or no data arrives for `silence_s` seconds (0 means no timeout).
+        """
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=silence_s or None)
         try:
             async with self._http.get(
@@ -107,37 +117,37 @@ class Api:
                 timeout=timeout,
                 proxy=self._access.proxy or None,
                 read_bufsize=AHEAD_BYTES,
-            ) as answer:
-                if answer.status == 401:  # a call finds out what is wrong
+            ) as response:
+                if response.status == 401:  # Assume that the token expired. `call` reports persistent failures.
                     await self._access.renew()
                     raise Unavailable("the token for the Kubernetes API server has expired")
-                if answer.status >= 300:
-                    raise _no(answer.status, await answer.read())
-                yield answer.content.iter_any()
+                if response.status >= 300:
+                    raise _response_error(response.status, await response.read())
+                yield response.content.iter_any()
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise _away(error) from None
+            raise _connection_error(error) from None
 
 
-def _away(error: Exception) -> Unavailable:
-    return Unavailable(f"the Kubernetes API server does not answer: {str(error) or type(error).__name__}")
+def _connection_error(error: Exception) -> Unavailable:
+    return Unavailable(f"the Kubernetes API server is not responding: {str(error) or type(error).__name__}")
 
 
 def _retry_after_s(text: str) -> float:
     return min(float(text), RETRY_AFTER_MOST_S) if text.isdecimal() else RETRY_AFTER_S
 
 
-def _no(status: int, answer: bytes) -> Exception:
-    """What an answer of 300 and more means. Its body is a Status, or a plain sentence."""
+def _response_error(status: int, body: bytes) -> Exception:
+    """Convert a response with a status of 300 or above to an exception. The body is a Status object or plain text."""
     try:
-        told = msgspec.json.decode(answer, type=Status)
+        details = msgspec.json.decode(body, type=Status)
     except msgspec.DecodeError:
-        told = Status(answer.decode(errors="replace").strip())
-    message = told.message[:SAID_CHARS]
+        details = Status(body.decode(errors="replace").strip())
+    message = details.message[:SAID_CHARS]
     if status == 401:
         return PluginError(
-            "the Kubernetes API server does not know who we are",
-            hint="kubernetes.kubeconfig names the user; its certificate or token may have expired",
+            "authentication to the Kubernetes API server failed",
+            hint="check the credentials in kubernetes.kubeconfig; the certificate or token may have expired",
         )
     if status == 429 or status >= 500:
-        return Unavailable(f"the Kubernetes API server says {status}: {message}")
-    return Refused(status, told.reason, message)
+        return Unavailable(f"the Kubernetes API server returned HTTP {status}: {message}")
+    return Refused(status, details.reason, message)

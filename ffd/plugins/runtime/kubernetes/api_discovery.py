@@ -1,4 +1,4 @@
-"""Parts of the API that a cluster may have or not, as that of Kueue: which version is served, and objects of them."""
+"""Version discovery and object deletion for optional Kubernetes API groups, such as Kueue's."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ class ApiGroup(msgspec.Struct, frozen=True):
 
 
 async def served_version(api: Api, group: str, known: tuple[str, ...]) -> str:
-    """The first of the `known` versions that the cluster serves; "" when it serves none."""
+    """Return the first version in `known` that the cluster serves for an API group, or "" if there is none."""
     try:
-        served = {one.version for one in (await api.call("GET", f"/apis/{group}", ApiGroup)).versions}
+        served = {entry.version for entry in (await api.call("GET", f"/apis/{group}", ApiGroup)).versions}
     except Refused as error:
         if error.status != 404:
             raise no_right(error) from None
@@ -30,7 +30,7 @@ async def served_version(api: Api, group: str, known: tuple[str, ...]) -> str:
 
 
 async def delete_object(api: Api, path: str) -> None:
-    """One that is gone need not be deleted."""
+    """Delete a Kubernetes object if it exists."""
     try:
         await api.call("DELETE", path, Any)
     except Refused as error:

@@ -1,7 +1,4 @@
-"""What it means that the API server refuses a pod: wait, change the document, or ask the operator.
-
-Pure. Called by `runtime`.
-"""
+"""Classify pod creation errors as temporary quota shortages, invalid pods or missing permissions."""
 
 from __future__ import annotations
 
@@ -11,36 +8,42 @@ from ffd.errors import PluginError, Unavailable
 from ffd.plugins.runtime.kubernetes.api import Refused
 from ffd.plugins.runtime.kubernetes.nodes import quantity
 
-RIGHTS = "config/kubernetes has the rights that ffd needs"
+RIGHTS = "apply the manifests in config/kubernetes to grant ffd the required permissions"
 QUOTA = re.compile(r"exceeded quota: (?P<name>[^,]+), requested: (?P<asked>.+), used: .+, limited: (?P<most>.+)")
 
 
 class NoQuota(Unavailable):
-    """The namespace has no room now."""
+    """Raised when a namespace's resource quota is temporarily exhausted."""
 
 
 def meaning_of(error: Refused) -> Exception:
-    """NoQuota: it may be made later. Refused: never, as it is. PluginError: ffd lacks a right."""
+    """Return the exception to raise when the API server rejects a new pod.
+
+    The result is NoQuota if a later retry may succeed, Refused if this pod will never be accepted, or PluginError if
+    ffd lacks a permission.
+    """
     quota = QUOTA.search(error.message)
     if quota is not None:
-        return _beyond(quota) or NoQuota(f"the quota of its namespace is used up: {error.message}")
+        return _over_quota_error(quota) or NoQuota(f"the namespace's resource quota is exhausted: {error.message}")
     return no_right(error) if "cannot create resource" in error.message or error.status == 404 else error
 
 
-def _beyond(quota: re.Match[str]) -> Refused | None:
-    """It asks for more than all that the namespace may have."""
-    asked, most = _amounts(quota["asked"]), _amounts(quota["most"])
-    for name, amount in asked.items():
-        if quantity(amount) > quantity(most.get(name, amount)):
-            said = f"it asks for {amount} of {name}, and the quota {quota['name']} of its namespace is {most[name]}"
-            return Refused(403, "Forbidden", said)
+def _over_quota_error(quota: re.Match[str]) -> Refused | None:
+    """Return a permanent error if the pod requests more than the namespace's entire quota, or None otherwise."""
+    requested, limits = _parse_resources(quota["asked"]), _parse_resources(quota["most"])
+    for name, amount in requested.items():
+        if quantity(amount) > quantity(limits.get(name, amount)):
+            message = (
+                f"the pod requests {amount} {name}, but the namespace quota {quota['name']} allows only {limits[name]}"
+            )
+            return Refused(403, "Forbidden", message)
     return None
 
 
-def _amounts(text: str) -> dict[str, str]:
-    """`pods=1,requests.cpu=2`."""
+def _parse_resources(text: str) -> dict[str, str]:
+    """Parse a resource list such as `pods=1,requests.cpu=2`."""
     return dict(part.split("=", 1) for part in text.split(",") if "=" in part)
 
 
 def no_right(error: Refused) -> PluginError:
-    return PluginError(f"Kubernetes does not let ffd do its work: {error.message}", hint=RIGHTS)
+    return PluginError(f"Kubernetes denied a request from ffd: {error.message}", hint=RIGHTS)

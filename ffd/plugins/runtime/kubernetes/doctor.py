@@ -1,7 +1,4 @@
-"""What `ffd doctor` says of a cluster: is it there, may ffd do what it has to, what do its nodes tell of themselves.
-
-Only asks. Called through the runtime's `checks`.
-"""
+"""Read-only Kubernetes checks for `ffd doctor`: connectivity, RBAC permissions, pod admission and node labels."""
 
 from __future__ import annotations
 
@@ -23,16 +20,18 @@ from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins.tenant_policy import TENANT, filled
 
 REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
-NAMESPACE = "ffd"  # that config/kubernetes makes
+NAMESPACE = "ffd"  # The namespace that config/kubernetes creates.
 HINT = "kubectl apply -k config/kubernetes"
-# verb, resource (and its API group, as in `workloads.kueue.x-k8s.io`): in the namespace of the pods
+# The (verb, resource) pairs required in the pods' namespace. A resource may include its API group, as in
+# `workloads.kueue.x-k8s.io`.
 RIGHTS = (
     *[(verb, "pods") for verb in ("create", "get", "list", "watch", "patch", "delete")],
     ("get", "pods/log"), ("create", "services"),
 )  # fmt: skip
 CLUSTER_RIGHTS = (("list", "nodes"), ("watch", "nodes"))
-WISHES = (("list", "pods"), ("watch", "pods"))  # in all namespaces: with less, it works where ours have only one
-TENANTS_COUNT = 200  # whose namespaces are looked at
+# These cluster-wide permissions are optional if all of ffd's pods run in a single namespace.
+WISHES = (("list", "pods"), ("watch", "pods"))
+TENANTS_COUNT = 200  # Maximum number of tenant namespaces to check.
 
 
 class Version(msgspec.Struct, rename="camel"):
@@ -52,7 +51,10 @@ class NodeList(msgspec.Struct):
 
 
 async def check_cluster(settings: KubernetesSettings, projects: tuple[str, ...] = ()) -> list[Finding]:
-    """The first that fails is the last one said. `projects`: that the daemon knows, for the namespaces they need."""
+    """Run the cluster checks, stopping early if the cluster is unreachable or required permissions are missing.
+
+    `projects` lists the projects known to the daemon, which determine the tenant namespaces to check.
+    """
     try:
         access = await find_access(settings.kubeconfig, settings.context)
     except FfdError as error:
@@ -61,18 +63,24 @@ async def check_cluster(settings: KubernetesSettings, projects: tuple[str, ...] 
     pods = Pods(api, settings, access.namespace)
     try:
         version = (await api.call("GET", "/version", Version)).git_version
-        found = [Finding("cluster", "ok", f"Kubernetes {version} at {access.server}, namespace {pods.rule}")]
-        spaces = (pods.namespace,) if pods.namespace else _spaces(pods, projects)
-        found.append(await (_rights(api, settings, *spaces) if pods.namespace else _tenants(api, settings, spaces)))
-        if found[-1].verdict != "fail":
-            for namespace in spaces:
+        findings = [Finding("cluster", "ok", f"Kubernetes {version} at {access.server}, namespace {pods.rule}")]
+        namespaces = (pods.namespace,) if pods.namespace else _tenant_namespaces(pods, projects)
+        findings.append(
+            await (
+                _check_permissions(api, settings, *namespaces)
+                if pods.namespace
+                else _check_tenant_permissions(api, settings, namespaces)
+            )
+        )
+        if findings[-1].verdict != "fail":
+            for namespace in namespaces:
                 checks = await BACKENDS[settings.gang_backend].check(api, settings, namespace)
-                found += [one for one in checks if pods.namespace or one.verdict != "ok"]
-            found += await _refused(api, settings, pods, projects)
-            found += await _sdk(api, spaces)
-            found += await _tokens(api) if settings.pod_tokens else []
-            found += await _nodes(api, settings)
-        return found
+                findings += [finding for finding in checks if pods.namespace or finding.verdict != "ok"]
+            findings += await _check_pod_admission(api, settings, pods, projects)
+            findings += await _check_sdk(api, namespaces)
+            findings += await _check_tokens(api) if settings.pod_tokens else []
+            findings += await _check_nodes(api, settings)
+        return findings
     except FfdError as error:
         return [Finding("cluster", "fail", error.message, error.hint)]
     except Refused as error:
@@ -81,119 +89,152 @@ async def check_cluster(settings: KubernetesSettings, projects: tuple[str, ...] 
         await api.close()
 
 
-async def _rights(api: Api, settings: KubernetesSettings, namespace: str) -> Finding:
+async def _check_permissions(api: Api, settings: KubernetesSettings, namespace: str) -> Finding:
     backend = BACKENDS[settings.gang_backend]
-    missing = [right for right in RIGHTS if not await _may(api, *right, namespace)]
-    missing += [right for right in CLUSTER_RIGHTS if not await _may(api, *right, "")]
+    missing = [permission for permission in RIGHTS if not await _is_allowed(api, *permission, namespace)]
+    missing += [permission for permission in CLUSTER_RIGHTS if not await _is_allowed(api, *permission, "")]
     if missing:
-        other = f", with the namespace {namespace} in its kustomization.yaml" if namespace != NAMESPACE else ""
-        return Finding("rights", "fail", f"may not {_said(missing)}", HINT + other)
-    missing = [right for right in backend.rights if not await _may(api, *right, namespace)]
-    missing += [right for right in backend.cluster_rights if not await _may(api, *right, "")]
+        namespace_hint = (
+            f" (first set the namespace to {namespace} in kustomization.yaml)" if namespace != NAMESPACE else ""
+        )
+        return Finding(
+            "rights", "fail", f"ffd lacks permission to {_format_permissions(missing)}", HINT + namespace_hint
+        )
+    missing = [permission for permission in backend.rights if not await _is_allowed(api, *permission, namespace)]
+    missing += [permission for permission in backend.cluster_rights if not await _is_allowed(api, *permission, "")]
     if missing:
-        return Finding("rights", "fail", f"may not {_said(missing)}", f"kubectl apply -k {backend.component}")
-    wishes = [right for right in WISHES if not await _may(api, *right, "")]
-    if wishes:
-        detail = f"may not {_said(wishes)} of others: what they take is found out by being refused"
+        return Finding(
+            "rights",
+            "fail",
+            f"ffd lacks permission to {_format_permissions(missing)}",
+            f"kubectl apply -k {backend.component}",
+        )
+    missing_optional = [permission for permission in WISHES if not await _is_allowed(api, *permission, "")]
+    if missing_optional:
+        detail = (
+            f"ffd lacks permission to {_format_permissions(missing_optional)} in all namespaces, "
+            "so it may choose nodes that other workloads have already filled"
+        )
         return Finding("rights", "warn", detail, HINT)
-    return Finding("rights", "ok", "all that ffd needs")
+    return Finding("rights", "ok", "ffd has all required permissions")
 
 
-def _spaces(pods: Pods, projects: tuple[str, ...]) -> tuple[str, ...]:
-    """The namespaces that tenants need. Projects that have others below them have no workflows, as a rule."""
-    outer = {project.rpartition("/")[0] for project in projects}
-    return tuple(pods.namespace_of(project) for project in projects if project not in outer)[:TENANTS_COUNT]
+def _tenant_namespaces(pods: Pods, projects: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the namespaces of the leaf projects. Parent projects are skipped because they rarely have workflows."""
+    parents = {project.rpartition("/")[0] for project in projects}
+    return tuple(pods.namespace_of(project) for project in projects if project not in parents)[:TENANTS_COUNT]
 
 
-async def _tenants(api: Api, settings: KubernetesSettings, spaces: tuple[str, ...]) -> Finding:
-    """Where each has a namespace of its own: those that are missing, or give ffd no rights."""
+async def _check_tenant_permissions(api: Api, settings: KubernetesSettings, namespaces: tuple[str, ...]) -> Finding:
+    """Check ffd's permissions when each tenant has its own namespace. Warn about missing or inaccessible namespaces."""
     backend = BACKENDS[settings.gang_backend]
-    everywhere = (*CLUSTER_RIGHTS, *WISHES, *backend.cluster_rights)
-    missing = [right for right in everywhere if not await _may(api, *right, "")]
+    cluster_wide = (*CLUSTER_RIGHTS, *WISHES, *backend.cluster_rights)
+    missing = [permission for permission in cluster_wide if not await _is_allowed(api, *permission, "")]
     if missing:
-        return Finding("rights", "fail", f"may not {_said(missing)}", HINT)
-    there = (*RIGHTS, *backend.rights)
-    closed = [namespace for namespace in spaces if not all([await _may(api, *right, namespace) for right in there])]
-    if closed:
-        detail = f"tasks cannot start in {', '.join(closed)}: there is no such namespace, or ffd lacks rights there"
-        return Finding("rights", "warn", detail, "config/kubernetes/tenant makes a namespace with these rights")
-    if not spaces:
-        unseen = "with a daemon running, the namespaces of its tenants are looked at, too"
-        return Finding("rights", "ok", f"all that ffd needs; {unseen}")
-    where = "the namespace of one tenant" if len(spaces) == 1 else f"{len(spaces)} namespaces of tenants"
-    return Finding("rights", "ok", f"all that ffd needs, in {where}")
+        return Finding("rights", "fail", f"ffd lacks permission to {_format_permissions(missing)}", HINT)
+    namespaced = (*RIGHTS, *backend.rights)
+    unusable = [
+        namespace
+        for namespace in namespaces
+        if not all([await _is_allowed(api, *permission, namespace) for permission in namespaced])
+    ]
+    if unusable:
+        detail = f"tasks cannot start in {', '.join(unusable)}: the namespace is missing or ffd lacks permissions in it"
+        return Finding("rights", "warn", detail, "apply config/kubernetes/tenant to set up each namespace")
+    if not namespaces:
+        advice = "start the daemon to also check the tenant namespaces"
+        return Finding("rights", "ok", f"ffd has all required cluster-wide permissions; {advice}")
+    scope = "1 tenant namespace" if len(namespaces) == 1 else f"{len(namespaces)} tenant namespaces"
+    return Finding("rights", "ok", f"ffd has all required permissions in {scope}")
 
 
-async def _refused(api: Api, settings: KubernetesSettings, pods: Pods, projects: tuple[str, ...]) -> list[Finding]:
-    """Would pods as those of tasks be taken? The API server says so and makes none. It knows what no right tells: a
-    service account that is not there, a namespace that lets nobody be root."""
-    wanted = {(pods.namespace_of(project), filled(settings.service_account, project)) for project in projects}
+async def _check_pod_admission(
+    api: Api, settings: KubernetesSettings, pods: Pods, projects: tuple[str, ...]
+) -> list[Finding]:
+    """Check that the cluster accepts task pods, using a server-side dry run.
+
+    This finds problems that permission checks miss, such as a missing service account or a policy that forbids root.
+    """
+    targets = {(pods.namespace_of(project), filled(settings.service_account, project)) for project in projects}
     if pods.namespace and TENANT not in settings.service_account:
-        wanted = {(pods.namespace, settings.service_account)}
-    found = []
-    for namespace, account in sorted(wanted)[:TENANTS_COUNT]:
+        targets = {(pods.namespace, settings.service_account)}
+    findings = []
+    for namespace, account in sorted(targets)[:TENANTS_COUNT]:
         pod = barred(settings, (AttemptId(0, "doctor", 0, 1), 0), "stopped")
         pod["spec"]["serviceAccountName"] = account
         try:
             await api.call("POST", f"{collection(API, namespace, 'pods')}?dryRun=All", Pod, pod)
         except Refused as error:
-            if isinstance(meaning_of(error), Refused):  # else it is a quota that is used up, or a right: see `rights`
-                found.append(Finding("pods", "warn", f"tasks cannot start in {namespace}: {error.message}"))
-    return found
+            # Skip exhausted quotas, which are temporary, and permission errors, which have their own check.
+            if isinstance(meaning_of(error), Refused):
+                findings.append(Finding("pods", "warn", f"tasks cannot start in {namespace}: {error.message}"))
+    return findings
 
 
-async def _sdk(api: Api, spaces: tuple[str, ...]) -> list[Finding]:
-    """A namespace that takes no pods at all is reported under `rights`."""
-    without = [
+async def _check_sdk(api: Api, namespaces: tuple[str, ...]) -> list[Finding]:
+    """Warn about namespaces in which ffd can create pods but not the ConfigMap that provides the SDK.
+
+    The permission check already reports namespaces in which ffd cannot create pods.
+    """
+    affected = [
         namespace
-        for namespace in spaces
-        if not await _may(api, "create", "configmaps", namespace) and await _may(api, "create", "pods", namespace)
+        for namespace in namespaces
+        if not await _is_allowed(api, "create", "configmaps", namespace)
+        and await _is_allowed(api, "create", "pods", namespace)
     ]
-    detail = f"may not create configmaps in {', '.join(without)}: `call` and `import ffd` need ffd in the image there"
-    hint = "apply config/kubernetes again, and its folder `tenant` for each tenant's namespace"
-    return [Finding("sdk", "warn", detail, hint)] if without else []
+    detail = (
+        f"ffd lacks permission to create configmaps in {', '.join(affected)}, "
+        "so `call` tasks and `import ffd` work there only if the image has ffd installed"
+    )
+    hint = "reapply config/kubernetes, and config/kubernetes/tenant for each tenant namespace"
+    return [Finding("sdk", "warn", detail, hint)] if affected else []
 
 
-def _said(rights: list[tuple[str, str]]) -> str:
-    return ", ".join(f"{verb} {resource}" for verb, resource in rights)
+def _format_permissions(permissions: list[tuple[str, str]]) -> str:
+    return ", ".join(f"{verb} {resource}" for verb, resource in permissions)
 
 
-async def _may(api: Api, verb: str, resource: str, namespace: str) -> bool:
-    kind, _, part = resource.partition("/")
+async def _is_allowed(api: Api, verb: str, resource: str, namespace: str) -> bool:
+    kind, _, subresource = resource.partition("/")
     kind, _, group = kind.partition(".")
-    asked = {"verb": verb, "group": group, "resource": kind, "subresource": part, "namespace": namespace}
+    attributes = {"verb": verb, "group": group, "resource": kind, "subresource": subresource, "namespace": namespace}
     review = {
         "apiVersion": "authorization.k8s.io/v1",
         "kind": "SelfSubjectAccessReview",
-        "spec": {"resourceAttributes": asked},
+        "spec": {"resourceAttributes": attributes},
     }
     return (await api.call("POST", REVIEWS, Review, review)).status.allowed
 
 
-async def _tokens(api: Api) -> list[Finding]:
+async def _check_tokens(api: Api) -> list[Finding]:
     try:
         await PodTokens(api).load()
     except PluginError as error:
         return [Finding("pod-tokens", "fail", error.message, error.hint)]
-    return [Finding("pod-tokens", "ok", "tokens of pods can be checked")]
+    return [Finding("pod-tokens", "ok", "ffd can verify pod tokens")]
 
 
-async def _nodes(api: Api, settings: KubernetesSettings) -> list[Finding]:
-    there = (await api.call("GET", "/api/v1/nodes", NodeList)).items
-    nodes = [node_of(node, NOTHING_USED, settings) for node in there]
-    free = [node for node in nodes if not node.taints]
-    if not free:
-        hint = "kubernetes.tolerate names taints that keep no pod away"
-        return [Finding("nodes", "fail", f"{len(nodes)}, and no pod may go to any of them", hint)]
-    found = [
-        Finding("nodes", "ok", f"{len(free)} of {len(nodes)} take pods, with {sum(n.gpu_count for n in free)} GPUs")
+async def _check_nodes(api: Api, settings: KubernetesSettings) -> list[Finding]:
+    kube_nodes = (await api.call("GET", "/api/v1/nodes", NodeList)).items
+    nodes = [node_of(node, NOTHING_USED, settings) for node in kube_nodes]
+    schedulable = [node for node in nodes if not node.taints]
+    if not schedulable:
+        hint = "to use tainted nodes, add their taints to kubernetes.tolerate"
+        return [Finding("nodes", "fail", f"0 of {len(nodes)} nodes accept task pods", hint)]
+    gpu_count = sum(node.gpu_count for node in schedulable)
+    findings = [
+        Finding("nodes", "ok", f"{len(schedulable)} of {len(nodes)} nodes accept task pods, with {gpu_count} GPUs")
     ]
-    unnamed = sum(node.gpu_count > 0 and not node.gpu_type for node in free)
-    if unnamed:
-        hint = "GPU feature discovery sets nvidia.com/gpu.product and .memory"
-        detail = f"{unnamed} of {len(free)} nodes do not say which GPUs they have"
-        found.append(Finding("gpu-labels", "warn", detail, hint))
-    levels = [level for level in LEVELS if all(level in node.labels for node in free)]
-    said = f"nodes are labelled with {', '.join(levels)}" if levels else f"no label says {' or '.join(LEVELS)}"
-    found.append(Finding("topology", "ok", said))
-    return found
+    unlabeled = sum(node.gpu_count > 0 and not node.gpu_type for node in schedulable)
+    if unlabeled:
+        hint = "install NVIDIA GPU Feature Discovery to set the labels nvidia.com/gpu.product and nvidia.com/gpu.memory"
+        detail = f"{unlabeled} of {len(schedulable)} nodes have GPUs but no GPU model label"
+        findings.append(Finding("gpu-labels", "warn", detail, hint))
+    levels = [level for level in LEVELS if all(level in node.labels for node in schedulable)]
+    topology = (
+        f"nodes are labeled with {', '.join(levels)}"
+        if levels
+        else f"no topology label ({', '.join(LEVELS)}) is set on all nodes"
+    )
+    findings.append(Finding("topology", "ok", topology))
+    return findings

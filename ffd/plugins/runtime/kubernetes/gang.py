@@ -1,10 +1,13 @@
-"""How the pods of one attempt start together: a small port, and the table of what can see to it.
+"""Gang scheduling on Kubernetes: the backend interface and the table of backends.
 
-    made, gated -> all are there: `assemble` -> `release`, now or when a pod has changed -> they run -> over: `dissolve`
+1. `prepare` adds a scheduling gate to each pod of a gang before the pod is created.
+2. `assemble` runs once all of the gang's pods exist.
+3. `release` removes each pod's gate, either immediately or after a later update to the pod.
+4. `dissolve` cleans up after the attempt ends.
 
-In any case ffd has chosen a node for each replica, and its pod is bound there by affinity, so that the scheduler of
-Kubernetes still has the last word: it counts what others took meanwhile (`spec.nodeName` would go past it, and a node
-without GPUs would run a pod that asks for some). Called by `runtime` and `checkup`.
+With every backend, ffd chooses a node for each replica and pins the pod to it with node affinity. The Kubernetes
+scheduler therefore still checks whether other workloads have taken the capacity. Setting `spec.nodeName` would bypass
+the scheduler, and a pod that requests GPUs could run on a node that has none.
 """
 
 from __future__ import annotations
@@ -26,8 +29,14 @@ Json = dict[str, Any]
 
 
 class Gangs(Protocol):
-    """`rights`: (verb, resource) in the namespace of the pods, `cluster_rights` everywhere; `component` of
-    config/kubernetes gives them. `reflectors`: what it follows; listed before the first pod is made."""
+    """A gang scheduling backend, which starts the pods of an attempt together.
+
+    Attributes:
+        rights: The (verb, resource) permissions that the backend needs in the pods' namespace.
+        cluster_rights: The permissions that the backend needs cluster-wide.
+        component: The directory under config/kubernetes whose manifests grant these permissions.
+        reflectors: The backend's watches. They complete their initial list before the first pod is created.
+    """
 
     rights: ClassVar[tuple[tuple[str, str], ...]]
     cluster_rights: ClassVar[tuple[tuple[str, str], ...]]
@@ -36,33 +45,35 @@ class Gangs(Protocol):
 
     @classmethod
     async def open(cls, cluster: Cluster) -> Gangs:
-        """PluginError: the cluster does not have what it takes."""
+        """Create the backend. Raises PluginError if the cluster does not support it."""
         ...
 
     @staticmethod
     async def check(api: Api, settings: KubernetesSettings, namespace: str) -> list[Finding]:
-        """What `ffd doctor` says of it."""
+        """Run the backend's checks for `ffd doctor`."""
         ...
 
     def prepare(self, pod: Json, order: Launch, rank: int) -> None:
-        """Add what a pod must have when it is made."""
+        """Add the backend's fields to a pod manifest before the pod is created."""
         ...
 
     async def assemble(self, order: Launch, pod: Pod) -> None:
-        """All pods of the order are there; `pod` is one of them."""
+        """Set up the gang once all of its pods exist. `pod` is any pod of the gang."""
         ...
 
     def release(self, pod: Pod, node: str) -> Json | None:
-        """The change that lets a pod go to its node. None: it may not go yet, or went before."""
+        """Return the patch that lets a pod be scheduled on `node`, or None if it must wait or was already released."""
         ...
 
     def obstacle(self, pod: Pod, node: str) -> str:
-        """What a waiting pod and its gang lack, in words for people; "" when nothing is known here. `node`: it is to go
-        there; "" as long as not all of its gang are there."""
+        """Return a human-readable reason why a pod or its gang is pending, or "" if the backend knows of none.
+
+        `node` is the pod's target node. It is "" until all of the gang's pods exist.
+        """
         ...
 
     async def dissolve(self, attempt: AttemptId, pod: Pod) -> None:
-        """The attempt is over and its pods are deleted: leave nothing else of it. `pod` is one of them."""
+        """Delete the backend's objects for an attempt after its pods are deleted. `pod` is one of those pods."""
         ...
 
 

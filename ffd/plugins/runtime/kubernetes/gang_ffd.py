@@ -1,6 +1,6 @@
-"""Gangs by ffd alone: each pod is made for its node, and a gate holds it until all of its gang are there.
+"""The default gang backend, which holds each pod behind a scheduling gate until all of the gang's pods exist.
 
-Nothing of it is in the cluster but the pods. The other backends add to this. Called through the port in `gang`.
+Each pod is pinned to its node when it is created, and no other objects are needed. The other backends extend this one.
 """
 
 from __future__ import annotations
@@ -19,12 +19,17 @@ from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 
 Json = dict[str, Any]
 GATES = [{"name": GATE}]
-OPEN = {"schedulingGates": [{"name": GATE, "$patch": "delete"}]}  # a gate of somebody else stays
+OPEN = {"schedulingGates": [{"name": GATE, "$patch": "delete"}]}  # This patch removes only ffd's own gate.
 
 
 class Cluster(NamedTuple):
-    """What a backend works with. `namespace`: of the pods; "" = each tenant has one. `labels_of(node)`; `refuse(gang,
-    why)`: it can never start."""
+    """The dependencies of a gang scheduling backend.
+
+    Attributes:
+        namespace: The pods' namespace, or "" if each tenant has its own.
+        labels_of: Returns the labels of the named node.
+        refuse: Fails a gang that can never start. It takes the gang's name and a reason.
+    """
 
     api: Api
     settings: KubernetesSettings
@@ -34,14 +39,14 @@ class Cluster(NamedTuple):
 
 
 def bound(node: str) -> Json:
-    """The affinity that a pod has to its node."""
+    """Return the node affinity that pins a pod to `node`."""
     field = {"key": "metadata.name", "operator": "In", "values": [node]}
     terms = {"nodeSelectorTerms": [{"matchFields": [field]}]}
     return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}
 
 
 def gang_name(settings: KubernetesSettings, attempt: AttemptId) -> str:
-    """Of what others call the gang of an attempt: `ffd-42-train-0-1`, as its pods without their rank."""
+    """Return the Kubernetes name of an attempt's gang: its pod name without the rank, e.g. `ffd-42-train-0-1`."""
     return name_of(settings, (attempt, 0)).removesuffix("-0")
 
 
@@ -69,7 +74,7 @@ class OwnGangs:
             pod["spec"]["schedulingGates"] = GATES
 
     async def assemble(self, order: Launch, pod: Pod) -> None:
-        """They are all it takes."""
+        """Do nothing, because this backend needs no objects other than the pods."""
 
     def release(self, pod: Pod, node: str) -> Json | None:
         return {"spec": OPEN} if is_gated(pod) else None
@@ -78,4 +83,4 @@ class OwnGangs:
         return ""
 
     async def dissolve(self, attempt: AttemptId, pod: Pod) -> None:
-        """Nothing else is left."""
+        """Do nothing, because this backend has no objects to clean up."""

@@ -1,10 +1,10 @@
-"""Gangs with Kueue: it says when an attempt may start, and that it starts whole; ffd has said where.
+"""The Kueue gang backend: ffd chooses the nodes, and Kueue decides when the whole gang may start.
 
-    made, with gates of both -> Kueue has room for all and takes its gates away -> bound to its node, our gate opened
+Each pod starts with two scheduling gates, one from ffd and one from Kueue. Kueue removes its gates when it has quota
+for the whole gang. ffd then pins each pod to its node and removes its own gate.
 
-Single pods have to queue, too, so each attempt is a group of Kueue, whose Workload has the group's name. A pod is bound
-to its node only once it is let in: Kueue sees pods that are alike, and nothing waits for a node that changes meanwhile.
-Called through the port in `gang`.
+Single pods must queue too, so every attempt is a Kueue pod group with a Workload of the same name. Node affinity is
+added only after admission, so Kueue sees identical pods and no queued pod depends on a node that may change.
 """
 
 from __future__ import annotations
@@ -26,30 +26,32 @@ from ffd.plugins.tenant_policy import TENANT, filled
 
 GROUP, VERSIONS = "kueue.x-k8s.io", ("v1beta2", "v1beta1")
 QUEUE, NAME, COUNT = f"{GROUP}/queue-name", f"{GROUP}/pod-group-name", f"{GROUP}/pod-group-total-count"
-MANAGED = f"{GROUP}/managed"  # a label that Kueue gives to the pods that it looks after
+MANAGED = f"{GROUP}/managed"  # Kueue sets this label on the pods that it manages.
 HOSTNAME = "kubernetes.io/hostname"
 NOT_THERE = PluginError(
-    "kubernetes.gang_backend is kueue, and the cluster has no Kueue",
+    "kubernetes.gang_backend is kueue, but Kueue is not installed in the cluster",
     hint='install Kueue (docs/how-to/kueue.md), or set gang_backend = "ffd"',
 )
 NOT_MANAGED = (
-    "Kueue does not look after the pods of its namespace: the operator of the cluster turns on its integration `pod` "
-    "there"
+    "Kueue does not manage pods in the task's namespace; "
+    "ask the cluster operator to enable Kueue's `pod` integration for that namespace"
 )
 
-NEVER, LATER = "> maximum capacity", "insufficient unused quota"  # it says so of each flavor
-# What a Workload says while it waits, in Kueue's words and in ours. It may name several flavors and resources.
+# Kueue's phrases for a request that can never fit a flavor, and for a request that may fit later.
+NEVER, LATER = "> maximum capacity", "insufficient unused quota"
+# Patterns in a pending Workload's status message, each with the text that ffd shows instead. One message can mention
+# several flavors and resources.
 SAYS = (
     (r"insufficient unused quota for (\S+) in flavor (\S+), (\S+) more needed", r"\3 more \1 needed"),
     (r"insufficient quota for (\S+) in flavor \S+, .*?current podset request \((\S+)\) > maximum capacity \((\S+)\)",
-     r"it asks for \2 \1, and the queue never has more than \3"),
-    (r"resource (\S+) unavailable in ClusterQueue", r"the queue has no \1 to give: its ClusterQueue must cover it"),
-    (r"flavor (\S+) doesn't match node affinity", r"its nodes are not of the flavor \1"),
-    (r"untolerated taint \{(\S+).*?\} in flavor (\S+)", r"the flavor \2 has the taint \1, which it does not tolerate"),
-    (r"LocalQueue \S+ doesn't exist", "there is no such queue in its namespace"),
+     r"the task requests \2 \1, but the queue allows at most \3"),
+    (r"resource (\S+) unavailable in ClusterQueue", r"the ClusterQueue does not list \1 in its coveredResources"),
+    (r"flavor (\S+) doesn't match node affinity", r"the task's nodes do not match resource flavor \1"),
+    (r"untolerated taint \{(\S+).*?\} in flavor (\S+)", r"the task does not tolerate taint \1 of resource flavor \2"),
+    (r"LocalQueue \S+ doesn't exist", "the queue does not exist in the task's namespace"),
     (r"(?:Local|Cluster)Queue \S+ is (stopped|inactive)", r"the queue is \1"),
-    (r"ClusterQueue (\S+) (?:doesn't exist|not found)", r"there is no ClusterQueue \1"),
-    (r"Workload namespace doesn't match ClusterQueue selector", "its ClusterQueue takes nothing from this namespace"),
+    (r"ClusterQueue (\S+) (?:doesn't exist|not found)", r"ClusterQueue \1 does not exist"),
+    (r"Workload namespace doesn't match ClusterQueue selector", "the ClusterQueue does not accept this namespace"),
 )  # fmt: skip
 
 
@@ -64,13 +66,13 @@ class KueueGangs(OwnGangs):
         self._api = api = cluster.api
         self._settings = cluster.settings
         self._labels_of = cluster.labels_of
-        self._refuse = cluster.refuse
+        self._reject_gang = cluster.refuse
         self._root = f"/apis/{GROUP}/{version}"
         self._workloads: dict[tuple[str, str], Conditioned] = {}
         self._flavors: dict[str, Flavor] = {}
         self.reflectors = (
-            Reflector(api, collection(self._root, cluster.namespace, "workloads"), Conditioned, self._see),
-            Reflector(api, f"{self._root}/resourceflavors", Flavor, self._see_flavor),
+            Reflector(api, collection(self._root, cluster.namespace, "workloads"), Conditioned, self._on_workload),
+            Reflector(api, f"{self._root}/resourceflavors", Flavor, self._on_flavor),
         )
 
     @classmethod
@@ -80,18 +82,20 @@ class KueueGangs(OwnGangs):
             raise NOT_THERE
         return cls(cluster, version)
 
-    def _see(self, workload: Conditioned, is_there: bool) -> None:
-        about = workload.metadata
-        if not is_there:
-            self._workloads.pop((about.namespace, about.name), None)
-        elif about.name.startswith(f"{self._settings.name}-"):
-            self._workloads[about.namespace, about.name] = workload
-            quota = next((one for one in workload.status.conditions if one.type == "QuotaReserved"), None)
+    def _on_workload(self, workload: Conditioned, exists: bool) -> None:
+        metadata = workload.metadata
+        if not exists:
+            self._workloads.pop((metadata.namespace, metadata.name), None)
+        elif metadata.name.startswith(f"{self._settings.name}-"):
+            self._workloads[metadata.namespace, metadata.name] = workload
+            quota = next(
+                (condition for condition in workload.status.conditions if condition.type == "QuotaReserved"), None
+            )
             if quota is not None and quota.status != "True" and NEVER in quota.message and LATER not in quota.message:
-                self._refuse(about.name, f"its Kueue queue can never take it: {in_words(quota.message)}")
+                self._reject_gang(metadata.name, f"the Kueue queue can never admit the task: {in_words(quota.message)}")
 
-    def _see_flavor(self, flavor: Flavor, is_there: bool) -> None:
-        if is_there:
+    def _on_flavor(self, flavor: Flavor, exists: bool) -> None:
+        if exists:
             self._flavors[flavor.metadata.name] = flavor
         else:
             self._flavors.pop(flavor.metadata.name, None)
@@ -99,13 +103,16 @@ class KueueGangs(OwnGangs):
     # ------------------------------------------------------------------------------------------------------ starting
 
     def prepare(self, pod: Json, order: Launch, rank: int) -> None:
-        """It says by labels what kind of node it goes to: so Kueue counts it to the flavor of that node."""
-        about = pod["metadata"]
-        about["labels"] |= {
+        """Add the Kueue labels, a scheduling gate and a node selector to a pod manifest.
+
+        The selector copies labels from the target node, so that Kueue charges the pod to that node's resource flavor.
+        """
+        metadata = pod["metadata"]
+        metadata["labels"] |= {
             QUEUE: filled(self._settings.queue, order.project),
             NAME: gang_name(self._settings, order.attempt),
         }
-        about["annotations"][COUNT] = str(len(order.places))
+        metadata["annotations"][COUNT] = str(len(order.places))
         labels = self._labels_of(order.places[rank].node)
         keys = {key for flavor in self._flavors.values() for key in flavor.spec.node_labels}
         selector = pod["spec"].get("nodeSelector", {})
@@ -113,8 +120,11 @@ class KueueGangs(OwnGangs):
         pod["spec"]["schedulingGates"] = GATES
 
     def release(self, pod: Pod, node: str) -> Json | None:
-        """When ours is the last gate. What was made before there was a queue does not wait for it. Where Kueue has
-        chosen the node (topology-aware scheduling), it stays."""
+        """Return the patch that releases a pod once ffd's scheduling gate is the only gate left.
+
+        Pods created before the Kueue backend was enabled do not wait for Kueue. If Kueue has chosen a node through
+        topology-aware scheduling, the pod keeps that node.
+        """
         if QUEUE not in pod.metadata.labels:
             return super().release(pod, node)
         if not is_gated(pod) or len(pod.spec.scheduling_gates) > 1 or MANAGED not in pod.metadata.labels:
@@ -127,29 +137,34 @@ class KueueGangs(OwnGangs):
         if QUEUE not in pod.metadata.labels:
             return ""
         if not is_gated(pod):
-            return self._contradiction(pod, node)
+            return self._selector_conflict(pod, node)
         if MANAGED not in pod.metadata.labels:
             return NOT_MANAGED
         workload = self._workloads.get((pod.metadata.namespace, pod.metadata.labels.get(NAME, "")))
         queue = f"the Kueue queue {pod.metadata.labels.get(QUEUE, '')}"
-        states = {one.type: one for one in workload.status.conditions} if workload is not None else {}
-        quota = states.get("QuotaReserved")
+        conditions = (
+            {condition.type: condition for condition in workload.status.conditions} if workload is not None else {}
+        )
+        quota = conditions.get("QuotaReserved")
         if quota is not None and quota.status != "True":
-            return f"it waits for quota of {queue}: {in_words(quota.message)}"
-        if quota is not None and "Admitted" not in states:
-            return f"it has quota of {queue}, and waits for the admission checks of that queue"
-        return f"it waits for its turn in {queue}"
+            return f"waiting for quota in {queue}: {in_words(quota.message)}"
+        if quota is not None and "Admitted" not in conditions:
+            return f"quota is reserved in {queue}; waiting for the queue's admission checks"
+        return f"waiting for admission in {queue}"
 
-    def _contradiction(self, pod: Pod, node: str) -> str:
-        """Where no flavor describes the node, Kueue takes another one, and then wants its labels."""
+    def _selector_conflict(self, pod: Pod, node: str) -> str:
+        """Describe a conflict between a pod's node selector and its target node, or return "" if there is none.
+
+        If no resource flavor matches the node, Kueue assigns another flavor and adds its labels to the selector.
+        """
         labels = self._labels_of(node)
-        wanted = [f"{key}={value}" for key, value in pod.spec.node_selector.items() if labels.get(key) != value]
-        if not wanted or not labels or HOSTNAME in pod.spec.node_selector:
+        missing_labels = [f"{key}={value}" for key, value in pod.spec.node_selector.items() if labels.get(key) != value]
+        if not missing_labels or not labels or HOSTNAME in pod.spec.node_selector:
             return ""
-        return f"Kueue wants it on a node with {', '.join(wanted)}, which {node} is not: no flavor describes {node}"
+        return f"no Kueue resource flavor matches node {node}; Kueue requires a node with {', '.join(missing_labels)}"
 
     async def dissolve(self, attempt: AttemptId, pod: Pod) -> None:
-        """Kueue keeps the pods of a group that did not succeed for as long as there is a Workload."""
+        """Delete the attempt's Workload. Kueue keeps an unsuccessful group's pods while the Workload exists."""
         if NAME not in pod.metadata.labels:
             return
         name = gang_name(self._settings, attempt)
@@ -159,29 +174,33 @@ class KueueGangs(OwnGangs):
 
     @staticmethod
     async def check(api: Api, settings: KubernetesSettings, namespace: str) -> list[Finding]:
-        """Is it there, is the queue, and does it take pods of this namespace?"""
+        """Check that Kueue is installed and that the namespace has an active LocalQueue with the configured name."""
         version = await served_version(api, GROUP, VERSIONS)
         if not version:
             return [Finding("kueue", "fail", NOT_THERE.message, NOT_THERE.hint)]
         if TENANT in settings.queue:
-            return [Finding("kueue", "ok", "it is there; `ffd why` tells when a tenant has no queue")]
+            return [Finding("kueue", "ok", "Kueue is installed; `ffd why` reports any missing tenant queue")]
         path = f"/apis/{GROUP}/{version}/namespaces/{namespace}/localqueues/{settings.queue}"
         try:
             queue = await api.call("GET", path, Conditioned)
         except Refused as error:
             if error.status != 404:
                 raise
-            hint = "create a LocalQueue of that name there, or set kubernetes.queue"
+            hint = "create the LocalQueue in that namespace, or set kubernetes.queue to an existing queue"
             return [Finding("kueue", "fail", f"the namespace {namespace} has no queue {settings.queue}", hint)]
-        stopped = [one.message for one in queue.status.conditions if one.type == "Active" and one.status != "True"]
+        stopped = [
+            condition.message
+            for condition in queue.status.conditions
+            if condition.type == "Active" and condition.status != "True"
+        ]
         if stopped:
-            return [Finding("kueue", "fail", f"the queue {settings.queue} takes nothing: {stopped[0]}", "")]
-        return [Finding("kueue", "ok", f"the queue {settings.queue} of the namespace {namespace} takes pods")]
+            return [Finding("kueue", "fail", f"the queue {settings.queue} is inactive: {stopped[0]}", "")]
+        return [Finding("kueue", "ok", f"the queue {settings.queue} in namespace {namespace} is active")]
 
 
 def in_words(message: str) -> str:
-    """Each thing that Kueue lacks, once; what is not known here as Kueue says it."""
-    found: list[tuple[int, str]] = []
-    for pattern, ours in SAYS:
-        found += [(one.start(), one.expand(ours)) for one in re.finditer(pattern, message)]
-    return ", ".join(dict.fromkeys(said for _, said in sorted(found))) or message
+    """Summarize a Kueue status message, listing each problem once. Return an unrecognized message unchanged."""
+    problems: list[tuple[int, str]] = []
+    for pattern, replacement in SAYS:
+        problems += [(match.start(), match.expand(replacement)) for match in re.finditer(pattern, message)]
+    return ", ".join(dict.fromkeys(text for _, text in sorted(problems))) or message

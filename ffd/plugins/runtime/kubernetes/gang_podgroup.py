@@ -1,8 +1,11 @@
-"""Gangs by the scheduler of Kubernetes itself (1.36 and newer): it binds all pods of a PodGroup, or none.
+"""The PodGroup gang backend, which uses the native gang scheduling of Kubernetes 1.36 and newer.
 
-So a gang never holds a part of its nodes where others took the rest meanwhile. Pods are made for their node and gated,
-as always; when all are there, their PodGroup is made and they are let go. An API server whose feature gate is off drops
-what it does not know without a word, which is looked for. Called through the port in `gang`.
+The scheduler binds either all pods of a PodGroup or none, so a gang never holds some nodes while other workloads occupy
+the rest. Pods are pinned and gated as in the default backend. Once they all exist, ffd creates the PodGroup and removes
+the gates.
+
+If the feature gate is disabled, the API server silently drops the pod's `schedulingGroup` field. `assemble` detects
+this case.
 """
 
 from __future__ import annotations
@@ -24,19 +27,18 @@ from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 
 GROUP = "scheduling.k8s.io"
-VERSIONS: dict[str, Any] = {
-    "v1beta1": {"all": {}},
-    "v1alpha2": "PodGroup",
-}  # and how it says: all are preempted, or none
-SCHEDULED = ("PodGroupInitiallyScheduled", "PodGroupScheduled")  # the condition, in newer and older versions
+# The supported API versions, each with the `disruptionMode` value that makes preemption all-or-nothing.
+VERSIONS: dict[str, Any] = {"v1beta1": {"all": {}}, "v1alpha2": "PodGroup"}
+SCHEDULED = ("PodGroupInitiallyScheduled", "PodGroupScheduled")  # The condition's new and old names.
 TOO_FEW = re.compile(r"minCount \((?P<all>\d+)\) cannot be satisfied: (?P<there>\d+) scheduled")
 HINT = (
-    "it takes Kubernetes 1.36 or newer with the feature gate GenericWorkload (1.36: and GangScheduling) and the API "
-    'scheduling.k8s.io turned on; or set gang_backend = "ffd"'
+    "use Kubernetes 1.36 or newer and enable the scheduling.k8s.io API and the GenericWorkload feature gate "
+    '(on 1.36, also GangScheduling), or set gang_backend = "ffd"'
 )
-NOT_THERE = PluginError("kubernetes.gang_backend is podgroup, and the cluster serves no PodGroup", hint=HINT)
+NOT_THERE = PluginError("kubernetes.gang_backend is podgroup, but the cluster does not support PodGroups", hint=HINT)
 DROPPED = PluginError(
-    "the API server drops the PodGroup of a pod without a word: gangs would not start whole", hint=HINT
+    "the API server ignored the pod's schedulingGroup field, so gangs could start with only some of their pods",
+    hint=HINT,
 )
 
 
@@ -50,7 +52,7 @@ class PodGroups(OwnGangs):
         self._settings = cluster.settings
         self._version = version
         self._groups: dict[tuple[str, str], Conditioned] = {}
-        self.reflectors = (Reflector(cluster.api, self._path(cluster.namespace), Conditioned, self._see),)
+        self.reflectors = (Reflector(cluster.api, self._path(cluster.namespace), Conditioned, self._on_group),)
 
     @classmethod
     async def open(cls, cluster: Cluster) -> PodGroups:
@@ -64,14 +66,14 @@ class PodGroups(OwnGangs):
         version = await served_version(api, GROUP, tuple(VERSIONS))
         if not version:
             return [Finding("podgroup", "fail", NOT_THERE.message, NOT_THERE.hint)]
-        return [Finding("podgroup", "ok", f"the cluster serves PodGroups ({version})")]
+        return [Finding("podgroup", "ok", f"the cluster supports PodGroups ({version})")]
 
     def _path(self, namespace: str) -> str:
         return collection(f"/apis/{GROUP}/{self._version}", namespace, "podgroups")
 
-    def _see(self, group: Conditioned, is_there: bool) -> None:
+    def _on_group(self, group: Conditioned, exists: bool) -> None:
         key = group.metadata.namespace, group.metadata.name
-        if is_there:
+        if exists:
             self._groups[key] = group
         else:
             self._groups.pop(key, None)
@@ -102,14 +104,14 @@ class PodGroups(OwnGangs):
                 raise no_right(error) from None
 
     def obstacle(self, pod: Pod, node: str) -> str:
-        """The group knows; what its pods say is a part of that."""
+        """Return the reason why a pod's PodGroup is unschedulable, which is more complete than the pod's own status."""
         name = pod.spec.scheduling_group.pod_group_name if pod.spec.scheduling_group else ""
         group = self._groups.get((pod.metadata.namespace, name))
-        for one in group.status.conditions if group is not None else ():
-            if one.type in SCHEDULED and one.status == "False":
-                few = TOO_FEW.search(one.message)
-                lacks = f"{few['there']} of {few['all']} pods find room" if few else one.message
-                return f"its nodes cannot take all of the gang now: {lacks}"
+        for condition in group.status.conditions if group is not None else ():
+            if condition.type in SCHEDULED and condition.status == "False":
+                match = TOO_FEW.search(condition.message)
+                detail = f"only {match['there']} of {match['all']} pods fit" if match else condition.message
+                return f"the gang does not currently fit on its assigned nodes: {detail}"
         return ""
 
     async def dissolve(self, attempt: AttemptId, pod: Pod) -> None:

@@ -1,7 +1,7 @@
-"""Where the API server is, and who we are to it: from a kubeconfig, or as a pod of the cluster.
+"""Load the API server's address and credentials from a kubeconfig file or the in-cluster service account.
 
-kubernetes-asyncio reads both and gets tokens from programs and identity providers. It is imported here, when a daemon
-opens the cluster, and used for nothing else: its calls cost several times more than ours (`api`).
+kubernetes-asyncio reads the configuration and obtains tokens from exec plugins and identity providers. It is imported
+lazily and used for nothing else, because its requests are several times more expensive than those of the `api` module.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ DEFAULT_KUBECONFIG = "~/.kube/config"
 
 
 class Access(msgspec.Struct):
-    """`authorization` gives the header's value, "" when the certificate says who we are."""
+    """The address and credentials of a Kubernetes API server."""
 
     kubeconfig: str
     context: str
@@ -31,56 +31,67 @@ class Access(msgspec.Struct):
     proxy: str = ""
 
     async def authorization(self) -> str:
-        """Tokens of pods are read anew when they have changed."""
+        """Return the value of the Authorization header, or "" if a client certificate is used instead.
+
+        In-cluster service account tokens are reloaded when they change.
+        """
         return await self.configuration.get_api_key_with_prefix("BearerToken") or ""
 
     async def renew(self) -> None:
-        """The token is no longer taken: maybe there is a new one, in the file or from its program."""
+        """Reload the credentials from the kubeconfig file or exec plugin after the server rejects a token."""
         self.configuration = (await find_access(self.kubeconfig, self.context)).configuration
 
 
 async def find_access(kubeconfig: str, context: str) -> Access:
-    """WrongSettings: there is no such file or context; PluginError: kubernetes-asyncio is not installed."""
+    """Load the cluster's address and credentials.
+
+    Raises:
+        WrongSettings: The kubeconfig file or context does not exist.
+        PluginError: kubernetes-asyncio is not installed.
+    """
     try:
         from kubernetes_asyncio import client, config
     except ImportError:
         raise PluginError(
-            "the runtime kubernetes needs the package kubernetes-asyncio",
+            "the Kubernetes runtime requires the kubernetes-asyncio package",
             hint="pip install 'flowforge-daemon[kubernetes]'",
         ) from None
-    found = client.Configuration()
+    configuration = client.Configuration()
     namespace = ""
     try:
         if not kubeconfig and not context and OWN_NAMESPACE.exists():
-            config.load_incluster_config(found)
+            config.load_incluster_config(configuration)
             namespace = OWN_NAMESPACE.read_text().strip()
         else:
             path = kubeconfig or os.environ.get("KUBECONFIG") or DEFAULT_KUBECONFIG
-            _check_there(path)
-            loader = await config.load_kube_config(path, context or None, found, persist_config=False)
+            _check_exists(path)
+            loader = await config.load_kube_config(path, context or None, configuration, persist_config=False)
             namespace = (loader.current_context or {}).get("context", {}).get("namespace") or ""
-        server, proxy = str(found.host), found.proxy or ""
-        return Access(kubeconfig, context, server, namespace or "default", _tls(found), found, proxy)
+        server, proxy = str(configuration.host), configuration.proxy or ""
+        return Access(kubeconfig, context, server, namespace or "default", _tls(configuration), configuration, proxy)
     except (config.ConfigException, OSError) as error:
         raise WrongSettings(
-            f"the Kubernetes cluster cannot be found: {error}",
+            f"cannot load the Kubernetes cluster configuration: {error}",
             field="kubernetes.kubeconfig",
-            hint="set kubernetes.kubeconfig and kubernetes.context to what kubectl takes as --kubeconfig and --context",
+            hint="set kubernetes.kubeconfig and kubernetes.context to the file and context that you use with kubectl",
         ) from None
 
 
-def _check_there(path: str) -> None:
-    """One of several files is enough. What is missing else is told as an entry that is not in the file."""
-    if not any(Path(one).expanduser().exists() for one in path.split(os.pathsep) if one):
-        raise FileNotFoundError(f"there is no file {path}")
+def _check_exists(path: str) -> None:
+    """Raise FileNotFoundError unless at least one file in a kubeconfig path list exists.
+
+    Without this check, kubernetes-asyncio would misreport a missing file as a missing entry in the file.
+    """
+    if not any(Path(entry).expanduser().exists() for entry in path.split(os.pathsep) if entry):
+        raise FileNotFoundError(f"the kubeconfig file {path} does not exist")
 
 
-def _tls(found: Any) -> ssl.SSLContext | None:
-    if not found.host.startswith("https:"):
+def _tls(configuration: Any) -> ssl.SSLContext | None:
+    if not configuration.host.startswith("https:"):
         return None
-    tls = ssl.create_default_context(cafile=found.ssl_ca_cert or None)
-    if not found.verify_ssl:
+    tls = ssl.create_default_context(cafile=configuration.ssl_ca_cert or None)
+    if not configuration.verify_ssl:
         tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
-    if found.cert_file:
-        tls.load_cert_chain(found.cert_file, found.key_file)
+    if configuration.cert_file:
+        tls.load_cert_chain(configuration.cert_file, configuration.key_file)
     return tls

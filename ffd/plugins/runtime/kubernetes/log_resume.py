@@ -1,12 +1,18 @@
-"""What an answer of the log API has that a log does not have yet, and where lines may be missing.
+"""Resume a pod's log: drop lines that are already stored, and detect gaps caused by log rotation.
 
-A node keeps a log in files, and gives the newest. Who follows it is led on to the next file only if he had read all of
-the last one before the node began it. Else he waits for nothing, or misses a file, or gets one twice; and when the
-program ends, his answer ends as if it were whole. So after a long answer that pauses or ends (`is_unsure`) the caller
-asks again from the last line known: for the last lines of the file, or for all of it if they do not go back so far
-(`is_cut`). It comes again; or what comes follows on a file that was read to its end; or there is a gap.
+Suppose that the stored log ends with the lines A and B, and the caller requests the log again from B's timestamp:
 
-Pure. Called by `logs`. Never here: calls, files.
+    response A B C    The overlap is dropped and C is appended.
+    response E F      E and F are appended after a gap marker, unless they directly follow a file that was fully read.
+
+The kubelet rotates log files and serves only the newest. A stream moves to the next file correctly only if it reached
+the end of the previous file before the rotation. Otherwise the stream may stall, skip a file or repeat a file, and it
+still ends normally when the program exits.
+
+When a high-volume stream pauses or ends (`may_have_rotated`), the caller therefore reconnects from the last stored
+line. It first requests only the file's tail, and then the whole file if the tail is too short (`needs_full_read`).
+
+This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -17,17 +23,19 @@ from functools import lru_cache
 
 import msgspec
 
-PART_BYTES = 64 << 10  # a longer line is given in parts: a progress bar may be one line for hours
-FILE_BYTES = 1 << 20  # a node begins no new file before the last one has so much, with a time in each line
-ONE_FILE_BYTES = 48 << 10  # a log of so much is in one file, however short its lines are
-SLOW_BYTES = 100 << 10  # in a second: a busy node, too, gives more if it has more
-FILE_NS = 9_000_000_000  # nor sooner after the last one: it looks every 10 s (`containerLogMonitorInterval`)
-DISORDER_NS = 100_000_000  # lines to stdout and stderr may be stored in another order than their times
-SURE_BYTES = 20  # so many that are the same are no accident
+PART_BYTES = 64 << 10  # Longer lines are emitted in parts, because a progress bar can stay on one line for hours.
+FILE_BYTES = 1 << 20  # A log file is not rotated before it reaches this size, including timestamps.
+ONE_FILE_BYTES = 48 << 10  # A log of this size fits in one file, even if timestamps are added to very short lines.
+SLOW_BYTES = 100 << 10  # Even a busy node sends more bytes per second than this when it has a backlog.
+# Minimum time between rotations. The kubelet checks every 10 seconds (`containerLogMonitorInterval`).
+FILE_NS = 9_000_000_000
+DISORDER_NS = 100_000_000  # Lines from stdout and stderr can be stored out of timestamp order by this much.
+SURE_BYTES = 20  # An overlap of this many bytes is assumed not to be a coincidence.
 SECOND_NS = 1_000_000_000
+# Do not change this marker. Its length affects the byte offsets at which an upgraded daemon resumes a log.
 GAP = b"\n[ffd] lines may be missing here: nobody read this log in time\n"
 LINE = re.compile(rb"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d) ")
-# With these the kubelet ends an answer when it cannot go on, in the middle of a line if that is where it was.
+# Error messages with which the kubelet ends a log stream. They can start in the middle of a line.
 KUBELET_SAYS = re.compile(
     rb"(unable to retrieve container logs for |rpc error: code = \w+ desc = |context cancelled|container status is nil"
     rb"|failed to (try resolving symlinks|(open|read|tail \S+ lines of|seek \S+ in|reset seek in) log file"
@@ -37,8 +45,14 @@ KUBELET_SAYS = re.compile(
 
 
 class Position(msgspec.Struct):
-    """The log's first `size_bytes` are all lines up to the latest, which was written `at_ns`, and those stored after
-    it: `count` with it. `is_end`: no more will come."""
+    """The position from which to resume reading a pod's log.
+
+    Attributes:
+        at_ns: The latest timestamp among the stored lines.
+        count: The number of stored lines from the first line with that timestamp onward.
+        size_bytes: The size of the stored log at this position.
+        is_end: 1 if log collection has finished, otherwise 0.
+    """
 
     at_ns: int = 0
     count: int = 0
@@ -53,11 +67,17 @@ def _second_ns(text: bytes, zone: bytes) -> int:
 
 
 class LineReader:
-    """Takes the pieces of one answer, gives what the log does not have. `position`: how far the log was known to be;
-    `size_bytes`: how long it is now, which may be more. `read_up_ns`: the answer before this one was all of a file,
-    whose last line is of that time. `opened_ns`: when this one began. `is_tail`: it has the last lines only.
+    """A parser for one pod log response that strips timestamps and drops the lines that are already stored.
 
-    A line without a time is the kubelet's own, as that there is no log (`is_refused`): it is left out."""
+    Lines without a timestamp are error messages from the kubelet. They are dropped and set `has_kubelet_error`.
+
+    Args:
+        position: The last saved resume position.
+        size_bytes: The current size of the stored log, which may extend beyond `position`.
+        read_up_ns: The last timestamp of the previous response if it reached the end of a log file, otherwise 0.
+        opened_ns: The time at which this request was sent.
+        is_tail: Whether the request asked only for the last lines of the file.
+    """
 
     def __init__(
         self, position: Position, size_bytes: int, read_up_ns: int = 0, opened_ns: int = 0, is_tail: bool = False
@@ -65,107 +85,120 @@ class LineReader:
         self.position = msgspec.structs.replace(position)
         self.is_refused = False
         self.has_new = False
-        self.is_cut = False  # lines are missing before these last ones: ask for the whole file
-        self._fast_bytes = 0  # have come since the last second in which little came
-        # What the node may read first, of what is known already; then it may be late for the next file.
-        self._passed_bytes = FILE_BYTES if position.count and not is_tail else 0
+        self.is_cut = False  # Set if the requested tail does not reach back to the stored lines.
+        self._burst_bytes = 0  # Bytes received since the last second with low throughput.
+        # The kubelet may have to scan past the lines that are already stored, and can miss a rotation meanwhile.
+        self._scanned_bytes = FILE_BYTES if position.count and not is_tail else 0
         self._is_tail = is_tail
         self._tick_bytes = 0
         self._opened_ns = opened_ns
-        self._read_up_ns = read_up_ns
-        self._known_ns = position.at_ns
-        self._again_count = position.count  # lines that come once more, from the known one on
-        self._is_found = False  # the known one has come
+        self._eof_ns = read_up_ns
+        self._resume_ns = position.at_ns
+        self._duplicate_count = position.count  # The number of duplicate lines expected from `_resume_ns` onward.
+        self._found_resume_line = False  # Whether the line with the timestamp `_resume_ns` has been received.
         self._skip_bytes = size_bytes - position.size_bytes
-        self._rest = b""
-        self._is_within = False  # the last part given was not the end of its line
-        self._is_kept = False
+        self._partial_line = b""
+        self._is_mid_line = False  # Whether the last part processed ended in the middle of a line.
+        self._keep_line = False
 
     @property
     def is_level(self) -> bool:
-        """Is all that was taken in the log, up to the end of a line?"""
-        return self._skip_bytes == 0 and not self._is_within
+        """Whether the reader has caught up with the stored log and is at the end of a line."""
+        return self._skip_bytes == 0 and not self._is_mid_line
 
     @property
     def is_unsure(self) -> bool:
-        """May the node have begun a new file while more came than we could take?"""
-        return self._fast_bytes >= FILE_BYTES
+        """Whether the stream may have fallen far enough behind to miss a log rotation."""
+        return self._burst_bytes >= FILE_BYTES
 
     @property
     def is_lost(self) -> bool:
-        """At the end: the last line known did not come again, nor was its file read up."""
-        return self._again_count > 0 and not self._is_found and not self._read_up_ns
+        """Whether lines may be missing after the stored log. Check this property once the response has ended.
+
+        It is true if the response did not repeat the last stored line and that line's file was not read to its end.
+        """
+        return self._duplicate_count > 0 and not self._found_resume_line and not self._eof_ns
 
     def tick(self) -> None:
-        """A second has passed. If little came, then the node had no more: who follows was not behind."""
+        """Update the throughput estimate, about once per second. Low throughput means that the stream has caught up."""
         if self._tick_bytes < SLOW_BYTES:
-            self._fast_bytes = 0
+            self._burst_bytes = 0
         self._tick_bytes = 0
 
     def take(self, piece: bytes, is_last: bool = False) -> bytes:
-        """`is_last`: the answer has ended. A line may go on in the next one."""
-        *lines, rest = (self._rest + piece).split(b"\n")
-        found = b"".join([self._text(line, b"\n") for line in lines])
+        """Process a chunk of the response and return the bytes to append to the stored log.
+
+        Set `is_last` at the end of the response to flush an incomplete line, which the next response may continue.
+        """
+        *lines, rest = (self._partial_line + piece).split(b"\n")
+        text = b"".join([self._process_line(line, b"\n") for line in lines])
         if is_last:
-            rest = self._without_words_of_kubelet(rest)
+            rest = self._strip_kubelet_error(rest)
         if rest and (is_last or len(rest) > PART_BYTES):
-            found += self._text(rest, b"")
+            text += self._process_line(rest, b"")
             rest = b""
-        self._rest = rest
-        self.position.size_bytes += len(found)
-        new, self._skip_bytes = found[self._skip_bytes :], max(0, self._skip_bytes - len(found))
+        self._partial_line = rest
+        self.position.size_bytes += len(text)
+        new, self._skip_bytes = text[self._skip_bytes :], max(0, self._skip_bytes - len(text))
         self.has_new |= new != b""
-        if not self._again_count:
-            self._fast_bytes += self._passed_bytes + len(piece)
-            self._passed_bytes = 0
+        if not self._duplicate_count:
+            self._burst_bytes += self._scanned_bytes + len(piece)
+            self._scanned_bytes = 0
             self._tick_bytes += len(piece)
         return new
 
-    def _without_words_of_kubelet(self, rest: bytes) -> bytes:
+    def _strip_kubelet_error(self, rest: bytes) -> bytes:
         text = KUBELET_SAYS.sub(b"", rest)
         self.is_refused |= text != rest
         return text
 
-    def _text(self, line: bytes, end: bytes) -> bytes:
-        between = b""
-        if not self._is_within:
+    def _process_line(self, line: bytes, end: bytes) -> bytes:
+        prefix = b""
+        if not self._is_mid_line:
             match = LINE.match(line)
             self.is_refused |= match is None and line != b""
-            before = self._before(match) if match else None
-            self._is_kept, between = before is not None, before or b""
+            marker = self._advance(match) if match else None
+            self._keep_line, prefix = marker is not None, marker or b""
             line = line[match.end() :] if match else line
-        self._is_within = not end
-        return between + line + end if self._is_kept else b""
+        self._is_mid_line = not end
+        return prefix + line + end if self._keep_line else b""
 
-    def _before(self, match: re.Match[bytes]) -> bytes | None:
-        """What belongs between the log and this line: nothing, or the mark of a gap. None: the log has the line."""
+    def _advance(self, match: re.Match[bytes]) -> bytes | None:
+        """Advance the position by one line and return the bytes to insert before that line.
+
+        The result is a gap marker if lines may be missing, None if the line must be skipped, and empty otherwise.
+        """
         at_ns = _second_ns(match[1], match[3]) + int((match[2] or b"").ljust(9, b"0"))
-        position, found = self.position, b""
-        if self.is_unsure and not self._again_count:
-            if at_ns < position.at_ns - DISORDER_NS:  # a file comes twice
-                self._known_ns = self._read_up_ns = position.at_ns
-                self._again_count, self._is_found = position.count, False
-            elif at_ns - position.at_ns >= FILE_NS and position.at_ns > self._opened_ns:  # one may have been left out
-                found = GAP
-        if self._again_count:
-            if self._is_found or at_ns <= self._known_ns:
-                self._is_found |= at_ns == self._known_ns
-                self._again_count -= self._is_found
+        position, prefix = self.position, b""
+        if self.is_unsure and not self._duplicate_count:
+            if at_ns < position.at_ns - DISORDER_NS:  # The stream is repeating a file.
+                self._resume_ns = self._eof_ns = position.at_ns
+                self._duplicate_count, self._found_resume_line = position.count, False
+            # A file may have been skipped.
+            elif at_ns - position.at_ns >= FILE_NS and position.at_ns > self._opened_ns:
+                prefix = GAP
+        if self._duplicate_count:
+            if self._found_resume_line or at_ns <= self._resume_ns:
+                self._found_resume_line |= at_ns == self._resume_ns
+                self._duplicate_count -= self._found_resume_line
                 return None
-            if self._is_tail and not self._is_found:
+            if self._is_tail and not self._found_resume_line:
                 self.is_cut = True
                 return None
-            found = GAP if min(at_ns, self._opened_ns) - self._read_up_ns >= FILE_NS else b""
+            prefix = GAP if min(at_ns, self._opened_ns) - self._eof_ns >= FILE_NS else b""
             position.size_bytes += self._skip_bytes
-            self._again_count = self._skip_bytes = 0
+            self._duplicate_count = self._skip_bytes = 0
         position.count = 1 if at_ns > position.at_ns else position.count + 1
         position.at_ns = max(position.at_ns, at_ns)
-        return found
+        return prefix
 
 
 def end_of(log: bytes, last: bytes) -> bytes:
-    """What to add to a log whose end could not be read. `last`: the last lines, as Kubernetes keeps them with the exit
-    code of a program that failed. Most of them may be there."""
+    """Return the bytes to append to a log whose end could not be read.
+
+    `last` is the log excerpt that Kubernetes keeps in a failed container's termination message. Any overlap with `log`
+    is removed. If there is no overlap, a gap marker is inserted.
+    """
     for size in range(len(last), 0, -1):
         if log.endswith(last[:size]) and (size >= SURE_BYTES or size in (len(last), len(log))):
             return last[size:]

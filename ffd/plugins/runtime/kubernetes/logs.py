@@ -1,14 +1,14 @@
-"""What replicas write, from the API server into the log store: followed from the first byte, and resumed exactly.
+"""Log collection: stream pod logs from the API server into the log store, and resume them after interruptions.
 
-Each line comes with the time at which it was written. Beside a log stands how far we were (`<replica>.position`), noted
-now and then, and at its end. Whoever goes on asks for what was written since that time, and skips the lines and bytes
-that the log has already. Each piece is written where it belongs: while a head node that was frozen has not noticed that
-another one leads, both write the same bytes to the same place.
+The resume position is saved in `<replica>.position` periodically and at the end of the log. To resume, the collector
+requests the lines since the saved timestamp and skips the data that is already stored (see `log_resume`). Each chunk is
+written at an explicit offset. If a paused leader wakes up after a failover, both daemons therefore write the same bytes
+at the same offsets.
 
-One followed log is one connection. When there are too many, the others are read when their replica has ended. Of a log
-that is read late, the kubelet gives the newest file only (10 MiB by default), and soon nothing when its pod was
-deleted. Then the log says that lines are missing, and has the last ones, which Kubernetes keeps with the exit code of a
-failure. What an answer says and where lines may be missing: `lines`.
+Each streamed log uses one connection. Once the connection limit is reached, further logs are read only after their
+replicas exit. By then the kubelet serves only the newest log file (10 MiB by default), and it serves nothing soon after
+the pod is deleted. The stored log then gets a gap marker, followed by the last lines that Kubernetes keeps for a failed
+container.
 """
 
 from __future__ import annotations
@@ -35,33 +35,41 @@ from ffd.plugins.runtime.kubernetes.pod_status import CONTAINER
 from ffd.plugins.runtime.log_truncation import LogTruncator
 
 RETRY_S = 1.0
-NOTE_S = 1.0  # between two notes of a position
-PAUSE_S = 1.0  # shorter than the time between two new files of a node
-TAIL_COUNT = 1_000  # lines that a node reads in no time
-LAST_S = 15.0  # when its replica has ended, a log that does not grow for so long has no end
-LAST_BYTES = 4096  # Kubernetes keeps fewer
-READS_COUNT = 16  # logs of ended replicas read at once
-APART_S = 0.01  # between two that begin: after a restart hundreds at once would keep all other calls waiting for long
+NOTE_S = 1.0  # Interval between saves of the resume position.
+PAUSE_S = 1.0  # A stream counts as stalled after this long. Must be shorter than the time between log rotations.
+TAIL_COUNT = 1_000  # A number of lines that the kubelet can read almost instantly.
+LAST_S = 15.0  # After a replica exits, stop waiting for its log if the log does not grow for this long.
+LAST_BYTES = 4096  # More than the size of the log excerpt in a termination message.
+READS_COUNT = 16  # Maximum number of exited replicas whose logs are read concurrently.
+# Delay between opening streams. Opening hundreds at once after a restart would delay all other API requests.
+APART_S = 0.01
 
 _log = logging.getLogger(__name__)
 
 
 class Logs(LogStore, LogWriter):
-    """What is needed of a log store."""
+    """The log store interface that the log collector requires."""
 
     async def write(self, attempt: AttemptId, rank: int, data: bytes, at_ms: int, offset: int = -1) -> None:
-        """`offset`: where these bytes belong; -1 = at the end."""
+        """Write `data` to a replica's log at byte `offset`, or append it if `offset` is -1."""
 
 
 ENDED = Position(is_end=1)
-Outcome = Literal["over", "in a while", "at once"]  # when to ask again
+Outcome = Literal["over", "in a while", "at once"]  # When to send the next log request; "over" means never.
 
 
 class Collected(msgspec.Struct, eq=False):
-    """A log on its way. `pod`: its path at the API server; `has_ended`: the replica has. `noted`: how far we know it to
-    be, read from the disk at first; `size_bytes`: so long it is by now. `read_up_ns`: of the last line, when its file
-    was read to the end; `is_whole`: that was the last one. `is_cut`: the last lines of its file do not follow on what
-    we have."""
+    """The collection state of one pod's log.
+
+    Attributes:
+        pod: The pod's API path.
+        has_ended: An event that is set when the replica exits.
+        noted: The resume position, or None until it has been loaded from disk.
+        size_bytes: The current size of the stored log.
+        read_up_ns: The timestamp of the last line if the kubelet's log file was read to its end, otherwise 0.
+        is_whole: Whether the stored log is known to include the end of the newest log file.
+        is_cut: Whether the file's tail did not reach back to the stored lines, so the whole file must be requested.
+    """
 
     key: Key
     pod: str
@@ -75,7 +83,10 @@ class Collected(msgspec.Struct, eq=False):
 
 
 class LogCollector:
-    """`root`: where positions are kept, beside the logs; `is_shared`: with other head nodes."""
+    """A collector that copies pod logs into the log store.
+
+    `root` is the log directory, which also holds the resume positions. Set `is_shared` if other daemons use it too.
+    """
 
     def __init__(
         self, api: Api, store: Logs, root: str, log_bytes: int, streams_count: int, is_shared: bool = False
@@ -83,79 +94,84 @@ class LogCollector:
         self._api = api
         self._store = store
         self._root = root
-        self._keeper = LogTruncator(log_bytes)
+        self._truncator = LogTruncator(log_bytes)
         self._streams = asyncio.Semaphore(streams_count)
         self._reads = asyncio.Semaphore(READS_COUNT)
         self._disk = Disk(is_shared)
-        self._under_way: dict[Key, tuple[Collected, asyncio.Task[Outcome]]] = {}
-        self._begin_s = 0.0  # when the last of those that run begins
+        self._active: dict[Key, tuple[Collected, asyncio.Task[Outcome]]] = {}
+        self._last_start_s = 0.0  # The monotonic start time assigned to the most recent stream.
 
     def follow(self, key: Key, pod: str) -> None:
-        """Its program runs, or ran. `pod`: its path at the API server."""
-        if key not in self._under_way:
+        """Start collecting the log of a running or exited replica. `pod` is the pod's API path."""
+        if key not in self._active:
             log = Collected(key, pod, asyncio.Event())
-            self._under_way[key] = log, asyncio.get_running_loop().create_task(self._collect(log))
+            self._active[key] = log, asyncio.get_running_loop().create_task(self._collect(log))
 
     async def finish(self, key: Key, last: str = "", wait_s: float = LAST_S) -> None:
-        """Its replica has ended: return when its log is whole, or cannot be had in time. `last`: its last lines, as
-        Kubernetes keeps them, for a log that is gone."""
-        if key not in self._under_way:
+        """Wait until an exited replica's log is complete or has stopped growing for `wait_s` seconds.
+
+        `last` is the log excerpt from the termination message. It is used if the end of the log cannot be read.
+        """
+        if key not in self._active:
             return
-        log, task = self._under_way.pop(key)
+        log, task = self._active.pop(key)
         log.has_ended.set()
         size = -1
         while not task.done() and (size < log.size_bytes or log.is_being_written):
-            size = log.size_bytes  # a long one may take longer, as long as it grows; so may a disk that stands still
+            size = log.size_bytes  # Keep waiting while the log is growing or a write is blocked on the disk.
             await asyncio.wait([task], timeout=LAST_S if log.is_being_written else wait_s)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
         try:
-            if not (await self._noted(log)).is_end:
+            if not (await self._load_position(log)).is_end:
                 if not log.is_whole:
-                    known = (await self._store.read(*key, -LAST_BYTES, LAST_BYTES)).data
-                    await self._store.write(*key, end_of(known, last.encode()), time.time_ns() // 1_000_000)
+                    stored_tail = (await self._store.read(*key, -LAST_BYTES, LAST_BYTES)).data
+                    await self._store.write(*key, end_of(stored_tail, last.encode()), time.time_ns() // 1_000_000)
                 log.noted = ENDED
-                await self._note(log)
+                await self._save_position(log)
         except OSError as error:
-            _log.warning("the log of a replica has no end: %s", error)
-        await self._disk.run(self._keeper.unwatch, self._path(key, "log"))
+            _log.warning("cannot write the end of a replica's log: %s", error)
+        await self._disk.run(self._truncator.unwatch, self._path(key, "log"))
 
     async def close(self) -> None:
-        tasks = [task for _, task in self._under_way.values()]
-        self._under_way.clear()
+        tasks = [task for _, task in self._active.values()]
+        self._active.clear()
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        await self._keeper.close()
+        await self._truncator.close()
 
-    def _path(self, key: Key, kind: str) -> str:
-        return f"{self._root}/{key[0].replica_path(key[1])}.{kind}"
+    def _path(self, key: Key, suffix: str) -> str:
+        return f"{self._root}/{key[0].replica_path(key[1])}.{suffix}"
 
     # ---------------------------------------------------------------------------------------------------- one log
 
     async def _collect(self, log: Collected) -> Outcome:
-        turn = await self._turn(log.has_ended)
+        slot = await self._acquire_slot(log.has_ended)
         try:
-            await self._wait_in_line(log.has_ended)
-            self._keeper.watch(self._path(log.key, "log"))
-            while (outcome := await self._try(log)) != "over":
-                await self._note(log)
+            await self._stagger_start(log.has_ended)
+            self._truncator.watch(self._path(log.key, "log"))
+            while (outcome := await self._try_read(log)) != "over":
+                await self._save_position(log)
                 if outcome == "in a while":
                     await asyncio.sleep(RETRY_S)
             return outcome
         finally:
-            turn.release()
+            slot.release()
 
-    async def _try(self, log: Collected) -> Outcome:
-        """A disk that is full, or away, is tried again."""
+    async def _try_read(self, log: Collected) -> Outcome:
+        """Request and store a pod's log once. Ask for a retry if the disk is full or unavailable."""
         try:
             return await self._read(log)
         except OSError as error:
-            _log.warning("a log cannot be written, trying again: %s", error)
+            _log.warning("cannot write a replica's log, retrying: %s", error)
             return "in a while"
 
-    async def _turn(self, has_ended: asyncio.Event) -> asyncio.Semaphore:
-        """A connection to follow it with; or, when it has ended before one was free, one to read it with."""
+    async def _acquire_slot(self, has_ended: asyncio.Event) -> asyncio.Semaphore:
+        """Acquire a connection slot and return the semaphore that the caller must release.
+
+        If all streaming slots are in use, wait until the replica exits and then take a slot for reading finished logs.
+        """
         if not self._streams.locked():
             await self._streams.acquire()
             return self._streams
@@ -163,69 +179,75 @@ class LogCollector:
         await self._reads.acquire()
         return self._reads
 
-    async def _wait_in_line(self, has_ended: asyncio.Event) -> None:
-        """Whose replica has ended waits no longer: its end is told after its log."""
+    async def _stagger_start(self, has_ended: asyncio.Event) -> None:
+        """Wait briefly so that log streams do not all open at once.
+
+        The wait ends early if the replica exits, because its exit is not reported until the log has been collected.
+        """
         now_s = time.monotonic()
-        self._begin_s = max(now_s, self._begin_s + APART_S)
-        if self._begin_s > now_s:
-            await _wait(has_ended, self._begin_s - now_s)
+        self._last_start_s = max(now_s, self._last_start_s + APART_S)
+        if self._last_start_s > now_s:
+            await _wait(has_ended, self._last_start_s - now_s)
 
     async def _read(self, log: Collected) -> Outcome:
-        """As far as one answer goes."""
+        """Send one log request, store the new lines, and return when to send the next request."""
         log.size_bytes = (await self._store.read(*log.key, -1, 1)).next_offset
-        noted = await self._noted(log)
-        if noted.is_end:
+        position = await self._load_position(log)
+        if position.is_end:
             return "over"
         if log.size_bytes == 0:
-            await self._store.write(*log.key, b"", time.time_ns() // 1_000_000)  # who writes nothing has a log, too
-        is_tail = noted.count > 0 and not log.is_cut
-        reader = LineReader(noted, log.size_bytes, log.read_up_ns, time.time_ns(), is_tail)
-        read_up_ns, log.read_up_ns, log.is_cut = log.read_up_ns, 0, False
-        was_over = log.has_ended.is_set()
+            # Create the log file even if the replica never prints anything.
+            await self._store.write(*log.key, b"", time.time_ns() // 1_000_000)
+        is_tail = position.count > 0 and not log.is_cut
+        reader = LineReader(position, log.size_bytes, log.read_up_ns, time.time_ns(), is_tail)
+        eof_ns, log.read_up_ns, log.is_cut = log.read_up_ns, 0, False
+        had_exited = log.has_ended.is_set()
         try:
-            async with self._api.stream(f"{log.pod}/log", _query(noted, is_tail), 0) as pieces:
-                await self._take(log, reader, pieces)
+            async with self._api.stream(f"{log.pod}/log", _query(position, is_tail), 0) as chunks:
+                await self._consume(log, reader, chunks)
         except Unavailable:
-            _know(log, reader)
+            _update_position(log, reader)
             return "in a while"
-        except Refused as error:  # 400: its container is only just being made; 404: the pod is gone
-            return "over" if error.status != 400 or was_over else "in a while"
-        _know(log, reader)
+        # 400 means that the container is still being created, and 404 that the pod is deleted.
+        except Refused as error:
+            return "over" if error.status != 400 or had_exited else "in a while"
+        _update_position(log, reader)
         await self._write(log, reader, reader.take(b"", is_last=True))
         if reader.is_cut:
-            log.read_up_ns, log.is_cut, log.is_whole = read_up_ns, True, False
+            log.read_up_ns, log.is_cut, log.is_whole = eof_ns, True, False
             return "at once"
-        if not reader.is_refused:  # else what is known of the answer before holds: the log may be gone by now
+        # After a kubelet error, keep the previous value of `is_whole`, because the log may have been deleted since.
+        if not reader.is_refused:
             log.read_up_ns = reader.position.at_ns
             log.is_whole = not reader.is_lost and not (reader.has_new and reader.is_unsure)
-        if reader.has_new and (reader.is_unsure or reader.is_refused or noted.count):
-            return "at once"  # to see that there is no more
-        await _wait(log.has_ended, RETRY_S)  # it ends with its container: we hear of that at about the same time
+        if reader.has_new and (reader.is_unsure or reader.is_refused or position.count):
+            return "at once"  # Confirm that there are no more lines.
+        await _wait(log.has_ended, RETRY_S)  # The stream ends with the container, so the exit should arrive soon.
         if not log.has_ended.is_set():
             return "in a while"
-        is_sure = was_over or reader.is_refused or log.size_bytes < ONE_FILE_BYTES
-        return "over" if is_sure else "at once"  # its last lines may be in a file that was begun just before its end
+        is_complete = had_exited or reader.is_refused or log.size_bytes < ONE_FILE_BYTES
+        return "over" if is_complete else "at once"  # The log may have been rotated just before the exit.
 
-    async def _take(self, log: Collected, reader: LineReader, pieces: AsyncIterator[bytes]) -> None:
-        """To its end; or to a pause, where that may mean that the node has begun a new file."""
-        noted_s = 0.0
+    async def _consume(self, log: Collected, reader: LineReader, chunks: AsyncIterator[bytes]) -> None:
+        """Store a log stream until it ends, or until it stalls after a possible log rotation."""
+        saved_at_s = 0.0
         while True:
             try:
                 async with asyncio.timeout(PAUSE_S if reader.is_unsure else None):
-                    piece = await anext(pieces, b"")
+                    chunk = await anext(chunks, b"")
             except TimeoutError:
                 return
-            if not piece:
+            if not chunk:
                 return
-            await self._write(log, reader, reader.take(piece))
+            await self._write(log, reader, reader.take(chunk))
             if reader.is_cut:
                 return
-            if time.monotonic() - noted_s > NOTE_S:
-                if noted_s:
+            if time.monotonic() - saved_at_s > NOTE_S:
+                if saved_at_s:
                     reader.tick()
-                _know(log, reader)
-                await self._note(log)  # what came before may soon be in a file that the node no longer gives
-                noted_s = time.monotonic()
+                _update_position(log, reader)
+                await self._save_position(log)  # Save the position, because earlier lines may soon be lost to rotation.
+                saved_at_s = time.monotonic()
 
     async def _write(self, log: Collected, reader: LineReader, data: bytes) -> None:
         if data:
@@ -237,34 +259,37 @@ class LogCollector:
             log.size_bytes += len(data)
             log.is_whole = False
 
-    async def _noted(self, log: Collected) -> Position:
-        """One that is shorter than it was has lost its end in a crash."""
+    async def _load_position(self, log: Collected) -> Position:
+        """Return the resume position. Start from the beginning if a crash left the log shorter than that position."""
         if log.noted is None:
             log.noted = await self._disk.run(_read_position, self._path(log.key, "position"))
         return log.noted if log.noted.size_bytes <= log.size_bytes else Position()
 
-    async def _note(self, log: Collected) -> None:
+    async def _save_position(self, log: Collected) -> None:
         if log.noted is not None:
             await self._disk.run(_write_position, self._path(log.key, "position"), log.noted)
 
 
-async def _wait(event: asyncio.Event, most_s: float) -> None:
+async def _wait(event: asyncio.Event, timeout_s: float) -> None:
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(most_s):
+        async with asyncio.timeout(timeout_s):
             await event.wait()
 
 
-def _know(log: Collected, reader: LineReader) -> None:
+def _update_position(log: Collected, reader: LineReader) -> None:
     if reader.is_level:
         log.noted = msgspec.structs.replace(reader.position)
 
 
-def _query(noted: Position, is_tail: bool) -> dict[str, str]:
-    """A second more than needed: lines are not always stored in the order of their times. `is_tail`: the node begins
-    near the end of the file, and so is there before it begins the next one."""
+def _query(position: Position, is_tail: bool) -> dict[str, str]:
+    """Build the query parameters for resuming a pod's log.
+
+    The request starts one second early because lines are not always stored in timestamp order. With `is_tail`, the
+    kubelet starts near the end of the file, so it can reach the end before the next rotation.
+    """
     query = {"container": CONTAINER, "follow": "true", "timestamps": "true"}
-    if noted.at_ns:
-        since = datetime.fromtimestamp(noted.at_ns // SECOND_NS - 1, UTC)
+    if position.at_ns:
+        since = datetime.fromtimestamp(position.at_ns // SECOND_NS - 1, UTC)
         query["sinceTime"] = since.strftime("%Y-%m-%dT%H:%M:%SZ")
     if is_tail:
         query["tailLines"] = str(TAIL_COUNT)
@@ -280,7 +305,10 @@ def _read_position(path: str) -> Position:
 
 
 def _write_position(path: str, position: Position) -> None:
-    """In place, as one piece of always the same length. On a full disk the older position will do."""
+    """Overwrite the position file in place with one fixed-length write.
+
+    Errors such as a full disk are ignored, because resuming from an older position is still correct.
+    """
     text = b"%020d %010d %020d %d\n" % msgspec.structs.astuple(position)
     with contextlib.suppress(OSError):
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o666)

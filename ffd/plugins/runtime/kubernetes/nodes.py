@@ -1,11 +1,10 @@
-"""The inventory: nodes of the cluster with their GPUs and their place in the network, less what pods of others take.
+"""The node inventory: each node's resources and topology, and the capacity used by pods that ffd does not own.
 
-    label of the node                   what ffd makes of it
-    nvidia.com/gpu.product, .memory     model and memory of its GPUs (GPU feature discovery sets them)
-    LEVELS, the first that is there     the levels `nvlink`, `rack`, `block`, `zone` of a gang's `topology`
-    all others                          as they are, for `resources.labels`
+Node labels are interpreted as follows:
 
-Tells `runtime` when something changed, and which node is lost. Never here: what runs there.
+* `nvidia.com/gpu.product` and `nvidia.com/gpu.memory`, set by GPU Feature Discovery, give the GPU model and memory.
+* `LEVELS` lists the labels for the topology levels `nvlink`, `rack`, `block` and `zone`. The first label found is used.
+* All labels are also passed on unchanged, so that tasks can select them with `resources.labels`.
 """
 
 from __future__ import annotations
@@ -25,17 +24,18 @@ from ffd.plugins.runtime.kubernetes.pod_spec import MIG, OWNER
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 
-REST_S = 0.2  # changes are told together that come within this
+REST_S = 0.2  # Changes within this interval are reported together.
 NOT_READY = "node.kubernetes.io/not-ready"
 UNREACHABLE = "node.kubernetes.io/unreachable"
+# Descriptions of temporary taints. The core shows a node as lost if a description starts with "lost".
 CONDITIONS = {
-    "node.kubernetes.io/unschedulable": "cordoned in Kubernetes (`kubectl uncordon` opens it)",
-    NOT_READY: "lost: Kubernetes says that it is not ready",
-    UNREACHABLE: "lost: it does not answer Kubernetes",
-    "node.kubernetes.io/memory-pressure": "cordoned by Kubernetes: it is short of memory",
-    "node.kubernetes.io/disk-pressure": "cordoned by Kubernetes: it is short of disk",
-    "node.kubernetes.io/pid-pressure": "cordoned by Kubernetes: it has too many processes",
-    "node.kubernetes.io/network-unavailable": "cordoned by Kubernetes: it has no network",
+    "node.kubernetes.io/unschedulable": "cordoned in Kubernetes (undo with `kubectl uncordon`)",
+    NOT_READY: "lost: Kubernetes reports the node as not ready",
+    UNREACHABLE: "lost: Kubernetes cannot reach the node",
+    "node.kubernetes.io/memory-pressure": "cordoned by Kubernetes: low on memory",
+    "node.kubernetes.io/disk-pressure": "cordoned by Kubernetes: low on disk space",
+    "node.kubernetes.io/pid-pressure": "cordoned by Kubernetes: too many processes",
+    "node.kubernetes.io/network-unavailable": "cordoned by Kubernetes: network unavailable",
 }
 MODEL, MEMORY_MIB = "nvidia.com/gpu.product", "nvidia.com/gpu.memory"
 LEVELS = {
@@ -62,14 +62,17 @@ _log = logging.getLogger(__name__)
 
 @lru_cache(maxsize=10_000)
 def quantity(text: str) -> Decimal:
-    """`500m`, `96`, `1Ti`, `1e3` as Kubernetes writes amounts."""
+    """Parse a Kubernetes resource quantity such as `500m`, `96`, `1Ti` or `1e3`."""
     number = text.rstrip("numkKMGTPEi")
     return Decimal(number) * SUFFIXES[text[len(number) :]]
 
 
 def requests_of(spec: ForeignSpec) -> list[dict[str, str]]:
-    """What the scheduler of Kubernetes adds up for a pod: its peak, and the overhead of its runtime. Init containers
-    run one at a time, beside the sidecars that started before them. A request of the whole pod replaces the peak."""
+    """Return a pod's peak resource requests and its runtime overhead, which the Kubernetes scheduler adds together.
+
+    Init containers run one at a time, alongside any sidecars that started before them. A pod-level request overrides
+    the peak computed from the containers.
+    """
     sidecars: list[dict[str, str]] = []
     stages = []
     for container in spec.init_containers:
@@ -77,7 +80,7 @@ def requests_of(spec: ForeignSpec) -> list[dict[str, str]]:
         if container.restart_policy == "Always":
             sidecars.append(container.resources.requests)
     stages.append(_total([*sidecars, *(container.resources.requests for container in spec.containers)]))
-    peak = {name: f"{max(stage.get(name, Decimal(0)) for stage in stages):f}" for one in stages for name in one}
+    peak = {name: f"{max(stage.get(name, Decimal(0)) for stage in stages):f}" for totals in stages for name in totals}
     return [peak | spec.resources.requests, spec.overhead]
 
 
@@ -90,7 +93,7 @@ def _total(requests: Iterable[dict[str, str]]) -> dict[str, Decimal]:
 
 
 def use_of(requests: Iterable[dict[str, str]], gpu_resource: str) -> Use:
-    """What one pod takes of its node."""
+    """Sum a pod's resource requests into the capacity that it uses on its node."""
     total = _total(requests)
     return Use(
         cpu_millis=int(total.get("cpu", 0) * 1000),
@@ -122,128 +125,135 @@ def _sum(uses: Iterable[Use]) -> Use:
 
 
 def is_ready(node: KubeNode) -> bool:
-    return any(one.type == "Ready" and one.status == "True" for one in node.status.conditions)
+    return any(condition.type == "Ready" and condition.status == "True" for condition in node.status.conditions)
 
 
 def node_of(node: KubeNode, others: Use, settings: KubernetesSettings) -> Node:
-    """A node as the core knows it. `PreferNoSchedule` keeps nobody away."""
+    """Convert a Kubernetes node to ffd's node model. `PreferNoSchedule` taints are ignored."""
     labels = node.metadata.labels
-    there = {name: quantity(text) for name, text in node.status.allocatable.items()}
+    allocatable = {name: quantity(text) for name, text in node.status.allocatable.items()}
     levels = {level: next((labels[name] for name in names if name in labels), "") for level, names in LEVELS.items()}
-    taints = {one.key for one in node.spec.taints if one.effect != "PreferNoSchedule"} - set(settings.tolerate)
+    taints = {taint.key for taint in node.spec.taints if taint.effect != "PreferNoSchedule"} - set(settings.tolerate)
     if not is_ready(node) and not taints & {NOT_READY, UNREACHABLE}:
         taints.add(NOT_READY)
     model, memory_mib = labels.get(MODEL, ""), labels.get(MEMORY_MIB, "")
     return Node(
         node.metadata.name,
         gpu_type=short_model(model.replace("-", " ")) if model else "",
-        gpu_count=int(there.get(settings.gpu_resource, 0)),
+        gpu_count=int(allocatable.get(settings.gpu_resource, 0)),
         gpu_memory_bytes=int(memory_mib) << 20 if memory_mib.isdecimal() else 0,
-        cpu_millis=int(there.get("cpu", 0) * 1000),
-        memory_bytes=int(there.get("memory", 0)),
-        disk_bytes=int(there.get("ephemeral-storage", 0)),
-        slot_count=int(there.get("pods", 0)),
-        rdma=there.get(settings.rdma_resource, 0) > 0,
+        cpu_millis=int(allocatable.get("cpu", 0) * 1000),
+        memory_bytes=int(allocatable.get("memory", 0)),
+        disk_bytes=int(allocatable.get("ephemeral-storage", 0)),
+        slot_count=int(allocatable.get("pods", 0)),
+        rdma=allocatable.get(settings.rdma_resource, 0) > 0,
         labels={**{level: name for level, name in levels.items() if name}, **labels},
-        mig=_slices(there),
+        mig=_slices(allocatable),
         taints=tuple(sorted(taints)),
         others=others,
-        conditions={taint: words for taint, words in CONDITIONS.items() if taint in taints},
+        conditions={taint: description for taint, description in CONDITIONS.items() if taint in taints},
     )
 
 
 class Nodes:
-    """`changed()`: the inventory is another one. `lost(name, why)`: a node has been away for too long, or is gone."""
+    """The cluster's node inventory, kept up to date by watching nodes and other workloads' pods.
+
+    The callback `changed()` runs when the inventory changes. The callback `lost(name, reason)` runs when a node is
+    deleted or has not been ready for `kubernetes.lost_ms`.
+    """
 
     def __init__(
         self, api: Api, settings: KubernetesSettings, changed: Callable[[], None], lost: Callable[[str, str], None]
     ) -> None:
         self._settings = settings
-        self._changed = changed
-        self._lost = lost
-        self._there: dict[str, KubeNode] = {}
-        self._made: dict[str, Node] = {}  # the same object as long as nothing changed
-        self._takers: dict[str, dict[str, Use]] = {}  # by node, then pod
+        self._on_change = changed
+        self._on_lost = lost
+        self._kube_nodes: dict[str, KubeNode] = {}
+        self._inventory: dict[str, Node] = {}  # An entry is replaced only when the node changes.
+        self._foreign_usage: dict[str, dict[str, Use]] = {}  # Usage of other workloads, by node and then by pod.
         self._stale: set[str] = set()
-        self._rest: asyncio.TimerHandle | None = None
-        self._away: dict[str, asyncio.TimerHandle] = {}
-        self.reflector = Reflector(api, "/api/v1/nodes", KubeNode, self._see)
+        self._debounce_timer: asyncio.TimerHandle | None = None
+        self._lost_timers: dict[str, asyncio.TimerHandle] = {}
+        self.reflector = Reflector(api, "/api/v1/nodes", KubeNode, self._on_node)
         query = {
             "labelSelector": f"{OWNER}!={settings.name}",
             "fieldSelector": "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed",
         }
-        self.others = Reflector(api, "/api/v1/pods", ForeignPod, self._see_taker, query)
+        self.others = Reflector(api, "/api/v1/pods", ForeignPod, self._on_foreign_pod, query)
 
     async def follow_others(self) -> None:
-        """Until cancelled. Without the right to see them, what they take is found out by being refused."""
+        """Watch the pods that ffd does not own, until cancelled.
+
+        If ffd lacks permission, log a warning and return. Their usage then shows up only when a task pod does not fit.
+        """
         try:
             await self.others.run()
         except PluginError as error:
-            _log.warning("room that pods of others take is not known: %s", error.message)
+            _log.warning("cannot determine the capacity used by other workloads' pods: %s", error.message)
         finally:
             self.others.is_synced.set()
 
     def all(self) -> tuple[Node, ...]:
-        """As of now, sorted by name."""
-        self._make()
-        return tuple(self._made[name] for name in sorted(self._made))
+        """Return the current nodes, sorted by name."""
+        self._refresh()
+        return tuple(self._inventory[name] for name in sorted(self._inventory))
 
     def labels_of(self, name: str) -> dict[str, str]:
-        """As Kubernetes has them."""
-        return self._there[name].metadata.labels if name in self._there else {}
+        """Return a node's Kubernetes labels, or an empty dict if the node is unknown."""
+        return self._kube_nodes[name].metadata.labels if name in self._kube_nodes else {}
 
     def close(self) -> None:
-        for timer in (*self._away.values(), *filter(None, [self._rest])):
+        for timer in (*self._lost_timers.values(), *filter(None, [self._debounce_timer])):
             timer.cancel()
 
-    # -------------------------------------------------------------------------------------------------- what is told
+    # ----------------------------------------------------------------------------------------------------- watch events
 
-    def _see(self, node: KubeNode, is_there: bool) -> None:
+    def _on_node(self, node: KubeNode, exists: bool) -> None:
         name = node.metadata.name
-        if is_there:
-            self._there[name] = node
+        if exists:
+            self._kube_nodes[name] = node
         else:
-            self._there.pop(name, None)
-            self._lost(name, f"{name} is no longer in the cluster")
-        if not is_there or is_ready(node):
-            timer = self._away.pop(name, None)
+            self._kube_nodes.pop(name, None)
+            self._on_lost(name, f"node {name} is no longer in the cluster")
+        if not exists or is_ready(node):
+            timer = self._lost_timers.pop(name, None)
             if timer is not None:
                 timer.cancel()
-        elif name not in self._away:
+        elif name not in self._lost_timers:
             wait_s = self._settings.lost_ms / 1000
-            why = f"{name} does not answer"
-            self._away[name] = asyncio.get_running_loop().call_later(wait_s, self._lost, name, why)
-        self._changes(name)
+            reason = f"node {name} is not responding"
+            self._lost_timers[name] = asyncio.get_running_loop().call_later(wait_s, self._on_lost, name, reason)
+        self._mark_stale(name)
 
-    def _see_taker(self, pod: ForeignPod, is_there: bool) -> None:
+    def _on_foreign_pod(self, pod: ForeignPod, exists: bool) -> None:
         node, key = pod.spec.node_name, f"{pod.metadata.namespace}/{pod.metadata.name}"
-        takers = self._takers.setdefault(node, {})
-        before = takers.pop(key, None)
-        if is_there:
-            takers[key] = use_of(requests_of(pod.spec), self._settings.gpu_resource)
-        if takers.get(key) != before:
-            self._changes(node)
+        usage = self._foreign_usage.setdefault(node, {})
+        before = usage.pop(key, None)
+        if exists:
+            usage[key] = use_of(requests_of(pod.spec), self._settings.gpu_resource)
+        if usage.get(key) != before:
+            self._mark_stale(node)
 
-    def _changes(self, name: str) -> None:
+    def _mark_stale(self, name: str) -> None:
         self._stale.add(name)
-        if self._rest is None:
-            self._rest = asyncio.get_running_loop().call_later(REST_S, self._rested)
+        if self._debounce_timer is None:
+            self._debounce_timer = asyncio.get_running_loop().call_later(REST_S, self._flush_changes)
 
-    def _rested(self) -> None:
-        self._rest = None
-        if self._make():
-            self._changed()
+    def _flush_changes(self) -> None:
+        self._debounce_timer = None
+        if self._refresh():
+            self._on_change()
 
-    def _make(self) -> bool:
-        """Bring what changed up to date. False: it comes to the same."""
+    def _refresh(self) -> bool:
+        """Rebuild the stale inventory entries and return whether any of them changed."""
         stale, self._stale, has_changed = self._stale, set(), False
         for name in stale:
-            node = self._there.get(name)
-            made = node_of(node, _sum(self._takers.get(name, {}).values()), self._settings) if node else None
-            if made != self._made.get(name):
+            node = self._kube_nodes.get(name)
+            updated = node_of(node, _sum(self._foreign_usage.get(name, {}).values()), self._settings) if node else None
+            if updated != self._inventory.get(name):
                 has_changed = True
-                if made is None:
-                    del self._made[name]
+                if updated is None:
+                    del self._inventory[name]
                 else:
-                    self._made[name] = made
+                    self._inventory[name] = updated
         return has_changed

@@ -1,6 +1,6 @@
-"""What is read of the objects of Kubernetes: the fields that ffd uses, named as everywhere else.
+"""Structs for decoding Kubernetes objects, with snake_case field names.
 
-The decoder skips all others, which is what makes watching cheap. Never here: what is written (`pod`).
+Only the fields that ffd reads are declared. The decoder skips all other fields, which keeps watches cheap.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import msgspec
 
 
 class Read(msgspec.Struct, frozen=True, rename="camel", gc=False):
-    """Common head. Go leaves out what is empty, so each field has a default."""
+    """The base class for decoded Kubernetes objects. Fields need defaults because the API server omits empty values."""
 
 
 class Meta(Read, frozen=True, gc=False):
@@ -22,7 +22,7 @@ class Meta(Read, frozen=True, gc=False):
     labels: dict[str, str] = {}
     annotations: dict[str, str] = {}
     finalizers: tuple[str, ...] = ()
-    deletion_timestamp: str = ""  # it is being deleted; a finalizer may keep it
+    deletion_timestamp: str = ""  # Set once deletion is requested. A finalizer may still keep the object.
     deletion_grace_period_seconds: int = -1
 
 
@@ -46,7 +46,7 @@ class Terminated(Read, frozen=True, gc=False):
     exit_code: int = 0
     signal: int = 0
     reason: str = ""
-    message: str = ""  # the file at `terminationMessagePath`
+    message: str = ""  # The contents of the file at `terminationMessagePath`.
     started_at: str | None = None
     finished_at: str | None = None
 
@@ -86,7 +86,7 @@ class PodSpec(Read, frozen=True, gc=False):
 
 
 class Pod(Read, frozen=True, gc=False):
-    """One of ours."""
+    """A pod that ffd owns."""
 
     metadata: Meta
     spec: PodSpec = PodSpec()
@@ -98,7 +98,7 @@ class Conditions(Read, frozen=True, gc=False):
 
 
 class Conditioned(Read, frozen=True, gc=False):
-    """What matters of it is what its conditions say: a Workload or a queue of Kueue, a PodGroup."""
+    """An object for which ffd needs only metadata and status conditions: a Kueue Workload, LocalQueue or a PodGroup."""
 
     metadata: Meta
     status: Conditions = Conditions()
@@ -109,7 +109,7 @@ class FlavorSpec(Read, frozen=True, gc=False):
 
 
 class Flavor(Read, frozen=True, gc=False):
-    """A kind of nodes, as Kueue has it."""
+    """A Kueue ResourceFlavor, which describes a class of nodes."""
 
     metadata: Meta
     spec: FlavorSpec = FlavorSpec()
@@ -121,19 +121,19 @@ class Requirements(Read, frozen=True, gc=False):
 
 class Container(Read, frozen=True, gc=False):
     resources: Requirements = Requirements()
-    restart_policy: str = ""  # Always: an init container that keeps running, a sidecar
+    restart_policy: str = ""  # "Always" marks an init container as a sidecar, which keeps running.
 
 
 class ForeignSpec(Read, frozen=True, gc=False):
     node_name: str = ""
     containers: tuple[Container, ...] = ()
     init_containers: tuple[Container, ...] = ()
-    resources: Requirements = Requirements()  # of the whole pod
+    resources: Requirements = Requirements()  # Pod-level resource requests.
     overhead: dict[str, str] = {}
 
 
 class ForeignPod(Read, frozen=True, gc=False):
-    """One of somebody else: only what it takes of its node matters."""
+    """A pod that ffd does not own, with only the fields needed to compute its resource usage."""
 
     metadata: Meta
     spec: ForeignSpec = ForeignSpec()
@@ -160,5 +160,5 @@ class KubeNode(Read, frozen=True, gc=False):
 
 
 def instant_ms(text: str | None) -> int:
-    """Unix ms of `2026-01-02T03:04:05Z`; 0 when there is none."""
+    """Convert a timestamp such as `2026-01-02T03:04:05Z` to Unix milliseconds. Return 0 if it is empty or None."""
     return int(datetime.fromisoformat(text).timestamp() * 1000) if text else 0

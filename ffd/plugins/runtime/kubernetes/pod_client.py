@@ -1,8 +1,4 @@
-"""The calls that make, change and delete pods, and where they are. Each may be repeated, whatever became of the one
-before.
-
-Called by `runtime`. Never here: what a pod has in it (`pod`), what becomes of it.
-"""
+"""Idempotent API calls that create, patch and delete task pods and create the objects that those pods share."""
 
 from __future__ import annotations
 
@@ -21,15 +17,19 @@ from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins.tenant_policy import TENANT, filled
 
 API = "/api/v1"
-STRATEGIC_PATCH = "application/strategic-merge-patch+json"  # can take one element out of a list
-NO_FINALIZERS = {"metadata": {"$deleteFromPrimitiveList/finalizers": [FINALIZER]}}  # those of others stay
-RECREATE_S = 60.0  # what pods share may have been deleted, or ffd may have been granted the right to create it
+STRATEGIC_PATCH = "application/strategic-merge-patch+json"  # This patch type can remove a single list element.
+NO_FINALIZERS = {"metadata": {"$deleteFromPrimitiveList/finalizers": [FINALIZER]}}  # Removes only ffd's finalizer.
+# Interval for recreating shared objects, in case they were deleted or ffd has gained permission to create them.
+RECREATE_S = 60.0
 
 _log = logging.getLogger(__name__)
 
 
 def collection(root: str, namespace: str, kind: str) -> str:
-    """Where the API server has all objects of a kind. `root`: of its API; no namespace: those of all."""
+    """Return the API path for all objects of a kind.
+
+    `root` is the API group's path prefix. An empty `namespace` selects all namespaces.
+    """
     return f"{root}/namespaces/{namespace}/{kind}" if namespace else f"{root}/{kind}"
 
 
@@ -38,99 +38,124 @@ def path_of(pod: Pod) -> str:
 
 
 class Pods:
-    """`home`: the namespace of the context, where the settings name none. `rule`: which one pods are made in;
-    `namespace`: that of all, "" when each tenant has its own. `path`: where all of them can be watched.
+    """A client that manages task pods in one namespace, or in one namespace per tenant.
 
-    One tenant's namespace may be missing, or give ffd no rights: then its tasks fail, and those of others go on."""
+    `home` is the kubeconfig context's namespace, which is the default. If a tenant's namespace is missing or
+    inaccessible, only that tenant's tasks fail.
+
+    Attributes:
+        rule: The namespace name or pattern for new pods, such as `ml-{tenant}`.
+        namespace: The namespace of all pods, or "" if each tenant has its own.
+        path: The API path for watching all task pods.
+    """
 
     def __init__(self, api: Api, settings: KubernetesSettings, home: str) -> None:
         self._api = api
         self._settings = settings
-        self._home = home
+        self._default_namespace = home
         self.rule = settings.namespace or home
-        self._shared: dict[str, tuple[float, str]] = {}  # by collection: when to create it again, the last refusal
-        self._sharing: dict[str, asyncio.Lock] = {}
+        self._shared: dict[str, tuple[float, str]] = {}  # Next creation time and last error, by collection path.
+        self._shared_locks: dict[str, asyncio.Lock] = {}
         self.namespace = "" if TENANT in self.rule else self.rule
         self.path = collection(API, self.namespace, "pods")
 
     def namespace_of(self, project: str) -> str:
-        return self.namespace or (filled(self.rule, project) if project else self._home)
+        return self.namespace or (filled(self.rule, project) if project else self._default_namespace)
 
     async def make(self, key: Key, pod: dict[str, Any]) -> Pod:
-        """Or find that it was made before: by another daemon, or by a call whose answer was lost."""
+        """Create a pod, or return it if another daemon or an earlier request has already created it."""
         path = collection(API, pod["metadata"]["namespace"], "pods")
         try:
             return await self._api.call("POST", path, Pod, pod)
         except Refused as error:
-            return await self._made_before(key, path, error)
+            return await self._get_existing(key, path, error)
 
-    async def _made_before(self, key: Key, path: str, error: Refused) -> Pod:
-        """The quota is asked before the name: a pod that is there may be refused for either."""
+    async def _get_existing(self, key: Key, path: str, error: Refused) -> Pod:
+        """Return the existing pod after a rejected create request, or raise an error if there is no such pod.
+
+        Kubernetes checks quotas before name conflicts, so a duplicate pod can be rejected for either reason.
+        """
         try:
-            found = await self._api.call("GET", f"{path}/{name_of(self._settings, key)}", Pod)
+            existing = await self._api.call("GET", f"{path}/{name_of(self._settings, key)}", Pod)
         except Refused:
-            raise self._of_tenant(path, meaning_of(error)) from None
-        if key_of(found.metadata.annotations) != key:
-            raise Refused(409, error.reason, f"{found.metadata.name} is the name of another pod") from None
-        return found
+            raise self._as_tenant_error(path, meaning_of(error)) from None
+        if key_of(existing.metadata.annotations) != key:
+            raise Refused(
+                409, error.reason, f"an unrelated pod named {existing.metadata.name} already exists"
+            ) from None
+        return existing
 
-    def _of_tenant(self, path: str, meaning: Exception) -> Exception:
-        """What it means that a pod cannot be made, where it may be the fault of one namespace."""
-        if self.namespace or not isinstance(meaning, PluginError):
-            return meaning
+    def _as_tenant_error(self, path: str, error: Exception) -> Exception:
+        """Convert a permission error to a task failure if each tenant has its own namespace."""
+        if self.namespace or not isinstance(error, PluginError):
+            return error
         namespace = path.split("/")[4]
-        said = f"there is no namespace {namespace} for this project, or ffd has no rights there"
-        _log.warning("%s: config/kubernetes/tenant makes one: %s", said, meaning.message)
-        return Refused(403, "Forbidden", f"{said}: the operator of the daemon has to make it")
+        message = f"the project's namespace {namespace} does not exist, or ffd lacks permissions in it"
+        _log.warning("%s (apply config/kubernetes/tenant to set it up): %s", message, error.message)
+        return Refused(403, "Forbidden", f"{message}; ask the ffd operator to set up the namespace")
 
     async def delete(self, pod: Pod, grace_s: int) -> None:
-        """TERM, and KILL after the grace. The shorter one of two counts."""
+        """Delete a pod, allowing `grace_s` seconds between SIGTERM and SIGKILL.
+
+        If the pod is deleted twice, the shorter grace period applies.
+        """
         body = {"gracePeriodSeconds": grace_s, "preconditions": {"uid": pod.metadata.uid}}
         try:
             await self._api.call("DELETE", path_of(pod), Any, body)
         except Refused as error:
             if error.status not in (404, 409):
-                raise self._no_right(error) from None
+                raise self._permission_error(error) from None
 
     async def patch(self, pod: Pod, change: dict[str, Any]) -> None:
-        """One that is gone needs no change."""
+        """Apply a strategic merge patch to a pod. Do nothing if the pod no longer exists."""
         try:
             await self._api.call("PATCH", path_of(pod), Any, change, STRATEGIC_PATCH)
         except Refused as error:
             if error.status != 404:
-                raise self._no_right(error) from None
+                raise self._permission_error(error) from None
 
-    def _no_right(self, error: Refused) -> Exception:
+    def _permission_error(self, error: Refused) -> Exception:
         return self.spared(no_right(error))
 
     def spared(self, error: PluginError) -> PluginError | Unavailable:
-        """What stops the daemon; where it may be the fault of one tenant's namespace, that tenant waits instead."""
+        """Convert a fatal error to a retryable error if each tenant has its own namespace.
+
+        A problem in one namespace then delays only that tenant instead of stopping the daemon.
+        """
         if self.namespace:
             return error
         _log.warning("%s (%s)", error.message, error.hint)
         return Unavailable(error.message)
 
     async def name_replicas(self, namespace: str) -> None:
-        """Create the service that gives the replicas of gangs their names."""
+        """Create the headless Service that gives gang replicas their DNS names."""
         path = collection(API, namespace, "services")
-        await self._share(path, service_of(self._settings), "replicas of gangs cannot find each other by name")
+        await self._ensure_shared(
+            path,
+            service_of(self._settings),
+            "cannot create the headless Service, so gang replicas cannot resolve each other's host names",
+        )
 
     async def provide_sdk(self, namespace: str) -> None:
-        """Create the ConfigMap that pods mount."""
+        """Create the ConfigMap from which pods mount the SDK."""
         path = collection(API, namespace, "configmaps")
-        await self._share(path, sdk_map(), "`call` and `import ffd` work only in images that have ffd installed")
+        await self._ensure_shared(
+            path,
+            sdk_map(),
+            "cannot create the SDK ConfigMap, so `call` and `import ffd` work only in images that have ffd installed",
+        )
 
-    async def _share(self, path: str, body: dict[str, Any], without: str) -> None:
-        """Create what all pods of a namespace share. A refusal stops no task: `without` says what it costs."""
-        async with self._sharing.setdefault(path, asyncio.Lock()):
-            due_s, last_refusal = self._shared.get(path, (0.0, ""))
+    async def _ensure_shared(self, path: str, body: dict[str, Any], warning: str) -> None:
+        """Create an object that all pods in a namespace share. If it is rejected, log `warning` and let tasks start."""
+        async with self._shared_locks.setdefault(path, asyncio.Lock()):
+            due_s, last_failure = self._shared.get(path, (0.0, ""))
             if time.monotonic() < due_s:
                 return
-            refusal = ""
+            failure = ""
             try:
                 await self._api.call("POST", path, Pod, body)
             except Refused as error:
-                refusal = "" if error.status == 409 else error.message
-            if refusal and refusal != last_refusal:
-                _log.warning("%s: %s", without, refusal)
-            self._shared[path] = time.monotonic() + RECREATE_S, refusal
+                failure = "" if error.status == 409 else error.message
+            if failure and failure != last_failure:
+                _log.warning("%s: %s", warning, failure)
+            self._shared[path] = time.monotonic() + RECREATE_S, failure

@@ -1,18 +1,20 @@
-"""The pod of a replica, built from nothing but its order and the settings: no field of it is the user's to write. What
-a `template` adds is the operator's, and of a few kinds (`settings.PodTemplate`).
+"""Build a replica's pod manifest from its launch request and the daemon's settings.
 
-    $FFD_OUTPUT          /ffd/output, the container's termination message: the kubelet reads it (4 KiB) in any image,
-                         or the last lines of the log (2 KiB) when a program fails and wrote nothing there
-    $HOME, the spool     /ffd/home, goes with the pod
-    $FFD_CHECKPOINT_DIR  /ffd/checkpoint: a folder of the volume claim, else it goes with the pod, too
-    $FFD_TOKEN_FILE      /ffd/identity/token, with kubernetes.pod_tokens: who has it may act for the task
-    $FFD_RUN_DIR         /ffd/run: a folder of the volume claim for it, if there is one
-    the SDK              /ffd/sdk (`sdk_volume`), added to the PYTHONPATH that the image has
-    volumes              claims by name, of those that the project may use: never a path of the node
+Users cannot set pod fields directly. The operator can offer a limited set of options with `settings.PodTemplate`.
 
-A pod is named by attempt and rank, so that it can be made only once. Its finalizer keeps it, and how it ended, until
-that is durable. It is valid where a namespace enforces the Pod Security level `restricted` (kubernetes.user_id > 0).
-Called by `runtime`. Raises Unstartable when the document must change. Never here: calls.
+    $FFD_OUTPUT          /ffd/output          the container's termination message
+    $HOME, SDK spool     /ffd/home            deleted with the pod
+    $FFD_CHECKPOINT_DIR  /ffd/checkpoint      stored in kubernetes.checkpoint_claim, or else deleted with the pod
+    $FFD_TOKEN_FILE      /ffd/identity/token  the task's credential, if kubernetes.pod_tokens is set
+    $FFD_RUN_DIR         /ffd/run             stored in kubernetes.run_claim, if that is set
+    SDK                  /ffd/sdk             appended to the image's PYTHONPATH (see `sdk_volume`)
+
+The kubelet reads up to 4 KiB of the termination message, which works with any image. If a program fails without writing
+the file, the kubelet uses the last 2 KiB of the log instead. Tasks can mount the volume claims that their project may
+use, but never host paths.
+
+A pod's name is derived from its attempt and rank, so it can be created only once. A finalizer keeps the pod until its
+exit is committed. If kubernetes.user_id is above 0, the pod meets the `restricted` Pod Security Standard.
 """
 
 from __future__ import annotations
@@ -39,20 +41,21 @@ from ffd.plugins.runtime.launch import SHELL_WAITS, Unstartable, grace_env
 
 OWNER, WORKFLOW, REPLICA, RUN = "ffd/owner", "ffd/workflow", "ffd/replica", "ffd/run"
 GATE, FINALIZER = "ffd/gang", "ffd/exit"
-NAME_CHARS = 63  # of a host name
-PORT = 29_500  # each pod has an address of its own
-NODE_PORTS = range(15_000, 29_000)  # on the network of a node: one for each attempt, as good as never the same
+NAME_CHARS = 63  # Maximum length of a host name.
+PORT = 29_500  # The rendezvous port can be fixed because each pod has its own IP address.
+NODE_PORTS = range(15_000, 29_000)  # With host networking, each attempt hashes to a port. Collisions are rare.
 GRACE_S = 30  # Kubernetes' default
 NO_TEMPLATE = PodTemplate()
 HOME, OUTPUT, CHECKPOINTS = "/ffd/home", "/ffd/output", "/ffd/checkpoint"
 RUN_DIR, IDENTITY = "/ffd/run", "/ffd/identity"
-TOKEN, TOKEN_S = "token", 3_600  # its file, and how long it is good; the kubelet brings the next one in time
-OUTPUT_BYTES = 4096  # the kubelet reads so much of it
-ARTIFACT_BYTES = 100  # of it that one takes beside its name and path: size, checksum and what is around them
-FILE_BYTES = 128 << 10  # one variable or argument; Linux takes no longer one
+TOKEN, TOKEN_S = "token", 3_600  # The token's file name and lifetime. The kubelet renews the token before it expires.
+OUTPUT_BYTES = 4096  # The kubelet's size limit for a termination message.
+ARTIFACT_BYTES = 100  # Bytes of $FFD_OUTPUT reserved for each artifact's size, checksum and delimiters.
+FILE_BYTES = 128 << 10  # Linux's size limit for one environment variable or argument.
 MIG = "nvidia.com/mig-"
 SHELL = 'if command -v bash >/dev/null; then exec bash -euo pipefail -c "$1"; else exec sh -eu -c "$1"; fi'
-# Only a program in the container knows the image's PYTHONPATH: a shell extends it, or Python where there may be none.
+# The image's PYTHONPATH is known only inside the container, so a wrapper extends it there. Python commands use a Python
+# wrapper because their image may have no shell.
 SDK_BY_SHELL = f'export PYTHONPATH="${{PYTHONPATH:+$PYTHONPATH:}}{SDK_DIR}"\n'
 SDK_BY_PYTHON = (
     "import os, sys; "
@@ -67,18 +70,18 @@ Key = tuple[AttemptId, int]
 
 
 def name_of(settings: KubernetesSettings, key: Key) -> str:
-    """`ffd-42-train-0-1-3`: workflow, task, item, attempt, rank."""
+    """Return a replica's pod name, e.g. `ffd-42-train-0-1-3` (prefix, workflow, task, item, attempt and rank)."""
     attempt, rank = key
-    before, after = f"{settings.name}-{attempt.workflow}-", f"-{attempt.item}-{attempt.attempt}-{rank}"
-    task, room = attempt.task.replace("_", "-"), NAME_CHARS - len(before) - len(after)
-    if len(task) > room:
+    prefix, suffix = f"{settings.name}-{attempt.workflow}-", f"-{attempt.item}-{attempt.attempt}-{rank}"
+    task, max_chars = attempt.task.replace("_", "-"), NAME_CHARS - len(prefix) - len(suffix)
+    if len(task) > max_chars:
         digest = hashlib.sha256(task.encode()).hexdigest()[:8]
-        task = f"{task[: room - 9]}-{digest}"
-    return f"{before}{task}{after}"
+        task = f"{task[: max_chars - 9]}-{digest}"
+    return f"{prefix}{task}{suffix}"
 
 
 def key_of(annotations: dict[str, str]) -> Key | None:
-    """Which replica a pod is; None: none of ours."""
+    """Return the attempt and rank from a pod's annotations, or None if the pod is not an ffd replica."""
     parts = annotations.get(REPLICA, "").split("/")
     if len(parts) != 5:
         return None
@@ -87,29 +90,37 @@ def key_of(annotations: dict[str, str]) -> Key | None:
 
 
 def barred(settings: KubernetesSettings, key: Key, why: str) -> dict[str, Any]:
-    """Stands for a replica that must never start. `why` is a key of `fate.BARS`."""
-    pod = _frame(settings, key)
+    """Build a tombstone pod, which never runs and takes a replica's pod name so that the replica cannot start.
+
+    `why` is a key of `pod_status.TOMBSTONE_REASONS`.
+    """
+    pod = _base_manifest(settings, key)
     pod["metadata"]["annotations"][BARRED] = why
     pod["spec"] = {
         "restartPolicy": "Never",
         "schedulingGates": [{"name": BARRED}],
         "automountServiceAccountToken": False,
-        "containers": [{"name": CONTAINER, "image": "none", "securityContext": _closed(settings.user_id)}],
-        "securityContext": _user(settings.user_id),
+        "containers": [
+            {"name": CONTAINER, "image": "none", "securityContext": _container_security_context(settings.user_id)}
+        ],
+        "securityContext": _pod_security_context(settings.user_id),
     }
     return pod
 
 
 def pod_of(settings: KubernetesSettings, order: Launch, rank: int, credentials: dict[str, str]) -> dict[str, Any]:
-    """The whole pod. One of a gang is gated: it starts when all of them are there."""
+    """Build a replica's pod manifest. The gang backend adds node affinity and scheduling gates afterwards.
+
+    Raises Unstartable if the task cannot run on Kubernetes as defined in its workflow file.
+    """
     image = order.image or settings.image
     if not image:
-        raise Unstartable("the task names no image: add `image`, or have kubernetes.image set")
+        raise Unstartable("the task has no image; set `image` in the task, or ask the operator to set kubernetes.image")
     template = _template(settings, order)
     user_id = settings.user_id if template.user_id is None else template.user_id
-    pod = _frame(settings, (order.attempt, rank))
-    for kind, own in (("labels", template.labels), ("annotations", {**template.annotations, RUN: order.handle})):
-        pod["metadata"][kind] = {**own, **pod["metadata"][kind]}
+    pod = _base_manifest(settings, (order.attempt, rank))
+    for kind, extra in (("labels", template.labels), ("annotations", {**template.annotations, RUN: order.handle})):
+        pod["metadata"][kind] = {**extra, **pod["metadata"][kind]}
     container = {
         "name": CONTAINER,
         "image": image,
@@ -118,53 +129,59 @@ def pod_of(settings: KubernetesSettings, order: Launch, rank: int, credentials: 
         "resources": _resources(settings, order),
         "terminationMessagePath": OUTPUT,
         "terminationMessagePolicy": "FallbackToLogsOnError",
-        "volumeMounts": [{"name": name, "mountPath": path, **more} for name, path, more in _mounts(settings, order)],
-        "securityContext": _closed(user_id, template.capabilities),
+        "volumeMounts": [
+            {"name": name, "mountPath": path, **options} for name, path, options in _mounts(settings, order)
+        ],
+        "securityContext": _container_security_context(user_id, template.capabilities),
     }
     if order.workdir:
         container["workingDir"] = f"/{order.workdir.lstrip('/')}"
-    if order.script or order.artifacts():  # the shell waits for what it runs, which must hear of the end as well
+    if order.script or order.artifacts():  # The shell does not forward SIGTERM, so signal its children directly.
         container["lifecycle"] = {"preStop": {"exec": {"command": ["/bin/sh", "-c", "kill -TERM -1"]}}}
     pod["spec"] = {
         "restartPolicy": "Never",
         "enableServiceLinks": False,
         "automountServiceAccountToken": False,
-        "terminationGracePeriodSeconds": max(GRACE_S, math.ceil(order.grace_ms / 1000)),  # when others end it
-        "shareProcessNamespace": True,  # else it is process 1, which signals do not end
+        # This grace period applies when something other than ffd deletes the pod.
+        "terminationGracePeriodSeconds": max(GRACE_S, math.ceil(order.grace_ms / 1000)),
+        "shareProcessNamespace": True,  # Otherwise the program would be PID 1, which ignores unhandled signals.
         "containers": [container],
         "volumes": _volumes(settings, order),
-        "securityContext": _user(user_id),
+        "securityContext": _pod_security_context(user_id),
         "tolerations": [{"key": key, "operator": "Exists"} for key in (*settings.tolerate, *order.resources.tolerate)],
         "imagePullSecrets": [{"name": name} for name in settings.pull_secrets],
     }
-    special = {
+    optional_fields = {
         "serviceAccountName": template.service_account or tenant_policy.filled(settings.service_account, order.project),
         "runtimeClassName": template.runtime_class,
         "priorityClassName": template.priority_class,
         "hostNetwork": template.host_network,
         "dnsPolicy": template.host_network and "ClusterFirstWithHostNet",
     }
-    pod["spec"] |= {name: value for name, value in special.items() if value}
+    pod["spec"] |= {name: value for name, value in optional_fields.items() if value}
     if len(order.places) > 1:
         pod["spec"] |= {"hostname": pod["metadata"]["name"], "subdomain": settings.name}
     return pod
 
 
-def _template(settings: KubernetesSettings, order: Launch) -> PodTemplate:
-    """That of the order. Settings may have changed since it was submitted: what it may use is checked again."""
+def _template(settings: KubernetesSettings, launch: Launch) -> PodTemplate:
+    """Return the task's pod template, after checking that its project may use the template, claims and secrets.
+
+    These permissions are checked again because the settings may have changed since submission.
+    """
     offers = {name: template.offer() for name, template in settings.templates.items()}
     try:
-        tenant_policy.check_claims([volume.claim for volume in order.volumes], order.project, settings.claims)
-        tenant_policy.check_secrets(order.secrets.values(), order.project, settings.secrets)
-        if order.template:
-            tenant_policy.check_template(order.template, order.project, offers)
-    except Refusal as refusal:
-        raise Unstartable(refusal.message) from None
-    return settings.templates[order.template] if order.template else NO_TEMPLATE
+        tenant_policy.check_claims([volume.claim for volume in launch.volumes], launch.project, settings.claims)
+        tenant_policy.check_secrets(launch.secrets.values(), launch.project, settings.secrets)
+        if launch.template:
+            tenant_policy.check_template(launch.template, launch.project, offers)
+    except Refusal as error:
+        raise Unstartable(error.message) from None
+    return settings.templates[launch.template] if launch.template else NO_TEMPLATE
 
 
 def service_of(settings: KubernetesSettings) -> dict[str, Any]:
-    """Gives the replicas of gangs their names."""
+    """Build the manifest of the headless Service that gives gang replicas their DNS names."""
     return {
         "apiVersion": "v1",
         "kind": "Service",
@@ -173,7 +190,7 @@ def service_of(settings: KubernetesSettings) -> dict[str, Any]:
     }
 
 
-def _frame(settings: KubernetesSettings, key: Key) -> dict[str, Any]:
+def _base_manifest(settings: KubernetesSettings, key: Key) -> dict[str, Any]:
     attempt, rank = key
     return {
         "apiVersion": "v1",
@@ -190,206 +207,235 @@ def _frame(settings: KubernetesSettings, key: Key) -> dict[str, Any]:
 # ---------------------------------------------------------------------------------------------------------- security
 
 
-def _user(user_id: int) -> dict[str, Any]:
-    found: dict[str, Any] = {"seccompProfile": {"type": "RuntimeDefault"}}
+def _pod_security_context(user_id: int) -> dict[str, Any]:
+    context: dict[str, Any] = {"seccompProfile": {"type": "RuntimeDefault"}}
     if user_id:
-        found |= {"runAsNonRoot": True, "runAsUser": user_id, "fsGroup": user_id}
-        found["fsGroupChangePolicy"] = "OnRootMismatch"  # else each start may walk through all files of a volume
-    return found
+        context |= {"runAsNonRoot": True, "runAsUser": user_id, "fsGroup": user_id}
+        context["fsGroupChangePolicy"] = "OnRootMismatch"  # Avoid walking every file of a volume at each start.
+    return context
 
 
-def _closed(user_id: int, more: tuple[str, ...] = ()) -> dict[str, Any]:
-    """Who runs as root keeps the few rights that containers have by default: images of that kind count on them."""
-    capabilities = {**({"drop": ["ALL"]} if user_id else {}), **({"add": list(more)} if more else {})}
+def _container_security_context(user_id: int, added_capabilities: tuple[str, ...] = ()) -> dict[str, Any]:
+    """Build a container's security context.
+
+    If `user_id` is 0, the container keeps the default Linux capabilities, because images that run as root rely on them.
+    """
+    capabilities = {
+        **({"drop": ["ALL"]} if user_id else {}),
+        **({"add": list(added_capabilities)} if added_capabilities else {}),
+    }
     return {"allowPrivilegeEscalation": False, **({"capabilities": capabilities} if capabilities else {})}
 
 
 # ----------------------------------------------------------------------------------------------------------- command
 
 
-def _command(settings: KubernetesSettings, order: Launch) -> list[str]:
-    torchrun = ("torchrun",) if order.launcher == "torchrun" else ()
-    if order.launcher == "mpi" and len(order.places) > 1:
-        raise Unstartable("`launcher: mpi` runs on one node of Kubernetes only: use torchrun for more")
-    if order.script:
-        script = " ".join((*torchrun, order.script.lstrip())) if torchrun else order.script
-        words: tuple[str, ...] = ("/bin/sh", "-c", SHELL, "sh", SHELL_WAITS + script)
-    elif order.function:
-        words = (*(torchrun or ("python3",)), "-m", "ffd.sdk.call", order.function)
+def _command(settings: KubernetesSettings, launch: Launch) -> list[str]:
+    torchrun = ("torchrun",) if launch.launcher == "torchrun" else ()
+    if launch.launcher == "mpi" and len(launch.places) > 1:
+        raise Unstartable("`launcher: mpi` supports only one node on Kubernetes; use torchrun for multi-node tasks")
+    if launch.script:
+        script = " ".join((*torchrun, launch.script.lstrip())) if torchrun else launch.script
+        argv: tuple[str, ...] = ("/bin/sh", "-c", SHELL, "sh", SHELL_WAITS + script)
+    elif launch.function:
+        argv = (*(torchrun or ("python3",)), "-m", "ffd.sdk.call", launch.function)
     else:
-        words = (*torchrun, *order.argv)
-    if order.launcher == "mpi":
-        words = ("mpirun", "-np", str(order.resources.gpu_count or 1), *words)
-    if not words or any("\0" in word for word in words):
-        raise Unstartable("the command holds a NUL" if words else "there is no command to run")
-    artifacts = order.artifacts()
-    if _output_bytes(order) <= 0:
-        raise Unstartable("these are more artifacts than a pod can tell of (4 KiB): put files into one directory")
-    words = registering(words, artifacts, order.idle_ms, _kept(settings, order))
-    first = _first(order)
-    if first or words[0] in SHELLS:
-        words = ("/bin/sh", "-euc", f'{first}{SDK_BY_SHELL}exec "$@"', "sh", *words)
-    elif words[0] == "torchrun":
-        words = ("python3", "-Sc", SDK_BY_PYTHON, *words)
-    elif PYTHON.fullmatch(words[0]):
-        words = (words[0], "-Sc", SDK_BY_PYTHON, *words)
-    if max(map(len, words)) > FILE_BYTES:
-        raise Unstartable("the script is longer than Linux takes (128 KiB): put it into the image")
-    return [_literal(word) for word in words]
+        argv = (*torchrun, *launch.argv)
+    if launch.launcher == "mpi":
+        argv = ("mpirun", "-np", str(launch.resources.gpu_count or 1), *argv)
+    if not argv or any("\0" in arg for arg in argv):
+        raise Unstartable("the command contains a NUL character" if argv else "the task has no command to run")
+    artifacts = launch.artifacts()
+    if _output_bytes(launch) <= 0:
+        raise Unstartable(
+            "the task has too many artifacts for a pod's 4 KiB output limit; combine files into one directory artifact"
+        )
+    argv = registering(argv, artifacts, launch.idle_ms, _persistent_dirs(settings, launch))
+    setup = _setup_script(launch)
+    if setup or argv[0] in SHELLS:
+        argv = ("/bin/sh", "-euc", f'{setup}{SDK_BY_SHELL}exec "$@"', "sh", *argv)
+    elif argv[0] == "torchrun":
+        argv = ("python3", "-Sc", SDK_BY_PYTHON, *argv)
+    elif PYTHON.fullmatch(argv[0]):
+        argv = (argv[0], "-Sc", SDK_BY_PYTHON, *argv)
+    if max(map(len, argv)) > FILE_BYTES:
+        raise Unstartable("the script exceeds Linux's 128 KiB limit for an argument; put the script in the image")
+    return [_escape(arg) for arg in argv]
 
 
-def _output_bytes(order: Launch) -> int:
-    """What the program may write to $FFD_OUTPUT. Its artifacts are added there, and a full file counts as cut."""
-    return OUTPUT_BYTES - 1 - sum(len(name) + len(place) + ARTIFACT_BYTES for name, place in order.artifacts().items())
+def _output_bytes(launch: Launch) -> int:
+    """Return the number of bytes that the program may write to $FFD_OUTPUT.
+
+    This leaves space for the artifact lines, plus one byte because a completely full file is treated as truncated.
+    """
+    return OUTPUT_BYTES - 1 - sum(len(name) + len(path) + ARTIFACT_BYTES for name, path in launch.artifacts().items())
 
 
-def _kept(settings: KubernetesSettings, order: Launch) -> list[str]:
-    """Where files outlive the pod, and later ones find them: each item has a directory of its own for checkpoints."""
-    return [*([RUN_DIR] if settings.run_claim else ()), *(volume.mount for volume in order.volumes)]
+def _persistent_dirs(settings: KubernetesSettings, launch: Launch) -> list[str]:
+    """Return the directories whose files outlive the pod and are visible to later tasks.
+
+    The checkpoint directory is excluded because it is private to one item.
+    """
+    return [*([RUN_DIR] if settings.run_claim else ()), *(volume.mount for volume in launch.volumes)]
 
 
-def _first(order: Launch) -> str:
-    """What a shell does before: variables that extend one of the image, the arguments of a `call`, and `files`."""
-    lines = [f"export {name}={_extended(name, value)}" for name, value in order.env.items() if _extends(name, value)]
-    if order.function:
+def _setup_script(launch: Launch) -> str:
+    """Return the shell commands to run before the task's program.
+
+    The commands extend the image's environment variables and write the `call` arguments and the task's `files`.
+    """
+    lines = [
+        f"export {name}={_shell_value(name, value)}"
+        for name, value in launch.env.items()
+        if _references_itself(name, value)
+    ]
+    if launch.function:
         lines += ['printf %s "$FFD_WITH" > "$FFD_WITH_FILE"', "unset FFD_WITH"]
-    if order.files and not order.workdir:
-        lines.append('[ -w . ] || cd "$HOME"')  # most images keep their directory from who is not root
-    for number, name in enumerate(order.files):
+    if launch.files and not launch.workdir:
+        lines.append('[ -w . ] || cd "$HOME"')  # In most images, only root can write to the working directory.
+    for number, name in enumerate(launch.files):
         if name.startswith("/") or ".." in name.split("/") or name.endswith("/"):
-            raise Unstartable(f"files: {name} is not inside the working directory")
+            raise Unstartable(f"files: {name} must be a file path inside the working directory")
         path = shlex.quote(f"./{name}")
         variable = f"FFD_FILE_{number}"
         lines += [f'mkdir -p "$(dirname {path})"', f'printf %s "${variable}" > {path}', f"unset {variable}"]
     return "".join(f"{line}\n" for line in lines)
 
 
-def _extends(name: str, value: str) -> bool:
+def _references_itself(name: str, value: str) -> bool:
     return re.search(rf"\$({re.escape(name)}\b|{{{re.escape(name)}}})", value) is not None
 
 
-def _extended(name: str, value: str) -> str:
+def _shell_value(name: str, value: str) -> str:
     parts = re.split(rf"\$(?:{re.escape(name)}\b|{{{re.escape(name)}}})", value)
     return f'"${{{name}-}}"'.join(shlex.quote(part) if part else "" for part in parts)
 
 
-def _literal(text: str) -> str:
-    """Kubernetes puts variables in place of `$(NAME)`, and one `$` in place of two: not in what users write."""
+def _escape(text: str) -> str:
+    """Escape `$(NAME)` and `$$` so that Kubernetes does not expand them."""
     return re.sub(r"\$(?=[$(])", "$$", text)
 
 
 # ------------------------------------------------------------------------------------------------------- environment
 
 
-def _env(settings: KubernetesSettings, order: Launch, rank: int, credentials: dict[str, str]) -> list[dict[str, Any]]:
-    """Those of the order, then our own, which win."""
-    found = BASE_ENV | grace_env(order)
-    found |= {name: value for name, value in order.env.items() if not _extends(name, value)}
-    found |= {f"FFD_FILE_{number}": content for number, content in enumerate(order.files.values())}
-    found |= {**order.identity(), **credentials}
-    if settings.pod_tokens and found.pop("FFD_TOKEN", ""):
-        found["FFD_TOKEN_FILE"] = f"{IDENTITY}/{TOKEN}"
-    found |= {"FFD_RANK": str(rank), "FFD_OUTPUT": OUTPUT, "FFD_SPOOL_DIR": HOME}
-    found["FFD_OUTPUT_BYTES"] = str(_output_bytes(order))
-    if order.function:
-        arguments = msgspec.json.encode(order.with_)
+def _env(settings: KubernetesSettings, launch: Launch, rank: int, credentials: dict[str, str]) -> list[dict[str, Any]]:
+    """Build the container's environment. ffd's own variables override those in the launch request."""
+    env = BASE_ENV | grace_env(launch)
+    env |= {name: value for name, value in launch.env.items() if not _references_itself(name, value)}
+    env |= {f"FFD_FILE_{number}": content for number, content in enumerate(launch.files.values())}
+    env |= {**launch.identity(), **credentials}
+    if settings.pod_tokens and env.pop("FFD_TOKEN", ""):
+        env["FFD_TOKEN_FILE"] = f"{IDENTITY}/{TOKEN}"
+    env |= {"FFD_RANK": str(rank), "FFD_OUTPUT": OUTPUT, "FFD_SPOOL_DIR": HOME}
+    env["FFD_OUTPUT_BYTES"] = str(_output_bytes(launch))
+    if launch.function:
+        arguments = msgspec.json.encode(launch.with_)
         if len(b"FFD_WITH=" + arguments) >= FILE_BYTES:
-            raise Unstartable("`with` is over 128 KiB, the limit in a pod: read large values with ffd.get_input")
-        found |= {"FFD_WITH": arguments.decode(), "FFD_WITH_FILE": f"{HOME}/.with.json"}
-        found["FFD_OUTPUT_NAMES"] = ",".join(order.outputs)
-    found["FFD_CHECKPOINT_DIR"] = order.checkpoint_path or CHECKPOINTS
+            raise Unstartable("`with` exceeds the 128 KiB limit on Kubernetes; read large values with ffd.get_input")
+        env |= {"FFD_WITH": arguments.decode(), "FFD_WITH_FILE": f"{HOME}/.with.json"}
+        env["FFD_OUTPUT_NAMES"] = ",".join(launch.outputs)
+    env["FFD_CHECKPOINT_DIR"] = launch.checkpoint_path or CHECKPOINTS
     if settings.run_claim:
-        found["FFD_RUN_DIR"] = RUN_DIR
-    if len(order.places) > 1 or order.launcher != "none":
-        found |= _rendezvous(settings, order, rank)
-    for name, value in found.items():
+        env["FFD_RUN_DIR"] = RUN_DIR
+    if len(launch.places) > 1 or launch.launcher != "none":
+        env |= _rendezvous(settings, launch, rank)
+    for name, value in env.items():
         if "\0" in value or len(value) > FILE_BYTES:
-            raise Unstartable(f"the variable {name!r} holds a NUL, or more than 128 KiB, which no environment can")
-    return [{"name": name, "value": _literal(value)} for name, value in found.items()] + _secrets(order)
+            raise Unstartable(f"the environment variable {name!r} must not contain a NUL character or exceed 128 KiB")
+    return [{"name": name, "value": _escape(value)} for name, value in env.items()] + _secrets(launch)
 
 
-def _secrets(order: Launch) -> list[dict[str, Any]]:
-    """Kubernetes puts their values in: ffd never sees them."""
-    named = {variable: secret.split("/") for variable, secret in order.secrets.items()}
+def _secrets(launch: Launch) -> list[dict[str, Any]]:
+    """Return environment entries that reference the task's Kubernetes Secrets. ffd never reads the values."""
+    references = {variable: secret.split("/") for variable, secret in launch.secrets.items()}
     return [
         {"name": variable, "valueFrom": {"secretKeyRef": {"name": name, "key": key}}}
-        for variable, (name, key) in named.items()
+        for variable, (name, key) in references.items()
     ]
 
 
-def _rendezvous(settings: KubernetesSettings, order: Launch, rank: int) -> dict[str, str]:
-    """How replicas find each other: by the names that the headless service (kubernetes.name) gives them. The PET_ names
-    are those that torchrun reads."""
-    nodes, per_node = len(order.places), order.resources.gpu_count or 1
-    names = [name_of(settings, (order.attempt, number)) for number in range(nodes)]
-    is_on_node = order.template != "" and settings.templates[order.template].host_network
-    knows_itself = not rank and nodes > 1 and not is_on_node  # by its short name, before the service does
-    port = NODE_PORTS[int(hashlib.sha256(names[0].encode()).hexdigest(), 16) % len(NODE_PORTS)] if is_on_node else PORT
+def _rendezvous(settings: KubernetesSettings, launch: Launch, rank: int) -> dict[str, str]:
+    """Return the environment variables that let a gang's replicas find each other.
+
+    The host names come from the headless Service named by kubernetes.name. torchrun reads the `PET_*` variables.
+    """
+    nodes, per_node = len(launch.places), launch.resources.gpu_count or 1
+    names = [name_of(settings, (launch.attempt, number)) for number in range(nodes)]
+    uses_host_network = launch.template != "" and settings.templates[launch.template].host_network
+    # Rank 0 can resolve its own short host name before the Service's DNS record exists.
+    uses_short_name = not rank and nodes > 1 and not uses_host_network
+    port = (
+        NODE_PORTS[int(hashlib.sha256(names[0].encode()).hexdigest(), 16) % len(NODE_PORTS)]
+        if uses_host_network
+        else PORT
+    )
     hosts = [f"{name}.{settings.name}" for name in names] if nodes > 1 else ["localhost"]
     common = {
-        "MASTER_ADDR": names[0] if knows_itself else hosts[0],
+        "MASTER_ADDR": names[0] if uses_short_name else hosts[0],
         "MASTER_PORT": str(port),
         "NNODES": str(nodes),
         "NODE_RANK": str(rank),
         "NPROC_PER_NODE": str(per_node),
     }
-    found = {**common, **{f"PET_{name}": value for name, value in common.items()}}
-    found |= {"WORLD_SIZE": str(nodes * per_node), "FFD_HOSTS": ",".join(hosts)}
-    if order.launcher == "none" and per_node == 1:
-        found |= {"RANK": str(rank), "LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1"}
-    return found
+    env = {**common, **{f"PET_{name}": value for name, value in common.items()}}
+    env |= {"WORLD_SIZE": str(nodes * per_node), "FFD_HOSTS": ",".join(hosts)}
+    if launch.launcher == "none" and per_node == 1:
+        env |= {"RANK": str(rank), "LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1"}
+    return env
 
 
 # --------------------------------------------------------------------------------------------------------- resources
 
 
-def _resources(settings: KubernetesSettings, order: Launch) -> dict[str, Any]:
-    """Memory and devices are limits, too. A processor that lies idle may be used."""
-    ask = order.resources
-    if ask.gpu_count and ask.gpu_millis < WHOLE_MILLIS:
-        raise Unstartable("a part of a GPU cannot be had on Kubernetes: ask for whole ones, or for a MIG profile")
-    memory = {"memory": str(ask.held_memory_bytes)} if ask.held_memory_bytes else {}
-    bound = {**memory, **({"ephemeral-storage": str(ask.disk_bytes)} if ask.disk_bytes else {})}
-    if ask.gpu_count:
-        bound[settings.gpu_resource] = str(ask.gpu_count)
-    if ask.mig_count:
-        bound[f"{MIG}{ask.mig_profile}"] = str(ask.mig_count)
-    if ask.rdma:
-        bound[settings.rdma_resource] = "1"
-    cpu = {"cpu": f"{ask.cpu_millis}m"} if ask.cpu_millis else {}
-    return {"requests": {**cpu, **bound}, "limits": bound}
+def _resources(settings: KubernetesSettings, launch: Launch) -> dict[str, Any]:
+    """Build the container's resource requests and limits. CPU has no limit, so that tasks can use idle CPUs."""
+    resources = launch.resources
+    if resources.gpu_count and resources.gpu_millis < WHOLE_MILLIS:
+        raise Unstartable("fractional GPUs are not supported on Kubernetes; request whole GPUs or a MIG profile")
+    memory = {"memory": str(resources.held_memory_bytes)} if resources.held_memory_bytes else {}
+    limits = {**memory, **({"ephemeral-storage": str(resources.disk_bytes)} if resources.disk_bytes else {})}
+    if resources.gpu_count:
+        limits[settings.gpu_resource] = str(resources.gpu_count)
+    if resources.mig_count:
+        limits[f"{MIG}{resources.mig_profile}"] = str(resources.mig_count)
+    if resources.rdma:
+        limits[settings.rdma_resource] = "1"
+    cpu = {"cpu": f"{resources.cpu_millis}m"} if resources.cpu_millis else {}
+    return {"requests": {**cpu, **limits}, "limits": limits}
 
 
-def _mounts(settings: KubernetesSettings, order: Launch) -> list[tuple[str, str, dict[str, Any]]]:
-    found: list[tuple[str, str, dict[str, Any]]] = [("home", HOME, {}), ("sdk", SDK_DIR, {"readOnly": True})]
+def _mounts(settings: KubernetesSettings, launch: Launch) -> list[tuple[str, str, dict[str, Any]]]:
+    mounts: list[tuple[str, str, dict[str, Any]]] = [("home", HOME, {}), ("sdk", SDK_DIR, {"readOnly": True})]
     if settings.pod_tokens:
-        found.append(("identity", IDENTITY, {"readOnly": True}))
-    attempt = order.attempt
-    if order.keeps_checkpoint and not order.checkpoint_path:
-        since = f".{order.forgotten_count}" if order.forgotten_count else ""
-        folder = f"{attempt.workflow}/{attempt.task}.{attempt.item}.checkpoint{since}"
-        found.append(("checkpoints", CHECKPOINTS, {"subPath": folder} if settings.checkpoint_claim else {}))
+        mounts.append(("identity", IDENTITY, {"readOnly": True}))
+    attempt = launch.attempt
+    if launch.keeps_checkpoint and not launch.checkpoint_path:
+        suffix = f".{launch.forgotten_count}" if launch.forgotten_count else ""
+        directory = f"{attempt.workflow}/{attempt.task}.{attempt.item}.checkpoint{suffix}"
+        mounts.append(("checkpoints", CHECKPOINTS, {"subPath": directory} if settings.checkpoint_claim else {}))
     if settings.run_claim:
-        found.append(("run", RUN_DIR, {"subPath": f"{attempt.workflow}/run"}))
-    if order.resources.shm_bytes:
-        found.append(("shm", "/dev/shm", {}))
-    claims = _claims(order)
-    for volume in order.volumes:
-        more = {"readOnly": volume.read_only, **({"subPath": volume.sub_path} if volume.sub_path else {})}
-        found.append((claims[volume.claim], volume.mount, more))
-    return found
+        mounts.append(("run", RUN_DIR, {"subPath": f"{attempt.workflow}/run"}))
+    if launch.resources.shm_bytes:
+        mounts.append(("shm", "/dev/shm", {}))
+    claims = _claims(launch)
+    for volume in launch.volumes:
+        options = {"readOnly": volume.read_only, **({"subPath": volume.sub_path} if volume.sub_path else {})}
+        mounts.append((claims[volume.claim], volume.mount, options))
+    return mounts
 
 
-def _claims(order: Launch) -> dict[str, str]:
-    """What the pod calls the claims of its task: their own names may be too long for that."""
-    return {claim: f"claim-{number}" for number, claim in enumerate({volume.claim: 0 for volume in order.volumes})}
+def _claims(launch: Launch) -> dict[str, str]:
+    """Assign a short volume name to each of the task's claims, because claim names can be too long for volumes."""
+    return {claim: f"claim-{number}" for number, claim in enumerate({volume.claim: 0 for volume in launch.volumes})}
 
 
-def _volumes(settings: KubernetesSettings, order: Launch) -> list[dict[str, Any]]:
+def _volumes(settings: KubernetesSettings, launch: Launch) -> list[dict[str, Any]]:
     sources: dict[str, dict[str, Any]] = {
         "home": {"emptyDir": {}},
-        "sdk": {"configMap": {"name": sdk_map()["metadata"]["name"], "optional": True}},  # most tasks run without it
-        "shm": {"emptyDir": {"medium": "Memory", "sizeLimit": str(order.resources.shm_bytes)}},
+        # The SDK volume is optional because most tasks can run without it.
+        "sdk": {"configMap": {"name": sdk_map()["metadata"]["name"], "optional": True}},
+        "shm": {"emptyDir": {"medium": "Memory", "sizeLimit": str(launch.resources.shm_bytes)}},
         "checkpoints": {"emptyDir": {}},
         "identity": {
             "projected": {
@@ -402,5 +448,5 @@ def _volumes(settings: KubernetesSettings, order: Launch) -> list[dict[str, Any]
     }
     if settings.checkpoint_claim:
         sources["checkpoints"] = {"persistentVolumeClaim": {"claimName": settings.checkpoint_claim}}
-    sources |= {name: {"persistentVolumeClaim": {"claimName": claim}} for claim, name in _claims(order).items()}
-    return [{"name": name, **sources[name]} for name in dict.fromkeys(name for name, _, _ in _mounts(settings, order))]
+    sources |= {name: {"persistentVolumeClaim": {"claimName": claim}} for claim, name in _claims(launch).items()}
+    return [{"name": name, **sources[name]} for name in dict.fromkeys(name for name, _, _ in _mounts(settings, launch))]

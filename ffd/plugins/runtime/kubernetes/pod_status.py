@@ -1,7 +1,7 @@
-"""What the status of a pod means: it waits, runs, or has ended, and why, in words for people.
+"""Classify a pod as waiting, running or ended, and explain why.
 
-Pure; the tables say what each reason of Kubernetes is to ffd (`retry.causes`). Called by `runtime`. Never here: how
-long a fault may last, what is done about it.
+The tables map Kubernetes reasons to ffd's failure categories (the values of `retry.causes`) and to human-readable
+messages. This module performs no I/O. Timeouts and error handling are in `runtime`.
 """
 
 from __future__ import annotations
@@ -14,19 +14,27 @@ import msgspec
 from ffd.plugins.runtime.kubernetes.objects import ContainerState, Pod, Terminated, instant_ms
 
 CONTAINER = "task"
-BARRED = "ffd/barred"  # annotation of a pod that stands for a replica which must never start; its value is in BARS
-KILLED = 128  # exit codes above it say by which signal
+# The annotation of a tombstone pod, which prevents a replica from starting. Its value is a key of TOMBSTONE_REASONS.
+BARRED = "ffd/barred"
+KILLED = 128  # The exit code 128 + N means that signal N killed the process.
 SIGNALS_COUNT = 64
-CLEANUP_MS = 30_000  # from the end of a deleted pod's program to the kubelet's own delete, on a slow node
+CLEANUP_MS = 30_000  # Time that a slow kubelet needs to finish deleting a pod after its program exits.
 
 Stage = Literal["waiting", "running", "ended"]
-Reading = tuple[str, str]  # kind of cause, and what to say
+Reading = tuple[str, str]  # A failure category and a message.
 
 
 class PodOutcome(msgspec.Struct, frozen=True):
-    """`kind` and `message` as in reports: why it ended, or what keeps it waiting (`is_final`: for good). `has_run`: its
-    program did; `has_failed`: it could not be started. `output`: what it wrote to $FFD_OUTPUT; of one that failed and
-    wrote nothing there, the last lines of its log."""
+    """A replica's state, derived from its pod's status.
+
+    Attributes:
+        has_run: Whether the program was started.
+        has_failed: Whether the launch failed, so that the program never started.
+        kind: The failure category, as in `ReplicaExited`.
+        message: The reason why the pod ended or is still waiting.
+        is_final: Whether the error that keeps the pod waiting is permanent.
+        output: The contents of $FFD_OUTPUT, or the last log lines if the program failed without writing that file.
+    """
 
     stage: Stage
     has_run: bool = False
@@ -42,61 +50,61 @@ class PodOutcome(msgspec.Struct, frozen=True):
 
 
 BARS: dict[str, Reading] = {
-    "stopped": ("", "it was stopped before it started"),
-    "lost": ("node-lost", "it left no trace in the cluster"),
+    "stopped": ("", "the replica was stopped before it started"),
+    "lost": ("node-lost", "the replica's pod was not found in the cluster"),
 }
-# Conditions DisruptionTarget and TerminationTarget: somebody took the pod away.
+# Reasons of the DisruptionTarget and TerminationTarget conditions, which are set when the cluster removes a pod.
 DISRUPTIONS: dict[str, Reading] = {
-    "PreemptionByScheduler": ("preempted", "Kubernetes gave its room to a pod of higher priority"),
-    "DeletionByTaintManager": ("node-lost", "its node does not answer, or was closed to it by a taint"),
-    "DeletionByPodGC": ("node-lost", "its node is gone"),
-    "EvictionByEvictionAPI": ("evicted", "it was evicted, as when a node is drained"),
-    "TerminationByKubelet": ("evicted", "its node needed what it used, or shut down"),
-    "WorkloadEvictedDueToPreempted": ("preempted", "Kueue gave its quota to other work"),
-    "WorkloadEvictedDueToNodeFailures": ("node-lost", "Kueue took its quota back, because a node failed"),
-    "WorkloadEvictedDueToPodsReadyTimeout": ("evicted", "not all of its gang ran within the time that Kueue gives"),
-    "WorkloadEvictedDueToAdmissionCheck": ("evicted", "an admission check of Kueue took its quota back"),
-    "WorkloadEvictedDueToClusterQueueStopped": ("evicted", "its Kueue queue was stopped"),
-    "WorkloadEvictedDueToLocalQueueStopped": ("evicted", "its Kueue queue was stopped"),
-    "WorkloadDeleted": ("evicted", "somebody deleted its Workload of Kueue"),
+    "PreemptionByScheduler": ("preempted", "Kubernetes preempted the pod for a higher-priority pod"),
+    "DeletionByTaintManager": ("node-lost", "the node is unreachable or has a taint that the pod does not tolerate"),
+    "DeletionByPodGC": ("node-lost", "the pod's node no longer exists"),
+    "EvictionByEvictionAPI": ("evicted", "the pod was evicted, for example by a node drain"),
+    "TerminationByKubelet": ("evicted", "the pod's node ran low on resources or shut down"),
+    "WorkloadEvictedDueToPreempted": ("preempted", "Kueue preempted the task to free quota for another workload"),
+    "WorkloadEvictedDueToNodeFailures": ("node-lost", "Kueue evicted the task because a node failed"),
+    "WorkloadEvictedDueToPodsReadyTimeout": ("evicted", "the gang's pods were not all ready within Kueue's timeout"),
+    "WorkloadEvictedDueToAdmissionCheck": ("evicted", "a Kueue admission check evicted the task"),
+    "WorkloadEvictedDueToClusterQueueStopped": ("evicted", "the task's Kueue queue was stopped"),
+    "WorkloadEvictedDueToLocalQueueStopped": ("evicted", "the task's Kueue queue was stopped"),
+    "WorkloadDeleted": ("evicted", "the task's Kueue Workload was deleted"),
 }
-# `status.reason` of a pod that failed as a whole; any other is a node that did not let it in.
+# Values of `status.reason` for a failed pod. Any other value means that the node rejected the pod.
 POD_REASONS: dict[str, Reading] = {
-    "Evicted": ("evicted", "its node needed what it used"),
-    "DeadlineExceeded": ("timeout", "it ran longer than its pod may"),
-    "NodeLost": ("node-lost", "its node does not answer"),
-    "NodeShutdown": ("node-lost", "its node shut down"),
-    "Terminated": ("node-lost", "its node shut down"),
-    "Shutdown": ("node-lost", "its node shut down"),
+    "Evicted": ("evicted", "the pod's node ran low on resources"),
+    "DeadlineExceeded": ("timeout", "the pod exceeded its active deadline"),
+    "NodeLost": ("node-lost", "the pod's node is not responding"),
+    "NodeShutdown": ("node-lost", "the pod's node shut down"),
+    "Terminated": ("node-lost", "the pod's node shut down"),
+    "Shutdown": ("node-lost", "the pod's node shut down"),
 }
 NEVER_STARTED = frozenset({"StartError", "ContainerCannotRun"})
 UNKNOWN, WAS_RUNNING = "ContainerStatusUnknown", "used to be Running"
-# Why a container waits, where that is a fault: kind, words, and whether it can pass.
+# Container waiting reasons that indicate an error. Each value is (failure category, message, is permanent).
 WAITING_REASONS: dict[str, tuple[str, str, bool]] = {
-    "ErrImagePull": ("image-pull", "its image cannot be pulled", False),
-    "ImagePullBackOff": ("image-pull", "its image cannot be pulled", False),
-    "RegistryUnavailable": ("image-pull", "its image registry does not answer", False),
-    "ImageInspectError": ("image-pull", "its image is damaged", False),
-    "InvalidImageName": ("error", "its image has no valid name", True),
-    "ErrImageNeverPull": ("image-pull", "its image is not on the node, and may not be pulled", True),
-    "CreateContainerConfigError": ("error", "its container cannot be made", False),
-    "CreateContainerError": ("launch", "its container cannot be made", False),
-    "RunContainerError": ("launch", "its container cannot be started", False),
+    "ErrImagePull": ("image-pull", "the image cannot be pulled", False),
+    "ImagePullBackOff": ("image-pull", "the image cannot be pulled", False),
+    "RegistryUnavailable": ("image-pull", "the image registry is not responding", False),
+    "ImageInspectError": ("image-pull", "the image is corrupted", False),
+    "InvalidImageName": ("error", "the image name is invalid", True),
+    "ErrImageNeverPull": ("image-pull", "the image is not on the node, and the pull policy forbids pulling it", True),
+    "CreateContainerConfigError": ("error", "the container cannot be created", False),
+    "CreateContainerError": ("launch", "the container cannot be created", False),
+    "RunContainerError": ("launch", "the container cannot be started", False),
 }
-# These do not pass with another try, and no node is to blame: the document names what is not there.
+# These errors mean that the workflow file names a missing image or claim, so a retry or another node would not help.
 NO_IMAGE = re.compile(r": not found\b|manifest unknown|does not exist")
 NO_CLAIM = re.compile(r"persistentvolumeclaim .* not found")
 
-# What the scheduler says that the node of a pod lacks, in its words and in ours. It also counts all other nodes, which
-# the pod may not go to: those parts are left out.
+# Patterns in the Kubernetes scheduler's message, each with the text that ffd shows instead. The message also covers the
+# nodes that the pod's affinity excludes. OTHER_NODES matches those parts, which are omitted.
 SCHEDULER_SAYS = (
-    (re.compile(r"Insufficient (\S+)"), r"too little \1 is free on it"),
-    (re.compile(r"node\(s\) were unschedulable"), "it is closed to new pods"),
-    (re.compile(r"node\(s\) had untolerated taint.*"), "it has a taint that the task does not tolerate"),
-    (re.compile(r"Too many pods"), "it has as many pods as it may"),
-    (re.compile(r"(persistentvolumeclaim .*) not found.*"), r"there is no \1"),
+    (re.compile(r"Insufficient (\S+)"), r"the node does not have enough free \1"),
+    (re.compile(r"node\(s\) were unschedulable"), "the node is cordoned"),
+    (re.compile(r"node\(s\) had untolerated taint.*"), "the node has a taint that the task does not tolerate"),
+    (re.compile(r"Too many pods"), "the node has reached its pod limit"),
+    (re.compile(r"(persistentvolumeclaim .*) not found.*"), r"\1 does not exist"),
 )
-# What containerd, runc and Kueue say beside the fault itself.
+# Boilerplate that containerd, runc and Kueue add around the actual error message.
 WRAPPERS = re.compile(
     r"(rpc error: code = \w+ desc = |failed to create containerd task: .*(?=exec: )"
     r"|Preempted to accommodate a workload .* due to |; preemptor path: .*)"
@@ -105,17 +113,19 @@ OTHER_NODES = re.compile(r"NodeAffinity|node affinity", re.IGNORECASE)
 
 
 def classify_pod(pod: Pod, is_asked: bool) -> PodOutcome:
-    """`is_asked`: ffd itself had it deleted."""
+    """Determine a replica's state from its pod. `is_asked` is True if ffd requested the pod's deletion."""
     if BARRED in pod.metadata.annotations:
-        kind, said = BARS[pod.metadata.annotations[BARRED]]
-        return PodOutcome("ended", kind=kind, message=said)
+        kind, summary = BARS[pod.metadata.annotations[BARRED]]
+        return PodOutcome("ended", kind=kind, message=summary)
     state = _state(pod)
-    ended, phase = state.terminated, pod.status.phase
-    if ended is not None and (phase in ("Succeeded", "Failed") or pod.metadata.deletion_timestamp):
-        return _ended(pod, ended, is_asked)
+    terminated, phase = state.terminated, pod.status.phase
+    if terminated is not None and (phase in ("Succeeded", "Failed") or pod.metadata.deletion_timestamp):
+        return _classify_terminated(pod, terminated, is_asked)
     if phase == "Failed":
-        kind, said = _disruption(pod) or POD_REASONS.get(pod.status.reason) or ("launch", "its node did not let it in")
-        message = _joined(said, pod.status.reason, pod.status.message)
+        kind, summary = (
+            _disruption(pod) or POD_REASONS.get(pod.status.reason) or ("launch", "the node rejected the pod")
+        )
+        message = _join_message(summary, pod.status.reason, pod.status.message)
         return PodOutcome("ended", has_failed=kind == "launch", kind=kind, message=message)
     if phase == "Succeeded":
         return PodOutcome("ended", has_run=True, exit_code=0)
@@ -123,43 +133,48 @@ def classify_pod(pod: Pod, is_asked: bool) -> PodOutcome:
         return PodOutcome("running", has_run=True, started_at_ms=instant_ms(state.running.started_at))
     if pod.metadata.deletion_timestamp and (not pod.spec.node_name or pod.metadata.deletion_grace_period_seconds == 0):
         return _unstarted(is_asked, _disruption(pod))
-    return _waiting(pod, state)
+    return _classify_waiting(pod, state)
 
 
 def gone(last: PodOutcome, is_asked: bool) -> PodOutcome:
-    """Of a pod that vanished before its end was seen: somebody forced it out of the API server."""
+    """Determine the outcome of a pod that has disappeared from the API server, given its last known state.
+
+    If its exit was never observed, the pod was force-deleted. `is_asked` is True if ffd requested the deletion.
+    """
     if last.stage == "ended":
         return last
     if not last.has_run:
         return _unstarted(is_asked)
-    said = "its pod was removed by force, so nobody saw how it ended"
-    return PodOutcome("ended", has_run=True, kind="evicted", message=said)
+    summary = "the pod was force-deleted, so its exit status is unknown"
+    return PodOutcome("ended", has_run=True, kind="evicted", message=summary)
 
 
-def _unstarted(is_asked: bool, disruption: Reading | None = None) -> PodOutcome:
-    if is_asked:
+def _unstarted(deleted_by_ffd: bool, disruption: Reading | None = None) -> PodOutcome:
+    if deleted_by_ffd:
         return PodOutcome("ended", message=BARS["stopped"][1])
     if disruption is not None:
         return PodOutcome("ended", kind=disruption[0], message=disruption[1])
-    return PodOutcome("ended", kind="evicted", message="somebody deleted its pod before it started")
+    return PodOutcome("ended", kind="evicted", message="the pod was deleted outside of ffd before it started")
 
 
 def _state(pod: Pod) -> ContainerState:
-    return next((one.state for one in pod.status.container_statuses if one.name == CONTAINER), ContainerState())
+    return next(
+        (status.state for status in pod.status.container_statuses if status.name == CONTAINER), ContainerState()
+    )
 
 
-def _ended(pod: Pod, ended: Terminated, is_asked: bool) -> PodOutcome:
-    at_ms = instant_ms(ended.finished_at)
-    if ended.reason in NEVER_STARTED:
-        message = f"its command cannot be started: {_plain(ended.message)}"
+def _classify_terminated(pod: Pod, terminated: Terminated, deleted_by_ffd: bool) -> PodOutcome:
+    at_ms = instant_ms(terminated.finished_at)
+    if terminated.reason in NEVER_STARTED:
+        message = f"the command cannot be started: {_strip_boilerplate(terminated.message)}"
         return PodOutcome("ended", has_failed=True, kind="error", message=message, ended_at_ms=at_ms)
-    if ended.reason == UNKNOWN and not ended.started_at:
-        return _unseen(pod, ended, is_asked)
-    code, signal = ended.exit_code, ended.signal
+    if terminated.reason == UNKNOWN and not terminated.started_at:
+        return _classify_unknown(pod, terminated, deleted_by_ffd)
+    code, signal = terminated.exit_code, terminated.signal
     if KILLED < code <= KILLED + SIGNALS_COUNT:
         code, signal = -1, code - KILLED
-    has_succeeded = code == 0 and (is_asked or not _was_interrupted(pod, at_ms))
-    kind, message = ("", "") if has_succeeded else _cause(pod, ended, is_asked)
+    has_succeeded = code == 0 and (deleted_by_ffd or not _was_interrupted(pod, at_ms))
+    kind, message = ("", "") if has_succeeded else _cause(pod, terminated, deleted_by_ffd)
     return PodOutcome(
         "ended",
         has_run=True,
@@ -167,89 +182,113 @@ def _ended(pod: Pod, ended: Terminated, is_asked: bool) -> PodOutcome:
         signal=signal,
         kind=kind,
         message=message,
-        output=ended.message,
-        started_at_ms=instant_ms(ended.started_at),
+        output=terminated.message,
+        started_at_ms=instant_ms(terminated.started_at),
         ended_at_ms=at_ms,
     )
 
 
 def _was_interrupted(pod: Pod, ended_at_ms: int) -> bool:
-    """A program that saves and exits with 0 on SIGTERM has not done its work. One whose pod was deleted later has.
+    """Return whether a pod was evicted or deleted while its program was still running.
 
-    Only a pod that still runs is given a grace period. But just after its end the kubelet deletes it again, without
-    one, and that may be all that a daemon which was down gets to see. In doubt the task is retried."""
-    about = pod.metadata
+    A program that saves its state and exits with 0 on SIGTERM has not finished its work. A program whose pod was
+    deleted only after the exit has finished.
+
+    A deletion has a grace period only if the pod was still running. However, the kubelet deletes the pod again without
+    a grace period just after the exit, and a daemon that was down may see only that second deletion. A deletion shortly
+    after the exit therefore also counts as an interruption, and the task is retried.
+    """
+    metadata = pod.metadata
     if pod.status.phase == "Failed" and (_disruption(pod) or pod.status.reason in POD_REASONS):
         return True
-    deleted_at_ms = instant_ms(about.deletion_timestamp)
-    return about.deletion_grace_period_seconds > 0 or 0 < deleted_at_ms <= ended_at_ms + CLEANUP_MS
+    deleted_at_ms = instant_ms(metadata.deletion_timestamp)
+    return metadata.deletion_grace_period_seconds > 0 or 0 < deleted_at_ms <= ended_at_ms + CLEANUP_MS
 
 
-def _unseen(pod: Pod, ended: Terminated, is_asked: bool) -> PodOutcome:
-    """Its node knows of no container. The exit code is made up."""
-    if WAS_RUNNING in ended.message:
+def _classify_unknown(pod: Pod, terminated: Terminated, deleted_by_ffd: bool) -> PodOutcome:
+    """Classify a pod whose container the kubelet cannot find. The reported exit code is only a placeholder."""
+    if WAS_RUNNING in terminated.message:
         return PodOutcome(
-            "ended", has_run=True, kind="node-lost", message="its node lost track of it, as after a restart"
+            "ended",
+            has_run=True,
+            kind="node-lost",
+            message="the node lost track of the container, possibly after a restart",
         )
-    return _unstarted(is_asked, _disruption(pod))
+    return _unstarted(deleted_by_ffd, _disruption(pod))
 
 
-def _cause(pod: Pod, ended: Terminated, is_asked: bool) -> Reading:
-    """Why a program ended badly, where there is more to say than its exit code."""
-    if ended.reason == "OOMKilled":
-        return "oom", "it used more memory than it asked for"
+def _cause(pod: Pod, terminated: Terminated, deleted_by_ffd: bool) -> Reading:
+    """Return the failure category and message for a terminated container, or empty strings for an ordinary exit."""
+    if terminated.reason == "OOMKilled":
+        return "oom", "the container used more memory than the task requested"
     disruption = _disruption(pod) or POD_REASONS.get(pod.status.reason)
     if disruption is not None:
-        return disruption[0], _joined(disruption[1], "", pod.status.message)
-    if pod.metadata.deletion_timestamp and not is_asked:
-        return "evicted", "somebody deleted its pod"
+        return disruption[0], _join_message(disruption[1], "", pod.status.message)
+    if pod.metadata.deletion_timestamp and not deleted_by_ffd:
+        return "evicted", "the pod was deleted outside of ffd"
     return "", ""
 
 
 def _disruption(pod: Pod) -> Reading | None:
     for condition in pod.status.conditions:
         if condition.type in ("DisruptionTarget", "TerminationTarget") and condition.status == "True":
-            kind, said = DISRUPTIONS.get(condition.reason, ("preempted", "the cluster took its room away"))
-            return kind, _joined(said, "", condition.message)
+            kind, summary = DISRUPTIONS.get(condition.reason, ("preempted", "the cluster preempted the pod"))
+            return kind, _join_message(summary, "", condition.message)
     return None
 
 
-def _waiting(pod: Pod, state: ContainerState) -> PodOutcome:
+def _classify_waiting(pod: Pod, state: ContainerState) -> PodOutcome:
     reason = state.waiting.reason if state.waiting else ""
     if state.waiting is not None and reason in WAITING_REASONS:
-        kind, said, is_final = WAITING_REASONS[reason]
+        kind, summary, is_final = WAITING_REASONS[reason]
         kind = "error" if kind == "image-pull" and NO_IMAGE.search(state.waiting.message) else kind
-        message = _joined(said, reason, state.waiting.message)
+        message = _join_message(summary, reason, state.waiting.message)
         return PodOutcome("waiting", kind=kind, message=message, is_final=is_final)
     for condition in pod.status.conditions:
         if condition.type == "PodScheduled" and condition.reason == "Unschedulable":
             kind = "error" if NO_CLAIM.search(condition.message) else "launch"
             return PodOutcome(
-                "waiting", kind=kind, message=_joined("its node cannot take it", "", _lacks(condition.message))
+                "waiting",
+                kind=kind,
+                message=_join_message(
+                    "the pod cannot be scheduled on its assigned node", "", _unschedulable_reason(condition.message)
+                ),
             )
     if reason == "ContainerCreating":
         command = f"kubectl -n {pod.metadata.namespace} describe pod {pod.metadata.name}"
-        return PodOutcome("waiting", message=f"its node is preparing its image, volumes or network (see `{command}`)")
+        return PodOutcome(
+            "waiting", message=f"the node is preparing the pod's image, volumes or network (see `{command}`)"
+        )
     return PodOutcome("waiting")
 
 
-def _lacks(message: str) -> str:
-    """`0/4 nodes are available: 1 Insufficient cpu, 3 node(s) didn't match Pod's node affinity. preemption: ...`"""
-    _, is_list, said = message.partition(" nodes are available: ")
+def _unschedulable_reason(message: str) -> str:
+    """Extract the reasons that apply to a pod's assigned node from the Kubernetes scheduler's message.
+
+    A typical message is:
+
+        0/4 nodes are available: 1 Insufficient cpu, 3 node(s) didn't match Pod's node affinity. preemption: ...
+    """
+    _, is_list, details = message.partition(" nodes are available: ")
     if not is_list:
         return message
-    found = []
-    for part in said.split(". ")[0].split(", "):
+    reasons = []
+    for part in details.split(". ")[0].split(", "):
         if not OTHER_NODES.search(part):
             text = part.lstrip("0123456789 ").rstrip(".")
-            found.append(next((known.sub(ours, text) for known, ours in SCHEDULER_SAYS if known.match(text)), text))
-    return ", ".join(found) or "it is no longer in the cluster"
+            reasons.append(
+                next(
+                    (pattern.sub(replacement, text) for pattern, replacement in SCHEDULER_SAYS if pattern.match(text)),
+                    text,
+                )
+            )
+    return ", ".join(reasons) or "the node is no longer in the cluster"
 
 
-def _joined(said: str, reason: str, message: str) -> str:
-    return ": ".join(filter(None, (said, reason, _plain(message))))
+def _join_message(summary: str, reason: str, message: str) -> str:
+    return ": ".join(filter(None, (summary, reason, _strip_boilerplate(message))))
 
 
-def _plain(message: str) -> str:
-    """Without the names of the programs it went through."""
+def _strip_boilerplate(message: str) -> str:
+    """Remove the boilerplate that the container runtime and Kueue add to an error message."""
     return WRAPPERS.sub("", message).removesuffix(": unknown").strip()

@@ -1,10 +1,12 @@
-"""Who calls, as the cluster vouches for it: each pod has a token of its service account that is good for ffd alone.
+"""Authenticate calls from pods with projected service account tokens.
 
-    {"aud": ["ffd.task"], "exp": ..., "kubernetes.io": {"pod": {"uid": ...}, ...}}, signed by the cluster
+Each pod gets a JWT that is signed by the cluster and valid only for ffd:
 
-The kubelet puts it into a file, and a new one before it expires: it is in no object that others may read. Signatures
-are checked here, by the keys that the cluster publishes: they are asked for once, and again when one is not known.
-Called by `runtime`, which knows whose pod it is. Never here: tokens that ffd makes (`api.authz`).
+    {"aud": ["ffd.task"], "exp": ..., "kubernetes.io": {"pod": {"uid": ...}, ...}}
+
+The kubelet writes the token to a file and renews it before it expires, so the token appears in no API object that other
+users could read. Signatures are verified locally against the cluster's public keys (JWKS). The keys are cached and are
+fetched again when a token names an unknown key. Tokens issued by ffd itself are handled in `ffd.api.authz`.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from ffd.plugins.runtime.kubernetes.api import Api, Refused
 ISSUER, KEYS = "/.well-known/openid-configuration", "/openid/v1/jwks"
 ALGORITHMS = ("RS256", "RS384", "RS512", "ES256", "ES384", "ES512")
 LEEWAY_S = 10.0
-REST_S = 10.0  # between two times that keys are asked for: anybody may name one that does not exist
+REST_S = 10.0  # Minimum interval between key fetches, because any caller can send an unknown key ID.
 HINT = "bind the ClusterRole system:service-account-issuer-discovery to ffd, or set kubernetes.pod_tokens = false"
 
 
@@ -36,31 +38,37 @@ class KeySet(msgspec.Struct, frozen=True):
 
 
 class PodTokens:
-    """Of one cluster."""
+    """A verifier for the service account tokens of one cluster."""
 
     def __init__(self, api: Api) -> None:
         self._api = api
         self._issuer = ""
         self._keys: dict[str, jwt.PyJWK] = {}
-        self._asking = asyncio.Lock()
-        self._asked_s = -REST_S
+        self._fetch_lock = asyncio.Lock()
+        self._last_fetch_s = -REST_S
 
     async def load(self) -> None:
-        """The keys that are good now. PluginError: ffd may not read them, or has no library for them."""
+        """Fetch the cluster's token issuer and current signing keys.
+
+        Raises PluginError if ffd lacks permission to read the keys or the library needed to use them is missing.
+        """
         try:
             self._issuer = (await self._api.call("GET", ISSUER, Issuer)).issuer
-            found = [jwt.PyJWK(key) for key in (await self._api.call("GET", KEYS, KeySet)).keys]
+            keys = [jwt.PyJWK(key) for key in (await self._api.call("GET", KEYS, KeySet)).keys]
         except Refused as error:
-            said = f"Kubernetes does not tell by which keys it signs tokens: {error.message}"
-            raise PluginError(said, hint=HINT) from None
+            message = f"cannot fetch the token signing keys from Kubernetes: {error.message}"
+            raise PluginError(message, hint=HINT) from None
         except jwt.PyJWTError as error:
             raise PluginError(
-                f"tokens of pods cannot be checked: {error}", hint="pip install 'flowforge-daemon[kubernetes]'"
+                f"cannot verify pod tokens: {error}", hint="pip install 'flowforge-daemon[kubernetes]'"
             ) from None
-        self._keys = {key.key_id or "": key for key in found}
+        self._keys = {key.key_id or "": key for key in keys}
 
     async def pod_uid(self, token: str) -> str:
-        """Of the pod that has this token. Refusal (unauthenticated): it is not the cluster's, or not valid any more."""
+        """Verify a token and return the UID of its pod.
+
+        Raises Refusal with the code `unauthenticated` if the token has expired or was not issued by this cluster.
+        """
         try:
             claims = jwt.decode(
                 token,
@@ -75,17 +83,17 @@ class PodTokens:
         except (jwt.PyJWTError, KeyError, TypeError) as error:
             raise not_valid(str(error)) from None
 
-    async def _key(self, name: str) -> jwt.PyJWK:
-        async with self._asking:
-            if name not in self._keys and time.monotonic() - self._asked_s >= REST_S:
-                self._asked_s = time.monotonic()
+    async def _key(self, key_id: str) -> jwt.PyJWK:
+        async with self._fetch_lock:
+            if key_id not in self._keys and time.monotonic() - self._last_fetch_s >= REST_S:
+                self._last_fetch_s = time.monotonic()
                 await self.load()
-        if name not in self._keys:
-            raise jwt.InvalidKeyError("the cluster does not know its key")
-        return self._keys[name]
+        if key_id not in self._keys:
+            raise jwt.InvalidKeyError("the token's signing key is unknown to the cluster")
+        return self._keys[key_id]
 
 
 def not_valid(why: str) -> Refusal:
     return Refusal(
-        f"the token of the pod is not valid: {why}", code="unauthenticated", hint="read $FFD_TOKEN_FILE again"
+        f"the pod token is not valid: {why}", code="unauthenticated", hint="read the current token from $FFD_TOKEN_FILE"
     )

@@ -1,10 +1,11 @@
-"""Pods that were made when `kubernetes.namespace` was another one: what runs stays where it is, and is followed there.
+"""Keep watching the pods that were created before `kubernetes.namespace` was changed.
 
-    namespaces      a file beside the logs: the rules under which pods were made, one a line, as `ml-{tenant}`
+The file `namespaces` in the log directory lists the values that the setting has had, such as `ml-{tenant}`, one per
+line. A daemon removes an entry at startup if no pods remain in its namespaces. If ffd lacks permission to list those
+pods, it operates normally and keeps retrying.
 
-A rule is forgotten by the first daemon that finds no pod of it. Without the right to look there, ffd does all else and
-asks again. No label can stand for that file: in a namespace that the settings never named, anybody may make pods that
-look like ours. Called by `runtime`.
+A label selector could not replace this file, because users could create pods with ffd's labels in namespaces that were
+never configured.
 """
 
 from __future__ import annotations
@@ -27,33 +28,36 @@ from ffd.plugins.runtime.kubernetes.reflector import PAGE_COUNT, Page, Reflector
 from ffd.plugins.tenant_policy import TENANT
 
 FILE = "namespaces"
-RIGHTS_S = 60.0  # between two tries where ffd has no rights
+RIGHTS_S = 60.0  # Delay before retrying after a permission error.
 Tell = Callable[[Pod, bool], None]
 
 _log = logging.getLogger(__name__)
 
 
 class EarlierPods(Reflector[Pod]):
-    """Those of one rule."""
+    """A watch on the pods created under one previous value of `kubernetes.namespace`."""
 
     async def run(self) -> None:
-        """Until cancelled."""
-        is_said = False
+        """Watch the pods until cancelled. Permission errors are logged once and retried."""
+        has_warned = False
         while True:
             try:
                 await super().run()
             except PluginError as error:
-                if not is_said:
-                    hint = f"if no task of ffd runs there any more, take it out of the file {FILE} beside the logs"
-                    _log.warning("an earlier kubernetes.namespace: %s; %s", error.message, hint)
-                is_said = True
+                if not has_warned:
+                    hint = f"if no ffd tasks remain in that namespace, remove it from `{FILE}` in the log directory"
+                    _log.warning("cannot watch pods in a previously used namespace: %s; %s", error.message, hint)
+                has_warned = True
             self.is_synced.set()
             await asyncio.sleep(RIGHTS_S)
 
 
 async def earlier_pods(api: Api, pods: Pods, root: str, query: dict[str, str], tell: Tell) -> list[EarlierPods]:
-    """What watches them; nothing where there are none, or where all namespaces are watched anyway. `root`: the folder
-    of the logs; `query`: selects what is ours."""
+    """Update the list of previously used namespaces, and return watches for those that still contain ffd's pods.
+
+    The result is empty if the runtime already watches all namespaces. `root` is the log directory, `query` selects
+    ffd's pods, and `tell` receives the watch events.
+    """
     path = Path(root, FILE)
     known = await asyncio.to_thread(_read, path)
     used = [rule for rule in known if rule != pods.rule and await _has_pods(api, pods, rule, query)]
@@ -61,34 +65,37 @@ async def earlier_pods(api: Api, pods: Pods, root: str, query: dict[str, str], t
         await asyncio.to_thread(_write, path, [*used, pods.rule])
     if not pods.namespace:
         return []
-    return [EarlierPods(api, _path(rule), Pod, partial(_tell, pods, rule, tell), query) for rule in used]
+    return [EarlierPods(api, _path(rule), Pod, partial(_forward_event, pods, rule, tell), query) for rule in used]
 
 
 def _path(rule: str) -> str:
     return collection(API, "" if TENANT in rule else rule, "pods")
 
 
-def _is_of(pods: Pods, rule: str, namespace: str) -> bool:
-    """Is it one of the rule, and not watched already?"""
-    before, _, after = rule.partition(TENANT)
-    fits = namespace.startswith(before) and namespace.endswith(after) if TENANT in rule else namespace == rule
-    return fits and namespace != pods.namespace
+def _matches_rule(pods: Pods, rule: str, namespace: str) -> bool:
+    """Return whether a namespace matches the pattern `rule` and is not already being watched."""
+    prefix, _, suffix = rule.partition(TENANT)
+    matches = namespace.startswith(prefix) and namespace.endswith(suffix) if TENANT in rule else namespace == rule
+    return matches and namespace != pods.namespace
 
 
-def _tell(pods: Pods, rule: str, tell: Tell, pod: Pod, is_there: bool) -> None:
-    if _is_of(pods, rule, pod.metadata.namespace):
-        tell(pod, is_there)
+def _forward_event(pods: Pods, rule: str, callback: Tell, pod: Pod, exists: bool) -> None:
+    if _matches_rule(pods, rule, pod.metadata.namespace):
+        callback(pod, exists)
 
 
 async def _has_pods(api: Api, pods: Pods, rule: str, query: dict[str, str]) -> bool:
-    """Where that cannot be told, it is taken to have some: there are more than one page holds, or ffd has no rights."""
-    selected = urlencode({**query, "limit": str(PAGE_COUNT)})
+    """Return whether the namespaces that match `rule` may still contain ffd's pods.
+
+    Assume that they do if ffd lacks permission to list the pods or the list has more than one page.
+    """
+    query_string = urlencode({**query, "limit": str(PAGE_COUNT)})
     try:
-        page = await api.call("GET", f"{_path(rule)}?{selected}", Page)
+        page = await api.call("GET", f"{_path(rule)}?{query_string}", Page)
     except Refused:
         return True
-    found = [msgspec.json.decode(raw, type=Pod) for raw in page.items or ()]
-    return bool(page.metadata.continue_) or any(_is_of(pods, rule, pod.metadata.namespace) for pod in found)
+    listed = [msgspec.json.decode(raw, type=Pod) for raw in page.items or ()]
+    return bool(page.metadata.continue_) or any(_matches_rule(pods, rule, pod.metadata.namespace) for pod in listed)
 
 
 def _read(path: Path) -> list[str]:
@@ -100,6 +107,6 @@ def _read(path: Path) -> list[str]:
 
 def _write(path: Path, rules: list[str]) -> None:
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    draft = path.with_suffix(f".{os.getpid()}")
-    draft.write_text("".join(f"{rule}\n" for rule in rules), encoding="utf-8")
-    draft.replace(path)
+    temp_path = path.with_suffix(f".{os.getpid()}")
+    temp_path.write_text("".join(f"{rule}\n" for rule in rules), encoding="utf-8")
+    temp_path.replace(path)

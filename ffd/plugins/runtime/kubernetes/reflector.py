@@ -1,12 +1,11 @@
-"""A copy of the objects that the API server has under one path, kept by list and watch.
+"""A reflector (informer): a local cache of Kubernetes objects, kept up to date by list and watch requests.
 
-    list  ->  watch from there  ->  (ended, broken, silent) watch again from the last version seen
+    list  ->  watch  ->  on disconnect or timeout, resume from the last resource version
       ^                                        |
       └────────── version too old (410) ───────┘
 
-The server ends watches as it likes, also in the middle of a burst and without a word: that is no fault. After a new
-list each object that is no longer there is told as deleted, since nobody else will say so. Called by `runtime` and
-`nodes`. Never here: what a change means.
+The server may close a watch at any time without warning, even during a burst of events. This is not an error. After a
+relist, the reflector reports each missing object as deleted, because the server will send no event for it.
 """
 
 from __future__ import annotations
@@ -24,9 +23,9 @@ from ffd.errors import PluginError, Unavailable
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.objects import Meta
 
-PAGE_COUNT = 500  # objects of one answer to a list
-WATCH_S = 60  # after this the server ends a watch; up to a quarter longer, so that not all end at once
-SILENCE_S = 10.0  # that much longer without a word: the connection is dead
+PAGE_COUNT = 500  # Maximum number of objects in one list response.
+WATCH_S = 60  # Server-side watch timeout. Up to 25% jitter is added so that watches do not all end at once.
+SILENCE_S = 10.0  # A connection is considered dead if it stays silent for this long beyond the watch timeout.
 RETRY_FIRST_S, RETRY_MOST_S = 0.1, 10.0
 EXPIRED = 410
 
@@ -57,7 +56,7 @@ class Event(msgspec.Struct):
 
 
 class Fault(msgspec.Struct):
-    """The object of an ERROR event."""
+    """The payload of a watch event of type ERROR."""
 
     code: int = 0
     message: str = ""
@@ -68,27 +67,30 @@ class Bookmark(msgspec.Struct):
 
 
 class Expired(Exception):
-    """The server no longer knows what happened since our version: list again."""
+    """Raised when the resource version is too old to resume from, so the objects must be listed again."""
 
 
 class Reflector(Generic[T]):
-    """`tell(object, is_there)` is called for each object that came, changed or went, in order. `query` selects them."""
+    """A cache of the Kubernetes objects under `path` that match `query`.
+
+    The callback `tell(object, exists)` runs in order for each object that is added, modified or deleted.
+    """
 
     def __init__(
         self, api: Api, path: str, kind: type[T], tell: Callable[[T, bool], None], query: dict[str, str] | None = None
     ) -> None:
-        self.is_synced = asyncio.Event()  # it was listed once
+        self.is_synced = asyncio.Event()  # Set after the first complete list.
         self._api = api
         self._path = path
         self._query = query or {}
-        self._tell = tell
-        self._object = msgspec.json.Decoder(kind)
-        self._event = msgspec.json.Decoder(Event)
-        self._known: dict[tuple[str, str], T] = {}
+        self._on_change = tell
+        self._object_decoder = msgspec.json.Decoder(kind)
+        self._event_decoder = msgspec.json.Decoder(Event)
+        self._cache: dict[tuple[str, str], T] = {}
         self._version = ""
 
     async def run(self) -> None:
-        """Until cancelled. PluginError: we may not read them."""
+        """List and watch the objects until cancelled. Raises PluginError if ffd lacks permission to read them."""
         wait_s = RETRY_FIRST_S
         while True:
             try:
@@ -101,34 +103,34 @@ class Reflector(Generic[T]):
                 self._version = ""
             except Refused as error:
                 raise PluginError(
-                    f"Kubernetes does not let ffd read {self._path}: {error.message}",
-                    hint="config/kubernetes has the rights that ffd needs",
+                    f"Kubernetes denied ffd read access to {self._path}: {error.message}",
+                    hint="apply the manifests in config/kubernetes to grant ffd the required permissions",
                 ) from None
             except Unavailable as error:
-                _log.info("%s: watching again: %s", self._path, error.message)
+                _log.info("restarting the Kubernetes watch on %s: %s", self._path, error.message)
             await asyncio.sleep(wait_s * random.uniform(0.5, 1))
             wait_s = min(wait_s * 2, RETRY_MOST_S)
 
     # ------------------------------------------------------------------------------------------------------- list
 
     async def _list(self) -> None:
-        """Page by page; all of one version."""
-        found: dict[tuple[str, str], T] = {}
-        following, version = "", ""
+        """Fetch all pages of the object list at one resource version, and replace the cache."""
+        objects: dict[tuple[str, str], T] = {}
+        continue_token, version = "", ""
         while True:
-            page = await self._page(following)
+            page = await self._page(continue_token)
             for raw in page.items or ():
-                one = self._object.decode(raw)
-                found[_key(one)] = one
-            version, following = page.metadata.resource_version, page.metadata.continue_
-            if not following:
+                obj = self._object_decoder.decode(raw)
+                objects[_key(obj)] = obj
+            version, continue_token = page.metadata.resource_version, page.metadata.continue_
+            if not continue_token:
                 break
-        self._replace(found)
+        self._replace(objects)
         self._version = version
         self.is_synced.set()
 
-    async def _page(self, following: str) -> Page:
-        query = {**self._query, "limit": str(PAGE_COUNT), **({"continue": following} if following else {})}
+    async def _page(self, continue_token: str) -> Page:
+        query = {**self._query, "limit": str(PAGE_COUNT), **({"continue": continue_token} if continue_token else {})}
         try:
             return await self._api.call("GET", f"{self._path}?{urlencode(query)}", Page)
         except Refused as error:
@@ -136,19 +138,19 @@ class Reflector(Generic[T]):
                 raise Expired from None
             raise
 
-    def _replace(self, found: dict[tuple[str, str], T]) -> None:
-        before, self._known = self._known, found
-        for key, one in before.items():
-            if key not in found or found[key].metadata.uid != one.metadata.uid:
-                self._tell(one, False)
-        for key, one in found.items():
-            if key not in before or before[key].metadata.resource_version != one.metadata.resource_version:
-                self._tell(one, True)
+    def _replace(self, objects: dict[tuple[str, str], T]) -> None:
+        previous, self._cache = self._cache, objects
+        for key, obj in previous.items():
+            if key not in objects or objects[key].metadata.uid != obj.metadata.uid:
+                self._on_change(obj, False)
+        for key, obj in objects.items():
+            if key not in previous or previous[key].metadata.resource_version != obj.metadata.resource_version:
+                self._on_change(obj, True)
 
     # ------------------------------------------------------------------------------------------------------ watch
 
     async def _watch(self) -> bool:
-        """Until the server ends it. False: it said nothing at all."""
+        """Process watch events until the server closes the stream. Return whether any event was received."""
         watch_s = round(WATCH_S * random.uniform(1, 1.25))
         params = {
             **self._query,
@@ -158,39 +160,39 @@ class Reflector(Generic[T]):
             "timeoutSeconds": str(watch_s),
         }
         try:
-            async with self._api.stream(self._path, params, watch_s + SILENCE_S) as pieces:
-                rest, has_told = b"", False
-                async for piece in pieces:
-                    *lines, rest = (rest + piece).split(b"\n")
+            async with self._api.stream(self._path, params, watch_s + SILENCE_S) as chunks:
+                partial_line, has_events = b"", False
+                async for chunk in chunks:
+                    *lines, partial_line = (partial_line + chunk).split(b"\n")
                     for line in lines:
-                        self._take(self._event.decode(line))
-                        has_told = True
-                return has_told
+                        self._handle_event(self._event_decoder.decode(line))
+                        has_events = True
+                return has_events
         except msgspec.DecodeError as error:
             self._version = ""
-            raise Unavailable(f"the watch cannot be read: {error}") from None
+            raise Unavailable(f"cannot decode a Kubernetes watch event: {error}") from None
         except Refused as error:
             if error.status == EXPIRED:
                 raise Expired from None
             raise
 
-    def _take(self, event: Event) -> None:
+    def _handle_event(self, event: Event) -> None:
         if event.type == "ERROR":
-            fault = msgspec.json.decode(event.object, type=Fault)
-            if fault.code == EXPIRED:
+            error = msgspec.json.decode(event.object, type=Fault)
+            if error.code == EXPIRED:
                 raise Expired
-            raise Unavailable(f"the watch failed: {fault.message}")
+            raise Unavailable(f"the Kubernetes watch failed: {error.message}")
         if event.type == "BOOKMARK":
             self._version = msgspec.json.decode(event.object, type=Bookmark).metadata.resource_version
             return
-        one = self._object.decode(event.object)
-        self._version = one.metadata.resource_version
+        obj = self._object_decoder.decode(event.object)
+        self._version = obj.metadata.resource_version
         if event.type == "DELETED":
-            self._known.pop(_key(one), None)
+            self._cache.pop(_key(obj), None)
         else:
-            self._known[_key(one)] = one
-        self._tell(one, event.type != "DELETED")
+            self._cache[_key(obj)] = obj
+        self._on_change(obj, event.type != "DELETED")
 
 
-def _key(one: HasMeta) -> tuple[str, str]:
-    return one.metadata.namespace, one.metadata.name
+def _key(obj: HasMeta) -> tuple[str, str]:
+    return obj.metadata.namespace, obj.metadata.name

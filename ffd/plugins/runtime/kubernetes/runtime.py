@@ -1,13 +1,13 @@
-"""The runtime `kubernetes`: each replica is a pod, and its object is the one record of it.
+"""The Kubernetes runtime: each replica is a pod, and the pod object is the only record of its status.
 
-    launch -> made -> all of its gang are there -> let go -> runs -> ended -> log collected -> reported -> forgotten
+    created -> gang complete -> gate removed -> running -> exited -> log collected -> reported -> deleted
 
-The object stays until its end is durable: a finalizer keeps it, whoever deletes it. So a daemon may die at any time,
-and the next one finds all there is to know; and what was stopped can never be made again. What is stopped before it
-was made is made as a pod that never starts. Nothing of others is touched: ours have a label and an annotation.
+A finalizer keeps the pod object until its exit is committed, even if a user deletes the pod. The next daemon can
+therefore recover the status after a crash, and a stopped pod cannot be created again. If a replica is stopped before
+its pod exists, the runtime creates a tombstone pod that has the same name and never starts.
 
-Everything is told by watches; nothing is asked for again and again. Called by the daemon. Never here: what a status
-means (`fate`), what is sent (`pod`), how a gang starts together (`gang`).
+The runtime modifies only pods that have its label and annotation. It receives all updates through watches and never
+polls.
 """
 
 from __future__ import annotations
@@ -48,17 +48,30 @@ from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins.runtime.launch import Unstartable
 
 ANSWER_S = 20.0
-OTHERS_S = 5.0  # the first inventory waits so long for the pods of others: their GPUs would look free
+# The first inventory waits this long for the list of other workloads' pods, whose GPUs would otherwise appear free.
+OTHERS_S = 5.0
 RETRY_S = 1.0
-TOO_LARGE = "$FFD_OUTPUT has 4 KiB or more, which Kubernetes does not keep: set large outputs with the SDK"
+TOO_LARGE = "$FFD_OUTPUT must be smaller than 4 KiB on Kubernetes; set large outputs with the SDK"
 
 _log = logging.getLogger(__name__)
 
 
 class Replica(msgspec.Struct, eq=False):
-    """One pod of ours. `node`: where it is to go, once all of its gang are there; `is_let_go`: it may. `is_over`: it
-    has ended; `told`: its last report, once its log was read. `verdict`: told instead of what the pod says, because we
-    ended it for that. `is_asked`: we had it deleted."""
+    """The runtime's state for one task pod.
+
+    Attributes:
+        fate: The state derived from the pod's latest status.
+        node: The pod's target node, or "" until all of the gang's pods exist.
+        is_let_go: Whether ffd has removed its scheduling gate.
+        is_asked: Whether ffd requested the pod's deletion.
+        is_start_told: Whether the replica's start has been reported.
+        is_over: Whether the replica has ended.
+        is_forgotten: Whether the exit has been committed and the pod is being removed.
+        verdict: The launch failure for which ffd deleted the pod. It is reported instead of the pod's own status.
+        told: The final report, which is set once the log has been collected.
+        patience: The `kubernetes.patience_ms` timer, started when an error keeps the pod from starting.
+        pending: The `kubernetes.pending_ms` timer, started when the pod has no scheduling gates left.
+    """
 
     key: Key
     pod: Pod
@@ -71,8 +84,8 @@ class Replica(msgspec.Struct, eq=False):
     is_forgotten: bool = False
     verdict: LaunchFailed | None = None
     told: AnyReport | None = None
-    patience: asyncio.TimerHandle | None = None  # since a fault keeps it from starting
-    pending: asyncio.TimerHandle | None = None  # since no gate holds it
+    patience: asyncio.TimerHandle | None = None
+    pending: asyncio.TimerHandle | None = None
 
     def cancel_timers(self) -> None:
         for timer in (self.patience, self.pending):
@@ -81,7 +94,10 @@ class Replica(msgspec.Struct, eq=False):
 
 
 class KubernetesRuntime:
-    """Positions in logs are kept beside the logs: in `logs_dir`, else in `state_dir`."""
+    """A runtime that runs each replica as a Kubernetes pod.
+
+    Log resume positions are stored with the logs, in `logs_dir` if it is set and otherwise under `state_dir`.
+    """
 
     runs_images = True
 
@@ -101,17 +117,17 @@ class KubernetesRuntime:
         self._store = logs
         self._tail_bytes = tail_bytes
         self._log_bytes = log_bytes
-        self._opening = asyncio.Lock()
+        self._open_lock = asyncio.Lock()
         self._api: Api | None = None
         self._attempts: dict[AttemptId, dict[int, Replica]] = {}
-        self._callers: dict[str, AttemptId] = {}  # by the uid of their pod
-        self._unmade: dict[AttemptId, str] = {}  # pods are missing: why
+        self._attempts_by_pod_uid: dict[str, AttemptId] = {}
+        self._create_errors: dict[AttemptId, str] = {}  # The reason why an attempt's pods could not be created yet.
         self._reports: Reports = []
-        self._woken = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._failure: BaseException | None = None
-        self._is_adopting = True  # what is seen first was there before us
-        self._is_unreachable_told = False
+        self._is_adopting = True  # True during the initial sync, which lists the pods that already exist.
+        self._has_warned_unreachable = False
 
     @staticmethod
     def capabilities(settings: KubernetesSettings | None) -> Capabilities:
@@ -133,23 +149,23 @@ class KubernetesRuntime:
     async def checks(settings: KubernetesSettings | None, projects: tuple[str, ...] = ()) -> list[Finding]:
         return await check_cluster(settings or KubernetesSettings(), projects)
 
-    # ---------------------------------------------------------------------------------------------------- the cluster
+    # ----------------------------------------------------------------------------------------------- cluster connection
 
     async def _open(self) -> None:
-        """Return when all pods and nodes that are there have been seen."""
-        async with self._opening:
+        """Connect to the cluster if necessary, and wait until the existing pods and nodes have been listed."""
+        async with self._open_lock:
             if self._api is None:
                 settings = self._settings
                 access = await find_access(settings.kubeconfig, settings.context)
                 api = Api(access)
                 pods = Pods(api, settings, access.namespace)
-                self._nodes = Nodes(api, settings, self._tell_nodes, self._lose)
+                self._nodes = Nodes(api, settings, self._report_inventory, self._on_node_lost)
                 try:
                     backend = BACKENDS[settings.gang_backend]
-                    cluster = Cluster(api, settings, pods.namespace, self._nodes.labels_of, self._refuse)
+                    cluster = Cluster(api, settings, pods.namespace, self._nodes.labels_of, self._reject_gang)
                     self._gangs = await backend.open(cluster)
                     query = {"labelSelector": f"{OWNER}={settings.name}"}
-                    earlier = await earlier_pods(api, pods, self._root, query, self._see)
+                    earlier = await earlier_pods(api, pods, self._root, query, self._on_pod)
                 except BaseException:
                     await api.close()
                     raise
@@ -157,171 +173,188 @@ class KubernetesRuntime:
                 self._collector = LogCollector(
                     api, self._store, self._root, self._log_bytes, settings.log_streams_count, self._is_shared
                 )
-                ours = Reflector(api, pods.path, Pod, self._see, query)
+                pod_watch = Reflector(api, pods.path, Pod, self._on_pod, query)
                 self._reflectors: tuple[Reflector[Any], ...] = (
-                    ours,
+                    pod_watch,
                     *earlier,
                     self._nodes.reflector,
                     *self._gangs.reflectors,
                 )
                 for reflector in self._reflectors:
-                    self._start(reflector.run())
-                self._start(self._nodes.follow_others())
-            await self._synced()
+                    self._spawn(reflector.run())
+                self._spawn(self._nodes.follow_others())
+            await self._wait_for_sync()
 
-    async def _synced(self) -> None:
-        """Return when all was listed once. Raises what keeps it from that."""
+    async def _wait_for_sync(self) -> None:
+        """Wait until every watch has completed its initial list. Raise an error if a watch fails or times out."""
         try:
             async with asyncio.timeout(ANSWER_S):
                 for reflector in self._reflectors:
                     await reflector.is_synced.wait()
         except TimeoutError:
-            raise Unavailable("the Kubernetes API server does not answer") from None
+            raise Unavailable("the Kubernetes API server is not responding") from None
         if self._failure is not None:
             raise self._failure
         if self._is_adopting:
-            with contextlib.suppress(TimeoutError):  # in a large cluster they may come later
+            with contextlib.suppress(TimeoutError):  # In a large cluster, the other workloads' pods may arrive later.
                 await asyncio.wait_for(self._nodes.others.is_synced.wait(), OTHERS_S)
-            self._nodes.all()  # what is known now is no change
+            self._nodes.all()  # Build the initial inventory now, so that it is not reported as a change.
             self._is_adopting = False
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        """Beside what else goes on. What it raises, `watch` raises."""
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine in the background. If it fails, `watch` raises its exception."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
             self._failure = self._failure or task.exception()
-            for waited in (self._woken, *[reflector.is_synced for reflector in self._reflectors]):
-                waited.set()
+            for event in (self._wakeup, *[reflector.is_synced for reflector in self._reflectors]):
+                event.set()
 
-    # -------------------------------------------------------------------------------------------------- what is seen
+    # ----------------------------------------------------------------------------------------------------- watch events
 
-    def _see(self, pod: Pod, is_there: bool) -> None:
-        """A pod came, changed, or went."""
+    def _on_pod(self, pod: Pod, exists: bool) -> None:
+        """Update a replica's state when its pod is added, modified or deleted."""
         key = key_of(pod.metadata.annotations)
         if key is None:
             return
         replica = self._replica(key)
         if replica is None:
-            if not is_there or _is_forgotten(pod):
+            if not exists or _is_forgotten(pod):
                 return
             replica = Replica(key, pod)
             self._attempts.setdefault(key[0], {})[key[1]] = replica
-        elif replica.is_forgotten and not is_there:
+        elif replica.is_forgotten and not exists:
             self._drop(replica)
             return
         if replica.is_over:
             return
         replica.pod = pod
-        self._callers[pod.metadata.uid] = key[0]
-        replica.fate = classify_pod(pod, replica.is_asked) if is_there else gone(replica.fate, replica.is_asked)
-        self._follow(replica)
+        self._attempts_by_pod_uid[pod.metadata.uid] = key[0]
+        replica.fate = classify_pod(pod, replica.is_asked) if exists else gone(replica.fate, replica.is_asked)
+        self._advance(replica)
 
     def _drop(self, replica: Replica) -> None:
         attempt, rank = replica.key
         ranks = self._attempts.get(attempt, {})
         ranks.pop(rank, None)
-        self._callers.pop(replica.pod.metadata.uid, None)
+        self._attempts_by_pod_uid.pop(replica.pod.metadata.uid, None)
         if not ranks:
             self._attempts.pop(attempt, None)
 
-    def _follow(self, replica: Replica) -> None:
-        """The next step of its life, by what it is now."""
-        fate = replica.fate
-        if fate.has_run:
+    def _advance(self, replica: Replica) -> None:
+        """Take the next step in a replica's lifecycle, based on its pod's current status."""
+        outcome = replica.fate
+        if outcome.has_run:
             self._collector.follow(replica.key, path_of(replica.pod))
             if not replica.is_start_told:
                 replica.is_start_told = True
                 if not self._is_adopting:
-                    self._tell_start(replica)
-        if fate.stage != "waiting":
+                    self._report_start(replica)
+        if outcome.stage != "waiting":
             replica.cancel_timers()
-        if fate.stage == "ended":
+        if outcome.stage == "ended":
             replica.is_over = True
-            self._start(self._end(replica))
-        elif fate.stage == "waiting":
-            if fate.kind:
-                self._lose_patience(replica)
+            self._spawn(self._finalize(replica))
+        elif outcome.stage == "waiting":
+            if outcome.kind:
+                self._on_start_error(replica)
             if replica.pending is None and not replica.pod.spec.scheduling_gates:
                 wait_s = self._settings.pending_ms / 1000
-                replica.pending = asyncio.get_running_loop().call_later(wait_s, self._expire, replica)
+                replica.pending = asyncio.get_running_loop().call_later(wait_s, self._on_pending_timeout, replica)
             if replica.node and not replica.is_let_go and self._gangs.release(replica.pod, replica.node):
-                self._start(_until_done(lambda: self._let_go(replica)))
+                self._spawn(_retry_unavailable(lambda: self._release(replica)))
 
-    def _lose_patience(self, replica: Replica) -> None:
-        """Something keeps it from starting: Kubernetes would wait for ever."""
+    def _on_start_error(self, replica: Replica) -> None:
+        """Fail a pod's launch now if its error is permanent, or after `kubernetes.patience_ms` otherwise.
+
+        Kubernetes itself would keep the pod pending forever.
+        """
         if replica.fate.is_final:
-            self._give_up(replica)
+            self._fail_if_stuck(replica)
         elif replica.patience is None:
             wait_s = self._settings.patience_ms / 1000
-            replica.patience = asyncio.get_running_loop().call_later(wait_s, self._give_up, replica)
+            replica.patience = asyncio.get_running_loop().call_later(wait_s, self._fail_if_stuck, replica)
 
-    def _give_up(self, replica: Replica) -> None:
-        fate = replica.fate
+    def _fail_if_stuck(self, replica: Replica) -> None:
+        outcome = replica.fate
         replica.patience = None
-        if fate.stage == "waiting" and fate.kind:
-            self._end_waiting(replica, fate.kind, self._lacks(replica))
+        if outcome.stage == "waiting" and outcome.kind:
+            self._fail_launch(replica, outcome.kind, self._pending_reason(replica))
 
-    def _expire(self, replica: Replica) -> None:
-        """Kubernetes reports no fault for a volume that never mounts, or a scheduler that is down."""
+    def _on_pending_timeout(self, replica: Replica) -> None:
+        """Fail the launch of a pod that is still pending after `kubernetes.pending_ms`.
+
+        This covers problems that the pod's status does not show, such as a stuck volume mount or a scheduler outage.
+        """
         if replica.fate.stage == "waiting":
-            silent = "its node did not start it" if replica.pod.spec.node_name else "Kubernetes did not schedule it"
-            why = f"its pod was pending for longer than kubernetes.pending_ms: {self._lacks(replica) or silent}"
-            self._end_waiting(replica, replica.fate.kind or "launch", why)
+            fallback = (
+                "the node did not start the pod"
+                if replica.pod.spec.node_name
+                else "Kubernetes did not schedule the pod"
+            )
+            detail = self._pending_reason(replica) or fallback
+            reason = f"the pod was pending for longer than kubernetes.pending_ms: {detail}"
+            self._fail_launch(replica, replica.fate.kind or "launch", reason)
 
-    def _refuse(self, gang: str, why: str) -> None:
-        """Who lets gangs start will never let this one."""
+    def _reject_gang(self, gang: str, reason: str) -> None:
+        """Fail the pending replicas of a gang that the gang backend will never admit."""
         for attempt, ranks in list(self._attempts.items()):
             for replica in ranks.values() if gang_name(self._settings, attempt) == gang else ():
                 if replica.fate.stage == "waiting":
-                    self._end_waiting(replica, "error", why)
+                    self._fail_launch(replica, "error", reason)
 
-    def _end_waiting(self, replica: Replica, kind: str, why: str) -> None:
+    def _fail_launch(self, replica: Replica, kind: str, reason: str) -> None:
         if replica.verdict is None:
-            replica.verdict = LaunchFailed(*replica.key, cast(Any, kind), why, _now_ms())
-            self._start(_until_done(lambda: self._delete(replica, 1)))
+            replica.verdict = LaunchFailed(*replica.key, cast(Any, kind), reason, _now_ms())
+            self._spawn(_retry_unavailable(lambda: self._delete(replica, 1)))
 
-    def _lose(self, node: str, why: str) -> None:
-        """A node is gone, or was away for too long: so is what runs there. Its kubelet ends it, should it come back."""
+    def _on_node_lost(self, node: str, reason: str) -> None:
+        """Mark all replicas on a deleted or unreachable node as lost, and delete their pods.
+
+        If the node comes back, its kubelet terminates those pods.
+        """
         for ranks in list(self._attempts.values()):
             for replica in ranks.values():
                 if replica.pod.spec.node_name == node and not replica.is_over:
                     replica.is_over = True
-                    replica.fate = PodOutcome("ended", has_run=replica.fate.has_run, kind="node-lost", message=why)
-                    self._start(self._end_lost(replica))
+                    replica.fate = PodOutcome("ended", has_run=replica.fate.has_run, kind="node-lost", message=reason)
+                    self._spawn(self._finalize_lost(replica))
 
-    async def _end_lost(self, replica: Replica) -> None:
-        await _until_done(lambda: self._delete(replica, 1))
+    async def _finalize_lost(self, replica: Replica) -> None:
+        await _retry_unavailable(lambda: self._delete(replica, 1))
         await self._collector.finish(replica.key, wait_s=0)
-        self._tell_end(replica, "")
+        self._report_exit(replica, "")
 
-    async def _end(self, replica: Replica) -> None:
-        """Its log first: the report has its last lines, and what is reported may be forgotten."""
-        fate, tail = replica.fate, ""
-        has_failed = fate.has_run and fate.exit_code != 0
-        await self._collector.finish(replica.key, fate.output if has_failed else "")
+    async def _finalize(self, replica: Replica) -> None:
+        """Finish collecting a replica's log, and then report its exit.
+
+        The log comes first because the report includes its last lines, and the pod may be deleted after the report.
+        """
+        outcome, tail = replica.fate, ""
+        has_failed = outcome.has_run and outcome.exit_code != 0
+        await self._collector.finish(replica.key, outcome.output if has_failed else "")
         if has_failed:
             tail = tail_of((await self._store.read(*replica.key, -self._tail_bytes, self._tail_bytes)).data)
-        self._tell_end(replica, tail)
+        self._report_exit(replica, tail)
 
-    def _tell_end(self, replica: Replica, tail: str) -> None:
-        fate, key = replica.fate, replica.key
-        at_ms = fate.ended_at_ms or _now_ms()
-        if replica.verdict is not None and not fate.has_run:
+    def _report_exit(self, replica: Replica, tail: str) -> None:
+        outcome, key = replica.fate, replica.key
+        at_ms = outcome.ended_at_ms or _now_ms()
+        if replica.verdict is not None and not outcome.has_run:
             replica.told = replica.verdict
-        elif fate.has_failed:
-            replica.told = LaunchFailed(*key, cast(Any, fate.kind), fate.message, at_ms)
+        elif outcome.has_failed:
+            replica.told = LaunchFailed(*key, cast(Any, outcome.kind), outcome.message, at_ms)
         else:
-            outputs = _outputs_of(fate)
-            kind, message = ("error", outputs.lacks) if outputs.lacks else (fate.kind, fate.message)
+            outputs = _outputs_of(outcome)
+            kind, message = ("error", outputs.lacks) if outputs.lacks else (outcome.kind, outcome.message)
             replica.told = ReplicaExited(
                 *key,
-                fate.exit_code,
-                fate.signal,
+                outcome.exit_code,
+                outcome.signal,
                 kind,
                 message,
                 outputs.pairs,
@@ -330,27 +363,27 @@ class KubernetesRuntime:
                 at_ms,
                 outputs.are_json,
             )
-        self._tell(replica.told)
+        self._report(replica.told)
 
-    def _tell_again(self, replica: Replica) -> None:
-        """What is not over yet comes by itself."""
+    def _resend_status(self, replica: Replica) -> None:
+        """Re-send a replica's start or exit report. A replica that is starting or exiting is reported later."""
         if replica.told is not None:
-            self._tell(replica.told)
+            self._report(replica.told)
         elif replica.fate.stage == "running":
-            self._tell_start(replica)
+            self._report_start(replica)
 
-    def _tell_start(self, replica: Replica) -> None:
-        """And where: Kueue may have chosen another node."""
+    def _report_start(self, replica: Replica) -> None:
+        """Report a replica's start and its actual node, which Kueue may have chosen instead of the requested node."""
         place = Place(replica.pod.spec.node_name)
-        self._tell(ReplicaStarted(*replica.key, replica.fate.started_at_ms, place))
+        self._report(ReplicaStarted(*replica.key, replica.fate.started_at_ms, place))
 
-    def _tell(self, report: AnyReport) -> None:
+    def _report(self, report: AnyReport) -> None:
         self._reports.append(report)
-        self._woken.set()
+        self._wakeup.set()
 
-    def _tell_nodes(self) -> None:
+    def _report_inventory(self) -> None:
         if not self._is_adopting:
-            self._tell(InventoryReported(self._nodes.all()))
+            self._report(InventoryReported(self._nodes.all()))
 
     # ------------------------------------------------------------------------------------------------------ starting
 
@@ -359,71 +392,77 @@ class KubernetesRuntime:
         ranks = self._attempts.get(order.attempt, {})
         missing = [rank for rank in range(len(order.places)) if rank not in ranks]
         for replica in list(ranks.values()):
-            self._tell_again(replica)
+            self._resend_status(replica)
         if order.report_only:
-            await _all([self._bar((order.attempt, rank), "lost", order.project) for rank in missing])
+            await _gather([self._create_tombstone((order.attempt, rank), "lost", order.project) for rank in missing])
             return
-        self._unmade.pop(order.attempt, None)
+        self._create_errors.pop(order.attempt, None)
         if missing:
-            given = self._reachable(credentials())
+            pod_credentials = self._pod_credentials(credentials())
             try:
                 await self._pods.provide_sdk(self._pods.namespace_of(order.project))
-                await _all([self._launch(order, rank, given) for rank in missing])
-            except Unavailable as error:  # no quota, or no answer
-                self._unmade[order.attempt] = error.message
-                _log.warning("a pod waits to be made: %s", error.message)
+                await _gather([self._launch(order, rank, pod_credentials) for rank in missing])
+            except Unavailable as error:  # The quota is exhausted or the API server is not responding.
+                self._create_errors[order.attempt] = error.message
+                _log.warning("cannot create a pod yet, will retry: %s", error.message)
                 raise
         await self._assemble(order)
 
-    async def _launch(self, order: Launch, rank: int, credentials: dict[str, str]) -> None:
-        key = (order.attempt, rank)
+    async def _launch(self, launch: Launch, rank: int, credentials: dict[str, str]) -> None:
+        key = (launch.attempt, rank)
         try:
-            pod = pod_of(self._settings, order, rank, credentials)
-            self._gangs.prepare(pod, order, rank)
-            await self._make(key, pod, order.project)
-        except Unstartable as fault:
-            self._tell(LaunchFailed(*key, "error", str(fault), _now_ms()))
+            pod = pod_of(self._settings, launch, rank, credentials)
+            self._gangs.prepare(pod, launch, rank)
+            await self._create_pod(key, pod, launch.project)
+        except Unstartable as invalid:
+            self._report(LaunchFailed(*key, "error", str(invalid), _now_ms()))
         except Refused as error:
-            self._tell(LaunchFailed(*key, "error", f"Kubernetes refuses its pod: {error.message}", _now_ms()))
+            self._report(LaunchFailed(*key, "error", f"Kubernetes rejected the pod: {error.message}", _now_ms()))
 
-    async def _assemble(self, order: Launch) -> None:
-        """When all of the gang are there, they may start, unless one has failed. One that has succeeded was let go by a
-        daemon that died before it came to the others. The service gives them names."""
-        ranks = self._attempts.get(order.attempt, {})
-        if len(ranks) < len(order.places) or any(one.is_over and one.fate.exit_code != 0 for one in ranks.values()):
+    async def _assemble(self, launch: Launch) -> None:
+        """Create the gang's Service and release its pods, once all of the pods exist and none has failed.
+
+        A pod may already have succeeded if a previous daemon released it and crashed before releasing the others.
+        """
+        ranks = self._attempts.get(launch.attempt, {})
+        if len(ranks) < len(launch.places) or any(
+            member.is_over and member.fate.exit_code != 0 for member in ranks.values()
+        ):
             return
-        if len(order.places) > 1:
+        if len(launch.places) > 1:
             await self._pods.name_replicas(ranks[0].pod.metadata.namespace)
-        await self._of_gang(self._gangs.assemble(order, ranks[0].pod))
+        await self._call_backend(self._gangs.assemble(launch, ranks[0].pod))
         for rank, replica in ranks.items():
-            replica.node = order.places[rank].node
-        await _all([self._let_go(replica) for replica in ranks.values()])
+            replica.node = launch.places[rank].node
+        await _gather([self._release(replica) for replica in ranks.values()])
 
-    async def _of_gang(self, call: Coroutine[Any, Any, None]) -> None:
+    async def _call_backend(self, call: Coroutine[Any, Any, None]) -> None:
         try:
             await call
         except PluginError as error:
             raise self._pods.spared(error) from None
 
-    async def _let_go(self, replica: Replica) -> None:
-        """To its node, if it may go there now. Else it is tried again when its pod has changed."""
-        change = None if replica.is_let_go else self._gangs.release(replica.pod, replica.node)
-        if change is None:
+    async def _release(self, replica: Replica) -> None:
+        """Remove a pod's scheduling gate if the gang backend allows it. Otherwise the next pod update tries again."""
+        patch = None if replica.is_let_go else self._gangs.release(replica.pod, replica.node)
+        if patch is None:
             return
         replica.is_let_go = True
         try:
-            await self._pods.patch(replica.pod, change)
+            await self._pods.patch(replica.pod, patch)
         except BaseException:
             replica.is_let_go = False
             raise
 
-    def _reachable(self, credentials: dict[str, str]) -> dict[str, str]:
-        """A pod cannot call a socket of the daemon's machine."""
+    def _pod_credentials(self, credentials: dict[str, str]) -> dict[str, str]:
+        """Return the credentials to pass to pods. Omit them if the daemon's address is a Unix socket."""
         if not credentials.get("FFD_ADDRESS", "").startswith("unix:"):
             return credentials
-        if not self._is_unreachable_told:
-            self._is_unreachable_told = True
-            _log.warning("pods cannot call this daemon: daemon.advertise_to_tasks says where they could")
+        if not self._has_warned_unreachable:
+            self._has_warned_unreachable = True
+            _log.warning(
+                "pods cannot reach the daemon's Unix socket; set daemon.advertise_to_tasks to an address they can reach"
+            )
         return {}
 
     # ------------------------------------------------------------------------------------------------------ stopping
@@ -431,57 +470,60 @@ class KubernetesRuntime:
     async def stop(self, attempt: AttemptId, ranks: int, grace_ms: int, reason: str, project: str = "") -> None:
         await self._open()
         grace_s = max(1, math.ceil(grace_ms / 1000))
-        self._unmade.pop(attempt, None)
-        await _all([self._stop((attempt, rank), grace_s, project) for rank in range(ranks)])
+        self._create_errors.pop(attempt, None)
+        await _gather([self._stop((attempt, rank), grace_s, project) for rank in range(ranks)])
 
     async def _stop(self, key: Key, grace_s: int, project: str) -> None:
         replica = self._replica(key)
         if replica is not None and replica.is_over:
-            self._tell_again(replica)
+            self._resend_status(replica)
             return
         if replica is None:
-            await self._bar(key, "stopped", project)
-            replica = self._replica(key)  # it was made after all, by a call whose answer was lost
+            await self._create_tombstone(key, "stopped", project)
+            replica = self._replica(key)  # The real pod may exist if an earlier create response was lost.
         if replica is not None and not replica.is_over:
             await self._delete(replica, grace_s)
 
-    async def _make(self, key: Key, pod: dict[str, Any], project: str) -> None:
-        """In the namespace of its project; of its gang, should that have changed since."""
+    async def _create_pod(self, key: Key, pod: dict[str, Any], project: str) -> None:
+        """Create a pod in the same namespace as its gang's existing pods, or else in its project's namespace."""
         others = self._attempts.get(key[0], {}).values()
-        known = next((one.pod.metadata.namespace for one in others), "")
-        pod["metadata"]["namespace"] = known or self._pods.namespace_of(project)
-        made = await self._pods.make(key, pod)
-        if self._replica(key) is None:  # the watch may have been quicker, and know more
-            self._see(made, True)
+        gang_namespace = next((member.pod.metadata.namespace for member in others), "")
+        pod["metadata"]["namespace"] = gang_namespace or self._pods.namespace_of(project)
+        created = await self._pods.make(key, pod)
+        if self._replica(key) is None:  # The watch may already have delivered a newer version of the pod.
+            self._on_pod(created, True)
 
     def _replica(self, key: Key) -> Replica | None:
         return self._attempts.get(key[0], {}).get(key[1])
 
-    async def _bar(self, key: Key, why: str, project: str) -> None:
-        """See to it that it never starts. Where the namespace takes no more pods, remembering it has to do."""
-        pod = barred(self._settings, key, why)
+    async def _create_tombstone(self, key: Key, reason: str, project: str) -> None:
+        """Create a tombstone pod, which takes a replica's pod name so that the replica can never start.
+
+        If the namespace rejects the pod, keep the tombstone only in memory.
+        """
+        pod = barred(self._settings, key, reason)
         try:
-            await self._make(key, pod, project)
+            await self._create_pod(key, pod, project)
         except (Refused, NoQuota) as error:
-            _log.warning("a pod that stands for a stopped one was refused: %s", error)
-            self._see(msgspec.convert(pod, Pod), True)
+            _log.warning("cannot create the placeholder pod that prevents a stopped replica from starting: %s", error)
+            self._on_pod(msgspec.convert(pod, Pod), True)
 
     async def _delete(self, replica: Replica, grace_s: int) -> None:
         replica.is_asked = True
         await self._pods.delete(replica.pod, grace_s)
 
-    # --------------------------------------------------------------------------------------------------------- ports
+    # ------------------------------------------------------------------------------------------------ runtime interface
 
     async def list(self) -> list[Found]:
         await self._open()
-        living = [one for ranks in self._attempts.values() for one in ranks.values() if not one.is_over]
-        return sorted(Found(*one.key, one.pod.metadata.name) for one in living)
+        active = [member for ranks in self._attempts.values() for member in ranks.values() if not member.is_over]
+        return sorted(Found(*member.key, member.pod.metadata.name) for member in active)
 
     async def watch(self) -> AsyncIterator[Reports]:
         await self._open()
         while True:
-            await self._woken.wait()
-            self._woken.clear()
+            await self._wakeup.wait()
+            self._wakeup.clear()
             if self._failure is not None:
                 raise self._failure
             reports, self._reports = self._reports, []
@@ -489,22 +531,22 @@ class KubernetesRuntime:
                 yield reports
 
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
-        found = {attempt: said for attempt, said in self._unmade.items() if attempt.workflow == workflow}
+        reasons = {attempt: reason for attempt, reason in self._create_errors.items() if attempt.workflow == workflow}
         for attempt, ranks in self._attempts.items():
             for replica in ranks.values() if attempt.workflow == workflow else ():
-                if replica.fate.stage == "waiting" and (said := self._lacks(replica)):
-                    found[attempt] = said
-        return found
+                if replica.fate.stage == "waiting" and (reason := self._pending_reason(replica)):
+                    reasons[attempt] = reason
+        return reasons
 
-    def _lacks(self, replica: Replica) -> str:
-        """What keeps it waiting, in words for people."""
+    def _pending_reason(self, replica: Replica) -> str:
+        """Return a human-readable reason why a replica's pod is pending."""
         return self._gangs.obstacle(replica.pod, replica.node) or replica.fate.message
 
     async def identify(self, token: str) -> AttemptId:
         await self._open()
-        attempt = self._callers.get(await self._tokens.pod_uid(token))
+        attempt = self._attempts_by_pod_uid.get(await self._tokens.pod_uid(token))
         if attempt is None:
-            raise not_valid("its pod is none of ours")
+            raise not_valid("the token belongs to a pod that this daemon does not manage")
         return attempt
 
     async def inventory(self) -> tuple[Node, ...]:
@@ -513,22 +555,26 @@ class KubernetesRuntime:
 
     async def forget(self, attempts: Sequence[AttemptId]) -> None:
         await self._open()
-        await _all([self._forget(attempt) for attempt in attempts])
+        await _gather([self._forget(attempt) for attempt in attempts])
 
     async def _forget(self, attempt: AttemptId) -> None:
-        """Deleted first: the change of a pod that is not would look like another one. Their record goes last."""
+        """Delete an attempt's finished pods and gang objects, and then remove the pods' finalizers.
+
+        The pods are deleted first because an update to an undeleted pod would look like a new replica. The finalizers
+        are removed last because the pods are the only record that cleanup is still needed.
+        """
         ranks = [replica for replica in self._attempts.get(attempt, {}).values() if replica.told is not None]
         if not ranks:
             return
         for replica in ranks:
             replica.is_forgotten = True
-        await _all([self._delete(replica, 0) for replica in ranks])
+        await _gather([self._delete(replica, 0) for replica in ranks])
         if len(ranks) == len(self._attempts[attempt]):
-            await self._of_gang(self._gangs.dissolve(attempt, ranks[0].pod))
-        await _all([self._pods.patch(replica.pod, NO_FINALIZERS) for replica in ranks])
+            await self._call_backend(self._gangs.dissolve(attempt, ranks[0].pod))
+        await _gather([self._pods.patch(replica.pod, NO_FINALIZERS) for replica in ranks])
 
     async def close(self) -> None:
-        """Stop watching: pods go on."""
+        """Stop watching the cluster and leave the pods running."""
         for ranks in self._attempts.values():
             for replica in ranks.values():
                 replica.cancel_timers()
@@ -542,29 +588,31 @@ class KubernetesRuntime:
 
 
 def _is_forgotten(pod: Pod) -> bool:
-    """Who still keeps it is somebody else."""
+    """Return whether a pod is being deleted and ffd has already removed its finalizer."""
     return bool(pod.metadata.deletion_timestamp) and FINALIZER not in pod.metadata.finalizers
 
 
-def _outputs_of(fate: PodOutcome) -> Outputs:
-    data = fate.output.encode()
+def _outputs_of(outcome: PodOutcome) -> Outputs:
+    data = outcome.output.encode()
     if len(data) >= OUTPUT_BYTES:
         return parse_outputs(data, TOO_LARGE)
-    found = parse_outputs(data)
-    if found.fault and fate.exit_code != 0:  # it may be the last lines of its log
-        return Outputs(lacks=found.lacks)
-    return found
+    outputs = parse_outputs(data)
+    if (
+        outputs.fault and outcome.exit_code != 0
+    ):  # The termination message may hold the last log lines instead of outputs.
+        return Outputs(lacks=outputs.lacks)
+    return outputs
 
 
-async def _all(calls: Sequence[Coroutine[Any, Any, None]]) -> None:
-    """Side by side, all to the end; then the first failure is raised."""
+async def _gather(calls: Sequence[Coroutine[Any, Any, None]]) -> None:
+    """Run coroutines concurrently, wait for all of them, and then raise the first exception, if any."""
     for outcome in await asyncio.gather(*calls, return_exceptions=True):
         if outcome is not None:
             raise outcome
 
 
-async def _until_done(call: Callable[[], Awaitable[None]]) -> None:
-    """Again and again, as long as nobody knows whether it was carried out."""
+async def _retry_unavailable(call: Callable[[], Awaitable[None]]) -> None:
+    """Retry a call for as long as it raises Unavailable."""
     while True:
         try:
             await call()

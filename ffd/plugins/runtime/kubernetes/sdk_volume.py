@@ -1,9 +1,10 @@
-"""The SDK for images that lack it: a ConfigMap, which every pod mounts at /ffd/sdk (decision 21).
+"""The ConfigMap that provides the SDK to images without ffd. Every pod mounts it at /ffd/sdk.
 
-    ffd.py     `sdk_loader`: prefers an ffd that the image has installed
+    ffd.py     the import shim (`sdk_loader`), which prefers an ffd installed in the image
     sdk.zip    the standalone SDK
 
-It is immutable and named by its content, so an upgrade of the daemon changes nothing under a running task.
+The ConfigMap is immutable and its name contains a content hash, so upgrading the daemon does not affect running tasks.
+See docs/decisions/0021-sdk-in-pods.md.
 """
 
 from __future__ import annotations
@@ -23,11 +24,12 @@ SDK_DIR, SDK_LABEL = "/ffd/sdk", "ffd/sdk"
 
 @cache
 def sdk_map() -> dict[str, Any]:
-    """Shared by all callers: do not change it."""
+    """Return the manifest of the SDK ConfigMap. The result is cached, so callers must not modify it."""
     loader, packed = Path(__file__).with_name("sdk_loader.py").read_text(), io.BytesIO()
     with zipfile.ZipFile(packed, "w") as archive:
         for name, content in sdk_files().items():
-            archive.writestr(zipfile.ZipInfo(f"ffd/{name}"), content, zipfile.ZIP_DEFLATED)  # with a fixed date
+            # ZipInfo has a fixed default date, which keeps the digest reproducible.
+            archive.writestr(zipfile.ZipInfo(f"ffd/{name}"), content, zipfile.ZIP_DEFLATED)
     digest = hashlib.sha256(loader.encode() + packed.getvalue()).hexdigest()[:12]
     return {
         "apiVersion": "v1",
