@@ -1,15 +1,14 @@
-r"""Registers the artifacts of a task when its program has succeeded: a shell around it looks at them where they are.
+"""Artifact registration: a shell wrapper records each artifact's size and checksum after the task succeeds.
 
-    FFD_ARTIFACT_model=out/model.bin                      in the environment of an order
-    FFD_ARTIFACT_model=/data/out/model.bin                what the program finds there
-    FFD_ARTIFACT_model=52000 4f1c... /data/out/model.bin  added to $FFD_OUTPUT: size, sha256 and path
+    FFD_ARTIFACT_model=out/model.bin                      in the launch request's environment
+    FFD_ARTIFACT_model=/data/out/model.bin                in the program's environment
+    FFD_ARTIFACT_model=52000 4f1c... /data/out/model.bin  appended to $FFD_OUTPUT (size, SHA-256 and path)
 
-So a checksum costs the daemon nothing, however large the file is. In a gang rank 0 makes it. Any system and image will
-do that has a shell. The checksum of a directory is what this prints in it:
+The wrapper runs with the task, so even large files put no load on the daemon. It works on any system or image that has
+a shell. In a gang, only rank 0 registers artifacts. A directory's checksum is the output of this command, run inside
+the directory:
 
     find -L . -type f -exec sha256sum {} + | LC_ALL=C sort | sha256sum
-
-Called by `local`, `kubernetes`, and `remains`, which reads what was added. Never here: removing an artifact.
 """
 
 from __future__ import annotations
@@ -23,20 +22,25 @@ import msgspec
 
 from ffd.core.spec import ARTIFACT, SCHEME
 
-MOST_BYTES = 64 << 10  # that are added to a file of outputs
+MOST_BYTES = 64 << 10  # Maximum size of the artifact lines at the end of an output file.
 UNKNOWN = "-"
-FAULTS = {  # instead of a size: why there is no artifact
-    "missing": "there is no file or directory {0}: have the task write to $FFD_ARTIFACT_{1}, or correct its `path`",
-    "unset": "{0} is not set where it ran: name another `path`",
-    "unread": "{0} cannot be read: the log says why",
-    "broken": "there is a line break in its path, behind {0}: name another `path`",
-    "passing": "{0} would go with its pod: name a `path` in a volume of the task, or in $FFD_RUN_DIR",
+# Messages for the error codes that the wrapper writes in place of an artifact's size.
+FAULTS = {
+    "missing": "{0} does not exist; make the task write to $FFD_ARTIFACT_{1}, or correct the artifact's `path`",
+    "unset": "{0} is not set in the task's environment; use a different `path`",
+    "unread": "cannot read {0}; see the task's log for details",
+    "broken": "the path contains a line break after {0}; use a different `path`",
+    "passing": "{0} would be deleted with the pod; use a `path` in one of the task's volumes or in $FFD_RUN_DIR",
 }
 _VARIABLE = re.compile(r"\$(\w+|{\w+})", re.ASCII)
 _LINE = re.compile(rb"^%s([a-z][a-z0-9_]*)=(\S+) (\S+) (.+)\n?" % ARTIFACT.encode(), re.MULTILINE)
 
-# `place`: tell the program where an artifact is to be. `register`: add what is there now. `each`: run a command with
-# all files of a place. `go_on`: write a line every `pause` seconds, so that a `timeout.idle` does not end the task.
+# The wrapper script defines these functions:
+# * `tell` appends an artifact line to $FFD_OUTPUT, and exits if the line reports an error.
+# * `place` exports the artifact's absolute path for the program.
+# * `each` runs a command on every file of an artifact.
+# * `go_on` prints a line every `pause` seconds, so that `timeout.idle` does not expire during a slow checksum.
+# * `register` records the artifact's size and checksum.
 SHELL = r"""
 trap 'trap - TERM; kill -TERM $$' TERM  # as `launch.SHELL_WAITS`
 newline='
@@ -90,8 +94,14 @@ if command -v sha256sum; then sha=sha256sum; elif command -v shasum; then sha='s
 
 
 class Registered(msgspec.Struct, frozen=True):
-    """`values` by artifact. `fault`: why one is missing, which fails the task. `warning`: what is not known of one.
-    `rest`: of the file, without their lines."""
+    """The artifacts parsed from a task's output file.
+
+    Attributes:
+        values: The URI, size and checksum of each artifact, by name.
+        fault: The reason why an artifact could not be registered. This error fails the task.
+        warning: A message about missing metadata, such as a checksum that could not be computed.
+        rest: The file's contents without the artifact lines.
+    """
 
     values: dict[str, dict[str, Any]]
     fault: str
@@ -102,15 +112,21 @@ class Registered(msgspec.Struct, frozen=True):
 def registering(
     command: Sequence[str], places: dict[str, str], idle_ms: int, kept: Sequence[str] | None = None
 ) -> tuple[str, ...]:
-    """The command, in a shell that registers its artifacts (`Launch.artifacts`), if it has any. `idle_ms`: so long it
-    may write nothing; 0 = for ever. `kept`: directories that outlive the task; None = all do."""
+    """Wrap a command in a shell script that registers its artifacts. Return it unchanged if there are none.
+
+    Args:
+        command: The task's program and arguments.
+        places: The path or URI of each artifact by name, from `Launch.artifacts`.
+        idle_ms: The task's idle timeout, or 0 if it has none.
+        kept: The directories that persist after the task ends, or None if all directories do.
+    """
     if not places:
         return tuple(command)
-    patterns = " | ".join(("*://*", *(f"{shlex.quote(folder.rstrip('/'))}/*" for folder in kept or ())))
+    patterns = " | ".join(("*://*", *(f"{shlex.quote(directory.rstrip('/'))}/*" for directory in kept or ())))
     lines = [
         f"pause={max(idle_ms // 3_000, 1) if idle_ms else ''}",
         "kept() { :; }" if kept is None else f"kept() {{ case $1 in {patterns}) ;; *) return 1 ;; esac; }}",
-        *(line for name, value in places.items() for line in _placing(name, value)),
+        *(line for name, value in places.items() for line in _export_lines(name, value)),
         '[ "$FFD_RANK" = 0 ] || exec "$@"',
         '"$@" || exit',
         *(f'register {name} "${ARTIFACT}{name}"' for name in places),
@@ -118,28 +134,30 @@ def registering(
     return ("/bin/sh", "-c", "\n".join((SHELL.strip(), *lines)), "sh", *command)
 
 
-def _placing(name: str, value: str) -> list[str]:
-    """Lines that tell where it is to be. Variables in a path have their value, and all else stands as written."""
+def _export_lines(name: str, value: str) -> list[str]:
+    """Return the shell lines that export an artifact's path. Variables are expanded, and all other text is quoted."""
     if SCHEME.match(value):
         return [f"place {name} {shlex.quote(value)}"]
     parts = _VARIABLE.split(value.removeprefix("./").rstrip("/") or value)
     variables = [part.strip("{}") for part in parts[1::2]]
-    words = [f'"${{{part.strip("{}")}}}"' if at % 2 else shlex.quote(part) for at, part in enumerate(parts) if part]
+    words = [
+        f'"${{{part.strip("{}")}}}"' if index % 2 else shlex.quote(part) for index, part in enumerate(parts) if part
+    ]
     unset = [f"""[ "${{{variable}-}}" ] || tell {name} unset - '${variable}'""" for variable in variables]
     return [*unset, f"place {name} {''.join(words)}"]
 
 
 def registered(data: bytes) -> Registered:
-    """What was added to a file of outputs, or to its end."""
+    """Parse the artifact lines in an output file. `data` may be the whole file or only its end."""
     values: dict[str, dict[str, Any]] = {}
-    fault = warning = ""
-    for found in _LINE.findall(data) if ARTIFACT.encode() in data else ():
-        name, size, sha256, uri = (part.decode(errors="replace") for part in found)
+    error = warning = ""
+    for fields in _LINE.findall(data) if ARTIFACT.encode() in data else ():
+        name, size, sha256, uri = (part.decode(errors="replace") for part in fields)
         if size in FAULTS:
-            fault = f"artifact {name}: {FAULTS[size].format(uri, name)}"
+            error = f"artifact {name}: {FAULTS[size].format(uri, name)}"
             continue
-        about = {"size": int(size) if size.isdecimal() else UNKNOWN, "sha256": sha256}
-        values[name] = {"uri": uri, **{key: value for key, value in about.items() if value != UNKNOWN}}
+        metadata = {"size": int(size) if size.isdecimal() else UNKNOWN, "sha256": sha256}
+        values[name] = {"uri": uri, **{key: value for key, value in metadata.items() if value != UNKNOWN}}
         if size != UNKNOWN and sha256 == UNKNOWN:
-            warning = f"artifact {name} has no checksum: there is neither sha256sum nor shasum where it ran"
-    return Registered(values, fault, warning, _LINE.sub(b"", data) if values or fault else data)
+            warning = f"artifact {name} has no checksum because neither sha256sum nor shasum is on the task's PATH"
+    return Registered(values, error, warning, _LINE.sub(b"", data) if values or error else data)

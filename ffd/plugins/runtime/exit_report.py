@@ -1,5 +1,4 @@
-"""What a replica left when it ended: outputs, the last lines of its log, and words for its exit; or for why it never
-started. Called by `local`; `kubernetes` reads outputs the same way."""
+"""Build the reports for replicas that exited or failed to launch, including their outputs and last log lines."""
 
 from __future__ import annotations
 
@@ -17,24 +16,31 @@ from ffd.plugins.runtime.artifacts import MOST_BYTES, registered
 
 TAIL_LINES_COUNT = 20
 NOT_THE_FILES_FAULT = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EIO})
-# Why a replica could not be started: what its document is to blame for, and what helps where the machine is.
+# Launch errors that are caused by the task's definition.
 USERS_ERRNOS = {
-    errno.E2BIG: "its arguments and environment together are larger than this system takes: `files` take large values",
-    errno.ENOEXEC: "its command is not executable here (a script needs a first line such as #!/bin/sh)",
-    errno.ENOENT: "its command or working directory vanished, or the interpreter its first line names does not exist",
-    errno.EACCES: "its command or working directory may not be used by this user",
+    errno.E2BIG: "the task's arguments and environment exceed the system's size limit; pass large values in `files`",
+    errno.ENOEXEC: "the command is not executable on this system (a script must start with a line such as #!/bin/sh)",
+    errno.ENOENT: "the command, the interpreter in its #! line, or the working directory does not exist",
+    errno.EACCES: "permission denied for the task's command or working directory",
 }
+# Hints for launch errors that are caused by the machine.
 HINTS = {
-    errno.EMFILE: ": too many open files (`ulimit -n`)",
-    errno.ENFILE: ": this machine has too many open files",
-    errno.EAGAIN: ": too many processes (`ulimit -u`)",
-    errno.ENOSPC: ": the disk of the state directory is full",
+    errno.EMFILE: "; raise the open file limit (`ulimit -n`)",
+    errno.ENFILE: "; the system-wide open file limit was reached",
+    errno.EAGAIN: "; too many processes are running (see `ulimit -u`)",
+    errno.ENOSPC: "; the disk that holds the state directory is full",
 }
 
 
 class Outputs(msgspec.Struct, frozen=True):
-    """(name, value) pairs in file order: raw texts, or JSON values; artifacts first. `fault`: what could not be read of
-    the file, or is not known of an artifact. `lacks`: why one is missing, which fails the task."""
+    """The parsed contents of a replica's output file.
+
+    Attributes:
+        pairs: The (name, value) pairs. Artifacts come first, followed by the other outputs in file order.
+        fault: A description of any unreadable content or missing artifact metadata.
+        are_json: Whether the values were parsed from JSON. Otherwise they are raw strings.
+        lacks: The reason why an artifact could not be registered. This error fails the task.
+    """
 
     pairs: tuple[tuple[str, Any], ...] = ()
     fault: str = ""
@@ -43,7 +49,14 @@ class Outputs(msgspec.Struct, frozen=True):
 
 
 class Exit(msgspec.Struct, frozen=True):
-    """Exactly one of `code` >= 0 or `signal` > 0, or neither. `kind` as in ReplicaExited."""
+    """A replica's exit status. At most one of `code` and `signal` is set.
+
+    Attributes:
+        code: The exit code, or -1 if there is none.
+        signal: The number of the signal that killed the replica, or 0.
+        kind: The failure category, as in `ReplicaExited`.
+        message: A human-readable explanation.
+    """
 
     code: int = -1
     signal: int = 0
@@ -52,11 +65,11 @@ class Exit(msgspec.Struct, frozen=True):
 
 
 def launch_failed(key: tuple[AttemptId, int], number: int, at_ms: int) -> LaunchFailed:
-    """The report of a replica that the system refused to start, with this errno."""
+    """Build the report for a replica that the operating system failed to start. `number` is the errno."""
     if number in USERS_ERRNOS:
         return LaunchFailed(*key, "error", USERS_ERRNOS[number], at_ms)
-    said = f"this machine could not start it: {os.strerror(number)}{HINTS.get(number, '')}"
-    return LaunchFailed(*key, "launch", said, at_ms)
+    message = f"cannot start the task's process: {os.strerror(number)}{HINTS.get(number, '')}"
+    return LaunchFailed(*key, "launch", message, at_ms)
 
 
 def exit_report(
@@ -68,7 +81,7 @@ def exit_report(
     tail_bytes: int,
     at_ms: int,
 ) -> ReplicaExited:
-    """The report of an exit, with outputs, and with the end of the log where something went wrong."""
+    """Build a replica's exit report with its outputs. Include the last log lines unless the exit code is 0."""
     outputs = read_outputs(outputs_path, output_bytes)
     kind, message = ("error", outputs.lacks) if outputs.lacks else (found.kind, found.message)
     return ReplicaExited(
@@ -86,7 +99,7 @@ def exit_report(
 
 
 def read_tail(path: str, limit_bytes: int) -> str:
-    """The last lines of a log: at most TAIL_LINES_COUNT and `limit_bytes`; what is not UTF-8 is replaced."""
+    """Return the end of a log, limited to `TAIL_LINES_COUNT` lines and `limit_bytes`. Invalid UTF-8 is replaced."""
     try:
         return tail_of(_read(path, limit_bytes, is_tail=True))
     except OSError:
@@ -94,16 +107,20 @@ def read_tail(path: str, limit_bytes: int) -> str:
 
 
 def tail_of(data: bytes) -> str:
-    """Its last lines."""
+    """Decode the last `TAIL_LINES_COUNT` lines of `data`."""
     lines = data.rstrip(b"\n").split(b"\n")[-TAIL_LINES_COUNT:]
     return b"\n".join(lines).decode(errors="replace")
 
 
 def read_outputs(path: str, limit_bytes: int) -> Outputs:
-    """`name=value` lines whose values are raw text (blanks around names and values do not count), or one JSON object
-    that is the whole file. No file, no outputs. A
-    line that is neither is left out, the others count: whoever wrote them has done its work. OSError when the machine
-    has no descriptor or memory left."""
+    """Read a replica's output file. A missing file means that there are no outputs.
+
+    The file contains either one JSON object or `name=value` lines. In the line format, values are raw strings, and
+    whitespace around names and values is ignored. Malformed lines are skipped, so that they do not invalidate the rest
+    of a finished task's outputs.
+
+    Raises OSError if the machine is out of file descriptors or memory, or has an I/O error.
+    """
     try:
         data = _read(path, limit_bytes + 1)
     except FileNotFoundError:
@@ -111,22 +128,25 @@ def read_outputs(path: str, limit_bytes: int) -> Outputs:
     except OSError as error:
         if error.errno in NOT_THE_FILES_FAULT:
             raise
-        return Outputs(fault=f"$FFD_OUTPUT cannot be read: {error.strerror}")
+        return Outputs(fault=f"cannot read $FFD_OUTPUT: {error.strerror}")
     if len(data) > limit_bytes:
         end = _read(path, MOST_BYTES, is_tail=True)
-        return parse_outputs(end, f"$FFD_OUTPUT has more than {limit_bytes} bytes (limits.output_bytes)")
+        return parse_outputs(end, f"$FFD_OUTPUT is larger than {limit_bytes} bytes (limits.output_bytes)")
     return parse_outputs(data)
 
 
 def parse_outputs(data: bytes, fault: str = "") -> Outputs:
-    """Of the whole content of the file; with a `fault`, of its end, where the artifacts are."""
-    found = registered(data)
-    outputs = Outputs(fault=fault) if fault else _parse(found.rest)
-    if found.rest is data:
+    """Parse the contents of an output file.
+
+    If the caller passes an error message in `fault`, `data` is only the end of the file and only artifacts are parsed.
+    """
+    artifacts = registered(data)
+    outputs = Outputs(fault=fault) if fault else _parse(artifacts.rest)
+    if artifacts.rest is data:
         return outputs
-    others = [pair for pair in outputs.pairs if pair[0] not in found.values]
-    said = "; ".join(filter(None, (outputs.fault, found.warning)))
-    return Outputs((*found.values.items(), *others), said, outputs.are_json, found.fault)
+    others = [pair for pair in outputs.pairs if pair[0] not in artifacts.values]
+    message = "; ".join(filter(None, (outputs.fault, artifacts.warning)))
+    return Outputs((*artifacts.values.items(), *others), message, outputs.are_json, artifacts.fault)
 
 
 def _parse(data: bytes) -> Outputs:
@@ -135,23 +155,26 @@ def _parse(data: bytes) -> Outputs:
     outputs = _read_object(text) if text.lstrip().startswith("{") else _read_lines(text)
     if "\ufffd" not in text or text.encode() == data:
         return outputs
-    fault = f"$FFD_OUTPUT is not UTF-8; {outputs.fault}".removesuffix("; ")
-    return Outputs(outputs.pairs, fault, outputs.are_json)
+    error = f"$FFD_OUTPUT is not valid UTF-8; {outputs.fault}".removesuffix("; ")
+    return Outputs(outputs.pairs, error, outputs.are_json)
 
 
-def _read(path: str, most_bytes: int, *, is_tail: bool = False) -> bytes:
-    """The first, or last, bytes of a file. The task may have put anything there: a pipe must not make us wait."""
+def _read(path: str, max_bytes: int, *, is_tail: bool = False) -> bytes:
+    """Read up to `max_bytes` from the start of a regular file, or from its end if `is_tail` is set.
+
+    The file is opened in non-blocking mode because the task may have replaced it with a named pipe.
+    """
     fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
-        about = os.fstat(fd)
-        if not stat.S_ISREG(about.st_mode):
+        file_stat = os.fstat(fd)
+        if not stat.S_ISREG(file_stat.st_mode):
             raise OSError(errno.EINVAL, "not a regular file")
         if is_tail:
-            os.lseek(fd, max(0, about.st_size - most_bytes), os.SEEK_SET)
+            os.lseek(fd, max(0, file_stat.st_size - max_bytes), os.SEEK_SET)
         parts: list[bytes] = []
-        while most_bytes > 0 and (part := os.read(fd, most_bytes)):
+        while max_bytes > 0 and (part := os.read(fd, max_bytes)):
             parts.append(part)
-            most_bytes -= len(part)
+            max_bytes -= len(part)
         return b"".join(parts)
     finally:
         os.close(fd)
@@ -161,21 +184,21 @@ def _read_object(text: str) -> Outputs:
     try:
         values = msgspec.json.decode(text, type=dict[str, Any])
     except (msgspec.DecodeError, RecursionError) as error:
-        return Outputs(fault=f"$FFD_OUTPUT begins with {{ but is no JSON object: {error}")
+        return Outputs(fault=f"$FFD_OUTPUT starts with {{ but is not a valid JSON object: {error}")
     return Outputs(tuple(values.items()), are_json=True)
 
 
 def _read_lines(text: str) -> Outputs:
     pairs: list[tuple[str, Any]] = []
-    wrong: list[int] = []
+    bad_lines: list[int] = []
     for number, line in enumerate(text.split("\n"), start=1):
         line = line.removesuffix("\r")
         name, equals, value = line.partition("=")
         if equals and name.strip():
             pairs.append((name.strip(), value.strip()))
         elif line.strip():
-            wrong.append(number)
-    if not wrong:
+            bad_lines.append(number)
+    if not bad_lines:
         return Outputs(tuple(pairs))
-    more = f", and {len(wrong) - 1} more" if len(wrong) > 1 else ""
-    return Outputs(tuple(pairs), f"line {wrong[0]} of $FFD_OUTPUT is not name=value{more}")
+    suffix = f" ({len(bad_lines)} malformed lines in total)" if len(bad_lines) > 1 else ""
+    return Outputs(tuple(pairs), f"line {bad_lines[0]} of $FFD_OUTPUT is not in name=value format{suffix}")

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 
 def short_model(name: str) -> str:
-    """`NVIDIA A100-SXM4-80GB` -> A100, `Tesla T4` -> T4: the first word that holds a digit, up to its first dash."""
+    """Shorten a GPU product name, e.g. `NVIDIA A100-SXM4-80GB` to `A100` or `Tesla T4` to `T4`.
+
+    The result is the first word that contains a digit, up to its first hyphen.
+    """
     words = [word for word in name.split() if any(letter.isdigit() for letter in word)]
     return words[0].partition("-")[0] if words else name.strip().replace(" ", "-")

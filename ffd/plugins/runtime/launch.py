@@ -6,18 +6,22 @@ import math
 
 from ffd.core.effects import Launch
 
-# A shell dies of TERM at once, and what it runs would be killed with it. With a trap it first lets the command end that
-# it waits for, which got the signal as well and has its grace. On the script's first line: the numbers of lines stay.
+# By default a shell exits immediately on SIGTERM, and its child would then be killed. This trap makes the shell wait
+# for its foreground command, which also receives the signal and can use its grace period. The trap is prepended to the
+# script's first line so that line numbers do not change.
 SHELL_WAITS = "trap 'trap - TERM; kill -TERM $$' TERM; "
-TORCHRUN_GRACE_MS = 30_000  # by default torchrun kills its workers so long after SIGTERM
+TORCHRUN_GRACE_MS = 30_000  # By default, torchrun kills its workers this long after SIGTERM.
 
 
 class Unstartable(Exception):
-    """The replica cannot be started as its document has it; the message says what to change."""
+    """Raised when a task cannot start as defined in its workflow file. The message explains what to change."""
 
 
 def grace_env(order: Launch) -> dict[str, str]:
-    """Lets the workers of torchrun have the whole grace, also where a script starts it by itself."""
+    """Return the environment variables that give torchrun workers the task's full grace period.
+
+    The variables also apply when the task's own script starts torchrun.
+    """
     if order.grace_ms <= TORCHRUN_GRACE_MS:
         return {}
     return {"TORCH_ELASTIC_SHUTDOWN_TIMEOUT": str(math.ceil(order.grace_ms / 1000))}

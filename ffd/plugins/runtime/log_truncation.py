@@ -1,17 +1,15 @@
-"""The keeper: bounds the disk that logs of living replicas take, by giving back the middle of those grown too large;
-and notes when they grew.
+"""Log truncation: limit the disk usage of running replicas' logs, and keep a timestamp index for each log.
 
-A log keeps its first quarter and its newest part, at least half of the limit; what was given back is told in a small
-file beside it (`<rank>.dropped`: "start end", bytes of the stream), so readers say how much is missing. Offsets never
-change. The task writes as fast as it likes and never waits: the keeper looks in a thread, twice a second and more often
-while some log grows fast, so a log may pass its limit by what is written between two looks. It sleeps while no replica
-lives.
+When a log exceeds the limit, a hole is punched in its middle, so offsets never change. With a 64 MiB limit, the first
+16 MiB and at least the last 32 MiB are kept. The dropped byte range is stored as "start end" in `<rank>.dropped`, so
+that readers can report how much is missing.
 
-Lines carry no time of their own. Of a log that grows for longer than a second, the keeper notes how long it was when
-(`<rank>.times`, lines of "instant size": everything before `size` was written before `instant`, in Unix ms); a shorter
-one has its own age. Old lines are thinned out, so that the older the time, the coarser it is told.
+Tasks are never throttled. While replicas are running, a thread checks their logs twice a second, or more often if a log
+grows quickly. A log can exceed the limit by the amount written between two checks.
 
-Called by `local`.
+Log lines have no timestamps. If a log grows for more than a second, its size is recorded periodically in
+`<rank>.times`. Each line has the form "timestamp size" and means that the first `size` bytes were written before that
+Unix time in milliseconds. Older entries are downsampled. Logs without an index are dated by the file's own timestamp.
 """
 
 from __future__ import annotations
@@ -26,15 +24,21 @@ import msgspec
 from ffd.plugins.runtime.sparse_files import punch_hole
 
 LOOK_LEAST_S, LOOK_MOST_S = 0.05, 0.5
-LOOKS_PER_FILL = 8  # looks in the time in which the fastest log would write as much as the limit
+LOOKS_PER_FILL = 8  # Number of checks in the time that the fastest log needs to reach the limit.
 BLOCK_BYTES = 4096
-LEAST_BYTES = 16 * BLOCK_BYTES  # a smaller limit is taken as this
-NOTE_MS = 1_000  # between two times that are noted of a log
-TIMES_BYTES = 32 << 10  # of what is noted: some 1,000 times, the newest half of them not thinned out
+LEAST_BYTES = 16 * BLOCK_BYTES  # Smaller limits are raised to this value.
+NOTE_MS = 1_000  # Minimum interval between entries in a timestamp index.
+TIMES_BYTES = 32 << 10  # Maximum size of a timestamp index (about 1,000 entries).
 
 
 class Log(msgspec.Struct):
-    """One in care: its size at the last look, and what was last noted of it."""
+    """A monitored log file.
+
+    Attributes:
+        noted_at_ms: The time of the latest entry in the log's timestamp index.
+        noted_bytes: The log size recorded in that entry.
+        size_bytes: The log size at the last check.
+    """
 
     path: str
     noted_at_ms: int
@@ -43,7 +47,7 @@ class Log(msgspec.Struct):
 
 
 class LogTruncator:
-    """`log_bytes`: how much disk one log may take."""
+    """A background monitor that limits each log to `log_bytes` of disk space."""
 
     def __init__(self, log_bytes: int) -> None:
         self._log_bytes = max(log_bytes, LEAST_BYTES)
@@ -51,30 +55,30 @@ class LogTruncator:
         self._task: asyncio.Task[None] | None = None
 
     def watch(self, log: str) -> None:
-        """Take a log into care, until `unwatch`."""
+        """Monitor a log file until `unwatch` is called."""
         self._logs[log] = Log(log, _now_ms())
         if self._task is None or self._task.done():
-            self._task = asyncio.get_running_loop().create_task(self._look_after())
+            self._task = asyncio.get_running_loop().create_task(self._monitor())
 
     def unwatch(self, log: str) -> None:
-        """Its replica is gone. A last look, for what it wrote since the one before."""
+        """Stop monitoring the log of an exited replica, and enforce the size limit one last time."""
         if self._logs.pop(log, None) is not None:
             trim(log, self._log_bytes)
 
     async def close(self) -> None:
-        """Let go of all logs."""
+        """Stop monitoring all logs."""
         self._logs.clear()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
-    async def _look_after(self) -> None:
-        pause_s = LOOK_LEAST_S
+    async def _monitor(self) -> None:
+        interval_s = LOOK_LEAST_S
         while self._logs:
-            await asyncio.sleep(pause_s)
-            grown = await anyio.to_thread.run_sync(look_at_all, list(self._logs.values()), self._log_bytes)
-            fill_s = pause_s * self._log_bytes / max(grown, 1)
-            pause_s = min(max(fill_s / LOOKS_PER_FILL, LOOK_LEAST_S), LOOK_MOST_S)
+            await asyncio.sleep(interval_s)
+            max_growth = await anyio.to_thread.run_sync(look_at_all, list(self._logs.values()), self._log_bytes)
+            fill_s = interval_s * self._log_bytes / max(max_growth, 1)
+            interval_s = min(max(fill_s / LOOKS_PER_FILL, LOOK_LEAST_S), LOOK_MOST_S)
 
 
 def _now_ms() -> int:
@@ -82,34 +86,37 @@ def _now_ms() -> int:
 
 
 def look_at_all(logs: list[Log], log_bytes: int) -> int:
-    """Trim them, and note their times. The most that one has grown by since the last look."""
-    most = 0
+    """Truncate oversized logs and update the timestamp indexes.
+
+    Return the largest number of bytes by which any log has grown since the last check.
+    """
+    max_growth = 0
     for log in logs:
         size = trim(log.path, log_bytes)
-        most = max(most, size - log.size_bytes)
+        max_growth = max(max_growth, size - log.size_bytes)
         log.size_bytes = size
-        at_ms = _now_ms()  # after the look
+        at_ms = _now_ms()  # Read the clock after the size, so that all of those bytes predate the timestamp.
         if size != log.noted_bytes and at_ms - log.noted_at_ms >= NOTE_MS and note(log.path, at_ms, size):
             log.noted_at_ms, log.noted_bytes = at_ms, size
-    return most
+    return max_growth
 
 
 def note(log: str, at_ms: int, size_bytes: int) -> bool:
-    """That a log was that long then. False when the disk does not let us."""
+    """Append a timestamp and size to a log's timestamp index. Return False if the write fails."""
     path = f"{log.removesuffix('.log')}.times"
     try:
         with open(path, "a", encoding="ascii") as file:
             file.write(f"{at_ms} {size_bytes}\n")
             is_full = file.tell() > TIMES_BYTES
         if is_full:
-            _thin_out(path)
+            _downsample(path)
     except OSError:
         return False
     return True
 
 
-def _thin_out(path: str) -> None:
-    """Forget every second line of the older half. What is left is as true as before."""
+def _downsample(path: str) -> None:
+    """Delete every second entry from the older half of a timestamp index."""
     with open(path, encoding="ascii") as file:
         lines = file.readlines()
     half = len(lines) // 2
@@ -119,26 +126,32 @@ def _thin_out(path: str) -> None:
 
 
 def trim(log: str, log_bytes: int) -> int:
-    """Where a log takes more disk than it may, give back everything between its first quarter and its newest half of
-    the limit. Returns its size, 0 for one that is not there. A disk that does not let us is tried again."""
+    """Drop the middle of a log if it uses more than `log_bytes` of disk space.
+
+    The first `log_bytes / 4` and the last `log_bytes / 2` bytes are kept. Return the log's size, or 0 if the file is
+    missing or an I/O error occurs. The next check retries after an error.
+    """
     try:
-        about = os.stat(log)
-        if about.st_blocks * 512 > log_bytes:
+        file_stat = os.stat(log)
+        if file_stat.st_blocks * 512 > log_bytes:
             start = log_bytes // 4 // BLOCK_BYTES * BLOCK_BYTES
-            end = (about.st_size - log_bytes // 2) // BLOCK_BYTES * BLOCK_BYTES
+            end = (file_stat.st_size - log_bytes // 2) // BLOCK_BYTES * BLOCK_BYTES
             if end > start:
-                _give_back(log, start, end)
-        return about.st_size
+                _drop_range(log, start, end)
+        return file_stat.st_size
     except OSError:
         return 0
 
 
-def _give_back(log: str, start: int, end: int) -> None:
-    """Said before it is done: a reader never takes a hole for zeros. Where no hole can be made, the log keeps its size:
-    then it is unsaid."""
-    told = f"{log.removesuffix('.log')}.dropped"
-    with open(f"{told}.new", "w", encoding="ascii") as file:
+def _drop_range(log: str, start: int, end: int) -> None:
+    """Free a byte range of a log and record the range in the log's `.dropped` file.
+
+    The range is recorded first, so that readers never mistake the hole for zero bytes. If the file system cannot punch
+    holes, the log stays intact and the `.dropped` file is removed.
+    """
+    dropped_path = f"{log.removesuffix('.log')}.dropped"
+    with open(f"{dropped_path}.new", "w", encoding="ascii") as file:
         file.write(f"{start} {end}")
-    os.replace(f"{told}.new", told)
+    os.replace(f"{dropped_path}.new", dropped_path)
     if not punch_hole(log, start, end):
-        os.unlink(told)
+        os.unlink(dropped_path)

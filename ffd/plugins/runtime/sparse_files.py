@@ -16,8 +16,10 @@ _F_PUNCHHOLE = 99  # macOS: fcntl with struct {flags, reserved, offset, length}
 
 
 def punch_hole(path: str, start: int, end: int) -> bool:
-    """Give the disk space of bytes [start, end) back; what is beyond keeps its offset. False where the file system or
-    the system cannot. OSError when the file cannot be opened."""
+    """Free the disk space of the byte range [start, end) without changing any offsets.
+
+    Return False if the operating system or file system cannot punch holes. Raises OSError if the file cannot be opened.
+    """
     fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
     try:
         return _punch(fd, start, end - start)

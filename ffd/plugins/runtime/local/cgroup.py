@@ -1,6 +1,6 @@
-"""What control groups leave this process of the machine: a container, a Slurm job or a systemd unit has less than all.
+"""Read the CPU and memory limits that control groups (cgroups) impose on this process.
 
-Called by `machine` and `processes`. Empty where there are none. Never here: limits that we set ourselves.
+A container, Slurm job or systemd unit may be limited to a part of the machine. This module never sets limits.
 """
 
 from __future__ import annotations
@@ -13,37 +13,40 @@ MEMBERSHIP = Path("/proc/self/cgroup")
 
 
 def memory_bytes() -> int:
-    """The least limit on memory of our groups; 0 = none."""
-    limits = [*_numbers("memory", "memory.max"), *_numbers("memory", "memory.limit_in_bytes")]
-    return min((limit for limit in limits if limit < 1 << 60), default=0)  # version 1 says "none" by a huge number
+    """Return the lowest memory limit of this process's cgroup and its ancestors, or 0 if there is no limit."""
+    limits = [*_read_numbers("memory", "memory.max"), *_read_numbers("memory", "memory.limit_in_bytes")]
+    # cgroup v1 uses a huge number to mean "unlimited".
+    return min((limit for limit in limits if limit < 1 << 60), default=0)
 
 
 def cpu_millis() -> int:
-    """The least share of processors, in thousandths; 0 = no limit."""
-    found = []
-    for text in _texts("cpu", "cpu.max"):  # "200000 100000": microseconds of each period; "max 100000"
+    """Return the lowest cgroup CPU limit in thousandths of a CPU, or 0 if there is no limit."""
+    limits = []
+    for text in _read_files(
+        "cpu", "cpu.max"
+    ):  # Quota and period in microseconds, e.g. "200000 100000" or "max 100000".
         quota, _, period = text.partition(" ")
         if quota.isdecimal():
-            found.append(int(quota) * 1000 // int(period))
-    quotas, periods = _numbers("cpu", "cpu.cfs_quota_us"), _numbers("cpu", "cpu.cfs_period_us")
-    found += [quota * 1000 // period for quota, period in zip(quotas, periods, strict=False) if quota > 0]
-    return min(found, default=0)
+            limits.append(int(quota) * 1000 // int(period))
+    quotas, periods = _read_numbers("cpu", "cpu.cfs_quota_us"), _read_numbers("cpu", "cpu.cfs_period_us")
+    limits += [quota * 1000 // period for quota, period in zip(quotas, periods, strict=False) if quota > 0]
+    return min(limits, default=0)
 
 
 def oom_kill_count() -> int | None:
-    """Processes of our own group that were killed for want of memory; None where the group does not say."""
-    for text in _texts("memory", "memory.events"):
+    """Return the number of out-of-memory kills in this process's cgroup, or None if it is not available."""
+    for text in _read_files("memory", "memory.events"):
         events = dict(line.split(" ", 1) for line in text.splitlines())
         return int(events.get("oom_kill", 0))
     return None
 
 
-def _numbers(controller: str, name: str) -> list[int]:
-    return [int(text) for text in _texts(controller, name) if text.removeprefix("-").isdecimal()]
+def _read_numbers(controller: str, name: str) -> list[int]:
+    return [int(text) for text in _read_files(controller, name) if text.removeprefix("-").isdecimal()]
 
 
-def _texts(controller: str, name: str) -> Iterator[str]:
-    """What this file says in our group and in those above it, ours first."""
+def _read_files(controller: str, name: str) -> Iterator[str]:
+    """Yield the contents of the file `name` in this process's cgroup and then in each ancestor cgroup."""
     try:
         lines = MEMBERSHIP.read_text().splitlines()
     except OSError:

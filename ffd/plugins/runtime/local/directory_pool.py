@@ -1,11 +1,10 @@
-"""Directories of replicas, made in advance: on some file systems making one costs as much as starting a process (ext4
-without a journal looks long for a free inode while many files were just deleted), renaming one costs nothing.
+"""A pool of pre-created directories that speeds up replica launches.
 
-    <root>/spare/     empty directories; what a daemon leaves there the next one uses
+On some file systems, creating a directory is as slow as starting a process, while renaming one is cheap. For example,
+ext4 without a journal is slow to find a free inode after many files were deleted.
 
-How many are in stock: `warden.Demand`.
-
-Called by `local` and `prepare`. Never here: what the directories are for.
+The empty directories are kept in `<root>/spare/` and are reused after a daemon restart. `supervisor.Demand` determines
+the pool size.
 """
 
 from __future__ import annotations
@@ -20,30 +19,31 @@ import anyio.to_thread
 from ffd.plugins.runtime.local import supervisor
 from ffd.plugins.runtime.local.supervisor import Demand
 
-FEW_COUNT, LEAST_COUNT, MOST_COUNT = 8, 16, 1024  # in stock; with few, some are made at once
+FEW_COUNT = 8  # The pool is refilled immediately when it falls below this size.
+LEAST_COUNT, MOST_COUNT = 16, 1024  # Bounds of the target pool size.
 
 
 class Folders:
-    """Below `root`."""
+    """A pool of empty directories that can be renamed to any path under `root`."""
 
     def __init__(self, root: str) -> None:
         self.root = root
-        self._spare = f"{root}/spare"
-        self._stock: deque[str] = deque()
-        self._made_count = 0
-        self._parent = ""  # the last directory that was made for others: that of a workflow which is live
+        self._spare_dir = f"{root}/spare"
+        self._available: deque[str] = deque()
+        self._created_count = 0
+        self._parent = ""  # The last parent directory created. It belongs to an active workflow, so it still exists.
         self._demand = Demand(LEAST_COUNT, MOST_COUNT)
-        self._filling: asyncio.Task[None] | None = None
-        self._resting: asyncio.TimerHandle | None = None
+        self._fill_task: asyncio.Task[None] | None = None
+        self._idle_timer: asyncio.TimerHandle | None = None
         self._is_closed = False
 
     def open(self) -> None:
-        """OSError when the directory cannot be made."""
-        os.makedirs(self._spare, mode=0o700, exist_ok=True)
-        self._stock.extend(f"{self._spare}/{name}" for name in os.listdir(self._spare)[:MOST_COUNT])
+        """Create the pool's directory and load any spares that are already in it. May raise OSError."""
+        os.makedirs(self._spare_dir, mode=0o700, exist_ok=True)
+        self._available.extend(f"{self._spare_dir}/{name}" for name in os.listdir(self._spare_dir)[:MOST_COUNT])
 
     def make(self, path: str) -> None:
-        """See to it that the directory is there, with its parents; for this user only. OSError when it cannot be."""
+        """Create a directory and its parents if needed, accessible only to this user. May raise OSError."""
         parent = os.path.dirname(path)
         if path == self._parent or os.path.isdir(path):
             return
@@ -51,60 +51,65 @@ class Folders:
             self.make(parent)
             self._parent = parent
         self._demand.ask()
-        while self._stock:
+        while self._available:
             try:
-                os.rename(self._stock.popleft(), path)
+                os.rename(self._available.popleft(), path)
                 return
-            except OSError:  # another daemon took it
+            except OSError:  # Another daemon may have taken this spare.
                 if not os.path.isdir(parent):
-                    break  # somebody removed it
+                    break  # The parent directory was deleted.
         os.makedirs(path, mode=0o700, exist_ok=True)
 
     def fill(self) -> None:
-        """Fill up the stock, in a thread, as soon as there is rest; if it is low, at once. Needs a running event
-        loop."""
-        if len(self._stock) < FEW_COUNT:
+        """Refill the pool in a thread when it becomes idle, or immediately if it is nearly empty.
+
+        Must be called from a running event loop.
+        """
+        if len(self._available) < FEW_COUNT:
             self._start_filling()
-        if self._resting is None and len(self._stock) < self._demand.wanted_count:
-            self._rest()
+        if self._idle_timer is None and len(self._available) < self._demand.wanted_count:
+            self._start_idle_timer()
 
-    def _rest(self) -> None:
-        self._resting = asyncio.get_running_loop().call_later(supervisor.REST_MS / 1000, self._rested)
+    def _start_idle_timer(self) -> None:
+        self._idle_timer = asyncio.get_running_loop().call_later(supervisor.REST_MS / 1000, self._on_idle_timer)
 
-    def _rested(self) -> None:
+    def _on_idle_timer(self) -> None:
         if self._is_filling() or not self._demand.is_resting():
-            self._rest()
+            self._start_idle_timer()
         else:
-            self._resting = None
+            self._idle_timer = None
             self._start_filling()
 
     def _is_filling(self) -> bool:
-        return self._filling is not None and not self._filling.done()
+        return self._fill_task is not None and not self._fill_task.done()
 
     def _start_filling(self) -> None:
         if not self._is_filling():
-            self._filling = asyncio.get_running_loop().create_task(self._fill())
+            self._fill_task = asyncio.get_running_loop().create_task(self._fill())
 
     async def _fill(self) -> None:
-        with contextlib.suppress(OSError):  # a full disk: the next who needs one hears of it
+        with contextlib.suppress(OSError):  # If the disk is full, a later `make` call raises the error.
             await anyio.to_thread.run_sync(self._make_spares)
 
     def _make_spares(self) -> None:
-        """More than the least only while nobody asks for one: who launches comes first."""
-        asked_s = self._demand.asked_s
-        while len(self._stock) < (self._demand.wanted_count if self._demand.asked_s == asked_s else LEAST_COUNT):
+        """Create spare directories. Stop at the minimum pool size if a launch begins, to avoid slowing it."""
+        last_request_s = self._demand.asked_s
+        while len(self._available) < (
+            self._demand.wanted_count if self._demand.asked_s == last_request_s else LEAST_COUNT
+        ):
             if self._is_closed:
                 return
-            self._made_count += 1
-            path = f"{self._spare}/{os.getpid()}.{self._made_count}"
-            with contextlib.suppress(FileExistsError):  # of an earlier process with our number: it is in stock
+            self._created_count += 1
+            path = f"{self._spare_dir}/{os.getpid()}.{self._created_count}"
+            # If an earlier process with the same PID created this directory, it is already in the pool.
+            with contextlib.suppress(FileExistsError):
                 os.mkdir(path, 0o700)
-                self._stock.append(path)
+                self._available.append(path)
 
     async def close(self) -> None:
-        """What is in stock stays, for the next one."""
+        """Stop refilling the pool. Unused directories stay on disk for the next daemon."""
         self._is_closed = True
-        if self._resting is not None:
-            self._resting.cancel()
-        if self._filling is not None:
-            await asyncio.gather(self._filling, return_exceptions=True)
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+        if self._fill_task is not None:
+            await asyncio.gather(self._fill_task, return_exceptions=True)

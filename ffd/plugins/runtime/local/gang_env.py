@@ -1,7 +1,6 @@
-"""Gangs on one machine: how replicas find each other, and what `launcher: torchrun | mpi` makes of a command.
+"""Rendezvous variables and launcher support (torchrun, MPI) for gangs on the local runtime.
 
-All replicas run here, whatever node they were placed on (pretend nodes are names), so every host is this one. Called by
-`prepare`. Never here: files of a replica, apart from what all of a gang share.
+All replicas run on this machine, even if they are placed on simulated (`pretend`) nodes, so every host is localhost.
 """
 
 from __future__ import annotations
@@ -15,32 +14,37 @@ from pathlib import Path
 from ffd.core.effects import Launch
 
 HOST = "127.0.0.1"
-_HOLD = str(Path(__file__).with_name("wait_for_rank0.py"))
+_WAIT_SCRIPT = str(Path(__file__).with_name("wait_for_rank0.py"))
 
 
 def variables(order: Launch, rank: int, folder: str) -> dict[str, str]:
-    """The rendezvous of a gang; the PET_ names are those that torchrun reads. `folder` is the attempt's. A rank in the
-    world is a process's: we know it where the replica is one process, and else the launcher gives it."""
+    """Return the environment variables that let a gang's replicas find each other.
+
+    `folder` is the attempt's directory. torchrun reads the `PET_*` variables. `RANK` identifies a process, so it is set
+    only for single-process replicas without a launcher. Otherwise the launcher sets it.
+    """
     nodes, per_node = len(order.places), order.resources.gpu_count or 1
     common = {
         "MASTER_ADDR": HOST,
-        "MASTER_PORT": _kept(f"{folder}/port", _free_port),
+        "MASTER_PORT": _read_or_create(f"{folder}/port", _free_port),
         "NNODES": str(nodes),
         "NODE_RANK": str(rank),
         "NPROC_PER_NODE": str(per_node),
     }
     pet = {f"PET_{name}": value for name, value in common.items()}
-    found = {**common, **pet, "WORLD_SIZE": str(nodes * per_node), "FFD_HOSTS": ",".join([HOST] * nodes)}
-    found["FFD_HOSTFILE"] = f"{folder}/hosts"  # a line for each machine, as Open MPI, DeepSpeed and Horovod read it
-    _kept(found["FFD_HOSTFILE"], lambda: f"{HOST} slots={nodes * per_node}\n")
+    env = {**common, **pet, "WORLD_SIZE": str(nodes * per_node), "FFD_HOSTS": ",".join([HOST] * nodes)}
+    env["FFD_HOSTFILE"] = f"{folder}/hosts"  # One line per machine, in the format of Open MPI, DeepSpeed and Horovod.
+    _read_or_create(env["FFD_HOSTFILE"], lambda: f"{HOST} slots={nodes * per_node}\n")
     if order.launcher == "none" and per_node == 1:
-        found.update(RANK=str(rank), LOCAL_RANK="0", LOCAL_WORLD_SIZE="1")
-    return found
+        env.update(RANK=str(rank), LOCAL_RANK="0", LOCAL_WORLD_SIZE="1")
+    return env
 
 
-def _kept(path: str, make: Callable[[], str]) -> str:
-    """The text of a file of the attempt, made for its first replica: all ranks agree on it, also when a later daemon
-    launches them."""
+def _read_or_create(path: str, make: Callable[[], str]) -> str:
+    """Return the contents of a file, creating it from `make()` if it does not exist.
+
+    Storing the value ensures that all ranks of an attempt agree on it, even if the daemon restarts between launches.
+    """
     try:
         with open(path, encoding="ascii") as file:
             return file.read()
@@ -60,8 +64,11 @@ def _free_port() -> str:
 
 
 def mpi_command(command: tuple[str, ...], rank: int, world_size: str, leader_record: str) -> tuple[str, ...]:
-    """Rank 0 runs mpirun, which starts all processes of the gang; the other replicas hold their places until rank 0 is
-    gone, and then succeed."""
+    """Return the command for one replica of an MPI gang.
+
+    Rank 0 runs mpirun, which starts all of the gang's processes. The other replicas only hold their allocations until
+    rank 0 exits, and then succeed. `leader_record` is the path of rank 0's record file.
+    """
     if rank == 0:
         return ("mpirun", "-np", world_size, "--host", f"{HOST}:{world_size}", *command)
-    return (sys.executable, "-I", "-S", _HOLD, leader_record)
+    return (sys.executable, "-I", "-S", _WAIT_SCRIPT, leader_record)

@@ -1,7 +1,6 @@
-"""This machine as a node: processors and memory as control groups leave them, disk; GPUs, their MIG slices and NUMA
-nodes as nvidia-smi and the kernel report them.
+"""Hardware detection: describe this machine as a node.
 
-Called by `local` when it starts, and again while nvidia-smi does not answer. Never here: which replica gets which.
+CPU and memory are capped by cgroup limits. GPUs, MIG slices and NUMA nodes come from nvidia-smi and the kernel.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from ffd.errors import Unavailable
 from ffd.plugins.runtime.gpu_models import short_model
 from ffd.plugins.runtime.local import cgroup
 
-SMI_TIMEOUT_S = 120.0  # without the persistence daemon each GPU takes some seconds to start
+SMI_TIMEOUT_S = 120.0  # Without the NVIDIA persistence daemon, each GPU takes several seconds to initialize.
 SMI = ("--query-gpu=name,memory.total,index,pci.bus_id,mig.mode.current,uuid", "--format=csv,noheader,nounits")
 PCI_DEVICES = Path("/sys/bus/pci/devices")
 SLOTS_PER_CPU, SLOTS_LEAST = 4, 16
@@ -30,55 +29,66 @@ SLOTS_PER_CPU, SLOTS_LEAST = 4, 16
 SAID_CHARS = 300
 
 _log = logging.getLogger(__name__)
-_GPU = re.compile(r"^GPU \d+:|^[^,\n]+, *(\d|\[N/A)", re.MULTILINE)  # in the listing, and in the answer to a query
+# Matches a GPU line in the output of `nvidia-smi -L` or `nvidia-smi --query-gpu`.
+_GPU = re.compile(r"^GPU \d+:|^[^,\n]+, *(\d|\[N/A)", re.MULTILINE)
 _SLICE = re.compile(r"\s+MIG\s+(\S+)\s+Device\s+\d+:\s+\(UUID:\s*([^\s)]+)\)")
 
 
 class Devices(msgspec.Struct, frozen=True):
-    """The UUIDs of the GPUs and MIG slices that the core knows by index: CUDA counts in an order of its own. Empty: by
-    their indices. `fault`: why there may be more than was found."""
+    """A mapping from the scheduler's GPU and MIG slice indexes to device UUIDs.
+
+    UUIDs are needed because CUDA numbers devices in its own order. If a UUID is unknown, the index is used instead.
+
+    Attributes:
+        gpus: The UUIDs of the whole GPUs.
+        mig: The UUIDs of the MIG slices, by profile.
+        fault: The error message if GPU detection failed, in which case devices may be missing.
+    """
 
     gpus: tuple[str, ...] = ()
-    mig: dict[str, tuple[str, ...]] = {}  # profile -> UUIDs
+    mig: dict[str, tuple[str, ...]] = {}
     fault: str = ""
 
     def visible(self, place: Place, profile: str) -> str:
-        """CUDA_VISIBLE_DEVICES of a replica. `profile`: of the slices that it asks for."""
+        """Return a replica's CUDA_VISIBLE_DEVICES value. `profile` is the MIG profile that the replica requests."""
         slices = self.mig.get(profile, ())
-        found = [self.gpus[index] if index < len(self.gpus) else str(index) for index in place.gpus]
-        found += [slices[index] if index < len(slices) else f"MIG-{profile}-{index}" for index in place.mig]
-        return ",".join(found)
+        device_ids = [self.gpus[index] if index < len(self.gpus) else str(index) for index in place.gpus]
+        device_ids += [slices[index] if index < len(slices) else f"MIG-{profile}-{index}" for index in place.mig]
+        return ",".join(device_ids)
 
 
 class Gpu(msgspec.Struct, frozen=True):
-    """One line of nvidia-smi. `numa` -1 = not known."""
+    """A GPU reported by nvidia-smi."""
 
     model: str
     memory_bytes: int
     uuid: str
-    numa: int
-    is_cut: bool  # into MIG slices
+    numa: int  # The GPU's NUMA node, or -1 if unknown.
+    is_cut: bool  # Whether the GPU is partitioned into MIG slices.
 
 
 def this_machine(root: Path, slot_count: int = 0) -> tuple[Node, Devices]:
-    """`slot_count` 0: four replicas a cpu, at least 16."""
+    """Detect this machine's resources and GPU devices.
+
+    `slot_count` limits the number of concurrent replicas. If it is 0, the limit is four per CPU and at least 16.
+    """
     cpus = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     cpu_millis = min(cpus * 1000, cgroup.cpu_millis() or cpus * 1000)
     memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     memory_bytes = min(memory_bytes, cgroup.memory_bytes() or memory_bytes)
-    fault, slices, every = "", {}, []
+    error_message, slices, all_gpus = "", {}, []
     try:
-        every = _of_one_model(gpus(memory_bytes))
-        slices = mig_slices() if any(gpu.is_cut for gpu in every) else {}
+        all_gpus = _keep_main_model(gpus(memory_bytes))
+        slices = mig_slices() if any(gpu.is_cut for gpu in all_gpus) else {}
     except Unavailable as error:
-        fault = error.message
-    whole = [gpu for gpu in every if not gpu.is_cut]
+        error_message = error.message
+    whole = [gpu for gpu in all_gpus if not gpu.is_cut]
     numa = tuple(gpu.numa for gpu in whole)
     node = Node(
         socket.gethostname().partition(".")[0] or "localhost",
-        gpu_type=every[0].model if every else "",
+        gpu_type=all_gpus[0].model if all_gpus else "",
         gpu_count=len(whole),
-        gpu_memory_bytes=min((gpu.memory_bytes for gpu in every), default=0),
+        gpu_memory_bytes=min((gpu.memory_bytes for gpu in all_gpus), default=0),
         cpu_millis=cpu_millis,
         memory_bytes=memory_bytes,
         disk_bytes=shutil.disk_usage(root).total,
@@ -86,65 +96,74 @@ def this_machine(root: Path, slot_count: int = 0) -> tuple[Node, Devices]:
         mig={profile: len(ids) for profile, ids in slices.items()},
         numa=numa if min(numa, default=-1) >= 0 else (),
     )
-    return node, Devices(tuple(gpu.uuid for gpu in whole), slices, fault)
+    return node, Devices(tuple(gpu.uuid for gpu in whole), slices, error_message)
 
 
 def gpus(shared_bytes: int) -> list[Gpu]:
-    """The GPUs here, in the driver's order. `shared_bytes`: what one has that shares the machine's memory."""
-    found = []
-    for line in _reported(*SMI):
+    """Return this machine's GPUs in driver order.
+
+    `shared_bytes` is used as the memory size of GPUs that share system memory.
+    """
+    detected = []
+    for line in _run_nvidia_smi(*SMI):
         name, memory_mib, index, bus, mig, uuid = (*(part.strip() for part in line.split(",")), "", "", "", "", "")[:6]
         if memory_mib:
             memory_bytes = int(memory_mib) << 20 if memory_mib.isdecimal() else shared_bytes
-            found.append(Gpu(short_model(name), memory_bytes, uuid or index, _numa(bus), mig == "Enabled"))
-    return found
+            detected.append(Gpu(short_model(name), memory_bytes, uuid or index, _numa(bus), mig == "Enabled"))
+    return detected
 
 
-def _of_one_model(every: list[Gpu]) -> list[Gpu]:
-    """A node has GPUs of one model: those with the most memory in all. Others, as a card for displays, stay unused."""
+def _keep_main_model(all_gpus: list[Gpu]) -> list[Gpu]:
+    """Keep only the GPUs of the model that has the most total memory.
+
+    A node can have only one GPU model, so other GPUs, such as a display adapter, are not used.
+    """
     memory_bytes: dict[str, int] = {}
-    for gpu in every:
+    for gpu in all_gpus:
         memory_bytes[gpu.model] = memory_bytes.get(gpu.model, 0) + gpu.memory_bytes
     if len(memory_bytes) < 2:
-        return every
+        return all_gpus
     model = max(memory_bytes, key=lambda name: memory_bytes[name])
-    others = [gpu.model for gpu in every if gpu.model != model]
-    _log.warning("GPUs of a second model are not offered: %s (offered: %s)", ", ".join(others), model)
-    return [gpu for gpu in every if gpu.model == model]
+    others = [gpu.model for gpu in all_gpus if gpu.model != model]
+    _log.warning("a node can have only one GPU model; ignoring %s and using %s", ", ".join(others), model)
+    return [gpu for gpu in all_gpus if gpu.model == model]
 
 
 def mig_slices() -> dict[str, tuple[str, ...]]:
-    """Profile -> UUIDs of its slices, in the driver's order."""
-    found: dict[str, tuple[str, ...]] = {}
-    for line in _reported("-L"):
+    """Return the UUIDs of this machine's MIG slices by profile, in driver order."""
+    slices: dict[str, tuple[str, ...]] = {}
+    for line in _run_nvidia_smi("-L"):
         match = _SLICE.match(line)
         if match:
-            found[match[1]] = (*found.get(match[1], ()), match[2])
-    return found
+            slices[match[1]] = (*slices.get(match[1], ()), match[2])
+    return slices
 
 
-def _reported(*options: str) -> list[str]:
-    """The lines of nvidia-smi; none where there is no such program. Its exit code may be a mere warning, as 14 for a
-    damaged infoROM: what it printed counts. Unavailable: it named no GPU, and says that it failed."""
+def _run_nvidia_smi(*options: str) -> list[str]:
+    """Run nvidia-smi and return its output lines, or an empty list if it is not installed.
+
+    A nonzero exit code can be just a warning (14 means a corrupted infoROM), so the output is still used if it lists a
+    GPU. Any other failure raises Unavailable.
+    """
     tool = shutil.which("nvidia-smi")
     if tool is None:
         return []
     try:
-        found = subprocess.run([tool, *options], capture_output=True, check=False, timeout=SMI_TIMEOUT_S)
+        result = subprocess.run([tool, *options], capture_output=True, check=False, timeout=SMI_TIMEOUT_S)
     except (OSError, subprocess.SubprocessError) as error:
-        raise Unavailable(f"nvidia-smi does not answer: {error}") from None
-    text = found.stdout.decode(errors="replace")
-    if found.returncode:
-        said = found.stderr.decode(errors="replace").strip() or text.strip()
-        fault = f"nvidia-smi ended with exit code {found.returncode}: {said[:SAID_CHARS]}"
+        raise Unavailable(f"cannot run nvidia-smi: {error}") from None
+    text = result.stdout.decode(errors="replace")
+    if result.returncode:
+        detail = result.stderr.decode(errors="replace").strip() or text.strip()
+        error_message = f"nvidia-smi exited with code {result.returncode}: {detail[:SAID_CHARS]}"
         if not _GPU.search(text):
-            raise Unavailable(fault)
-        _log.warning(fault)
+            raise Unavailable(error_message)
+        _log.warning(error_message)
     return text.splitlines()
 
 
 def _numa(bus: str) -> int:
-    """Of `00000000:07:00.0`, as the kernel has it."""
+    """Return the NUMA node of a PCI address such as `00000000:07:00.0`, or -1 if it is unknown."""
     try:
         return int((PCI_DEVICES / bus.lower().removeprefix("0000") / "numa_node").read_text())
     except (OSError, ValueError):

@@ -1,18 +1,19 @@
-"""What one replica needs before it can start: its files, its environment, its command.
+"""Prepare a replica's files, environment and command before it starts.
 
-    <root>/<workflow>/<task>.<item>.<attempt>      AttemptId.path(); `own` below begins with it
+    <root>/<workflow>/<task>.<item>.<attempt>      path prefix of rank 0's files (`AttemptId.path()`)
         .log .output .stop .script .with.json .work/ .record
-        /                                          the attempt's directory, only where it is needed:
-            <rank>.log ...                         the same of the other replicas of a gang
-            port                                   of a gang
-            <rank>.checkpoint.json                 spool of the SDK, which makes the directory for it
-    <root>/<workflow>/<task>.<item>.checkpoint/    shared by all attempts of the item; `.checkpoint.2` by those after
-                                                   the second, when a retry made the task start over then
+        /                                          attempt directory, created only when needed
+            <rank>.log ...                         the same files for the other ranks of a gang
+            port                                   the gang's rendezvous port
+            <rank>.checkpoint.json                 spool file of the SDK, which creates the directory if needed
+    <root>/<workflow>/<task>.<item>.checkpoint/    shared by all attempts of the item
+    <root>/<workflow>/<task>.<item>.checkpoint.2/  used instead if a retry discarded the checkpoints after attempt 2
     <root>/<workflow>/run/                         shared by all tasks of the workflow
 
-Few files on purpose: making one can cost as much as starting a process. Called by `local`. Never here:
-starting anything, or what becomes of it. Raises Unstartable when the user must change something, OSError when the
-machine is at fault; both leave nothing that has to be cleaned up.
+The layout uses few files because creating a file can be as slow as starting a process.
+
+Preparation raises Unstartable for problems that the user must fix and OSError for machine problems. Neither requires
+any cleanup.
 """
 
 from __future__ import annotations
@@ -36,22 +37,28 @@ from ffd.plugins.runtime.local.machine import Devices
 from ffd.plugins.runtime.local.processes import MARK
 from ffd.plugins.runtime.local.sdk_copy import SdkCopy
 
-# What a task inherits from the daemon's own environment. Everything else is kept from it: secrets do not leak.
+# The variables that tasks inherit from the daemon. All others are withheld so that secrets do not leak.
 INHERITED = (
     "HOME", "LANG", "LC_ALL", "LC_CTYPE", "LD_LIBRARY_PATH", "LOGNAME", "PATH", "PYTHONPATH", "SHELL", "TERM", "TMPDIR",
     "TZ", "USER", "VIRTUAL_ENV",
 )  # fmt: skip
 BASH = shutil.which("bash")
 SHELL_COMMAND = (BASH, "-euo", "pipefail") if BASH else ("/bin/sh", "-eu")
-RUN = "run"  # no task's file is called so: those have dots
-STOP = ".stop"  # file where the notice to stop will stand; its path is the replica's mark (processes.MARK)
-PACKAGE = str(Path(__file__).parents[3])  # `ffd` itself
-SDK_FOLDER = "sdk"  # the directory of the symlink that `link_sdk` maintains
+RUN = "run"  # This cannot collide with task files, whose names always contain dots.
+STOP = ".stop"  # Suffix of the file that announces a stop. Its path is also the replica's marker (`processes.MARK`).
+PACKAGE = str(Path(__file__).parents[3])  # The directory of the `ffd` package.
+SDK_FOLDER = "sdk"  # The directory of the symlink that `link_sdk` maintains.
 
 
 class Prepared(msgspec.Struct, frozen=True):
-    """Ready to be started. `program` is an absolute path; `argv` as the document has it, from the name on. `adopts`: it
-    becomes the parent of its orphans, so that not one is missed at its end (`warden`)."""
+    """The parameters for starting a replica's process. The field names are part of the supervisor protocol.
+
+    Attributes:
+        program: The absolute path of the executable.
+        argv: The command line, including the command name as written in the workflow file.
+        log: The path of the file that receives stdout and stderr.
+        adopts: Whether the process becomes a child subreaper, so that all of its orphans can be found when it exits.
+    """
 
     program: str
     argv: tuple[str, ...]
@@ -62,13 +69,20 @@ class Prepared(msgspec.Struct, frozen=True):
 
 
 def replica_path(root: str, attempt: AttemptId, rank: int) -> str:
-    """What the names of all files of a replica begin with."""
+    """Return the path prefix shared by all of a replica's files."""
     return f"{root}/{attempt.replica_path(rank)}"
 
 
 class HostContext(msgspec.Struct):
-    """What all replicas share: where their files are made, what they inherit of our environment, and what the driver
-    calls the GPUs (known once the inventory of this machine was taken)."""
+    """The machine-wide state needed to prepare replicas.
+
+    Attributes:
+        folders: The pool that provides the replicas' directories.
+        inherited: The environment variables that tasks inherit from the daemon.
+        devices: The GPU UUIDs, which are known once the machine's hardware has been detected.
+        secrets_dir: The directory that holds the secret files, or None for the default directory.
+        sdk: The SDK copy that `call` tasks import.
+    """
 
     folders: Folders
     inherited: dict[str, str] = {}
@@ -78,9 +92,11 @@ class HostContext(msgspec.Struct):
 
 
 def inherited() -> dict[str, str]:
-    """What tasks get of the environment of this process. What Python prints must be in the log when it is printed: a
-    program that is killed takes along what it still holds. SPT_NOENV: what sets the title of a Python process (Ray and
-    vLLM do) must not write over its environment, where its mark is."""
+    """Return the base environment for tasks, including the variables that they inherit from the daemon.
+
+    PYTHONUNBUFFERED prevents the loss of buffered output when a program is killed. SPT_NOENV stops setproctitle, which
+    Ray and vLLM use, from overwriting the replica's marker in the process environment.
+    """
     return {
         "PYTHONUNBUFFERED": "1",
         "SPT_NOENV": "1",
@@ -89,103 +105,119 @@ def inherited() -> dict[str, str]:
 
 
 def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], leader_record: str) -> Prepared:
-    """Make the directories and files of one replica. Idempotent. `leader_record`: the record of rank 0."""
-    folders = here.folders
-    own = replica_path(folders.root, order.attempt, rank)
+    """Create a replica's directories and files, and return the parameters for starting its process.
+
+    This function is idempotent. `leader_record` is the path of rank 0's record file.
+    """
+    pool = here.folders
+    prefix = replica_path(pool.root, order.attempt, rank)
     _check_volumes(order)
-    folders.make(os.path.dirname(own))
-    variables = here.inherited | grace_env(order) | _extended(order.env, here.inherited) | order.identity() | env
+    pool.make(os.path.dirname(prefix))
+    variables = (
+        here.inherited | grace_env(order) | _expand_self_references(order.env, here.inherited) | order.identity() | env
+    )
     for name, secret in order.secrets.items():
-        variables[name] = _secret(here.secrets_dir, secret)
-    _add_own(variables, here, order, rank, own)
-    cwd = _working_directory(folders, order, own)
+        variables[name] = _read_secret(here.secrets_dir, secret)
+    _add_replica_env(variables, here, order, rank, prefix)
+    cwd = _working_directory(pool, order, prefix)
     if order.files:
         _write_files(order.files, cwd)
-    command = _command(order, rank, here, own, variables, leader_record)
+    command = _command(order, rank, here, prefix, variables, leader_record)
     if not command or any("\0" in word for word in command):
-        raise Unstartable("the command holds a NUL" if command else "there is no command to run")
-    program = _program(command[0], cwd, variables)
+        raise Unstartable("the command contains a NUL character" if command else "the task has no command to run")
+    program = _find_program(command[0], cwd, variables)
     if order.launcher == "torchrun" and order.script:
-        _program("torchrun", cwd, variables)
+        _find_program("torchrun", cwd, variables)
     artifacts = order.artifacts()
     if artifacts:
         command = registering((program, *command[1:]), artifacts, order.idle_ms)
         program = command[0]
-    return Prepared(program, command, cwd, variables, f"{own}.log", order.resources.has_gpus)
+    return Prepared(program, command, cwd, variables, f"{prefix}.log", order.resources.has_gpus)
 
 
 # ------------------------------------------------------------------------------------------------------------ files
 
 
-def _extended(env: dict[str, str], inherited: dict[str, str]) -> dict[str, str]:
-    """The task's variables. `$PATH` or `${PATH}` in the value of PATH is what PATH was, and so for each name."""
-    found = dict(env)
+def _expand_self_references(env: dict[str, str], inherited: dict[str, str]) -> dict[str, str]:
+    """Replace self-references in the task's variables with the inherited values, as in `PATH=/opt/bin:$PATH`.
+
+    Both `$NAME` and `${NAME}` are expanded, but only in the value of NAME itself.
+    """
+    expanded = dict(env)
     for name, value in env.items():
         if "$" in value:
-            own = re.compile(rf"\$({re.escape(name)}\b|{{{re.escape(name)}}})")
-            found[name] = inherited.get(name, "").join(own.sub("\0", value).split("\0"))
-    return found
+            self_reference = re.compile(rf"\$({re.escape(name)}\b|{{{re.escape(name)}}})")
+            expanded[name] = inherited.get(name, "").join(self_reference.sub("\0", value).split("\0"))
+    return expanded
 
 
-def _working_directory(folders: Folders, order: Launch, own: str) -> str:
-    """`workdir`, relative to where the workflow was submitted; else that place; else a scratch directory."""
-    base = order.base_dir
-    if not base and not os.path.isabs(order.workdir):
-        base = f"{own}.work"
-        folders.make(base)
-        if not order.workdir:
+def _working_directory(pool: Folders, launch: Launch, prefix: str) -> str:
+    """Return the replica's working directory.
+
+    A relative or empty `workdir` is resolved against the directory from which the workflow was submitted. If there is
+    no such directory in the launch request, a scratch directory is used instead.
+    """
+    base = launch.base_dir
+    if not base and not os.path.isabs(launch.workdir):
+        base = f"{prefix}.work"
+        pool.make(base)
+        if not launch.workdir:
             return base
-    cwd = os.path.join(base, order.workdir) if order.workdir else base
+    cwd = os.path.join(base, launch.workdir) if launch.workdir else base
     if not os.path.isdir(cwd):
         raise Unstartable(f"the working directory {cwd} does not exist on this machine")
     return cwd
 
 
-def _check_volumes(order: Launch) -> None:
-    """Nothing is mounted here: the machine has the data where the task looks for it, or the task must not start."""
-    for volume in order.volumes:
+def _check_volumes(launch: Launch) -> None:
+    """Raise Unstartable unless every volume's mount path exists. The local runtime does not mount volumes."""
+    for volume in launch.volumes:
         if not os.path.isdir(volume.mount):
             claim = f"{volume.claim}/{volume.sub_path}" if volume.sub_path else volume.claim
             raise Unstartable(
-                f"this machine has no directory {volume.mount}: make it, or a link, for the volume {claim}"
+                f"the mount path {volume.mount} of volume {claim} is not a directory on this machine; "
+                "create a directory or symlink at that path"
             )
 
 
-def _secret(folder: Path | None, name: str) -> str:
-    """Read at each start: it may be another one by then. A line's end belongs to the editor, not to the secret."""
-    path = (folder or user_path().with_name("secrets")) / name
+def _read_secret(directory: Path | None, name: str) -> str:
+    """Read a secret from its file, without the trailing newline that editors add.
+
+    The value is not cached, because it may change between launches.
+    """
+    path = (directory or user_path().with_name("secrets")) / name
     try:
         return path.read_text().removesuffix("\n")
     except FileNotFoundError:
-        raise Unstartable(f"there is no secret {name}: write its value into {path}") from None
+        raise Unstartable(f"secret {name} does not exist; write its value to {path}") from None
     except (OSError, UnicodeDecodeError) as error:
-        why = getattr(error, "strerror", "it is no text")
-        raise Unstartable(f"the secret {name} cannot be read from {path}: {why}") from None
+        reason = getattr(error, "strerror", "the file does not contain valid text")
+        raise Unstartable(f"cannot read secret {name} from {path}: {reason}") from None
 
 
 def _write_files(files: dict[str, str], cwd: str) -> None:
-    """Each whole or not at all: replicas of a gang may share the directory."""
-    inside = os.path.realpath(cwd)
+    """Write each of the task's `files` atomically, because a gang's replicas may share the working directory."""
+    real_cwd = os.path.realpath(cwd)
     for name, content in files.items():
-        path = os.path.join(inside, name)
-        folder = os.path.realpath(os.path.dirname(path))
-        if os.path.isabs(name) or os.path.commonpath((inside, folder)) != inside or name.endswith(("/", "..")):
-            raise Unstartable(f"files: {name} is not inside the working directory")
+        path = os.path.join(real_cwd, name)
+        directory = os.path.realpath(os.path.dirname(path))
+        if os.path.isabs(name) or os.path.commonpath((real_cwd, directory)) != real_cwd or name.endswith(("/", "..")):
+            raise Unstartable(f"files: {name} must be a file path inside the working directory")
         try:
-            os.makedirs(folder, exist_ok=True)
+            os.makedirs(directory, exist_ok=True)
             _write(path, content)
         except (FileExistsError, IsADirectoryError, NotADirectoryError) as error:
-            raise Unstartable(f"files: {name} cannot be written: {error.strerror}") from None
+            raise Unstartable(f"files: cannot write {name}: {error.strerror}") from None
 
 
 def _write(path: str, content: str | bytes) -> None:
-    draft = f"{path}.{os.getpid()}.new"
-    with open(draft, "wb") as file:
+    temp_path = f"{path}.{os.getpid()}.new"
+    with open(temp_path, "wb") as file:
         file.write(content if isinstance(content, bytes) else content.encode())
     try:
-        os.replace(draft, path)
+        os.replace(temp_path, path)
     except OSError:
-        os.unlink(draft)
+        os.unlink(temp_path)
         raise
 
 
@@ -193,24 +225,27 @@ def _write(path: str, content: str | bytes) -> None:
 
 
 def _command(
-    order: Launch, rank: int, here: HostContext, own: str, env: dict[str, str], leader_record: str
+    launch: Launch, rank: int, host: HostContext, prefix: str, env: dict[str, str], leader_record: str
 ) -> tuple[str, ...]:
-    if order.script:
-        command = _script(order, own)
-    elif order.function:
-        command = _call(order, here, own, env)
+    if launch.script:
+        command = _script(launch, prefix)
+    elif launch.function:
+        command = _call(launch, host, prefix, env)
     else:
-        command = ("torchrun", *order.argv) if order.launcher == "torchrun" else order.argv
-    if order.launcher == "mpi":
+        command = ("torchrun", *launch.argv) if launch.launcher == "torchrun" else launch.argv
+    if launch.launcher == "mpi":
         return gang_env.mpi_command(command, rank, env["WORLD_SIZE"], leader_record)
     return command
 
 
-def _script(order: Launch, own: str) -> tuple[str, ...]:
-    """From a file, never as an argument: anybody may read arguments. Under torchrun the script starts with its
-    arguments: `run: train.py --steps 5`."""
-    path = f"{own}.script"
-    script = f"torchrun {order.script.lstrip()}" if order.launcher == "torchrun" else order.script
+def _script(launch: Launch, prefix: str) -> tuple[str, ...]:
+    """Write the task's script to a file and return the command that runs it.
+
+    The script is not passed as an argument, because other users can read process arguments. With the torchrun launcher,
+    the script starts with torchrun's arguments, e.g. `run: train.py --steps 5`.
+    """
+    path = f"{prefix}.script"
+    script = f"torchrun {launch.script.lstrip()}" if launch.launcher == "torchrun" else launch.script
     _write(path, SHELL_WAITS + script)
     return (*SHELL_COMMAND, path)
 
@@ -222,73 +257,83 @@ def link_sdk(root: str) -> None:
     link = f"{root}/{SDK_FOLDER}/ffd"
     os.makedirs(os.path.dirname(link), mode=0o700, exist_ok=True)
     if not os.path.exists(f"{link}/__init__.py"):
-        draft = f"{link}.{os.getpid()}"
-        os.symlink(PACKAGE, draft)
-        os.replace(draft, link)
+        temp_path = f"{link}.{os.getpid()}"
+        os.symlink(PACKAGE, temp_path)
+        os.replace(temp_path, link)
 
 
-def _call(order: Launch, here: HostContext, own: str, env: dict[str, str]) -> tuple[str, ...]:
-    """The first python3 on the task's PATH runs it, as it would run a script."""
-    env["FFD_WITH_FILE"] = f"{own}.with.json"
-    env["FFD_OUTPUT_NAMES"] = ",".join(order.outputs)
-    _write(env["FFD_WITH_FILE"], msgspec.json.encode(order.with_))
-    python = "torchrun" if order.launcher == "torchrun" else "python3"
-    return (python, f"{here.sdk.install(here.folders.root)}/sdk/start.py", order.function)
+def _call(launch: Launch, host: HostContext, prefix: str, env: dict[str, str]) -> tuple[str, ...]:
+    """Write a `call` task's arguments to a file and return the command that runs the function.
+
+    Like a script, the command uses the first python3 on the task's PATH.
+    """
+    env["FFD_WITH_FILE"] = f"{prefix}.with.json"
+    env["FFD_OUTPUT_NAMES"] = ",".join(launch.outputs)
+    _write(env["FFD_WITH_FILE"], msgspec.json.encode(launch.with_))
+    python = "torchrun" if launch.launcher == "torchrun" else "python3"
+    return (python, f"{host.sdk.install(host.folders.root)}/sdk/start.py", launch.function)
 
 
-def _program(name: str, cwd: str, env: dict[str, str]) -> str:
-    """The absolute path of a program, as the command's own environment finds it. One that is not there is refused
-    before anything starts."""
+def _find_program(name: str, cwd: str, env: dict[str, str]) -> str:
+    """Resolve a command to an absolute path, using the task's PATH and working directory.
+
+    Raises Unstartable if the command does not exist or is not executable.
+    """
     if "/" in name:
         path = os.path.join(cwd, name)
         if os.path.isfile(path) and os.access(path, os.X_OK):
             return path
-        problem = "cannot be executed" if os.path.exists(path) else "does not exist"
-        raise Unstartable(f"the command {name} {problem} (looked for in {cwd})")
-    folders = env.get("PATH", os.defpath).split(os.pathsep)
-    found = shutil.which(name, path=os.pathsep.join(os.path.join(cwd, folder) for folder in folders))
-    if found is None:
-        raise Unstartable(f"there is no command {name} on the PATH of the task")
-    return found
+        problem = "is not executable" if os.path.exists(path) else "does not exist"
+        raise Unstartable(f"the command {name} {problem} (working directory: {cwd})")
+    search_path = env.get("PATH", os.defpath).split(os.pathsep)
+    resolved = shutil.which(name, path=os.pathsep.join(os.path.join(cwd, directory) for directory in search_path))
+    if resolved is None:
+        raise Unstartable(f"the command {name} was not found on the task's PATH")
+    return resolved
 
 
 # ------------------------------------------------------------------------------------------------------ environment
 
 
-def _add_own(found: dict[str, str], here: HostContext, order: Launch, rank: int, own: str) -> None:
-    """What belongs to this replica. It wins over what is inherited, what the document says, and what the core and the
-    shell add, which win over each other in this order."""
-    folders = here.folders
-    folder = f"{folders.root}/{order.attempt.path()}"
-    found["FFD_RANK"] = str(rank)
-    found["FFD_OUTPUT"] = f"{own}.output"
-    found["FFD_CHECKPOINT_DIR"] = order.checkpoint_path or _checkpoint_folder(folders, order)
-    found["FFD_RUN_DIR"] = f"{folders.root}/{order.attempt.workflow}/{RUN}"
-    folders.make(found["FFD_RUN_DIR"])
-    found["FFD_SPOOL_DIR"] = folder
-    found[MARK] = f"{own}{STOP}"
-    ask = order.resources
-    if ask.gpu_count or ask.mig_count:
-        places = (
-            order.places if order.launcher == "mpi" else order.places[rank : rank + 1]
-        )  # mpirun starts all in rank 0
-        names = [name for place in places for name in here.devices.visible(place, ask.mig_profile).split(",")]
-        found["CUDA_VISIBLE_DEVICES"] = ",".join(dict.fromkeys(names))  # pretend nodes share those of this machine
-    if ask.gpu_count and ask.gpu_millis < WHOLE_MILLIS:
-        found["FFD_GPU_FRACTION"] = f"{ask.gpu_millis / WHOLE_MILLIS:g}"
-    if len(order.places) > 1 or order.launcher != "none":
-        folders.make(folder)
-        found.update(gang_env.variables(order, rank, folder))
-    for name, value in found.items():
+def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, rank: int, prefix: str) -> None:
+    """Add the replica-specific variables, such as its rank and file paths, to `env`.
+
+    From lowest to highest precedence, variables come from the daemon's environment, the workflow file, the attempt's
+    identity, its credentials, and this function.
+    """
+    pool = host.folders
+    directory = f"{pool.root}/{launch.attempt.path()}"
+    env["FFD_RANK"] = str(rank)
+    env["FFD_OUTPUT"] = f"{prefix}.output"
+    env["FFD_CHECKPOINT_DIR"] = launch.checkpoint_path or _checkpoint_dir(pool, launch)
+    env["FFD_RUN_DIR"] = f"{pool.root}/{launch.attempt.workflow}/{RUN}"
+    pool.make(env["FFD_RUN_DIR"])
+    env["FFD_SPOOL_DIR"] = directory
+    env[MARK] = f"{prefix}{STOP}"
+    resources = launch.resources
+    if resources.gpu_count or resources.mig_count:
+        # mpirun starts all processes from rank 0, which therefore needs the GPUs of the whole gang.
+        placements = launch.places if launch.launcher == "mpi" else launch.places[rank : rank + 1]
+        names = [name for place in placements for name in host.devices.visible(place, resources.mig_profile).split(",")]
+        env["CUDA_VISIBLE_DEVICES"] = ",".join(dict.fromkeys(names))  # Simulated nodes share this machine's GPUs.
+    if resources.gpu_count and resources.gpu_millis < WHOLE_MILLIS:
+        env["FFD_GPU_FRACTION"] = f"{resources.gpu_millis / WHOLE_MILLIS:g}"
+    if len(launch.places) > 1 or launch.launcher != "none":
+        pool.make(directory)
+        env.update(gang_env.variables(launch, rank, directory))
+    for name, value in env.items():
         if "\0" in value or "\0" in name:
-            raise Unstartable(f"the variable {name!r} holds a NUL, which no environment can")
+            raise Unstartable(f"the environment variable {name!r} must not contain a NUL character")
 
 
-def _checkpoint_folder(folders: Folders, order: Launch) -> str:
-    """Of all attempts of the item since it started over. Made only for who declares `checkpoint`."""
-    attempt = order.attempt
-    since = f".{order.forgotten_count}" if order.forgotten_count else ""
-    path = f"{folders.root}/{attempt.workflow}/{attempt.task}.{attempt.item}.checkpoint{since}"
-    if order.keeps_checkpoint:
-        folders.make(path)
+def _checkpoint_dir(pool: Folders, launch: Launch) -> str:
+    """Return the checkpoint directory that an item's attempts share until a retry discards its checkpoints.
+
+    The directory is created only if the task declares `checkpoint`.
+    """
+    attempt = launch.attempt
+    suffix = f".{launch.forgotten_count}" if launch.forgotten_count else ""
+    path = f"{pool.root}/{attempt.workflow}/{attempt.task}.{attempt.item}.checkpoint{suffix}"
+    if launch.keeps_checkpoint:
+        pool.make(path)
     return path

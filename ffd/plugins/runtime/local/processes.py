@@ -17,20 +17,22 @@ from functools import cache
 
 from ffd.plugins.runtime.local import cgroup
 
-MARK = "FFD_STOP_FILE"  # its value is a path of one replica's own: whoever has it in the environment belongs to it
+MARK = "FFD_STOP_FILE"  # This variable has a unique value per replica, so it identifies the replica's processes.
 LISTING_TIMEOUT_S = 10.0
 
 _IS_LINUX = sys.platform == "linux"
 _MARK_BYTES = f"{MARK}=".encode()
-_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # of all architectures
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # These system call numbers are the same on all architectures.
 
 
 def oom_kill_count() -> int:
-    """Processes that were killed for want of memory: of our control group, where it counts them, else of this machine
-    since it started; 0 where neither tells."""
-    own = cgroup.oom_kill_count()
-    if own is not None:
-        return own
+    """Return the number of out-of-memory kills in this process's cgroup.
+
+    Fall back to the machine's count since boot, or to 0 if neither count is available.
+    """
+    cgroup_count = cgroup.oom_kill_count()
+    if cgroup_count is not None:
+        return cgroup_count
     try:
         with open("/proc/vmstat", "rb") as file:
             return int(file.read().partition(b"\noom_kill ")[2].partition(b"\n")[0] or 0)
@@ -39,23 +41,25 @@ def oom_kill_count() -> int:
 
 
 def signal_marked(marks: Set[str], number: int) -> set[str]:
-    """Signal every living process that carries one of these marks. Returns the marks of which something lived. Blocks
-    for some milliseconds: for a thread. OSError when processes cannot be listed."""
-    return _signal_marked(marks, number) if _IS_LINUX else _signal_listed(marks, number)
+    """Send a signal to every process that has one of the given replica markers, and return the markers found.
+
+    This function blocks for a few milliseconds, so call it in a thread. Raises OSError if processes cannot be listed.
+    """
+    return _signal_via_proc(marks, number) if _IS_LINUX else _signal_via_ps(marks, number)
 
 
-def _signal_marked(marks: Set[str], number: int) -> set[str]:
+def _signal_via_proc(marks: Set[str], signum: int) -> set[str]:
     seen: set[str] = set()
     for name in os.listdir("/proc"):
         if name.isdecimal():
             mark = _mark_of(int(name))
-            if mark in marks and _signal_if_still(int(name), mark, number):
+            if mark in marks and _signal_if_marked(int(name), mark, signum):
                 seen.add(mark)
     return seen
 
 
-def _signal_if_still(pid: int, mark: str, number: int) -> bool:
-    """Signal through a descriptor: between the last look and the signal the number cannot become another's."""
+def _signal_if_marked(pid: int, mark: str, signum: int) -> bool:
+    """Signal a process if it still has the given marker. A pidfd protects against PID reuse after the check."""
     try:
         fd = pidfd_open(pid)
     except ProcessLookupError:
@@ -63,8 +67,8 @@ def _signal_if_still(pid: int, mark: str, number: int) -> bool:
     try:
         if _mark_of(pid) != mark:
             return False
-        _pidfd_send_signal(fd, number)
-    except (ProcessLookupError, PermissionError):  # gone meanwhile, or it took on another user's rights
+        _pidfd_send_signal(fd, signum)
+    except (ProcessLookupError, PermissionError):  # The process exited or switched to another user.
         return False
     finally:
         os.close(fd)
@@ -72,28 +76,35 @@ def _signal_if_still(pid: int, mark: str, number: int) -> bool:
 
 
 def pidfd_open(pid: int) -> int:
-    """As in `os`, which lacks it where Python was built for an old system, as those of conda and older ones of uv."""
+    """Open a pidfd, using the raw system call if `os.pidfd_open` is missing.
+
+    Python builds that target old systems lack the function. These include conda's builds and older builds from uv.
+    """
     if hasattr(os, "pidfd_open"):
         return os.pidfd_open(pid)
     return _syscall(_PIDFD_OPEN, pid, 0)
 
 
-def _pidfd_send_signal(fd: int, number: int) -> None:
+def _pidfd_send_signal(fd: int, signum: int) -> None:
     if hasattr(signal, "pidfd_send_signal"):
-        signal.pidfd_send_signal(fd, number)
+        signal.pidfd_send_signal(fd, signum)
     else:
-        _syscall(_PIDFD_SEND_SIGNAL, fd, number, None, 0)
+        _syscall(_PIDFD_SEND_SIGNAL, fd, signum, None, 0)
 
 
 def _syscall(*arguments: int | None) -> int:
     result: int = _libc().syscall(*arguments)
     if result < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))  # of the class that fits the number
+        # OSError selects the subclass for the errno.
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     return result
 
 
 def _mark_of(pid: int) -> str:
-    """The mark in a process's environment; "" without one, for a zombie, and for what we may not read."""
+    """Return the replica marker in a process's environment.
+
+    Return "" if there is no marker, the process is a zombie, or its environment is not readable.
+    """
     try:
         with open(f"/proc/{pid}/environ", "rb", buffering=0) as file:
             data = b"\0" + file.readall()
@@ -106,30 +117,30 @@ def _mark_of(pid: int) -> str:
     return os.fsdecode(data[start : data.find(b"\0", start)])
 
 
-def _signal_listed(marks: Set[str], number: int) -> set[str]:
-    """For systems without /proc: what `ps` tells of environments."""
+def _signal_via_ps(marks: Set[str], signum: int) -> set[str]:
+    """Find the marked processes with `ps` and signal them. This is the fallback for systems without /proc."""
     seen: set[str] = set()
-    for pid, text in _listing():
+    for pid, text in _list_processes():
         for mark in marks:
             if f"{MARK}={mark} " in f"{text} " and pid != os.getpid():
                 seen.add(mark)
                 with contextlib.suppress(ProcessLookupError, PermissionError):
-                    os.kill(pid, number)
+                    os.kill(pid, signum)
     return seen
 
 
-def _listing() -> Iterator[tuple[int, str]]:
-    """(pid, command line and environment) of all our processes, as BSD `ps` tells."""
+def _list_processes() -> Iterator[tuple[int, str]]:
+    """Yield each process's PID and a string with its command line and environment, using BSD `ps`."""
     command = ["/bin/ps", "-axEww", "-o", "pid=,command="]
-    told = subprocess.run(command, capture_output=True, check=False, timeout=LISTING_TIMEOUT_S).stdout
-    for line in told.decode(errors="replace").splitlines():
+    output = subprocess.run(command, capture_output=True, check=False, timeout=LISTING_TIMEOUT_S).stdout
+    for line in output.decode(errors="replace").splitlines():
         pid, _, text = line.strip().partition(" ")
         if pid.isdecimal():
             yield int(pid), text
 
 
 def boot_id() -> str:
-    """Changes when the machine restarts; "" where that cannot be known."""
+    """Return an ID that changes when the machine reboots, or "" if the system does not provide one."""
     try:
         with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
             return file.read().strip()

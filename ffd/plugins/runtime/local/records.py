@@ -1,16 +1,16 @@
-"""Records: one small file per replica tells whether it ran, lives, and how it ended, whatever happened to the daemon.
+"""Replica records: small files that preserve each replica's status across daemon crashes.
 
-    <root>/live/<workflow>.<task>.<item>.<attempt>.<rank>     from the launch until the core has settled the attempt
-    <root>/<replica's path>.record                            from then on: nothing starts it again
+    <root>/live/<workflow>.<task>.<item>.<attempt>.<rank>     from the launch until the attempt's end is committed
+    <root>/<replica path>.record                              archived afterwards, to prevent a second start
 
-Lines, appended by the warden: `boot <id>` and `start` before anything is started, `pid <n>`, then `exit <code>` or
-`signal <n>`; by the daemon: `barred`, it shall never start. At most one process per replica, for all time: one is
-started only under the file's lock, and only while neither `start` nor `barred` stands there.
+The process supervisor appends the lines `boot <id>` and `start` before it starts the process, then `pid <n>`, and
+finally `exit <code>` or `signal <n>`. The daemon appends `barred` to prevent a replica from starting. A process is
+started only while the file is locked and contains neither `start` nor `barred`, so each replica starts at most once.
 
-The file is also a lock (flock). The replica's processes inherit the open file and with it the lock, so it is free
-exactly when all that kept it are gone. No pid is ever trusted.
+The lock (flock) also shows whether the replica is running, without relying on PIDs. The replica's processes inherit the
+locked file descriptor, so the lock is released when the last process that holds it exits.
 
-Called by `local`. Never here: processes, reports. The warden writes records without this module: it stands alone.
+The supervisor is a standalone script and writes records without using this module.
 """
 
 from __future__ import annotations
@@ -23,14 +23,21 @@ import msgspec
 from ffd.core.model import AttemptId
 from ffd.plugins.runtime.exit_report import Exit
 
-Key = tuple[AttemptId, int]  # a replica: attempt and rank
+Key = tuple[AttemptId, int]  # Identifies a replica by attempt and rank.
 
-MOST_BYTES = 4096  # a record has a hundred
+MOST_BYTES = 4096  # A typical record has about 100 bytes.
 
 
 class Facts(msgspec.Struct, frozen=True):
-    """What a record says. `pid` led the replica's session, 0 = not known. At most one of `exit_code` >= 0 and `signal`
-    > 0. `is_barred`: it was stopped before it started, and never will."""
+    """The parsed contents of a replica's record file. At most one of `exit_code` and `signal` is set.
+
+    Attributes:
+        boot_id: The machine's boot ID when the replica started.
+        pid: The PID of the replica's session leader, or 0 if unknown.
+        exit_code: The exit code, or -1 if there is none.
+        signal: The number of the signal that killed the replica, or 0.
+        is_barred: Whether the replica was stopped before it started, and therefore must never start.
+    """
 
     boot_id: str = ""
     has_started: bool = False
@@ -41,7 +48,7 @@ class Facts(msgspec.Struct, frozen=True):
 
     @property
     def is_spent(self) -> bool:
-        """It may not be started any more."""
+        """Whether the replica can no longer be started, because it was already started or stopped."""
         return self.is_barred or self.has_started
 
     @property
@@ -50,76 +57,76 @@ class Facts(msgspec.Struct, frozen=True):
 
 
 class RecordSnapshot(msgspec.Struct, frozen=True):
-    """A record as it was found. `is_held`: some process that inherited it lives."""
+    """The contents and lock state of a replica's record file."""
 
     facts: Facts
-    is_held: bool
+    is_held: bool  # Whether a running process still holds the file's lock.
 
 
 class Records:
-    """All records below `root`."""
+    """The replica record files under `root`."""
 
     def __init__(self, root: str) -> None:
         self._root = root
         self._live = f"{root}/live"
 
     def open(self) -> None:
-        """Make the directories, for this user only. OSError when that cannot be."""
-        for path in (self._root, self._live):  # parents that are made along are open to others
+        """Create the record directories, accessible only to this user. May raise OSError."""
+        for path in (self._root, self._live):  # `makedirs` does not apply `mode` to the parents that it creates.
             os.makedirs(path, mode=0o700, exist_ok=True)
 
     def path(self, key: Key) -> str:
         return f"{self._live}/{name_of(key)}"
 
-    def _settled_path(self, key: Key) -> str:
+    def _archive_path(self, key: Key) -> str:
         return f"{self._root}/{key[0].replica_path(key[1])}.record"
 
     def bar(self, key: Key) -> None:
-        """See to it that a replica that never started never will. No-op when it has, after all."""
-        if os.path.exists(self._settled_path(key)):
+        """Prevent a replica from ever starting. Do nothing if it has already started."""
+        if os.path.exists(self._archive_path(key)):
             return
         fd = os.open(self.path(key), os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
         try:
-            if _lock(fd, fcntl.LOCK_EX) and not parse(os.read(fd, MOST_BYTES)).is_spent:
+            if _try_lock(fd, fcntl.LOCK_EX) and not parse(os.read(fd, MOST_BYTES)).is_spent:
                 os.write(fd, b"barred\n")
         finally:
             os.close(fd)
 
     def look(self, key: Key) -> RecordSnapshot | None:
-        """None when there is no trace of it."""
-        return _look(self.path(key)) or _look(self._settled_path(key))
+        """Read a replica's active or archived record. Return None if the replica has no record."""
+        return _read_snapshot(self.path(key)) or _read_snapshot(self._archive_path(key))
 
     def all_live(self) -> list[tuple[Key, RecordSnapshot]]:
-        """Every replica that is not settled, sorted. Costs one open per entry, and nothing for history."""
+        """Return all records that are not archived, sorted by key. Archived records do not affect the cost."""
         keys = filter(None, map(key_of, os.listdir(self._live)))
-        found = ((key, _look(self.path(key))) for key in sorted(keys))
-        return [(key, sight) for key, sight in found if sight is not None]
+        snapshots = ((key, _read_snapshot(self.path(key))) for key in sorted(keys))
+        return [(key, snapshot) for key, snapshot in snapshots if snapshot is not None]
 
     def settle(self, key: Key) -> None:
-        """The core knows its end for good: `all_live` need not have it any more. No-op when it is not there."""
-        settled = self._settled_path(key)
+        """Archive the record of a replica whose exit has been committed. Do nothing if there is no active record."""
+        archive_path = self._archive_path(key)
         try:
-            os.rename(self.path(key), settled)
+            os.rename(self.path(key), archive_path)
         except FileNotFoundError:
-            if os.path.exists(self.path(key)):  # barred before it had a directory
-                os.makedirs(os.path.dirname(settled), mode=0o700, exist_ok=True)
-                os.rename(self.path(key), settled)
+            if os.path.exists(self.path(key)):  # The replica was stopped before its directory was created.
+                os.makedirs(os.path.dirname(archive_path), mode=0o700, exist_ok=True)
+                os.rename(self.path(key), archive_path)
 
 
-def _look(path: str) -> RecordSnapshot | None:
+def _read_snapshot(path: str) -> RecordSnapshot | None:
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
         return None
     try:
-        is_held = not _lock(fd, fcntl.LOCK_SH)
+        is_held = not _try_lock(fd, fcntl.LOCK_SH)
         return RecordSnapshot(parse(os.read(fd, MOST_BYTES)), is_held)
     finally:
         os.close(fd)
 
 
-def _lock(fd: int, kind: int) -> bool:
-    """False when somebody else holds it."""
+def _try_lock(fd: int, kind: int) -> bool:
+    """Try to lock a file without blocking. Return False if it is already locked."""
     try:
         fcntl.flock(fd, kind | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -128,18 +135,18 @@ def _lock(fd: int, kind: int) -> bool:
 
 
 def parse(data: bytes) -> Facts:
-    """Whole lines only; what is not ours is passed over."""
-    said: dict[bytes, bytes] = {}
+    """Parse a record file, ignoring incomplete and unrecognized lines."""
+    fields: dict[bytes, bytes] = {}
     for line in data.split(b"\n")[:-1]:
-        word, _, rest = line.partition(b" ")
-        said[word] = rest
+        word, _, value = line.partition(b" ")
+        fields[word] = value
     return Facts(
-        said.get(b"boot", b"").decode(errors="replace"),
-        b"start" in said,
-        _number(said.get(b"pid"), 0),
-        _number(said.get(b"exit"), -1),
-        _number(said.get(b"signal"), 0),
-        b"barred" in said,
+        fields.get(b"boot", b"").decode(errors="replace"),
+        b"start" in fields,
+        _number(fields.get(b"pid"), 0),
+        _number(fields.get(b"exit"), -1),
+        _number(fields.get(b"signal"), 0),
+        b"barred" in fields,
     )
 
 
@@ -148,13 +155,13 @@ def _number(text: bytes | None, default: int) -> int:
 
 
 def name_of(key: Key) -> str:
-    """What a replica's record is called."""
+    """Return the file name of a replica's record."""
     attempt, rank = key
     return f"{attempt.workflow}.{attempt.task}.{attempt.item}.{attempt.attempt}.{rank}"
 
 
 def key_of(name: str) -> Key | None:
-    """The replica whose record is called so; None for a file that is not ours."""
+    """Parse a record's file name into an attempt and rank. Return None if the name has a different format."""
     parts = name.split(".")
     if len(parts) != 5 or not all(part.isascii() and part.isdecimal() for part in (parts[0], *parts[2:])):
         return None
@@ -162,11 +169,11 @@ def key_of(name: str) -> Key | None:
 
 
 def exit_of(facts: Facts, boot_id: str) -> Exit:
-    """How a replica ended, as its record tells; `boot_id`: of the machine now."""
+    """Determine a replica's exit status from its record. `boot_id` is the machine's current boot ID."""
     if facts.has_ended:
         return Exit(facts.exit_code, facts.signal)
     if facts.is_barred:
-        return Exit(message="it was stopped before it started")
+        return Exit(message="the replica was stopped before it started")
     if facts.boot_id != boot_id:
-        return Exit(kind="node-lost", message="the machine restarted while it ran")
-    return Exit(kind="node-lost", message="the warden of its processes was killed, so nobody saw how it ended")
+        return Exit(kind="node-lost", message="the machine restarted while the replica was running")
+    return Exit(kind="node-lost", message="the process supervisor was killed, so the replica's exit status is unknown")

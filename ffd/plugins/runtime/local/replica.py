@@ -1,7 +1,6 @@
-"""A replica that the local runtime follows: its names, how far it is, and how it is stopped: notice and TERM, then KILL
-when its grace is over.
+"""The state of a local replica, and its graceful shutdown.
 
-Called by `local`. Never here: how it starts, or what it leaves behind.
+To stop a replica, the runtime writes its stop file and sends SIGTERM. SIGKILL follows when the grace period ends.
 """
 
 from __future__ import annotations
@@ -20,9 +19,15 @@ from ffd.plugins.runtime.local.supervisor_client import WardenLink
 
 
 class Replica(msgspec.Struct, eq=False):
-    """One that lives, or is being started or ended. `name`: of its record; `own`: what the names of its files begin
-    with. `request`: to start it; only until it has. `is_over`: its main process is gone and the rest is being ended.
-    `kill_at_s`: loop time, 0 = it is not being stopped."""
+    """A local replica that is starting, running or being cleaned up.
+
+    Attributes:
+        name: The file name of the replica's record.
+        own: The path prefix of the replica's files.
+        request: The encoded start request for the supervisor. It is cleared once the replica has started.
+        is_over: Whether the main process has exited and the remaining processes are being killed.
+        kill_at_s: The event loop time at which the grace period ends, or 0 if the replica is not being stopped.
+    """
 
     key: Key
     name: str
@@ -35,7 +40,10 @@ class Replica(msgspec.Struct, eq=False):
     retry_timer: asyncio.TimerHandle | None = None
 
     def stop(self, warden: WardenLink, grace_ms: int, reason: str) -> None:
-        """Of several graces the one that ends first counts. Its exit then has the rest looked for."""
+        """Send SIGTERM, followed by SIGKILL after the grace period. The earliest requested deadline applies.
+
+        Once the main process exits, the runtime searches for leftover processes.
+        """
         loop = asyncio.get_running_loop()
         kill_at_s = loop.time() + grace_ms / 1000
         if self.is_over or (self.kill_at_s and self.kill_at_s <= kill_at_s):
@@ -44,7 +52,7 @@ class Replica(msgspec.Struct, eq=False):
         if self.kill_timer is not None:
             self.kill_timer.cancel()
         if is_first:
-            self._notify(reason)
+            self._write_stop_file(reason)
         kill = partial(warden.signal, self.name, signal.SIGKILL)
         if grace_ms <= 0:
             kill()
@@ -53,8 +61,8 @@ class Replica(msgspec.Struct, eq=False):
         if is_first:
             warden.signal(self.name, signal.SIGTERM)
 
-    def _notify(self, reason: str) -> None:
-        """A courtesy: a full disk must not keep a replica alive."""
+    def _write_stop_file(self, reason: str) -> None:
+        """Write the reason to the replica's stop file. Ignore errors, so that a full disk cannot prevent the stop."""
         path = f"{self.own}{STOP}"
         with contextlib.suppress(OSError):
             with open(f"{path}.new", "w", encoding="utf-8") as file:
@@ -62,7 +70,7 @@ class Replica(msgspec.Struct, eq=False):
             os.replace(f"{path}.new", path)
 
     def close(self) -> None:
-        """Stop following it."""
+        """Cancel the replica's timers without stopping its processes."""
         for timer in (self.kill_timer, self.retry_timer):
             if timer is not None:
                 timer.cancel()

@@ -1,16 +1,16 @@
-"""The local runtime: replicas are processes of this machine, each in a session of its own, writing straight to files.
+"""The local runtime: each replica is a process that has its own session and writes directly to its files.
 
-The daemon is in no data path and may die at any time. The parent of all these processes is the `warden`, a program that
-outlives it: it starts and signals them and notes how they end, so that the next daemon adopts what lives and learns how
-the rest ended. The life of a replica here:
+The daemon can crash at any time without affecting tasks. A separate process supervisor starts and signals the replicas
+and records their exits. The next daemon adopts the running replicas and reads the exit status of the others. Each
+replica goes through these stages:
 
-    launch -> prepared -> started by the warden -> ended -> what it left behind ended too -> reported -> forgotten
+    prepared -> started by the supervisor -> exited -> leftover processes killed -> reported -> record archived
 
-A replica is reported gone when nothing of it is left. The warden ends what its main process leaves behind, also what
-hides. After a stop, and when nobody saw the exit, all processes of the machine are searched for its mark (`hunter`).
+An exit is reported only after all of the replica's processes have exited. The supervisor normally kills leftover
+processes, including detached ones. After a stop or an unobserved exit, `orphan_killer` also scans the whole machine.
 
-Everything here runs in the event loop and takes some hundred microseconds; what takes longer is in the warden, and in
-threads of `hunter` and `keeper`. Never here: what to run or when (core), system differences (`processes`).
+This code runs in the event loop, and each operation takes a few hundred microseconds. Slower work runs in the
+supervisor or in threads.
 """
 
 from __future__ import annotations
@@ -50,22 +50,33 @@ from ffd.plugins.runtime.local.replica import Replica
 from ffd.plugins.runtime.local.supervisor_client import SupervisorMessage, WardenLink, start_request
 from ffd.plugins.runtime.log_truncation import LogTruncator
 
-LOOK_AGAIN_S = 60.0  # between questions to an nvidia-smi that does not answer
-RETRY_S = 0.25  # between tries of what the machine does not let us do now
-ANSWER_S = 60.0  # how long the warden may take to say what lives
-TURN_COUNT = 64  # entries handled before others get their turn
+LOOK_AGAIN_S = 60.0  # Interval between attempts to detect GPUs while nvidia-smi is failing.
+RETRY_S = 0.25  # Delay before retrying after a temporary system error.
+ANSWER_S = 60.0  # Time limit for the supervisor to list the running replicas.
+TURN_COUNT = 64  # Number of entries to process before yielding to the event loop.
 FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
-SPACE_BYTES = 1 << 16  # a little more than what a start writes
+SPACE_BYTES = 1 << 16  # Slightly more than the disk space needed to start a replica.
 
 
 _log = logging.getLogger(__name__)
 
 
 class LocalRuntime:
-    """`state_dir` holds `runs/`. `log_bytes`, `output_bytes`, `tail_bytes`: limits per replica. `slot_count`: replicas
-    at once, 0 = from the number of processors. `pretend` (`16x8:H100`) replaces this machine's inventory by pretend
-    nodes; the processes still run here. `secrets_dir` holds a file NAME/KEY for each secret. Made and used in an event
-    loop. Raises PluginError, Refusal (bad `pretend`)."""
+    """A runtime that runs replicas as processes on this machine. Create and use it inside an event loop.
+
+    Args:
+        state_dir: The daemon's state directory. Replica files are stored in its `runs/` subdirectory.
+        pretend: Simulated nodes to report instead of this machine, e.g. `16x8:H100`. Processes still run locally.
+        slot_count: The maximum number of concurrent replicas, or 0 to derive it from the number of CPUs.
+        log_bytes: The maximum disk usage of each replica's log.
+        output_bytes: The maximum size of each replica's output file.
+        tail_bytes: The maximum size of the log excerpt in an exit report.
+        secrets_dir: The directory that holds one file NAME/KEY per secret.
+
+    Raises:
+        PluginError: The state directory is not usable.
+        Refusal: `pretend` is invalid.
+    """
 
     runs_images = False
 
@@ -86,35 +97,38 @@ class LocalRuntime:
     ) -> None:
         self._root = os.path.abspath(f"{state_dir}/runs")
         self._records = Records(self._root)
-        self._folders = Folders(self._root)
+        self._directories = Folders(self._root)
         self._pretend = parse_pretend(pretend) if pretend else ()
-        self._here = HostContext(self._folders, inherited(), secrets_dir=secrets_dir)
+        self._host = HostContext(self._directories, inherited(), secrets_dir=secrets_dir)
         self._slot_count = slot_count
         self._output_bytes = output_bytes
         self._tail_bytes = tail_bytes
         self._boot_id = processes.boot_id()
-        self._oom_kill_count = processes.oom_kill_count()  # that are accounted for
-        self._replicas: dict[str, Replica] = {}  # by the names of their records
-        self._ended: dict[AttemptId, set[int]] = {}  # reported and not yet forgotten: ranks
-        self._warden = WardenLink(self._root, self._told, self._warden_lost)
-        self._recovering: asyncio.Task[None] | None = None
-        self._looking: asyncio.Task[None] | None = None  # for GPUs, while nvidia-smi does not answer
-        self._is_full = False  # the disk was, when something was started last
-        self._hunter = OrphanKiller()
-        self._keeper = LogTruncator(log_bytes)
-        self._reports: list[AnyReport] = []  # bounded by the replicas: each has few before its consumer takes them
-        self._reports_woken = asyncio.Event()
+        self._oom_kill_count = processes.oom_kill_count()  # Out-of-memory kills already accounted for.
+        self._replicas: dict[str, Replica] = {}  # Keyed by record name.
+        self._ended: dict[AttemptId, set[int]] = {}  # Ranks with a reported exit and an unarchived record.
+        self._supervisor = WardenLink(self._root, self._on_message, self._on_disconnect)
+        self._recovery_task: asyncio.Task[None] | None = None
+        self._gpu_retry_task: asyncio.Task[None] | None = None  # Retries GPU detection while nvidia-smi is failing.
+        self._is_disk_full = False  # Whether the last launch failed because the disk was full.
+        self._orphan_killer = OrphanKiller()
+        self._truncator = LogTruncator(log_bytes)
+        self._reports: list[AnyReport] = []  # This list is bounded because each replica produces only a few reports.
+        self._has_reports = asyncio.Event()
         try:
             self._records.open()
-            self._folders.open()
+            self._directories.open()
             link_sdk(self._root)
         except OSError as error:
-            raise PluginError(f"cannot use {self._root}: {error.strerror}", hint="choose another --state") from None
+            raise PluginError(
+                f"cannot use the directory {self._root}: {error.strerror}",
+                hint="choose a different state directory with --state",
+            ) from None
 
     # -------------------------------------------------------------------------------------------------- starting
 
     async def launch(self, order: Launch, credentials: Credentials) -> None:
-        await self._warden.open()
+        await self._supervisor.open()
         try:
             for rank in range(len(order.places)):
                 self._launch(order, rank, credentials)
@@ -122,247 +136,275 @@ class LocalRuntime:
                     await anyio.lowlevel.checkpoint()
         except OSError as error:
             raise _unavailable(error) from None
-        self._folders.fill()
-        os.sched_yield()  # often the warden waits for our processor: what it starts comes before what we do next
-        await self._warden.drained()
+        self._directories.fill()
+        os.sched_yield()  # The supervisor is often waiting for this CPU, so let it start the replicas first.
+        await self._supervisor.drained()
 
-    def _launch(self, order: Launch, rank: int, credentials: Credentials) -> None:
-        """OSError when it cannot be known whether it ran: then nothing is started, nor told."""
-        key = (order.attempt, rank)
+    def _launch(self, launch: Launch, rank: int, credentials: Credentials) -> None:
+        """Start a replica, or re-send its status if it was started before.
+
+        Raises OSError if the replica's record cannot be read. In that case nothing is started or reported.
+        """
+        key = (launch.attempt, rank)
         replica = self._replicas.get(name_of(key))
-        sight = None if replica else self._records.look(key)
+        snapshot = None if replica else self._records.look(key)
         if replica is not None:
-            self._tell_started(replica)
-        elif sight is not None and sight.facts.is_spent:
-            self._find([key], self._tell_started)
-        elif order.report_only:
-            self._bar(key)
-            self._tell_exit(ReplicaExited(*key, kind="node-lost", message="it left no trace here", at_ms=_now_ms()))
+            self._report_started(replica)
+        elif snapshot is not None and snapshot.facts.is_spent:
+            self._reconcile([key], self._report_started)
+        elif launch.report_only:
+            self._prevent_start(key)
+            message = "this machine has no record of the replica"
+            self._report_exit(ReplicaExited(*key, kind="node-lost", message=message, at_ms=_now_ms()))
         else:
-            self._start(order, rank, credentials)
+            self._start(launch, rank, credentials)
 
-    def _start(self, order: Launch, rank: int, credentials: Credentials) -> None:
-        """OSError when the disk is full: that is no fault of a task or a node, and is waited for."""
-        replica = self._replica((order.attempt, rank))
+    def _start(self, launch: Launch, rank: int, credentials: Credentials) -> None:
+        """Prepare a replica and ask the supervisor to start it.
+
+        Raises OSError if the disk is full, so that the launch is retried without counting as a task or node failure.
+        """
+        replica = self._replica((launch.attempt, rank))
         try:
-            self._find_space()
-            prepared = prepare(self._here, order, rank, credentials(), self._records.path((order.attempt, 0)))
+            self._check_disk_space()
+            prepared = prepare(self._host, launch, rank, credentials(), self._records.path((launch.attempt, 0)))
             replica.request = start_request(replica.name, prepared, self._boot_id)
-        except Unstartable as fault:
-            self._tell(LaunchFailed(*replica.key, "error", str(fault), _now_ms()))
+        except Unstartable as invalid:
+            self._report(LaunchFailed(*replica.key, "error", str(invalid), _now_ms()))
         except OSError as error:
             if error.errno in FULL_ERRNOS:
-                self._is_full = True
+                self._is_disk_full = True
                 raise
-            self._tell(exit_report.launch_failed(replica.key, error.errno or 0, _now_ms()))
+            self._report(exit_report.launch_failed(replica.key, error.errno or 0, _now_ms()))
         else:
             self._replicas[replica.name] = replica
-            self._warden.start(replica.request)
+            self._supervisor.start(replica.request)
 
-    def _find_space(self) -> None:
-        """After a full disk: can something be written again? OSError when not."""
-        if self._is_full:
+    def _check_disk_space(self) -> None:
+        """Test whether a previously full disk accepts writes again, and raise OSError if it does not."""
+        if self._is_disk_full:
             with tempfile.TemporaryFile(dir=self._root) as file:
                 file.write(bytes(SPACE_BYTES))
-            self._is_full = False
+            self._is_disk_full = False
 
     def _replica(self, key: Key) -> Replica:
         return Replica(key, name_of(key), replica_path(self._root, *key))
 
-    def _tell_started(self, replica: Replica) -> None:
-        """Of one that is being started or ended, the rest comes by itself."""
+    def _report_started(self, replica: Replica) -> None:
+        """Report that a replica is running. Skip replicas that are starting or exiting, which are reported later."""
         if not replica.request and not replica.is_over:
-            self._tell(ReplicaStarted(*replica.key, _now_ms()))
+            self._report(ReplicaStarted(*replica.key, _now_ms()))
 
-    # ------------------------------------------------------------------------------------- what the warden tells
+    # ---------------------------------------------------------------------------------------------- supervisor messages
 
-    def _told(self, told: SupervisorMessage) -> None:
-        replica = self._replicas.get(told.name)
+    def _on_message(self, message: SupervisorMessage) -> None:
+        replica = self._replicas.get(message.name)
         if replica is None or replica.is_over:
-            return  # another daemon's: it hears of it too
-        if told.told == "started":
-            self._follow(replica, told.pid)
-            self._tell_started(replica)
-        elif told.told == "ended":
-            self._retrying(partial(self._end, told), replica)
-        elif told.told == "known":
-            self._retrying(self._start_again, replica)
+            return  # An unknown replica belongs to another daemon, which also receives this message.
+        if message.told == "started":
+            self._track(replica, message.pid)
+            self._report_started(replica)
+        elif message.told == "ended":
+            self._call_with_retry(partial(self._on_exit, message), replica)
+        elif message.told == "known":
+            self._call_with_retry(self._retry_start, replica)
         else:
             self._drop(replica)
-            self._is_full = told.errno in FULL_ERRNOS
-            self._tell(exit_report.launch_failed(replica.key, told.errno, _now_ms()))
+            self._is_disk_full = message.errno in FULL_ERRNOS
+            self._report(exit_report.launch_failed(replica.key, message.errno, _now_ms()))
 
-    def _follow(self, replica: Replica, pid: int) -> None:
+    def _track(self, replica: Replica, pid: int) -> None:
         replica.pid, replica.request = pid, b""
         self._replicas[replica.name] = replica
-        self._keeper.watch(f"{replica.own}.log")
+        self._truncator.watch(f"{replica.own}.log")
 
-    def _start_again(self, replica: Replica) -> None:
-        """The warden did not start it: it ran before, or somebody just looked at its record."""
-        sight = self._records.look(replica.key)
-        if sight is not None and sight.facts.is_spent:
+    def _retry_start(self, replica: Replica) -> None:
+        """Re-send a start request that the supervisor did not execute, unless the replica can no longer be started.
+
+        The supervisor declines to start a replica that ran before, or whose record is briefly locked by a reader.
+        """
+        snapshot = self._records.look(replica.key)
+        if snapshot is not None and snapshot.facts.is_spent:
             self._drop(replica)
-            self._find([replica.key], self._tell_started)
+            self._reconcile([replica.key], self._report_started)
         elif replica.request:
-            self._warden.start(replica.request)
+            self._supervisor.start(replica.request)
 
-    def _find(self, keys: Iterable[Key], living: Callable[[Replica], None]) -> asyncio.Future[None]:
-        """Ask the warden about replicas that somebody started some time. `living` is called for those that live; the
-        others are ended, and reported. The future is done after that."""
+    def _reconcile(self, keys: Iterable[Key], on_running: Callable[[Replica], None]) -> asyncio.Future[None]:
+        """Ask the supervisor which of these previously started replicas are still running.
+
+        Call `on_running` for each running replica, and clean up and report the others. The returned future completes
+        when the supervisor's response has been handled.
+        """
         names = {name_of(key): key for key in keys}
-        found: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-        def answered(pids: dict[str, int]) -> None:
+        def on_response(pids: dict[str, int]) -> None:
             for name, key in names.items():
                 replica = self._replicas.get(name) or self._replica(key)
                 if name in pids:
-                    self._follow(replica, pids[name])
-                    living(replica)
+                    self._track(replica, pids[name])
+                    on_running(replica)
                 elif not replica.is_over:
-                    self._retrying(self._gone_before, replica)
-            if not found.done():
-                found.set_result(None)
+                    self._call_with_retry(self._finalize_from_record, replica)
+            if not done.done():
+                done.set_result(None)
 
-        self._warden.ask(list(names), answered)
-        return found
+        self._supervisor.ask(list(names), on_response)
+        return done
 
-    def _warden_lost(self) -> None:
-        self._recovering = asyncio.get_running_loop().create_task(self._recover())
+    def _on_disconnect(self) -> None:
+        self._recovery_task = asyncio.get_running_loop().create_task(self._recover())
 
     async def _recover(self) -> None:
-        """The warden is gone. Another is asked what lives: nothing, unless only the link was lost. What was being
-        started is started again, by its record at most once."""
+        """Reconnect to the supervisor, starting a new one if necessary, and check the status of every replica.
+
+        Running replicas survive only if the original supervisor is still running. Unconfirmed start requests are sent
+        again, and the record files prevent duplicate starts.
+        """
         while True:
             try:
-                await self._warden.open()
+                await self._supervisor.open()
                 break
             except Unavailable:
                 await asyncio.sleep(RETRY_S)
         replicas = list(self._replicas.values())
         for replica in replicas:
             if replica.request:
-                self._retrying(self._start_again, replica)
-        self._find([replica.key for replica in replicas if not replica.request], lambda replica: None)
+                self._call_with_retry(self._retry_start, replica)
+        self._reconcile([replica.key for replica in replicas if not replica.request], lambda replica: None)
 
-    # ---------------------------------------------------------------------------------------------------- ending
+    # ------------------------------------------------------------------------------------------------------------ exits
 
-    def _retrying(self, step: Callable[[Replica], None], replica: Replica) -> None:
-        """Take a step with a replica; when the machine does not let us (no descriptor left), again later: nothing of
-        what happened to it must get lost."""
+    def _call_with_retry(self, step: Callable[[Replica], None], replica: Replica) -> None:
+        """Call `step(replica)`, and retry later on OSError so that no status change is lost.
+
+        A typical error is running out of file descriptors.
+        """
         self._replicas.setdefault(replica.name, replica)
         try:
             step(replica)
         except OSError:
             loop = asyncio.get_running_loop()
-            replica.retry_timer = loop.call_later(RETRY_S, self._retrying, step, replica)
+            replica.retry_timer = loop.call_later(RETRY_S, self._call_with_retry, step, replica)
 
-    def _end(self, told: SupervisorMessage, replica: Replica) -> None:
-        """The main process is gone, and its group; in the common case there was nothing else."""
+    def _on_exit(self, message: SupervisorMessage, replica: Replica) -> None:
+        """Handle the exit of a replica's main process and process group. Usually no other processes remain."""
         if replica.kill_at_s:
-            self._end_rest(replica)
-        elif told.is_free:
-            self._gone(replica, Facts(exit_code=told.exit, signal=told.signal))
+            self._kill_orphans(replica)
+        elif message.is_free:
+            self._finalize(replica, Facts(exit_code=message.exit, signal=message.signal))
         else:
-            self._gone_before(replica)
+            self._finalize_from_record(replica)
 
-    def _gone_before(self, replica: Replica) -> None:
-        """It ended while we did not look. If the warden saw it, that was an ordinary end."""
-        sight = self._records.look(replica.key)
-        if sight is not None and not sight.is_held and (sight.facts.has_ended or sight.facts.is_barred):
-            self._gone(replica, sight.facts)
+    def _finalize_from_record(self, replica: Replica) -> None:
+        """Report a replica's exit from its record file.
+
+        If the record is still locked or has no final status, kill the replica's leftover processes first.
+        """
+        snapshot = self._records.look(replica.key)
+        if snapshot is not None and not snapshot.is_held and (snapshot.facts.has_ended or snapshot.facts.is_barred):
+            self._finalize(replica, snapshot.facts)
         else:
-            self._end_rest(replica)
+            self._kill_orphans(replica)
 
-    def _end_rest(self, replica: Replica) -> None:
-        """Until nothing of it is to be seen."""
+    def _kill_orphans(self, replica: Replica) -> None:
+        """Kill all of a replica's remaining processes, and then report its exit."""
         replica.is_over = True
-        self._hunter.hunt(f"{replica.own}{STOP}", lambda: self._retrying(self._rest_ended, replica))
+        self._orphan_killer.hunt(
+            f"{replica.own}{STOP}", lambda: self._call_with_retry(self._on_orphans_killed, replica)
+        )
 
-    def _rest_ended(self, replica: Replica) -> None:
-        sight = self._records.look(replica.key)
-        self._gone(replica, sight.facts if sight else Facts())
+    def _on_orphans_killed(self, replica: Replica) -> None:
+        snapshot = self._records.look(replica.key)
+        self._finalize(replica, snapshot.facts if snapshot else Facts())
 
-    def _gone(self, replica: Replica, facts: Facts) -> None:
-        exited = self._exit_report(replica.key, replica.own, facts)
+    def _finalize(self, replica: Replica, record: Facts) -> None:
+        exited = self._exit_report(replica.key, replica.own, record)
         self._drop(replica)
-        self._keeper.unwatch(f"{replica.own}.log")
-        self._tell_exit(exited)
+        self._truncator.unwatch(f"{replica.own}.log")
+        self._report_exit(exited)
 
     def _drop(self, replica: Replica) -> None:
         replica.close()
         del self._replicas[replica.name]
 
-    def _exit_report(self, key: Key, own: str, facts: Facts) -> ReplicaExited:
-        found = exit_of(facts, self._boot_id)
-        if signal.SIGKILL in (found.signal, found.code - 128) and self._lacked_memory():
-            found = msgspec.structs.replace(found, kind="oom")
+    def _exit_report(self, key: Key, prefix: str, record: Facts) -> ReplicaExited:
+        status = exit_of(record, self._boot_id)
+        if signal.SIGKILL in (status.signal, status.code - 128) and self._claim_oom_kill():
+            status = msgspec.structs.replace(status, kind="oom")
         return exit_report.exit_report(
-            key, found, f"{own}.output", f"{own}.log", self._output_bytes, self._tail_bytes, _now_ms()
+            key, status, f"{prefix}.output", f"{prefix}.log", self._output_bytes, self._tail_bytes, _now_ms()
         )
 
-    def _lacked_memory(self) -> bool:
-        """Was a process killed for want of memory that explains no exit yet? Whose it was the machine does not say."""
-        is_news = processes.oom_kill_count() > self._oom_kill_count
-        self._oom_kill_count += is_news
-        return is_news
+    def _claim_oom_kill(self) -> bool:
+        """Return whether there is an out-of-memory kill not yet attributed to a replica, and mark it as attributed.
 
-    def _tell_exit(self, exited: ReplicaExited) -> None:
+        The kernel's counter does not identify the process that was killed.
+        """
+        has_new_kill = processes.oom_kill_count() > self._oom_kill_count
+        self._oom_kill_count += has_new_kill
+        return has_new_kill
+
+    def _report_exit(self, exited: ReplicaExited) -> None:
         self._ended.setdefault(exited.attempt, set()).add(exited.rank)
-        self._tell(exited)
+        self._report(exited)
 
     # -------------------------------------------------------------------------------------------------- stopping
 
     async def stop(self, attempt: AttemptId, ranks: int, grace_ms: int, reason: str) -> None:
-        await self._warden.open()
+        await self._supervisor.open()
         try:
             for rank in range(ranks):
-                self._stop_any((attempt, rank), grace_ms, reason)
+                self._stop_replica((attempt, rank), grace_ms, reason)
         except OSError as error:
             raise _unavailable(error) from None
-        await self._warden.drained()
+        await self._supervisor.drained()
 
-    def _stop_any(self, key: Key, grace_ms: int, reason: str) -> None:
+    def _stop_replica(self, key: Key, grace_ms: int, reason: str) -> None:
         replica = self._replicas.get(name_of(key))
-        sight = None if replica else self._records.look(key)
+        snapshot = None if replica else self._records.look(key)
         if replica is not None:
-            replica.stop(self._warden, grace_ms, reason)
-        elif sight is not None and sight.facts.is_spent:
-            self._find([key], lambda replica: replica.stop(self._warden, grace_ms, reason))
-        else:  # it never ran: now it never will
-            self._bar(key)
-            self._tell_exit(self._exit_report(key, replica_path(self._root, *key), Facts(is_barred=True)))
+            replica.stop(self._supervisor, grace_ms, reason)
+        elif snapshot is not None and snapshot.facts.is_spent:
+            self._reconcile([key], lambda replica: replica.stop(self._supervisor, grace_ms, reason))
+        else:  # The replica never started, so prevent it from starting later.
+            self._prevent_start(key)
+            self._report_exit(self._exit_report(key, replica_path(self._root, *key), Facts(is_barred=True)))
 
-    def _bar(self, key: Key) -> None:
-        with contextlib.suppress(OSError):  # a full disk: nothing can be started either
+    def _prevent_start(self, key: Key) -> None:
+        with contextlib.suppress(OSError):  # If the disk is full, the replica cannot start either.
             self._records.bar(key)
 
-    # ----------------------------------------------------------------------------------------------------- ports
+    # ------------------------------------------------------------------------------------------------ runtime interface
 
     async def list(self) -> list[Found]:
-        await self._warden.open()
-        self._folders.fill()  # before anything is launched
+        await self._supervisor.open()
+        self._directories.fill()  # Fill the directory pool before the first launch.
         try:
             entries = await anyio.to_thread.run_sync(self._records.all_live)
         except OSError as error:
             raise _unavailable(error) from None
-        started = [key for key, sight in entries if sight.facts.is_spent]
-        living: list[Found] = []
-        found = self._find(started, lambda replica: living.append(Found(*replica.key, str(replica.pid or ""))))
+        started = [key for key, snapshot in entries if snapshot.facts.is_spent]
+        running: list[Found] = []
+        reconciled = self._reconcile(
+            started, lambda replica: running.append(Found(*replica.key, str(replica.pid or "")))
+        )
         try:
             async with asyncio.timeout(ANSWER_S):
-                await found
+                await reconciled
         except TimeoutError:
-            raise Unavailable("the warden does not answer") from None
-        return living
+            raise Unavailable("the process supervisor is not responding") from None
+        return running
 
-    def _tell(self, report: AnyReport) -> None:
+    def _report(self, report: AnyReport) -> None:
         self._reports.append(report)
-        self._reports_woken.set()
+        self._has_reports.set()
 
     async def watch(self) -> AsyncIterator[Reports]:
         while True:
-            await self._reports_woken.wait()
-            self._reports_woken.clear()
+            await self._has_reports.wait()
+            self._has_reports.clear()
             reports, self._reports = self._reports, []
             if reports:
                 yield reports
@@ -370,52 +412,58 @@ class LocalRuntime:
     async def inventory(self) -> tuple[Node, ...]:
         if self._pretend:
             return self._pretend
-        node = await self._look_here()
-        if self._here.devices.fault and self._looking is None:
-            _log.warning("GPUs are not offered for now, and looked for again: %s", self._here.devices.fault)
-            self._looking = asyncio.get_running_loop().create_task(self._look_again())
+        node = await self._detect_hardware()
+        if self._host.devices.fault and self._gpu_retry_task is None:
+            _log.warning(
+                "GPU detection failed; GPUs are unavailable until a retry succeeds: %s", self._host.devices.fault
+            )
+            self._gpu_retry_task = asyncio.get_running_loop().create_task(self._retry_gpu_detection())
         return (node,)
 
-    async def _look_here(self) -> Node:
-        node, self._here.devices = await anyio.to_thread.run_sync(this_machine, Path(self._root), self._slot_count)
+    async def _detect_hardware(self) -> Node:
+        node, self._host.devices = await anyio.to_thread.run_sync(this_machine, Path(self._root), self._slot_count)
         return node
 
-    async def _look_again(self) -> None:
-        """Until nvidia-smi answers: a driver may take minutes after a boot."""
+    async def _retry_gpu_detection(self) -> None:
+        """Retry GPU detection until nvidia-smi succeeds. The driver can take minutes to load after a reboot."""
         node = None
-        while node is None or self._here.devices.fault:
+        while node is None or self._host.devices.fault:
             await asyncio.sleep(LOOK_AGAIN_S)
-            node = await self._look_here()
-        _log.warning("nvidia-smi answers now: %d GPUs", node.gpu_count)
-        self._tell(InventoryReported((node,)))
+            node = await self._detect_hardware()
+        _log.warning("nvidia-smi is working now and reports %d GPUs", node.gpu_count)
+        self._report(InventoryReported((node,)))
 
     async def forget(self, attempts: Sequence[AttemptId]) -> None:
-        """Ranks of them that live go on being followed: their exits are reported."""
+        """Archive the records of these attempts' exited replicas. Running replicas are still monitored and reported."""
         for number, attempt in enumerate(attempts):
             for rank in self._ended.pop(attempt, ()):
-                with contextlib.suppress(OSError):  # a full disk, or removed with its workflow: listed once more
+                # The disk may be full, or the workflow may have been deleted. At worst the exit is reported again.
+                with contextlib.suppress(OSError):
                     self._records.settle((attempt, rank))
             if number % TURN_COUNT == TURN_COUNT - 1:
                 await anyio.lowlevel.checkpoint()
 
     async def close(self) -> None:
-        """Stop following. Tasks go on, also those in their grace: the next reign stops them again."""
-        for task in filter(None, (self._recovering, self._looking)):
+        """Stop monitoring replicas and leave them running.
+
+        This includes replicas in their grace period, which the next leader stops again.
+        """
+        for task in filter(None, (self._recovery_task, self._gpu_retry_task)):
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
         for replica in self._replicas.values():
             replica.close()
         self._replicas.clear()
-        await self._warden.close()
-        await self._hunter.close()
-        await self._keeper.close()
-        await self._folders.close()
+        await self._supervisor.close()
+        await self._orphan_killer.close()
+        await self._truncator.close()
+        await self._directories.close()
 
 
 def _unavailable(error: OSError) -> Unavailable:
     if error.errno in FULL_ERRNOS:
-        return Unavailable("the disk of the state directory is full", code="storage_full")
-    return Unavailable(f"the records of replicas cannot be read: {error.strerror}")
+        return Unavailable("the disk that holds the state directory is full", code="storage_full")
+    return Unavailable(f"cannot read the replica status files: {error.strerror}")
 
 
 def _now_ms() -> int:

@@ -1,26 +1,29 @@
-"""The warden: a small program that is the parent of all processes of the local runtime, and outlives the daemon.
+"""The process supervisor: a small program that is the parent of all local replicas and outlives the daemon.
 
-    python -I -S warden.py ROOT
+    python -I -S supervisor.py ROOT
 
-It starts commands, signals their groups, notes in their records (`records`) that they start, their pid and how they
-ended, and tells whoever is connected. A daemon that comes later connects and asks; nothing of a task depends on it. The
-daemon's own loop never waits for a process to start, and every task costs one process, no shell between.
+The supervisor starts commands, signals their process groups, writes their status to record files (see `records`) and
+notifies the connected daemons. A restarted daemon reconnects and queries the status. The daemon's event loop never
+waits for a process to start, and replicas need no wrapper process.
 
-There is one per ROOT (it holds `warden.lock`); it goes when it has neither children nor connections. What it can do is
-kept small, so that it need not change: a daemon of a later version finds this one, by PROTOCOL. Should it be killed all
-the same, what it started goes on, but nobody can learn how it ends: `local` then ends it.
+A lock file allows one supervisor per ROOT. The supervisor exits when it has no children and no connections. If it is
+killed, its replicas keep running but their exit status can no longer be collected, so the runtime kills them.
 
-Nothing of a replica outlives it, however it hides. Two replicas, each with a helper in a session of its own and without
-a single variable of ours:
+The supervisor also kills a replica's leftover processes, even if they start a new session and clear their environment:
 
-    warden ─┬─ a (holds GPUs) ─── helper          a ends:  the helper's parent is now the warden, which kills it, and
-            └─ b ─── sh (ends at once) ─ helper            only then tells that `a` ended: its GPUs are free
+    supervisor ─┬─ a (uses GPUs) ─── child
+                └─ b ─── sh (exits immediately) ─── child
 
-The kernel gives orphans to the nearest ancestor that adopts them. The warden does; so does each replica that holds
-GPUs, which costs it 2 ms at its start. So a child of the warden that is nobody's main process was left behind, or is
-the orphan of a living replica without GPUs. Its mark tells; one without a mark is spared while such a replica lives.
+When `a` exits, its child is reparented to the supervisor. The supervisor kills the child before it reports the exit, so
+the GPUs really are free. The kernel reparents an orphan to its nearest ancestor that is a child subreaper. The
+supervisor is a subreaper, and so is every replica that uses GPUs, at a cost of 2 ms per start. An orphan that reaches
+the supervisor therefore belongs either to an exited replica or to a running replica without GPUs, such as `b`. The
+marker in its environment identifies the replica. Orphans without a marker are spared while any replica without GPUs is
+running.
 
-Stands alone: standard library only, no import of ours. Lines of JSON in both directions; see `warden_link`.
+This script may import only the standard library. Its protocol is newline-delimited JSON (see `supervisor_client`). An
+upgraded daemon may connect to an older supervisor, so the file names, JSON keys, `do_*` method names and record format
+must not change within one PROTOCOL version.
 """
 
 from __future__ import annotations
@@ -41,35 +44,35 @@ from typing import Any
 
 PROTOCOL = "1"
 LOCK, SOCKET, LOG = f"warden-{PROTOCOL}.lock", f"warden-{PROTOCOL}.sock", f"warden-{PROTOCOL}.log"
-RECORD_FD = 9  # under this number a replica inherits its record, and with it the lock that proves it lives
+RECORD_FD = 9  # A replica inherits its locked record file as this descriptor. The lock shows that it is running.
 READ_BYTES = 1 << 16
 BACKLOG_COUNT = 16
-NEW_MS = 10_000  # how long a new warden waits for its first daemon
-HOLD_MS = 3  # a start is told with what follows in this time: of the quickest tasks the exit, in one commit with it
-BLANKS = f"blank-{PROTOCOL}"  # directory of empty files made in advance
-FEW_COUNT, MOST_COUNT = 16, 2048  # of them in stock; a start takes two. With few, none waits until there is rest
-REST_MS = 50  # after a start or an end none is made for so long: who waits for them comes first
-FEW_REST_MS = 5  # the same with few left; after an end they are made at once
-IN_USE = 3  # exit code: another warden has this ROOT
+NEW_MS = 10_000  # Time that a new supervisor waits for its first connection.
+HOLD_MS = 3  # Start notifications are delayed this long, so that a very short task's start and exit share one commit.
+BLANKS = f"blank-{PROTOCOL}"  # The directory of pre-created empty files.
+FEW_COUNT, MOST_COUNT = 16, 2048  # Bounds of the file pool's target size. Each start uses two files.
+REST_MS = 50  # The pool is not refilled for this long after a start or exit, to keep launches fast.
+FEW_REST_MS = 5  # The delay after a start when the pool is low. After an exit, a low pool is refilled immediately.
+IN_USE = 3  # The exit code when another supervisor already holds the lock for ROOT.
 
-SPENT = (b"start\n", b"barred\n")
-MARK = b"FFD_STOP_FILE="  # as `processes` has it: what a replica's processes inherit, unless they forget it
-SET_CHILD_SUBREAPER = 36  # prctl: orphans among the descendants become children
+SPENT = (b"start\n", b"barred\n")  # A record that contains one of these lines must not be started.
+MARK = b"FFD_STOP_FILE="  # The variable that identifies a replica's processes. Must match `processes.MARK`.
+SET_CHILD_SUBREAPER = 36  # The prctl option that makes a process adopt its orphaned descendants.
 
 
 class Connection:
-    """A daemon. Never waited for: what it does not read yet is kept, a line for each of its replicas."""
+    """A non-blocking connection to a daemon. Outgoing messages are buffered until the daemon reads them."""
 
     def __init__(self, link: socket.socket) -> None:
         link.setblocking(False)
         self.link = link
-        self.asked = b""  # the line that has not come whole
+        self.asked = b""  # The incomplete last line received.
         self.told = bytearray()
-        self.due_s = 0.0  # monotonic: until then what is told may wait
-        self.is_full = False  # it did not take all
+        self.due_s = 0.0  # The monotonic time by which the buffered messages must be sent.
+        self.is_full = False  # Whether the last send left data in the buffer.
 
     def tell(self, within_ms: int = 0, **message: Any) -> None:
-        """Together with what was told before it, not later than that after the first of it."""
+        """Queue a message to be sent within `within_ms`. All queued messages are sent at the earliest deadline."""
         due_s = time.monotonic() + within_ms / 1000
         self.due_s = min(self.due_s, due_s) if self.told else due_s
         self.told += json.dumps(message).encode() + b"\n"
@@ -78,14 +81,14 @@ class Connection:
         return bool(self.told) and (self.is_full or self.due_s <= time.monotonic())
 
     def send(self) -> None:
-        """As much as it takes now. OSError when it is gone."""
+        """Send as much buffered data as possible without blocking. Raises OSError if the daemon has disconnected."""
         with contextlib.suppress(BlockingIOError):
             while self.told:
                 del self.told[: self.link.send(self.told)]
         self.is_full = bool(self.told)
 
     def receive(self) -> list[dict[str, Any]]:
-        """Whole requests that came. EOFError or OSError when it is gone."""
+        """Return the complete requests received. Raises EOFError or OSError if the daemon has disconnected."""
         data = self.link.recv(READ_BYTES)
         if not data:
             raise EOFError
@@ -94,25 +97,28 @@ class Connection:
 
 
 class Supervisor:
-    """In the directory ROOT; `listener` is where daemons connect."""
+    """The supervisor's event loop and child processes.
+
+    Daemons connect through `listener`. The current directory must be the runtime's root directory.
+    """
 
     def __init__(self, listener: socket.socket) -> None:
         listener.setblocking(False)
         self.listener = listener
         self.connections: dict[int, Connection] = {}
-        self.pids: dict[str, int] = {}  # living children by the names of their records
+        self.pids: dict[str, int] = {}  # PIDs of running replicas, by record name.
         self.names: dict[int, str] = {}
-        self.marks: dict[str, bytes] = {}  # of replicas that do not adopt their orphans, by name
-        self.ending: dict[str, Ending] = {}  # main process gone, something of it not yet
+        self.marks: dict[str, bytes] = {}  # Markers of the replicas that are not subreapers, by record name.
+        self.ending: dict[str, Ending] = {}  # Exited replicas that may still have leftover processes.
         self.blanks = FilePool()
-        self.rest_s = 0.0  # monotonic: blanks may be made from then on
+        self.rest_s = 0.0  # The monotonic time after which the file pool may be refilled.
         self.poll = select.poll()
         self.wakeup, write_end = os.pipe()
         for fd in (self.wakeup, write_end):
             os.set_blocking(fd, False)
         signal.set_wakeup_fd(write_end, warn_on_full_buffer=False)
         for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-            signal.signal(number, lambda *_: None)  # asked to go, it goes when its children have
+            signal.signal(number, lambda *_: None)  # Signals only wake the loop, which runs until all children exit.
         self.ignored = [number for number in signal.valid_signals() if signal.getsignal(number) == signal.SIG_IGN]
         self.adopts = adopt_orphans()
         self.root = os.open(".", os.O_RDONLY | os.O_CLOEXEC)
@@ -120,7 +126,7 @@ class Supervisor:
         self.poll.register(listener, select.POLLIN)
 
     def run(self) -> None:
-        """Until nobody needs it any more. The first daemon is about to connect: it is waited for, a while."""
+        """Serve requests until no connections or replicas remain. Also return if no daemon connects after startup."""
         is_new = True
         while is_new or self.connections or self.pids or self.ending:
             events = self.poll.poll(NEW_MS if is_new else self.patience_ms())
@@ -140,12 +146,12 @@ class Supervisor:
 
     def accept(self) -> None:
         with contextlib.suppress(OSError):
-            link, _ = self.listener.accept()
-            self.connections[link.fileno()] = Connection(link)
-            self.poll.register(link, select.POLLIN)
+            sock, _ = self.listener.accept()
+            self.connections[sock.fileno()] = Connection(sock)
+            self.poll.register(sock, select.POLLIN)
 
     def serve(self, connection: Connection) -> None:
-        """What makes no sense ends the connection, not us."""
+        """Handle a connection's pending requests. A malformed request closes only that connection."""
         try:
             requests = connection.receive()
             for request in requests:
@@ -156,18 +162,20 @@ class Supervisor:
             self.part(connection)
 
     def patience_ms(self) -> int | None:
-        """How long nothing need be done; None: until something happens."""
-        due_s = [each.due_s for each in self.connections.values() if each.told and not each.is_full]
+        """Return the time until the next send or file pool refill is due, or None if neither is scheduled."""
+        due_s = [
+            connection.due_s for connection in self.connections.values() if connection.told and not connection.is_full
+        ]
         if self.blanks.are_lacking():
             due_s.append(self.rest_s)
         return max(0, math.ceil((min(due_s) - time.monotonic()) * 1000)) if due_s else None
 
     def rest(self, few_ms: int) -> None:
-        """Make no blanks for a while; for `few_ms` when few are left."""
+        """Postpone refilling the file pool. If the pool is low, use the shorter delay `few_ms`."""
         self.rest_s = time.monotonic() + (few_ms if self.blanks.are_few() else REST_MS) / 1000
 
     def send_all(self) -> None:
-        """What is due."""
+        """Send the buffered messages of every connection whose deadline has passed."""
         for fd, connection in list(self.connections.items()):
             if not connection.is_due():
                 continue
@@ -187,33 +195,38 @@ class Supervisor:
     # -------------------------------------------------------------------------------------------------- requests
 
     def do_start(self, connection: Connection, request: dict[str, Any]) -> None:
-        """Answers `started` with the pid, `failed` with an errno (then nothing lives and there is no record), or
-        `known`: it was started before, or shall not be."""
+        """Start a replica and send one of these responses.
+
+        * `started` includes the PID.
+        * `failed` includes an errno. No process or record file remains.
+        * `known` means that the replica was already started or stopped, or that its record is locked.
+        """
         name = request["name"]
         path = f"live/{name}"
-        is_given, record = self.blanks.give(path), -1
+        is_from_pool, record = self.blanks.give(path), -1
         try:
             record = claim(path, request["boot_id"])
             if record < 0:
                 connection.tell(name=name, told="known")
                 return
             self.blanks.give(request["log"])
-            is_adopter = self.adopts and request.get("adopts", False)
+            is_subreaper = self.adopts and request.get("adopts", False)
             try:
-                pid = self.fork(record, request, adopts=True) if is_adopter else self.spawn(record, request)
-            except RuntimeError:  # a Python that was built for an old libc, as conda's: no new session
+                pid = self.fork(record, request, adopts=True) if is_subreaper else self.spawn(record, request)
+            except RuntimeError:  # Python builds for an old libc, such as conda's, cannot spawn with `setsid`.
                 pid = self.fork(record, request, adopts=False)
         except (OSError, ValueError) as error:
-            if record >= 0 or is_given:
+            if record >= 0 or is_from_pool:
                 with contextlib.suppress(FileNotFoundError):
                     os.unlink(path)
             connection.tell(name=name, told="failed", errno=getattr(error, "errno", errno.EINVAL))
         else:
             self.pids[name], self.names[pid] = pid, name
-            if not is_adopter:
+            if not is_subreaper:
                 self.marks[name] = MARK + os.fsencode(request["env"].get(MARK[:-1].decode(), ""))
             self.rest(FEW_REST_MS)
-            with contextlib.suppress(OSError):  # for people, and they have it from us as well
+            # The recorded PID is only a debugging aid. The response also contains it.
+            with contextlib.suppress(OSError):
                 os.write(record, b"pid %d\n" % pid)
             connection.tell(HOLD_MS, name=name, told="started", pid=pid)
         finally:
@@ -222,8 +235,11 @@ class Supervisor:
             self.blanks.forget_given()
 
     def spawn(self, record: int, request: dict[str, Any]) -> int:
-        """A session of its own, no input, both outputs appended to the log, the record, no other descriptor, and
-        signals as a login shell has them (those we catch have their default again by themselves)."""
+        """Start a replica in a new session with posix_spawn, and return its PID.
+
+        The process has no input and appends stdout and stderr to its log. Its only other descriptor is the record file.
+        Ignored signals are reset to their defaults, and exec resets the handled signals automatically.
+        """
         actions = [
             (os.POSIX_SPAWN_DUP2, record, RECORD_FD),
             (os.POSIX_SPAWN_OPEN, 1, request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600),
@@ -244,10 +260,14 @@ class Supervisor:
             os.fchdir(self.root)
 
     def fork(self, record: int, request: dict[str, Any], *, adopts: bool) -> int:
-        """As `spawn`. `adopts`: the replica adopts its orphans, which cannot be asked of posix_spawn."""
-        said, low = os.pipe()
-        says = fcntl.fcntl(low, fcntl.F_DUPFD_CLOEXEC, RECORD_FD + 1)  # else it might be the record's number
-        os.close(low)
+        """Start a replica like `spawn`, but with fork and exec.
+
+        If `adopts` is set, the replica becomes a child subreaper, which posix_spawn does not support.
+        """
+        error_reader, original_writer = os.pipe()
+        # Move the write end of the pipe so that it cannot collide with RECORD_FD.
+        error_writer = fcntl.fcntl(original_writer, fcntl.F_DUPFD_CLOEXEC, RECORD_FD + 1)
+        os.close(original_writer)
         pid = os.fork()
         if not pid:
             try:
@@ -264,30 +284,33 @@ class Supervisor:
                     adopt_orphans()
                 os.execve(request["program"], request["argv"], request["env"])
             except (OSError, ValueError) as error:
-                os.write(says, str(getattr(error, "errno", errno.EINVAL)).encode())
+                os.write(error_writer, str(getattr(error, "errno", errno.EINVAL)).encode())
             finally:
                 os._exit(127)
-        os.close(says)
-        with open(said, "rb") as file:
-            fault = file.read()
-        if fault:
+        os.close(error_writer)
+        with open(error_reader, "rb") as file:
+            child_errno = file.read()
+        if child_errno:
             os.waitpid(pid, 0)
-            raise OSError(int(fault), "the replica cannot be started")
+            raise OSError(int(child_errno), "cannot start the replica's process")
         return pid
 
     def do_signal(self, connection: Connection, request: dict[str, Any]) -> None:
-        """To the process group of a child, and to its descendants that left the group. The child is not reaped yet, so
-        its number is nobody else's; numbers are given out in turn, so those just read are not either."""
+        """Send a signal to a replica's process group and to any descendants that have left the group.
+
+        The replica's PID cannot have been reused, because the process has not been reaped. PIDs are allocated
+        sequentially, so the descendants' PIDs are not reused in the short time after they are read.
+        """
         pid = self.pids.get(request["name"])
         if pid is None:
             return
-        strays = [each for each in descendants(pid) if group_of(each) not in (pid, 0)]
-        for kill, target in ((os.killpg, pid), *((os.kill, each) for each in strays)):
+        strays = [child for child in descendants(pid) if group_of(child) not in (pid, 0)]
+        for kill, target in ((os.killpg, pid), *((os.kill, child) for child in strays)):
             with contextlib.suppress(OSError):
                 kill(target, request["number"])
 
     def do_ask(self, connection: Connection, request: dict[str, Any]) -> None:
-        """Which of these live: pids by name. Each of them tells `ended` from now on."""
+        """Respond with the PIDs of the requested replicas that are running. An `ended` message follows each exit."""
         pids = {name: self.pids[name] for name in request["names"] if name in self.pids}
         connection.tell(told="asked", id=request["id"], pids=pids)
 
@@ -296,16 +319,19 @@ class Supervisor:
     def woken(self) -> None:
         with contextlib.suppress(BlockingIOError):
             os.read(self.wakeup, READ_BYTES)
-        with contextlib.suppress(ChildProcessError):  # there is none left
+        with contextlib.suppress(ChildProcessError):  # Raised when no children remain.
             while (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) is not None:
                 if ended.si_pid in self.names:
                     self.ended(ended)
                 else:
-                    os.waitpid(ended.si_pid, 0)  # an orphan
+                    os.waitpid(ended.si_pid, 0)  # Reap an adopted orphan.
         self.end_rest()
 
     def ended(self, ended: os.waitid_result) -> None:
-        """End what is left of its group while its number is its own, and note how it ended."""
+        """Kill an exited replica's process group, record its exit status, and reap it.
+
+        Reaping comes last so that the process group ID cannot be reused before the signal is sent.
+        """
         with contextlib.suppress(OSError):
             os.killpg(ended.si_pid, signal.SIGKILL)
         self.rest(0)
@@ -318,18 +344,18 @@ class Supervisor:
         self.ending[name] = Ending(word, ended.si_status, is_free)
 
     def end_rest(self) -> None:
-        """Kill what ended replicas left behind. Who has nothing left is told to have ended."""
+        """Kill the leftover processes of exited replicas, and report the exit of each replica that has none left."""
         if not self.ending:
             return
         orphans = {pid for pid in children_of(os.getpid()) if pid not in self.names and self.is_left_behind(pid)}
         for pid in list(orphans):
             try:
                 os.kill(pid, signal.SIGKILL)
-            except OSError:  # it took on another user's rights, or is gone
+            except OSError:  # The process exited or switched to another user.
                 orphans.remove(pid)
         known = {pid for ending in self.ending.values() for pid in ending.rest}
         for name, ending in list(self.ending.items()):
-            ending.rest = (ending.rest & orphans) | (orphans - known)  # also what was killed may leave something
+            ending.rest = (ending.rest & orphans) | (orphans - known)  # A killed process may leave new orphans.
             if not ending.rest:
                 del self.ending[name]
                 is_free = ending.is_free or is_unlocked(f"live/{name}")
@@ -337,20 +363,27 @@ class Supervisor:
                     connection.tell(name=name, told="ended", is_free=is_free, **{ending.word: ending.status})
 
     def is_left_behind(self, pid: int) -> bool:
-        """Or may it be the orphan of a replica that lives?"""
+        """Return whether an orphan belongs to an exited replica. Return False if it may belong to a running replica."""
         if not self.marks:
             return True
         try:
             with open(f"/proc/{pid}/environ", "rb", buffering=0) as file:
                 variables = (file.readall() or b"").split(b"\0")
         except OSError:
-            return False  # gone, or another user's
+            return False  # The process has exited or belongs to another user.
         marks = [variable for variable in variables if variable.startswith(MARK)]
         return bool(marks) and marks[0] not in self.marks.values()
 
 
 class Ending:
-    """A replica whose main process is gone. `rest`: what it left behind, killed and not yet gone."""
+    """A replica whose main process has exited but whose exit has not been reported yet.
+
+    Attributes:
+        word: Either "exit" or "signal".
+        status: The exit code or signal number.
+        is_free: Whether the lock on the replica's record had been released when the exit was recorded.
+        rest: The PIDs of leftover processes that were killed but have not exited yet.
+    """
 
     __slots__ = ("is_free", "rest", "status", "word")
 
@@ -362,41 +395,42 @@ class Ending:
 
 
 class Demand:
-    """How many of something are wanted in stock: as many as were ever asked for without a rest between, within bounds.
-    Also used by `folders`."""
+    """The target size of a file or directory pool: the largest burst of requests so far, within fixed bounds."""
 
     def __init__(self, least_count: int, most_count: int) -> None:
         self.wanted_count = least_count
         self.most_count = most_count
-        self.burst_count = 0  # asked for without a rest
-        self.asked_s = -math.inf  # monotonic: the last of them
+        self.burst_count = 0  # The number of requests since the last idle period.
+        self.asked_s = -math.inf  # The monotonic time of the last request.
 
     def ask(self) -> None:
-        """For one more."""
+        """Count one request and update the target pool size."""
         self.burst_count = 1 if self.is_resting() else self.burst_count + 1
         self.asked_s = time.monotonic()
         self.wanted_count = min(max(self.wanted_count, self.burst_count), self.most_count)
 
     def is_resting(self) -> bool:
-        """None was asked for in the last REST_MS."""
+        """Return whether there were no requests in the last `IDLE_MS` milliseconds."""
         return time.monotonic() - self.asked_s >= REST_MS / 1000
 
 
 class FilePool:
-    """Empty files made in advance, while there is nothing else to do, for records and logs: on some file systems making
-    one costs as much as starting a process, giving it another name costs little. What one warden leaves the
-    next one uses."""
+    """A pool of empty files for records and logs, created while the supervisor is idle.
+
+    On some file systems, creating a file is as slow as starting a process, while adding a hard link is cheap. Unused
+    files stay on disk for the next supervisor.
+    """
 
     def __init__(self) -> None:
         os.makedirs(BLANKS, mode=0o700, exist_ok=True)
         self.stock: list[str] = []
-        self.given: list[str] = []  # these have another name by now
+        self.given: list[str] = []  # Pool entries that are now linked to their final paths.
         self.demand = Demand(FEW_COUNT, MOST_COUNT)
         self.made_count = 0
-        self.is_stuck = False  # the machine does not let us: tried again when one is asked for
+        self.is_stuck = False  # Set when file creation fails. Refilling resumes after the next request.
         for name in os.listdir(BLANKS):
-            found = os.stat(f"{BLANKS}/{name}")
-            if name.isdecimal() and found.st_nlink == 1 and not found.st_size:
+            file_stat = os.stat(f"{BLANKS}/{name}")
+            if name.isdecimal() and file_stat.st_nlink == 1 and not file_stat.st_size:
                 self.stock.append(f"{BLANKS}/{name}")
                 self.made_count = max(self.made_count, int(name))
             else:
@@ -410,7 +444,7 @@ class FilePool:
         return len(self.stock) < FEW_COUNT
 
     def make(self) -> None:
-        """One more."""
+        """Add one empty file to the pool."""
         self.made_count += 1
         path = f"{BLANKS}/{self.made_count}"
         try:
@@ -421,8 +455,11 @@ class FilePool:
             self.stock.append(path)
 
     def give(self, path: str) -> bool:
-        """See to it that there is a file. False, and nothing happens, where there is one, no such directory, or a file
-        system that knows no links: who opens it makes it."""
+        """Create `path` as a hard link to an empty file from the pool.
+
+        Return False if the pool is empty, the path exists, its directory is missing, or the file system has no hard
+        links. A missing file is then created when the caller opens it.
+        """
         self.is_stuck = False
         self.demand.ask()
         if not self.stock:
@@ -435,20 +472,23 @@ class FilePool:
         return True
 
     def forget_given(self) -> None:
-        """Take their first name from those that were given away."""
+        """Remove the pool's own links to the files that are now in use."""
         while self.given:
-            with contextlib.suppress(OSError):  # then the next warden does
+            with contextlib.suppress(OSError):  # If this fails, the next supervisor removes the link.
                 os.unlink(self.given.pop())
 
 
 def claim(path: str, boot_id: str) -> int:
-    """The locked record of a replica that may be started now; -1 when it was, shall not be, or somebody holds it. From
-    here on it counts as started, also when we are killed before it is."""
+    """Lock a replica's record file, mark the replica as started, and return the file descriptor.
+
+    Return -1 if the record is locked or the replica was already started or stopped. After a successful claim, the
+    replica counts as started even if the supervisor is killed before it creates the process.
+    """
     record = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(record, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        said = os.read(record, READ_BYTES)
-        if any(word in said for word in SPENT):
+        contents = os.read(record, READ_BYTES)
+        if any(word in contents for word in SPENT):
             raise BlockingIOError
         os.write(record, b"boot %s\nstart\n" % boot_id.encode())
     except BlockingIOError:
@@ -462,8 +502,11 @@ def claim(path: str, boot_id: str) -> int:
 
 
 def note(path: str, line: bytes) -> bool:
-    """Add to a record; True when nobody holds it any more. One that is gone was removed with its workflow; a disk that
-    takes no byte more leaves the exit unknown. Then the answer is False: it is to be looked at more closely."""
+    """Append a line to a record file, and return whether the file's lock has been released.
+
+    Also return False if the record was deleted with its workflow or the disk is full. The exit status is then not
+    recorded, and the caller must check the replica in another way.
+    """
     try:
         record = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
     except OSError:
@@ -479,7 +522,7 @@ def note(path: str, line: bytes) -> bool:
 
 
 def is_unlocked(path: str) -> bool:
-    """Does nobody hold this record any more?"""
+    """Return whether a record file exists and its lock has been released."""
     try:
         record = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
@@ -494,31 +537,31 @@ def is_unlocked(path: str) -> bool:
 
 
 def adopt_orphans() -> bool:
-    """From now on orphans among our descendants become our children. False where the system does not know that."""
+    """Make this process a child subreaper, which adopts orphaned descendants. Return False if unsupported."""
     prctl = getattr(ctypes.CDLL(None), "prctl", None)
     return prctl is not None and prctl(SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0
 
 
 def children_of(pid: int) -> list[int]:
-    """Of all its threads; none where the system does not tell, or the process is gone."""
-    found: list[int] = []
+    """Return the child PIDs of all threads of a process, or an empty list if they cannot be read from /proc."""
+    pids: list[int] = []
     with contextlib.suppress(OSError):
         for thread in os.listdir(f"/proc/{pid}/task"):
             with open(f"/proc/{pid}/task/{thread}/children", "rb", buffering=0) as file:
-                found += map(int, (file.readall() or b"").split())
-    return found
+                pids += map(int, (file.readall() or b"").split())
+    return pids
 
 
 def descendants(pid: int) -> list[int]:
-    """All below a process, parents first."""
-    found = children_of(pid)
-    for each in found:  # which grows
-        found += children_of(each)
-    return found
+    """Return the PIDs of all descendants of a process, with parents before their children."""
+    pids = children_of(pid)
+    for child in pids:  # The list grows during iteration, which makes this a breadth-first search.
+        pids += children_of(child)
+    return pids
 
 
 def group_of(pid: int) -> int:
-    """Its process group; 0 when it is gone."""
+    """Return the process group ID of a process, or 0 if the process no longer exists."""
     try:
         return os.getpgid(pid)
     except OSError:
@@ -526,7 +569,10 @@ def group_of(pid: int) -> int:
 
 
 def close_descriptors() -> None:
-    """All but the first three. There may be a billion numbers: only those in use are closed, where that is known."""
+    """Close all file descriptors except stdin, stdout and stderr.
+
+    The descriptor limit can be as high as a billion, so use /proc to find the open descriptors if possible.
+    """
     try:
         numbers = [int(name) for name in os.listdir("/proc/self/fd")]
     except OSError:
@@ -534,12 +580,12 @@ def close_descriptors() -> None:
         return
     for number in numbers:
         if number > 2:
-            with contextlib.suppress(OSError):  # the listing's own
+            with contextlib.suppress(OSError):  # The descriptor that `listdir` used is already closed.
                 os.close(number)
 
 
 def main(root: str) -> int:
-    """Returns to the daemon when it can connect; goes on as a process of its own."""
+    """Start the supervisor in a background process. The parent returns as soon as the socket accepts connections."""
     os.chdir(root)
     close_descriptors()
     lock = os.open(LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

@@ -1,7 +1,4 @@
-"""The link to the warden: connects to the one of a directory, or starts it, and turns its lines into calls.
-
-Called by `local`. Never here: what a replica is; what happens to those whose warden was killed.
-"""
+"""The daemon's client for the process supervisor. It starts the supervisor if none is running."""
 
 from __future__ import annotations
 
@@ -20,17 +17,28 @@ from ffd.plugins.runtime.local.prepare import INHERITED, Prepared
 from ffd.plugins.runtime.local.supervisor import IN_USE, LOG, SOCKET
 
 _PROGRAM = str(Path(__file__).with_name("supervisor.py"))
-ADDRESS_BYTES = 100  # what a socket's path may have on every system
-TRIES_COUNT = 5  # to connect: a warden may go just when we come
+ADDRESS_BYTES = 100  # A Unix socket path length that all systems support.
+TRIES_COUNT = 5  # Connecting is retried because the supervisor may be exiting at that moment.
 
 Asked = Callable[[dict[str, int]], None]
 _encode = msgspec.json.Encoder().encode
 
 
 class SupervisorMessage(msgspec.Struct, frozen=True):
-    """A line of the warden. `told`: started (with `pid`), failed (`errno`), known, ended: of the replica whose record
-    has this `name`; asked: the answer to `ask`. Of one that ended: its `exit` code or `signal`, and whether its record
-    `is_free`, so that nothing of it lives (when not, or not told, that is to be looked for)."""
+    """A message from the process supervisor. The field names are part of the protocol and must not change.
+
+    Attributes:
+        told: The message type. `started`, `failed` and `known` respond to a start request, `ended` reports an exit, and
+            `asked` responds to a status query.
+        name: The file name of the replica's record.
+        pid: The replica's PID, in a `started` message.
+        errno: The error number, in a `failed` message.
+        exit: The exit code in an `ended` message, or -1.
+        signal: The terminating signal in an `ended` message, or 0.
+        is_free: Whether the record's lock was released. If not, the runtime must check for leftover processes.
+        id: The ID of the query, in an `asked` message.
+        pids: The PIDs of the running replicas by record name, in an `asked` message.
+    """
 
     told: str
     name: str = ""
@@ -47,85 +55,96 @@ _decode = msgspec.json.Decoder(SupervisorMessage).decode
 
 
 class WardenLink(asyncio.Protocol):
-    """`told` is called for each line but answers, `lost` when the warden is gone: then open it again. Both from the
-    event loop."""
+    """A connection to the process supervisor. Both callbacks run in the event loop.
+
+    Args:
+        root: The directory that contains the supervisor's socket.
+        told: Called for every message except responses to `ask`.
+        lost: Called when the connection is lost. The caller should then reconnect with `open`.
+    """
 
     def __init__(self, root: str, told: Callable[[SupervisorMessage], None], lost: Callable[[], None]) -> None:
         self._root = root
-        self._told = told
-        self._lost = lost
-        self._opening = asyncio.Lock()
-        self._transport: asyncio.WriteTransport | None = None  # None: not connected
-        self._parted: asyncio.Future[None] | None = None  # done when what we closed is closed
+        self._on_message = told
+        self._on_disconnect = lost
+        self._connect_lock = asyncio.Lock()
+        self._transport: asyncio.WriteTransport | None = None  # None while disconnected.
+        self._closed: asyncio.Future[None] | None = None  # Completes when `close` has closed the transport.
         self._writable = asyncio.Event()
-        self._heard = b""  # the line that has not come whole
-        self._questions: dict[int, tuple[dict[str, object], Asked]] = {}  # not answered yet, by number
-        self._asked_count = 0
+        self._partial_line = b""  # The incomplete last line received.
+        self._queries: dict[int, tuple[dict[str, object], Asked]] = {}  # Unanswered queries by ID.
+        self._query_count = 0
 
     async def open(self) -> None:
-        """Connect, if we are not. Unavailable when the machine does not let us."""
-        async with self._opening:
+        """Connect to the supervisor unless already connected. Raises Unavailable if the connection fails."""
+        async with self._connect_lock:
             if self._transport is None:
                 try:
                     await self._connect()
                 except OSError as error:
-                    raise Unavailable(f"the warden cannot be reached: {error.strerror or error}") from None
-                for question, _ in self._questions.values():
-                    self._send(question)
+                    raise Unavailable(f"cannot connect to the process supervisor: {error.strerror or error}") from None
+                for query, _ in self._queries.values():
+                    self._send(query)
 
     async def close(self) -> None:
-        """Let go. What runs goes on."""
-        async with self._opening:
-            self._questions.clear()
+        """Disconnect from the supervisor. Replicas keep running."""
+        async with self._connect_lock:
+            self._queries.clear()
             if self._transport is not None:
-                self._parted = asyncio.get_running_loop().create_future()
+                self._closed = asyncio.get_running_loop().create_future()
                 self._transport.close()
-                await self._parted
+                await self._closed
 
     # --------------------------------------------------------------------------------------------------- requests
 
     def start(self, request: bytes) -> None:
-        """Start a replica (`start_request`), at most once for all time; told as started, failed or known."""
-        if self._transport is not None:  # else it was just lost, and `lost` sees to it
+        """Send a request built by `start_request`.
+
+        The supervisor starts each replica at most once and responds with `started`, `failed` or `known`.
+        """
+        if self._transport is not None:  # If the connection was lost, the runtime re-sends after reconnecting.
             self._transport.write(request)
 
     def signal(self, name: str, number: int) -> None:
-        """Signal the process group of a replica, if its main process lives."""
+        """Send a signal to a replica's process group if its main process is still running."""
         self._send({"do": "signal", "name": name, "number": number})
 
     def ask(self, names: Sequence[str], answered: Asked) -> None:
-        """`answered` gets the pids of those that live; `ended` is told of each of them, after that. Who was asked and
-        is lost is asked again when the link is open again: only a warden says that something does not live."""
-        self._asked_count += 1
-        question = {"do": "ask", "id": self._asked_count, "names": names}
-        self._questions[self._asked_count] = (question, answered)
-        self._send(question)
+        """Query which of the named replicas are running, and call `answered` with their PIDs.
+
+        An `ended` message follows when each of those replicas exits. Unanswered queries are re-sent after a reconnect,
+        because only the supervisor can confirm that a replica is not running.
+        """
+        self._query_count += 1
+        query = {"do": "ask", "id": self._query_count, "names": names}
+        self._queries[self._query_count] = (query, answered)
+        self._send(query)
 
     async def drained(self) -> None:
-        """Return when the warden has taken most of what it was sent."""
+        """Wait until the send buffer has room for more requests."""
         await self._writable.wait()
 
     def _send(self, request: dict[str, object]) -> None:
-        if self._transport is not None:  # as above
+        if self._transport is not None:  # Requests are dropped while disconnected. `open` re-sends queries.
             self._transport.write(_encode(request) + b"\n")
 
-    # ----------------------------------------------------------------------------------------- as asyncio.Protocol
+    # --------------------------------------------------------------------------------------- asyncio.Protocol callbacks
 
     def data_received(self, data: bytes) -> None:
-        *lines, self._heard = (self._heard + data).split(b"\n")
-        for told in map(_decode, lines):
-            if told.told == "asked":
-                self._questions.pop(told.id)[1](told.pids)
+        *lines, self._partial_line = (self._partial_line + data).split(b"\n")
+        for message in map(_decode, lines):
+            if message.told == "asked":
+                self._queries.pop(message.id)[1](message.pids)
             else:
-                self._told(told)
+                self._on_message(message)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
         self._writable.set()
-        if self._parted is not None:
-            self._parted.set_result(None)
+        if self._closed is not None:
+            self._closed.set_result(None)
         else:
-            self._lost()
+            self._on_disconnect()
 
     def pause_writing(self) -> None:
         self._writable.clear()
@@ -144,33 +163,39 @@ class WardenLink(asyncio.Protocol):
         await self._connect_once()
 
     async def _connect_once(self) -> None:
-        """A path may be longer than an address can be; then it is reached through its directory's descriptor."""
+        """Connect to the supervisor's socket, using /proc/self/fd if the path is too long for a socket address."""
         path = f"{self._root}/{SOCKET}"
         if len(os.fsencode(path)) <= ADDRESS_BYTES:
             await self._connect_to(path)
             return
-        folder = os.open(self._root, os.O_RDONLY | os.O_CLOEXEC)
+        dir_fd = os.open(self._root, os.O_RDONLY | os.O_CLOEXEC)
         try:
             if not os.path.isdir("/proc/self/fd"):
-                raise PluginError(f"{self._root} is too long a path for this system", hint="choose another --state")
-            await self._connect_to(f"/proc/self/fd/{folder}/{SOCKET}")
+                raise PluginError(
+                    f"the path {self._root} is too long for a Unix socket on this system",
+                    hint="choose a shorter state directory path with --state",
+                )
+            await self._connect_to(f"/proc/self/fd/{dir_fd}/{SOCKET}")
         finally:
-            os.close(folder)
+            os.close(dir_fd)
 
     async def _connect_to(self, path: str) -> None:
-        self._heard, self._parted = b"", None
+        self._partial_line, self._closed = b"", None
         self._writable.set()
         self._transport, _ = await asyncio.get_running_loop().create_unix_connection(lambda: self, path)
 
 
 def start_request(name: str, prepared: Prepared, boot_id: str) -> bytes:
-    """What to send to have a replica started, whose record has this name."""
+    """Encode the supervisor request that starts a replica. `name` is the file name of the replica's record."""
     return _encode({"do": "start", "name": name, "boot_id": boot_id, **msgspec.structs.asdict(prepared)}) + b"\n"
 
 
 def start_warden(root: str) -> None:
-    """Start one, unless there is one. Returns when it can be connected to: its first process is then over, what goes on
-    is no child of ours. Raises OSError; PluginError with what it said when it broke."""
+    """Start the process supervisor unless it is already running, and wait until it accepts connections.
+
+    The supervisor detaches, so it is not a child of this process. Raises OSError if it cannot be spawned, and
+    PluginError with its last log line if it fails during startup.
+    """
     log = f"{root}/{LOG}"
     actions = [
         (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
@@ -182,5 +207,5 @@ def start_warden(root: str) -> None:
     pid = os.posix_spawn(sys.executable, argv, env, file_actions=actions, setsigmask=())
     code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     if code not in (0, IN_USE):
-        said = Path(log).read_text(encoding="utf-8", errors="replace").strip().splitlines()
-        raise PluginError(f"the warden of local processes does not start: {said[-1] if said else f'exit code {code}'}")
+        lines = Path(log).read_text(encoding="utf-8", errors="replace").strip().splitlines()
+        raise PluginError(f"the process supervisor failed to start: {lines[-1] if lines else f'exit code {code}'}")

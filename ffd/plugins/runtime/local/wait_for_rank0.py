@@ -1,6 +1,6 @@
-"""Run as a program: waits until nobody holds the lock on a file, here the record of a gang's rank 0, and ends with 0.
+"""A placeholder program for all replicas of an MPI gang except rank 0, where mpirun starts the real processes.
 
-The replicas of an MPI gang but the first do this: mpirun in rank 0 starts the processes for all. Needs no daemon.
+The program waits until the lock on rank 0's record file is released and then exits with 0. It does not need the daemon.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import sys
 
 
 def main(path: str) -> None:
-    """A record that is not there any more: its replica is long over."""
+    """Wait until the lock on rank 0's record file is released. A missing file means that rank 0 has already exited."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:

@@ -1,7 +1,7 @@
-"""Spare nodes of a virtual cluster: they come when work waits for room, and go when their time is over.
+"""A simulated autoscaler for the virtual cluster.
 
-So it behaves as a cluster with an autoscaler, or as a batch system that is asked for nodes: what needs neither can be
-tried, and shown, on a laptop. Made by `virtual`. Never here: who goes where.
+Spare nodes join when tasks are waiting for capacity and leave when their lifetime ends. This makes it possible to test
+and demonstrate autoscaling, or nodes requested from a batch system, on a laptop.
 """
 
 from __future__ import annotations
@@ -37,33 +37,35 @@ class SpareNodes:
         self._cluster = cluster
         self._settings = settings
         self._idle = [replace(node, name=f"spare-{node.name}") for node in nodes]
-        self._coming: list[Node] = []
+        self._starting: list[Node] = []
 
     def lend(self, waiting: tuple[Waiting, ...]) -> None:
-        """Bring as many nodes as all of this needs, less those that are on their way. None for what takes longer than a
-        spare node stays."""
-        coming, life_ms = list(self._coming), self._settings.spare_life_ms
+        """Start enough spare nodes for the pending tasks, counting the nodes that are already starting.
+
+        Tasks that are expected to run longer than a spare node's lifetime are ignored.
+        """
+        starting, life_ms = list(self._starting), self._settings.spare_life_ms
         for group in waiting:
-            left = 0 if life_ms and group.duration_ms >= life_ms else group.gang.replicas * group.gang_count
-            for node in [node for node in (*coming, *self._idle) if could_host(node, group.resources)]:
-                if left <= 0:
+            unplaced = 0 if life_ms and group.duration_ms >= life_ms else group.gang.replicas * group.gang_count
+            for node in [node for node in (*starting, *self._idle) if could_host(node, group.resources)]:
+                if unplaced <= 0:
                     break
-                left -= NodeSpace(node).room(group.resources)
-                if node in coming:
-                    coming.remove(node)
+                unplaced -= NodeSpace(node).room(group.resources)
+                if node in starting:
+                    starting.remove(node)
                 else:
                     self._idle.remove(node)
-                    self._coming.append(node)
-                    self._cluster.clock.call_later(self._settings.spare_start_ms, partial(self._come, node))
+                    self._starting.append(node)
+                    self._cluster.clock.call_later(self._settings.spare_start_ms, partial(self._add_node, node))
 
-    def _come(self, node: Node) -> None:
-        self._coming.remove(node)
+    def _add_node(self, node: Node) -> None:
+        self._starting.remove(node)
         life_ms = self._settings.spare_life_ms
         ends_at_ms = self._cluster.clock.now_ms() + life_ms if life_ms else 0
         self._cluster.add_node(replace(node, ends_at_ms=ends_at_ms))
         if life_ms:
-            self._cluster.clock.call_later(life_ms, partial(self._go, node))
+            self._cluster.clock.call_later(life_ms, partial(self._expire_node, node))
 
-    def _go(self, node: Node) -> None:
+    def _expire_node(self, node: Node) -> None:
         self._cluster.lose_node(node.name)
         self._idle.append(node)

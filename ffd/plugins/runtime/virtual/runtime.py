@@ -1,11 +1,10 @@
-"""The virtual runtime: simulated nodes, given durations and failures, nothing really runs. For tests, demos, benches
-and the simulator; the scheduler above it is the real one.
+"""The virtual runtime: deterministic, simulated nodes and tasks under the real scheduler.
 
-The cluster is apart from the runtime: a daemon may die and another adopt what the cluster still runs. Time comes from
-the event loop, or from whatever clock is handed in. A task says how it behaves through its environment (see
-`ffd.plugins.simulated_task`). The table [virtual] makes it a cluster that chooses nodes by itself, or one that grows.
-Never
-here: real processes, randomness.
+Tests, demos, benchmarks and simulations use this runtime, which starts no processes. A task's environment variables set
+its duration and failures (see `ffd.plugins.simulated_task`). Time comes from the event loop or from an injected clock.
+The `[virtual]` settings let the cluster choose nodes itself or add spare nodes.
+
+`VirtualCluster` is separate from `VirtualRuntime`, so that a new daemon can adopt running replicas after a crash.
 """
 
 from __future__ import annotations
@@ -32,8 +31,13 @@ Behave = Callable[[Launch, int], Behaviour]
 
 
 class Running(msgspec.Struct, eq=False):
-    """A replica that lives. `end_timer`: when it ends by itself; `kill_timer`: when its grace is over, at `kill_at_ms`
-    (0 = nobody stops it)."""
+    """A running simulated replica.
+
+    Attributes:
+        end_timer: The timer for the replica's normal exit.
+        kill_timer: The timer that kills the replica at the end of its grace period.
+        kill_at_ms: The end of the grace period, or 0 if the replica is not being stopped.
+    """
 
     node: str
     behaviour: Behaviour
@@ -43,14 +47,14 @@ class Running(msgspec.Struct, eq=False):
 
 
 class Clock(Protocol):
-    """Time as the cluster sees it."""
+    """The virtual cluster's source of time and timers."""
 
     def now_ms(self) -> int: ...
     def call_later(self, delay_ms: float, call: Callable[[], None]) -> Any: ...
 
 
 class LoopClock:
-    """The running event loop's time (real, or virtual in a simulation)."""
+    """A clock that uses the running event loop's time, which is virtual in simulations."""
 
     def now_ms(self) -> int:
         return round(asyncio.get_running_loop().time() * 1000)
@@ -60,15 +64,18 @@ class LoopClock:
 
 
 class WallClock(LoopClock):
-    """The time of people: for a cluster in a daemon that nobody simulates."""
+    """A wall clock, for a virtual cluster in a daemon that runs in real time."""
 
     def now_ms(self) -> int:
         return round(time.time() * 1000)
 
 
 class VirtualCluster:
-    """Nodes and what runs on them. Outlives the runtimes that look at it; each of them is told everything.
-    `places_itself`: a replica goes to the node with the fewest, wherever its order says."""
+    """Simulated nodes and the replicas that run on them.
+
+    The cluster outlives the runtimes attached to it and sends every report to all of them. If `places_itself` is set,
+    it ignores the requested placement and starts each replica on the node with the fewest replicas.
+    """
 
     def __init__(
         self,
@@ -81,57 +88,59 @@ class VirtualCluster:
         self.clock = clock or LoopClock()
         self.behave = behave
         self.places_itself = places_itself
-        self.on_start: Callable[[Launch, int], None] | None = (
-            None  # told of each real start: the simulation counts them
-        )
+        # Called whenever a replica actually starts, so that simulations can count the starts.
+        self.on_start: Callable[[Launch, int], None] | None = None
         self.listeners: list[Callable[[AnyReport], None]] = []
-        self._living: dict[tuple[AttemptId, int], Running] = {}
-        self._ended: dict[AttemptId, dict[int, ReplicaExited]] = {}  # -> by rank
+        self._running: dict[tuple[AttemptId, int], Running] = {}
+        self._ended: dict[AttemptId, dict[int, ReplicaExited]] = {}  # Exit reports by attempt and rank.
 
     def start(self, order: Launch, rank: int) -> bool:
-        """At most once per (attempt, rank), for all time; reports again what is known otherwise. True: it is new."""
+        """Start a replica, or re-send its status if it was started before. Return True if the replica is new."""
         key = (order.attempt, rank)
-        if self._said_again(order.attempt, rank):
+        if self._resend_exit(order.attempt, rank):
             return False
-        if key not in self._living:
+        if key not in self._running:
             if order.report_only:
-                self._end(key, ReplicaExited(order.attempt, rank, kind="node-lost", message="it left no trace"))
+                message = "the cluster has no record of the replica"
+                self._end(key, ReplicaExited(order.attempt, rank, kind="node-lost", message=message))
                 return False
             self._run(order, rank)
             return True
-        self._tell(ReplicaStarted(order.attempt, rank, self.clock.now_ms(), self._place(self._living[key].node)))
+        self._report(
+            ReplicaStarted(order.attempt, rank, self.clock.now_ms(), self._reported_placement(self._running[key].node))
+        )
         return False
 
-    def _place(self, node: str) -> Place | None:
-        """What reports say of where a replica is: nothing when that is where its order put it."""
+    def _reported_placement(self, node: str) -> Place | None:
+        """Return the placement to include in reports, or None if the cluster uses the requested placement."""
         return Place(node) if self.places_itself else None
 
-    def _choose(self, order: Launch, rank: int) -> str:
+    def _choose_node(self, launch: Launch, rank: int) -> str:
         if not self.places_itself:
-            return order.places[rank].node
-        counts = Counter(running.node for running in self._living.values())
-        return min(self.nodes, key=lambda name: (counts[name], name), default=order.places[rank].node)
+            return launch.places[rank].node
+        counts = Counter(running.node for running in self._running.values())
+        return min(self.nodes, key=lambda name: (counts[name], name), default=launch.places[rank].node)
 
-    def _run(self, order: Launch, rank: int) -> None:
-        key, behaviour = (order.attempt, rank), self.behave(order, rank)
-        node = self._choose(order, rank)
+    def _run(self, launch: Launch, rank: int) -> None:
+        key, behaviour = (launch.attempt, rank), self.behave(launch, rank)
+        node = self._choose_node(launch, rank)
         if behaviour.launch_fault:
-            at_ms, place = self.clock.now_ms(), self._place(node)
-            self._tell(LaunchFailed(order.attempt, rank, "error", behaviour.launch_fault, at_ms, place))
+            at_ms, place = self.clock.now_ms(), self._reported_placement(node)
+            self._report(LaunchFailed(launch.attempt, rank, "error", behaviour.launch_fault, at_ms, place))
             return
         if self.on_start is not None:
-            self.on_start(order, rank)
+            self.on_start(launch, rank)
         if node not in self.nodes:
-            self._end(key, ReplicaExited(order.attempt, rank, kind="node-lost", message=f"{node} is gone"))
+            self._end(key, ReplicaExited(launch.attempt, rank, kind="node-lost", message=f"node {node} was lost"))
             return
-        self._tell(ReplicaStarted(order.attempt, rank, self.clock.now_ms(), self._place(node)))
+        self._report(ReplicaStarted(launch.attempt, rank, self.clock.now_ms(), self._reported_placement(node)))
         if behaviour.duration_ms <= 0:
-            self._end(key, self._own_exit(order.attempt, rank, behaviour, node))
+            self._end(key, self._configured_exit(launch.attempt, rank, behaviour, node))
             return
-        timer = self.clock.call_later(behaviour.duration_ms, lambda: self.finish(order.attempt, rank))
-        self._living[key] = Running(node, behaviour, timer)
+        timer = self.clock.call_later(behaviour.duration_ms, lambda: self.finish(launch.attempt, rank))
+        self._running[key] = Running(node, behaviour, timer)
 
-    def _own_exit(self, attempt: AttemptId, rank: int, behaviour: Behaviour, node: str) -> ReplicaExited:
+    def _configured_exit(self, attempt: AttemptId, rank: int, behaviour: Behaviour, node: str) -> ReplicaExited:
         return ReplicaExited(
             attempt,
             rank,
@@ -142,17 +151,17 @@ class VirtualCluster:
             kind=behaviour.kind,
             message=behaviour.message,
             tail=behaviour.tail,
-            place=self._place(node),
+            place=self._reported_placement(node),
         )
 
     def finish(self, attempt: AttemptId, rank: int) -> None:
-        """A living replica ends by itself, now."""
-        running = self._living[attempt, rank]
-        self._end((attempt, rank), self._own_exit(attempt, rank, running.behaviour, running.node))
+        """Make a running replica exit now with its configured result."""
+        running = self._running[attempt, rank]
+        self._end((attempt, rank), self._configured_exit(attempt, rank, running.behaviour, running.node))
 
     def stop(self, attempt: AttemptId, rank: int, grace_ms: int) -> None:
-        """TERM, and KILL when the grace is over; the shortest grace counts."""
-        running = self._living.get((attempt, rank))
+        """Simulate SIGTERM, followed by SIGKILL after the grace period. The earliest requested deadline applies."""
+        running = self._running.get((attempt, rank))
         if running is None or not running.behaviour.ignores_term or grace_ms <= 0:
             self.kill(attempt, rank, TERM if grace_ms > 0 or running is None else KILL)
             return
@@ -165,54 +174,57 @@ class VirtualCluster:
         running.kill_timer = self.clock.call_later(grace_ms, lambda: self.kill(attempt, rank, KILL))
 
     def kill(self, attempt: AttemptId, rank: int, signal: int, kind: str = "", message: str = "") -> None:
-        """End a replica now; one that is gone says again how it ended, one that never was says so."""
+        """Terminate a replica immediately and report its exit, even if it never started.
+
+        If the replica has already exited, re-send its original exit report.
+        """
         key = (attempt, rank)
-        if self._said_again(attempt, rank):
+        if self._resend_exit(attempt, rank):
             return
-        at_ms, running = self.clock.now_ms(), self._living.get(key)
-        place = self._place(running.node) if running is not None else None
+        at_ms, running = self.clock.now_ms(), self._running.get(key)
+        place = self._reported_placement(running.node) if running is not None else None
         self._end(
             key, ReplicaExited(attempt, rank, signal=signal, kind=kind, message=message, at_ms=at_ms, place=place)
         )
 
     def _end(self, key: tuple[AttemptId, int], exited: ReplicaExited) -> None:
-        running = self._living.pop(key, None)
+        running = self._running.pop(key, None)
         if running is not None:
             running.end_timer.cancel()
             if running.kill_timer is not None:
                 running.kill_timer.cancel()
         self._ended.setdefault(key[0], {})[key[1]] = exited
-        self._tell(exited)
+        self._report(exited)
 
-    def _said_again(self, attempt: AttemptId, rank: int) -> bool:
-        """A replica that has ended says so again; True when it had."""
+    def _resend_exit(self, attempt: AttemptId, rank: int) -> bool:
+        """Re-send a replica's exit report. Return False if the replica has not exited."""
         exited = self._ended.get(attempt, {}).get(rank)
         if exited is not None:
-            self._tell(exited)
+            self._report(exited)
         return exited is not None
 
-    def _tell(self, report: AnyReport) -> None:
+    def _report(self, report: AnyReport) -> None:
         for listener in self.listeners:
             listener(report)
 
     def lose_node(self, name: str) -> None:
-        """The node vanishes with all it runs. Its replicas are reported lost; `inventory` no longer has it."""
+        """Remove a node from the inventory and report its replicas as lost."""
         self.nodes.pop(name, None)
-        for (attempt, rank), running in list(self._living.items()):
+        for (attempt, rank), running in list(self._running.items()):
             if running.node == name:
-                self.kill(attempt, rank, 0, "node-lost", f"{name} is gone")
-        self._tell(InventoryReported(self.inventory()))
+                self.kill(attempt, rank, 0, "node-lost", f"node {name} was lost")
+        self._report(InventoryReported(self.inventory()))
 
     def add_node(self, node: Node) -> None:
-        """A node comes, or comes back, empty."""
+        """Add an empty node to the cluster, or restore a lost node."""
         self.nodes[node.name] = node
-        self._tell(InventoryReported(self.inventory()))
+        self._report(InventoryReported(self.inventory()))
 
     def inventory(self) -> tuple[Node, ...]:
         return tuple(self.nodes[name] for name in sorted(self.nodes))
 
     def living(self) -> list[Found]:
-        return sorted(Found(attempt, rank, running.node) for (attempt, rank), running in self._living.items())
+        return sorted(Found(attempt, rank, running.node) for (attempt, rank), running in self._running.items())
 
     def ended(self) -> list[ReplicaExited]:
         return [exited for ranks in self._ended.values() for exited in ranks.values()]
@@ -223,10 +235,16 @@ class VirtualCluster:
 
 
 class VirtualRuntime:
-    """The Runtime over a VirtualCluster; without one it makes its own of `pretend` nodes (one node with a thousand
-    slots when nothing is said). `logs`: where VIRTUAL_LOG goes; None = nowhere."""
+    """A runtime backed by a `VirtualCluster`.
 
-    runs_images = True  # as much as anything else
+    Args:
+        cluster: The cluster to use. If None, the runtime creates its own.
+        pretend: The nodes of the created cluster, e.g. `16x8:H100`. The default is one node with 1,000 slots.
+        settings: The `[virtual]` settings.
+        logs: The log writer that receives each task's `VIRTUAL_LOG` text. If None, the text is discarded.
+    """
+
+    runs_images = True  # Tasks with images are simulated like any other task.
 
     def __init__(
         self,
@@ -240,18 +258,18 @@ class VirtualRuntime:
         self.cluster = cluster or VirtualCluster(nodes, clock=WallClock(), places_itself=settings.places_itself)
         self._spare = SpareNodes(self.cluster, settings)
         self._logs = logs
-        self.cluster.listeners.append(self._hear)
+        self.cluster.listeners.append(self._on_report)
         self._reports: list[AnyReport] = []
-        self._some = asyncio.Event()
+        self._has_reports = asyncio.Event()
 
     @staticmethod
     def capabilities(settings: VirtualSettings | None) -> Capabilities:
         places_itself = settings is not None and settings.places_itself
         return Capabilities(runs_images=True, places_itself=places_itself, has_files=False)
 
-    def _hear(self, report: AnyReport) -> None:
+    def _on_report(self, report: AnyReport) -> None:
         self._reports.append(report)
-        self._some.set()
+        self._has_reports.set()
 
     async def launch(self, order: Launch, credentials: Credentials) -> None:
         for rank in range(len(order.places)):
@@ -260,19 +278,19 @@ class VirtualRuntime:
                 await self._logs.write(order.attempt, rank, line, self.cluster.clock.now_ms())
 
     async def stop(self, attempt: AttemptId, ranks: int, grace_ms: int, reason: str) -> None:
-        """A virtual task ends at the TERM, unless it is made to ignore it."""
+        """Stop an attempt's replicas. They exit immediately unless they are configured to ignore SIGTERM."""
         for rank in range(ranks):
             self.cluster.stop(attempt, rank, grace_ms)
 
     async def list(self) -> list[Found]:
         for exited in self.cluster.ended():
-            self._hear(exited)
+            self._on_report(exited)
         return self.cluster.living()
 
     async def watch(self) -> AsyncIterator[Reports]:
         while True:
-            await self._some.wait()
-            self._some.clear()
+            await self._has_reports.wait()
+            self._has_reports.clear()
             reports, self._reports = self._reports, []
             yield reports
 
@@ -286,8 +304,8 @@ class VirtualRuntime:
         self.cluster.forget(attempts)
 
     async def close(self) -> None:
-        if self._hear in self.cluster.listeners:
-            self.cluster.listeners.remove(self._hear)
+        if self._on_report in self.cluster.listeners:
+            self.cluster.listeners.remove(self._on_report)
 
 
 if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces

@@ -1,4 +1,4 @@
-"""The table [virtual]: settings of the runtime `virtual`. Apart from it, so that reading a file imports no runtime."""
+"""The `[virtual]` settings. They have their own module so that loading settings does not import the runtime."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import msgspec
 
 
 class VirtualSettings(msgspec.Struct, frozen=True, kw_only=True):
-    places_itself: bool = False  # the cluster chooses nodes by itself, as Kubernetes does with pods
-    spare: str = ""  # NODESxGPUS:MODEL that come when work waits for room, as from a batch system; "" = none
-    spare_start_ms: int = 30_000  # until a spare node is there
-    spare_life_ms: int = 3_600_000  # how long it stays; 0 = for good
+    places_itself: bool = False  # Let the cluster choose the nodes, as Kubernetes does for pods.
+    spare: str = ""  # Nodes to add when tasks wait for capacity, in the form NODESxGPUS:MODEL; "" = none.
+    spare_start_ms: int = 30_000  # Time that a spare node takes to start.
+    spare_life_ms: int = 3_600_000  # Lifetime of a spare node; 0 = unlimited.
