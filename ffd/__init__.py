@@ -1,14 +1,16 @@
-"""ffd, the FlowForge daemon: one writer decides; everybody else reports.
+"""ffd, the FlowForge daemon, runs DAG workflows of multi-node GPU tasks.
 
-For Python programs this package is two things, each loaded on first use so that `import ffd` stays light:
-- inside a task, what it needs of the daemon: `ffd.get_input()`, `ffd.set_output()`, `ffd.progress()` ...
-- anywhere, workflows: `run = ffd.submit("train.yaml", lr=3e-4)`, `ffd.run("llm.42")` ...
-`ffd.aio` has both for asyncio.
+This package exports two groups of functions:
+
+- Any program can submit and monitor workflows, e.g. with `ffd.submit("train.yaml", lr=3e-4)` or `ffd.run("llm.42")`.
+- A running task can exchange data with the daemon, e.g. with `ffd.get_input`, `ffd.set_output` and `ffd.progress`.
+
+`ffd.aio` provides both groups for asyncio. Each group is loaded on first use, so `import ffd` is fast.
 """
 
 from __future__ import annotations
 
-TYPE_CHECKING = False  # type checkers take the name as True; importing `typing` would cost more than all the rest
+TYPE_CHECKING = False  # type checkers treat this name as True; defining it here avoids the slow import of `typing`
 if TYPE_CHECKING:
     from ffd import aio
     from ffd.sdk import (
@@ -56,7 +58,7 @@ __all__ = [
     "submit",
 ]
 
-_OF_RUNS = ("Daemon", "Run", "RunFailed", "Task", "connect", "run", "runs", "submit")
+_WORKFLOW_CLIENT_NAMES = ("Daemon", "Run", "RunFailed", "Task", "connect", "run", "runs", "submit")
 
 
 def __getattr__(name: str) -> object:
@@ -65,12 +67,12 @@ def __getattr__(name: str) -> object:
     import importlib
     import sys
 
-    if sys.version_info < (3, 9):  # noqa: UP036 (a copy beside a program may meet any)
+    if sys.version_info < (3, 9):  # noqa: UP036 (the standalone SDK can be imported by any Python version)
         raise ImportError("ffd needs Python 3.9 or newer")
     if name == "aio":
         value: object = importlib.import_module("ffd.aio")
     else:
-        value = getattr(importlib.import_module("ffd.sdk.runs" if name in _OF_RUNS else "ffd.sdk"), name)
+        value = getattr(importlib.import_module("ffd.sdk.runs" if name in _WORKFLOW_CLIENT_NAMES else "ffd.sdk"), name)
     globals()[name] = value
     return value
 

@@ -1,8 +1,11 @@
-"""The package's calls for asyncio programs: same names, arguments and promises, awaited instead of blocking. Here are
-those for tasks; `submit`, `run`, `runs` and `connect` come from `ffd.sdk.aruns`, on first use.
+"""The asyncio version of the Python SDK.
 
-What never blocks is the same function here and there: `current`, `progress`, `log`, `should_stop`, `stop_reason`.
-Cancelling an await gives the call up: an output or checkpoint may then have arrived or not.
+The functions have the same names and arguments as their blocking counterparts in `ffd`. The functions `connect`,
+`current`, `progress`, `log`, `should_stop` and `stop_reason` never wait for the daemon, so call them without `await`.
+
+If you cancel a call to `set_output` or `save_checkpoint`, the daemon may or may not have stored the value.
+
+The workflow client (`submit`, `run`, `runs` and `connect`) is loaded from `ffd.sdk.aruns` on first use.
 """
 
 from __future__ import annotations
@@ -38,11 +41,11 @@ __all__ = [
     "submit",
 ]
 
-_OF_RUNS = ("Daemon", "Run", "Task", "connect", "run", "runs", "submit")
+_WORKFLOW_CLIENT_NAMES = ("Daemon", "Run", "Task", "connect", "run", "runs", "submit")
 
 
 def __getattr__(name: str) -> object:
-    if name not in _OF_RUNS:
+    if name not in _WORKFLOW_CLIENT_NAMES:
         raise AttributeError(f"module 'ffd.aio' has no attribute {name!r}")
     from ffd.sdk import aruns
 
@@ -54,16 +57,22 @@ def __dir__() -> list[str]:
 
 
 async def get_input(reference: str) -> Any:
+    """Return the upstream output named by `reference`, e.g. `"tokenize.rows"`. See `ffd.get_input`."""
     session = current_session()
     return pick_input(await session.join(session.inputs()), reference)
 
 
 async def params() -> dict[str, Any]:
+    """Return the workflow's parameters with their declared types. See `ffd.params`."""
     session = current_session()
     return copy.deepcopy((await session.join(session.inputs())).params)
 
 
 async def set_output(name: str, value: Any) -> None:
+    """Set an output of this task, and wait until the value is stored durably.
+
+    This function works like `ffd.set_output`, except that it raises `Refusal` if the value is NaN or infinite.
+    """
     check_name(name, "an output's name")
     text = encode(value, f"output {name}")
     session = current_session()
@@ -71,17 +80,20 @@ async def set_output(name: str, value: Any) -> None:
 
 
 async def save_checkpoint(value: dict[str, Any]) -> bool:
+    """Save a checkpoint, and return whether the daemon has stored it durably. See `ffd.save_checkpoint`."""
     text = encode_object(value, "the checkpoint")
     session = current_session()
     return await session.join(session.save_checkpoint(text))
 
 
 async def load_checkpoint() -> dict[str, Any] | None:
+    """Return the latest checkpoint, or None if there is no checkpoint. See `ffd.load_checkpoint`."""
     session = current_session()
     return await session.join(session.load_checkpoint())
 
 
 async def barrier(name: str, timeout_s: float | None = None) -> None:
+    """Wait until every replica of the gang has reached the named barrier. See `ffd.barrier`."""
     check_name(name, "a barrier's name")
     session = current_session()
     await session.join(session.barrier(name, timeout_s))

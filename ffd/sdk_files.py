@@ -8,11 +8,11 @@ from __future__ import annotations
 from pathlib import Path
 
 PARTS = ("__init__.py", "aio.py", "contexts.py", "errors.py", "py.typed", "sdk", "subworkflow_files.py", "used.py")
-LEFT_OUT = ("__pycache__", "transport.py")  # gRPC needs packages and generated code: a copy speaks JSON
+LEFT_OUT = ("__pycache__", "transport.py")  # gRPC needs dependencies and generated code, so copies use HTTP
 
 
 def sdk_files() -> dict[str, bytes]:
-    """Contents by path within the package `ffd`, always in the same order."""
-    home = Path(__file__).parent
-    paths = [path for name in PARTS for path in sorted((home / name).glob("*.py")) or [home / name]]
-    return {str(path.relative_to(home)): path.read_bytes() for path in paths if path.name not in LEFT_OUT}
+    """Return the contents of the SDK's files in a stable order, keyed by path relative to the `ffd` package."""
+    package_dir = Path(__file__).parent
+    paths = [path for name in PARTS for path in sorted((package_dir / name).glob("*.py")) or [package_dir / name]]
+    return {str(path.relative_to(package_dir)): path.read_bytes() for path in paths if path.name not in LEFT_OUT}

@@ -1,6 +1,7 @@
-"""The verb `doctor`: what this machine offers a daemon, check by check, with a word and what to do.
+"""The `ffd doctor` command, which checks whether this machine can run a daemon.
 
-Looks only; what it creates to try things out it removes. Never here: repairs.
+Each check reports `ok`, `warn` or `fail`, and may suggest a fix. The checks do not repair anything, and they remove
+their temporary files.
 """
 
 from __future__ import annotations
@@ -38,14 +39,15 @@ if TYPE_CHECKING:
 OK: Final = "ok"
 WARN: Final = "warn"
 FAIL: Final = "fail"
-ROOT = "/"  # of the tenants
+ROOT = "/"  # the root of the tenant tree
 PYTHON_LEAST = (3, 11)
 SPACE_FAIL_BYTES = 256 << 20
 SPACE_WARN_BYTES = 5 << 30
 SKEW_MS = 2_000
 NVIDIA_SECONDS = 10
-NAMED = ("tls_cert", "tls_key", "tls_ca", "tokens_file", "token_keys_file", "logs_dir")  # [daemon]: must be there
-SECRET: dict[str, Literal["warn", "fail"]] = {  # what it means that others may read it
+# The [daemon] settings whose paths must exist.
+NAMED = ("tls_cert", "tls_key", "tls_ca", "tokens_file", "token_keys_file", "logs_dir")
+SECRET: dict[str, Literal["warn", "fail"]] = {  # the verdict if other users can read the file
     "tls_key": WARN, "tokens_file": FAIL, "token_keys_file": WARN,
 }  # fmt: skip
 FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE = 0x01, 0x02
@@ -56,19 +58,26 @@ FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE = 0x01, 0x02
     "--config",
     metavar="FILE",
     envvar="FFD_CONFIG",
-    help="The daemon's settings: checks the state directory, database and cluster that they name.",
+    help="Also check the state directory, database and cluster configured in this daemon settings file.",
 )
 @output.output_option
 @pass_session
 def doctor(session: Session, config: str | None, form: str) -> int:
-    """Check whether this machine has what a daemon needs. Exit code 1 if not."""
+    """Check whether this machine can run a daemon.
+
+    The exit code is 1 if any check fails.
+    """
     settings = settings_of(session, config, {}) if config else None
-    there = _place(session.config, settings) if settings else session.config
-    findings = [check(there) for check in CHECKS] + _conflicting_packages()
+    daemon_config = _config_for_daemon(session.config, settings) if settings else session.config
+    findings = [check(daemon_config) for check in CHECKS] + _conflicting_packages()
     if settings:
-        findings += [_addresses(settings), *_named(settings), *_plugins(settings, _projects(session, there))]
-        findings += _store(settings)
-    findings.append(_daemon(session, there))
+        findings += [
+            _check_addresses(settings),
+            *_check_paths(settings),
+            *_check_plugins(settings, _fetch_projects(session, daemon_config)),
+        ]
+        findings += _check_store(settings)
+    findings.append(_check_daemon(session, daemon_config))
     columns = [
         Column("CHECK", lambda finding: finding.check),
         Column("VERDICT", lambda finding: finding.verdict, state=True),
@@ -84,28 +93,31 @@ def doctor(session: Session, config: str | None, form: str) -> int:
     return exit_codes.FAILED if any(finding.verdict == FAIL for finding in findings) else exit_codes.OK
 
 
-def _place(config: Config, settings: Settings) -> Config:
-    """Where the daemon of these settings keeps its state, and where it can be asked unless somebody named another."""
-    own = next((address for address in settings.daemon.listen if address.startswith("unix:")), "")
-    address = config.address if config.chosen or not own else Value(own)
+def _config_for_daemon(config: Config, settings: Settings) -> Config:
+    """Return a client configuration that uses the state directory and Unix socket from the daemon's settings.
+
+    An address that the user configured explicitly takes precedence over the socket.
+    """
+    socket_address = next((address for address in settings.daemon.listen if address.startswith("unix:")), "")
+    address = config.address if config.chosen or not socket_address else Value(socket_address)
     return config._replace(state=Value(settings.daemon.state_dir), address=address)
 
 
-def _projects(session: Session, config: Config) -> tuple[str, ...]:
-    """Those that the daemon knows, if one runs."""
+def _fetch_projects(session: Session, config: Config) -> tuple[str, ...]:
+    """Return the running daemon's project names, or an empty tuple if the daemon cannot be queried."""
 
-    async def ask() -> tuple[str, ...]:
+    async def fetch() -> tuple[str, ...]:
         async with session.client(config) as client:
             return tuple(page.tenant for page in await client.tenants() if page.tenant != ROOT)
 
     try:
-        return run_async(ask) if embedded.is_listening(config.address.text) else ()
-    except FfdError:  # `daemon` says why
+        return run_async(fetch) if embedded.is_listening(config.address.text) else ()
+    except FfdError:  # `_check_daemon` reports connection errors
         return ()
 
 
-def _named(settings: Settings) -> list[Finding]:
-    """What is wrong with the files that the daemon needs besides; nothing is said of good ones."""
+def _check_paths(settings: Settings) -> list[Finding]:
+    """Report configured paths that are missing, and secret files that other users can read."""
     from ffd.plugins.auth.tokens import closed_to
 
     findings = []
@@ -114,27 +126,38 @@ def _named(settings: Settings) -> list[Finding]:
         if not path:
             continue
         try:
-            found = os.stat(path)
+            file_stat = os.stat(path)
         except OSError as error:
-            findings.append(Finding(check, FAIL, f"{path}: {error.strerror}", f"make it, or change daemon.{name}"))
+            findings.append(
+                Finding(check, FAIL, f"{path}: {error.strerror}", f"create this path or change daemon.{name}")
+            )
             continue
-        if name in SECRET and found.st_mode & closed_to(found.st_uid):
-            findings.append(Finding(check, SECRET[name], f"{path} can be read by others", f"chmod 600 {path}"))
+        if name in SECRET and file_stat.st_mode & closed_to(file_stat.st_uid):
+            findings.append(
+                Finding(check, SECRET[name], f"{path} is readable by other users", f"run `chmod 600 {path}`")
+            )
     return findings
 
 
-def _store(settings: Settings) -> list[Finding]:
-    """Does the chosen store fit the other settings?"""
+def _check_store(settings: Settings) -> list[Finding]:
+    """Check that the configured store is compatible with the other settings."""
     from ffd.daemon.bootstrap import refuse_shared
     from ffd.plugins import optional, registry
 
     daemon, database = settings.daemon, settings.of_plugin("postgres")
     if daemon.store == "sqlite" and (database.dsn or database.dsn_file):
-        detail = "[postgres] names a database, but the daemon uses SQLite"
-        return [Finding("store", WARN, detail, 'set daemon.store = "postgres", after `ffd store copy` if it has state')]
+        detail = "a database is configured in [postgres], but the daemon uses SQLite"
+        return [
+            Finding(
+                "store",
+                WARN,
+                detail,
+                'copy any existing data with `ffd store copy`, then set daemon.store = "postgres"',
+            )
+        ]
     try:
         store, runtime = registry.find("store", daemon.store), registry.find("runtime", daemon.runtime)
-    except FfdError:  # `_plugins` reports it
+    except FfdError:  # `_check_plugins` reports this error
         return []
     try:
         refuse_shared(settings, store, optional.capabilities_of(runtime, settings.of_plugin(daemon.runtime)))
@@ -143,8 +166,8 @@ def _store(settings: Settings) -> list[Finding]:
     return []
 
 
-def _plugins(settings: Settings, projects: tuple[str, ...]) -> list[Finding]:
-    """What the store and the runtime of these settings say of themselves."""
+def _check_plugins(settings: Settings, projects: tuple[str, ...]) -> list[Finding]:
+    """Run the diagnostic checks provided by the configured store and runtime plugins."""
     from ffd.plugins import optional, registry
 
     findings = []
@@ -174,39 +197,44 @@ def _conflicting_packages() -> list[Finding]:
     return [Finding("packages", WARN, detail, hint)]
 
 
-def _python(config: Config) -> Finding:
-    found = platform.python_version()
+def _check_python(config: Config) -> Finding:
+    version = platform.python_version()
     if sys.version_info < PYTHON_LEAST:
-        return Finding("python", FAIL, found, "install Python 3.11 or newer")
-    return Finding("python", OK, found)
+        return Finding("python", FAIL, version, "install Python 3.11 or newer")
+    return Finding("python", OK, version)
 
 
-def _pidfd(config: Config) -> Finding:
-    """Without it a daemon cannot watch processes that are not its children."""
+def _check_pidfd(config: Config) -> Finding:
+    """Check for pidfd support, which the daemon needs to monitor processes that are not its children."""
     from ffd.plugins.runtime.local.processes import pidfd_open
 
     if sys.platform != "linux":
-        return Finding("pidfd", FAIL, f"not on {sys.platform}", "local tasks need Linux 5.3 or newer")
+        return Finding("pidfd", FAIL, f"not available on {sys.platform}", "local tasks need Linux 5.3 or newer")
     try:
         os.close(pidfd_open(os.getpid()))
     except OSError as error:
         return Finding(
-            "pidfd", FAIL, str(error.strerror), "local tasks need Linux 5.3 or newer, and a sandbox that lets"
+            "pidfd",
+            FAIL,
+            str(error.strerror),
+            "local tasks need Linux 5.3 or newer, with permission to call pidfd_open",
         )
     return Finding("pidfd", OK, f"Linux {platform.release()}")
 
 
-def _bash(config: Config) -> Finding:
-    found = shutil.which("bash")
-    if found is None:
-        return Finding("bash", WARN, "not found: scripts run with sh -eu", "install bash for pipefail")
-    return Finding("bash", OK, found)
+def _check_bash(config: Config) -> Finding:
+    path = shutil.which("bash")
+    if path is None:
+        return Finding(
+            "bash", WARN, "not found; scripts will run with sh -eu", "install bash so that scripts run with pipefail"
+        )
+    return Finding("bash", OK, path)
 
 
 @contextmanager
-def _trial_file(folder: Path) -> Iterator[Path]:
-    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    descriptor, name = tempfile.mkstemp(prefix=".doctor-", dir=folder)
+def _temporary_file(directory: Path) -> Iterator[Path]:
+    directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+    descriptor, name = tempfile.mkstemp(prefix=".doctor-", dir=directory)
     os.close(descriptor)
     try:
         yield Path(name)
@@ -214,9 +242,9 @@ def _trial_file(folder: Path) -> Iterator[Path]:
         os.unlink(name)
 
 
-def _state(config: Config) -> Finding:
+def _check_state_dir(config: Config) -> Finding:
     try:
-        with _trial_file(Path(config.state.text)) as path:
+        with _temporary_file(Path(config.state.text)) as path:
             path.write_bytes(b"ffd")
             return Finding("state", OK, f"{config.state.text} is writable")
     except OSError as error:
@@ -224,22 +252,25 @@ def _state(config: Config) -> Finding:
         return Finding("state", FAIL, detail, "choose another directory with --state or FFD_STATE")
 
 
-def _filesystem(config: Config) -> Finding:
+def _check_filesystem(config: Config) -> Finding:
     from ffd.plugins.store import statedir
 
     kind = statedir.filesystem_of(Path(config.state.text).resolve(), statedir.mounts())
     if kind in statedir.NETWORK_FILESYSTEMS:
         return Finding(
-            "filesystem", FAIL, kind, "SQLite loses data on network file systems: put the state on a local disk"
+            "filesystem",
+            FAIL,
+            kind,
+            "SQLite can lose data on network file systems; put the state directory on a local disk",
         )
     return Finding("filesystem", OK, kind or "unknown")
 
 
-def _punch_hole(config: Config) -> Finding:
-    """Log files are kept small by giving back their middle."""
+def _check_punch_hole(config: Config) -> Finding:
+    """Check that the file system supports hole punching, which ffd uses to remove the middle of oversized logs."""
     fallocate = getattr(ctypes.CDLL(None, use_errno=True), "fallocate", None)
     try:
-        with _trial_file(Path(config.state.text)) as path, path.open("wb") as stream:
+        with _temporary_file(Path(config.state.text)) as path, path.open("wb") as stream:
             stream.truncate(1 << 20)
             mode = FALLOC_KEEP_SIZE | FALLOC_PUNCH_HOLE
             length = ctypes.c_long(1 << 16)
@@ -248,53 +279,76 @@ def _punch_hole(config: Config) -> Finding:
     except OSError as error:
         return Finding("punch-hole", WARN, str(error.strerror))
     return Finding(
-        "punch-hole", WARN, "cannot free space inside a file", "logs that exceed their limit take more disk space"
+        "punch-hole",
+        WARN,
+        "cannot free space inside a file",
+        "logs that exceed their size limit will use more disk space",
     )
 
 
-def _space(config: Config) -> Finding:
-    folder = Path(config.state.text)
-    while not folder.exists():
-        folder = folder.parent
-    free = shutil.disk_usage(folder).free
+def _check_disk_space(config: Config) -> Finding:
+    directory = Path(config.state.text)
+    while not directory.exists():
+        directory = directory.parent
+    free = shutil.disk_usage(directory).free
     detail = f"{terminal.size(free)} free"
     if free < SPACE_FAIL_BYTES:
-        return Finding("space", FAIL, detail, "when the disk is full, no workflow is accepted: free some space")
+        return Finding(
+            "space", FAIL, detail, "free some disk space; the daemon rejects new workflows when the disk is full"
+        )
     return Finding("space", WARN if free < SPACE_WARN_BYTES else OK, detail)
 
 
-def _clock(config: Config) -> Finding:
-    """The wall clock orders nothing; a file system with another one shows that a server's clock is off."""
+def _check_clock(config: Config) -> Finding:
+    """Compare the system clock with a new file's timestamp, to detect clock skew against a file server.
+
+    Skew is only a warning, because ffd does not use wall-clock time to order events.
+    """
     try:
-        with _trial_file(Path(config.state.text)) as path:
+        with _temporary_file(Path(config.state.text)) as path:
             skew_ms = abs(int((path.stat().st_mtime - time.time()) * 1000))
     except OSError as error:
         return Finding("clock", WARN, str(error.strerror))
-    detail = f"{time.strftime('%Y-%m-%d %H:%M:%S %Z')}, files within {terminal.duration(skew_ms)}"
+    detail = f"{time.strftime('%Y-%m-%d %H:%M:%S %Z')}, file timestamp skew {terminal.duration(skew_ms)}"
     if skew_ms > SKEW_MS:
-        return Finding("clock", WARN, detail, "the file server's clock differs: times shown will not agree")
+        return Finding(
+            "clock",
+            WARN,
+            detail,
+            "synchronize this machine's clock with the file server, or displayed times will be inconsistent",
+        )
     return Finding("clock", OK, detail)
 
 
-def _socket(config: Config) -> Finding:
+def _check_socket(config: Config) -> Finding:
     address = config.address.text
     if not address.startswith("unix:"):
-        return Finding("socket", OK, f"not used: {address}")
+        return Finding("socket", OK, f"not needed for {address}")
     path = Path(address.removeprefix("unix:"))
     if len(os.fsencode(path)) > SOCKET_PATH_BYTES:
-        return Finding("socket", FAIL, f"{path} is too long", f"the kernel takes {SOCKET_PATH_BYTES} bytes: --address")
+        return Finding(
+            "socket",
+            FAIL,
+            f"{path} is too long",
+            f"socket paths are limited to {SOCKET_PATH_BYTES} bytes; choose a shorter path with --address",
+        )
     if not path.parent.exists():
-        return Finding("socket", OK, f"{path} (its directory will be made)")
-    found = path.parent.stat()
-    if found.st_uid != os.getuid():
-        return Finding("socket", FAIL, f"{path.parent} belongs to user {found.st_uid}", "use another --address")
-    if found.st_mode & 0o022:
-        return Finding("socket", WARN, f"{path.parent} is writable for others", f"chmod go-w {path.parent}")
+        return Finding("socket", OK, f"{path} (its directory will be created)")
+    dir_stat = path.parent.stat()
+    if dir_stat.st_uid != os.getuid():
+        return Finding(
+            "socket",
+            FAIL,
+            f"{path.parent} belongs to user {dir_stat.st_uid}",
+            "use --address to choose a socket in a directory that you own",
+        )
+    if dir_stat.st_mode & 0o022:
+        return Finding("socket", WARN, f"{path.parent} is writable by other users", f"run `chmod go-w {path.parent}`")
     return Finding("socket", OK, str(path))
 
 
-def _addresses(settings: Settings) -> Finding:
-    """Would a daemon listen where these settings say?"""
+def _check_addresses(settings: Settings) -> Finding:
+    """Validate the configured listen addresses, including their TLS and authentication requirements."""
     from ffd.api.listen import GRPC_SCHEMES, HTTP_SCHEMES, Tls, checked
 
     daemon = settings.daemon
@@ -305,46 +359,60 @@ def _addresses(settings: Settings) -> Finding:
                 checked(address, schemes, tls, bool(daemon.tokens_file))
     except FfdError as error:
         return Finding("addresses", FAIL, error.message, error.hint)
-    return Finding("addresses", OK, ", ".join((*daemon.listen, *daemon.http)) or "a socket of your own")
+    return Finding("addresses", OK, ", ".join((*daemon.listen, *daemon.http)) or "the default per-user socket")
 
 
-def _gpus(config: Config) -> Finding:
+def _check_gpus(config: Config) -> Finding:
     program = shutil.which("nvidia-smi")
     if program is None:
-        return Finding("gpus", OK, "none: no nvidia-smi")
+        return Finding("gpus", OK, "none (nvidia-smi not found)")
     try:
-        done = subprocess.run([program, "-L"], capture_output=True, timeout=NVIDIA_SECONDS, check=False)
+        result = subprocess.run([program, "-L"], capture_output=True, timeout=NVIDIA_SECONDS, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
         return Finding("gpus", WARN, f"nvidia-smi: {error}", "GPUs will not be offered to tasks")
-    if done.returncode != 0:
-        return Finding("gpus", WARN, f"nvidia-smi: exit code {done.returncode}", "GPUs will not be offered to tasks")
-    lines = done.stdout.splitlines()
-    count = sum(line.startswith(b"GPU ") for line in lines)  # the slices of one that MIG cuts stand below it
+    if result.returncode != 0:
+        return Finding("gpus", WARN, f"nvidia-smi: exit code {result.returncode}", "GPUs will not be offered to tasks")
+    lines = result.stdout.splitlines()
+    count = sum(line.startswith(b"GPU ") for line in lines)  # the other lines describe MIG slices
     return Finding("gpus", OK, f"{count} GPUs" + (f", {len(lines) - count} MIG slices" if len(lines) > count else ""))
 
 
-def _daemon(session: Session, config: Config) -> Finding:
+def _check_daemon(session: Session, config: Config) -> Finding:
     address = config.address
     if not embedded.is_listening(address.text):
         if config.chosen:
             return Finding(
-                "daemon", FAIL, f"no daemon is listening at {address.text} ({address.origin})", "ffd daemon run"
+                "daemon",
+                FAIL,
+                f"no daemon is listening at {address.text} ({address.origin})",
+                "start a daemon with `ffd daemon run`",
             )
-        is_own = config.state == session.config.state
-        return Finding("daemon", OK, "not running: ffd run brings its own" if is_own else "not running")
+        is_default_state = config.state == session.config.state
+        return Finding(
+            "daemon", OK, "not running; `ffd run` will start a temporary daemon" if is_default_state else "not running"
+        )
     try:
-        page = run_async(lambda: _status(session, config))
+        page = run_async(lambda: _fetch_status(session, config))
     except FfdError as error:
         return Finding("daemon", FAIL, error.message, error.hint)
     detail = f"ffd {page.version}, {page.role}, at {address.text}"
     return Finding("daemon", WARN if page.degraded else OK, f"{detail}: {page.degraded}" if page.degraded else detail)
 
 
-async def _status(session: Session, config: Config) -> DaemonPage:
+async def _fetch_status(session: Session, config: Config) -> DaemonPage:
     async with session.client(config) as client:
         return await client.status()
 
 
 CHECKS: tuple[Callable[[Config], Finding], ...] = (
-    _python, _pidfd, _bash, _state, _filesystem, _punch_hole, _space, _clock, _socket, _gpus,
-)  # fmt: skip
+    _check_python,
+    _check_pidfd,
+    _check_bash,
+    _check_state_dir,
+    _check_filesystem,
+    _check_punch_hole,
+    _check_disk_space,
+    _check_clock,
+    _check_socket,
+    _check_gpus,
+)

@@ -1,7 +1,4 @@
-"""The verb `sdk`: the SDK as a folder of its own, for programs whose environment has no ffd.
-
-The folder needs nothing but Python 3.9. Never here: what the SDK does (`ffd.sdk`).
-"""
+"""The `ffd sdk` command, which copies the standalone SDK for programs that run without ffd installed."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ from ffd.sdk_files import PARTS as PARTS
 from ffd.sdk_files import sdk_files
 from ffd.view import terminal
 
-MARK = "COPY"  # a file that says what the folder is, so that it may be replaced
+MARK = "COPY"  # this file marks a directory as an SDK copy that is safe to replace
 
 
 @click.command()
@@ -27,32 +24,36 @@ MARK = "COPY"  # a file that says what the folder is, so that it may be replaced
     "--copy", "directory", metavar="DIR", required=True, help="Create or update DIR/ffd, next to your program."
 )
 def sdk(directory: str) -> None:
-    """Copy the Python SDK next to a program, for environments without ffd.
+    """Copy the Python SDK for use in an environment without ffd.
 
-    `import ffd` then works there with Python 3.9 or newer and no other package. Print the folder's path."""
+    A program in DIR can then use `import ffd`. The copy requires Python 3.9 or newer and has no dependencies. The
+    command prints the path of the copy.
+    """
     target = Path(directory) / "ffd"
     if target.exists() and not (target / MARK).exists():
         hint = "choose another directory"
         raise Refusal(f"{target} exists and is not a copy of the SDK", code="conflict", hint=hint, field="--copy")
-    fresh, old = (target.with_name(f".ffd.{kind}.{os.getpid()}") for kind in ("new", "old"))
+    staging, old = (target.with_name(f".ffd.{kind}.{os.getpid()}") for kind in ("new", "old"))
     try:
-        copy_to(fresh)
+        copy_to(staging)
         if target.exists():
             target.rename(old)
-        fresh.rename(target)
+        staging.rename(target)
     except OSError as error:
-        raise Refusal(f"cannot make {target}: {error.strerror or error}", field="--copy") from None
+        raise Refusal(f"cannot create {target}: {error.strerror or error}", field="--copy") from None
     finally:
-        shutil.rmtree(fresh, ignore_errors=True)
+        shutil.rmtree(staging, ignore_errors=True)
         shutil.rmtree(old, ignore_errors=True)
-    terminal.say("put this directory on PYTHONPATH, or your program next to the folder; then: import ffd")
+    terminal.say("to use `import ffd`, put your program in the --copy directory or add that directory to PYTHONPATH")
     output.write(f"{terminal.cell(str(target))}\n")
 
 
 def copy_to(folder: Path) -> None:
-    """Make the folder, which is not there yet."""
+    """Create the directory `folder`, which must not exist yet, and write the SDK's files to it."""
     folder.mkdir(parents=True)
     for name, content in sdk_files().items():
         (folder / name).parent.mkdir(exist_ok=True)
         (folder / name).write_bytes(content)
-    (folder / MARK).write_text(f"The SDK of ffd {__version__}, made by `ffd sdk --copy`, which replaces it whole.\n")
+    (folder / MARK).write_text(
+        f"The SDK of ffd {__version__}, created by `ffd sdk --copy`. Copying again replaces this whole directory.\n"
+    )

@@ -1,6 +1,9 @@
-"""What Python programs import. Inside a task: inputs, outputs, checkpoints, progress, logs, barriers, notices to stop.
+"""The Python SDK, which consists of the task API and the workflow client.
+
+A running task uses the task API for inputs, outputs, checkpoints, progress, logging, barriers and stop requests:
 
     import ffd
+
     rows = ffd.get_input("tokenize.rows")
     state = ffd.load_checkpoint() or {"step": 0}
     while state["step"] < 1000 and not ffd.should_stop():
@@ -9,16 +12,24 @@
         ffd.save_checkpoint(state)
     ffd.set_output("loss", loss)
 
-Blocking calls here, the same for asyncio in `ffd.aio`. Light on purpose: asyncio comes with the first call that talks
-to the daemon, and what talks in the SDK's own thread; nothing of the core or the daemon is ever imported. All but
-`transport` runs with Python 3.9 and no other package: `ffd sdk --copy` makes a folder of it.
+These functions are synchronous, and `ffd.aio` provides the asyncio versions.
 
-Read: task (the calls) -> session (which one) -> live (with a daemon: the rules) -> link (retries) -> transport (gRPC)
-or json_transport (where there is no grpclib); outside (no daemon); files (what is kept while the daemon is away); call
-(`call:` tasks).
+To keep imports fast, the SDK loads asyncio and the networking code on the first call that contacts the daemon. The SDK
+never imports `ffd.core` or `ffd.daemon`. Every module except `transport` must run on Python 3.9 without third-party
+packages, because `ffd sdk --copy` copies these modules into other environments.
 
-Anywhere: workflows. Read: runs (`ffd.submit` and what it returns; aruns for asyncio) -> run_calls (what is asked) ->
-calls (how) -> http1.
+Modules of the task API:
+    task: The public functions.
+    session: Creates the process's session, from `live` inside a task and from `outside` otherwise.
+    link: Retries calls to the daemon.
+    transport, json_transport: Send calls over gRPC, or over HTTP if grpclib is not installed.
+    files: Stores outputs and checkpoints locally during a daemon outage.
+    call: Runs the function of a `call:` task.
+
+Modules of the workflow client:
+    runs, aruns: The public blocking and asyncio interfaces, such as `ffd.submit`.
+    run_calls: Builds the API requests.
+    calls: Sends and retries requests, using the HTTP client in `http1`.
 """
 
 from ffd.sdk.errors import Superseded

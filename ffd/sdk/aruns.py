@@ -1,8 +1,10 @@
-"""`runs` for asyncio programs: the same names and promises, awaited. What is a property there is a method here.
+"""The asyncio workflow client, which is exported by `ffd.aio`.
 
-run = await ffd.aio.submit("train.yaml", lr=3e-4)
-await run.wait(check=True)
-print((await run["train"].outputs())["loss"])
+This module mirrors `ffd.sdk.runs`, except that properties which query the daemon become async methods:
+
+    run = await ffd.aio.submit("train.yaml", lr=3e-4)
+    await run.wait(check=True)
+    print((await run["train"].outputs())["loss"])
 """
 
 from __future__ import annotations
@@ -25,25 +27,32 @@ async def submit(
     labels: Mapping[str, str] | None = None,
     **more_params: Any,
 ) -> Run:
+    """Submit a workflow, and return as soon as the daemon has stored it. See `ffd.submit` for the arguments."""
     return await connect().submit(
         source, params={**(params or {}), **more_params}, project=project, priority=priority, labels=labels
     )
 
 
 async def run(ref: str | int) -> Run:
+    """Look up an existing workflow. See `ffd.run` for the accepted references."""
     return await connect().run(ref)
 
 
 async def runs(name: str = "", *, state: str = "", limit: int = 100) -> list[Run]:
+    """List workflows, newest first. See `ffd.runs` for the arguments."""
     return await connect().runs(name, state=state, limit=limit)
 
 
 def connect(address: str = "", *, token: str = "", project: str = "", no_cache: bool = False) -> Daemon:
+    """Create an asyncio client for a specific daemon. See `ffd.connect` for the arguments.
+
+    The connection is opened on the first request, so call this function without `await`.
+    """
     return Daemon(calls_to(address, token, project), no_cache)
 
 
 class Daemon:
-    """Made by `connect`."""
+    """An asyncio client for one daemon. Use `ffd.aio.connect` to create it."""
 
     def __init__(self, calls: Calls, no_cache: bool = False) -> None:
         self._calls = calls
@@ -59,53 +68,76 @@ class Daemon:
         labels: Mapping[str, str] | None = None,
         **more_params: Any,
     ) -> Run:
-        given = {**(params or {}), **more_params}
-        return Run(await join(run_calls.submit(self._calls, source, given, project, priority, labels, self._no_cache)))
+        """Submit a workflow to this daemon. See `ffd.submit` for the arguments."""
+        all_params = {**(params or {}), **more_params}
+        return Run(
+            await join(run_calls.submit(self._calls, source, all_params, project, priority, labels, self._no_cache))
+        )
 
     async def run(self, ref: str | int) -> Run:
+        """Look up an existing workflow on this daemon. See `ffd.run` for the accepted references."""
         return Run(await join(run_calls.find(self._calls, str(ref))))
 
     async def runs(self, name: str = "", *, state: str = "", limit: int = 100) -> list[Run]:
+        """List this daemon's workflows, newest first. See `ffd.runs` for the arguments."""
         pages = await join(run_calls.newest(self._calls, name, state, limit))
         return [Run(RunCalls(self._calls, page["id"], page["handle"])) for page in pages]
 
 
 class Run:
-    """One workflow. `run["train"]` is its task of that name."""
+    """A submitted workflow. This class is the asyncio version of `ffd.Run`.
+
+    Use `run["train"]` to select the task named `train`.
+
+    Attributes:
+        handle: The workflow's name and run number, e.g. `llm.42`.
+    """
 
     def __init__(self, calls: RunCalls) -> None:
         self.handle = calls.handle
         self._calls = calls
 
     async def state(self) -> str:
+        """Return the current state: `accepted`, `running`, `suspended`, `succeeded`, `failed` or `cancelled`."""
         return str((await join(self._calls.get()))["state"])
 
     async def params(self) -> dict[str, Any]:
+        """Return the workflow's parameters, keyed by name."""
         return dict((await join(self._calls.get())).get("params", {}))
 
     async def tasks(self) -> Table:
+        """Return a table with one row per task and the columns `task`, `state`, `items` and `reason`."""
         return Table(map(task_row, await join(self._calls.tasks())))
 
     def __getitem__(self, task: str) -> Task:
         return Task(self._calls, task)
 
     async def wait(self, timeout_s: float | None = None, *, check: bool = False) -> Run:
+        """Wait until the workflow ends, and return this run. See `ffd.Run.wait` for the arguments and exceptions.
+
+        Cancelling this call does not cancel the workflow.
+        """
         await join(self._calls.wait(timeout_s, check))
         return self
 
     async def why(self) -> str:
+        """Return a human-readable explanation of why the workflow is waiting or why it ended."""
         return await join(self._calls.why())
 
     async def cancel(self, *, now: bool = False) -> None:
+        """Cancel the workflow. If `now` is true, also skip its `finally` cleanup tasks."""
         await join(self._calls.cancel(now))
 
     async def retry(self) -> None:
+        """Rerun the failed and cancelled tasks and all tasks downstream of them, within the same run."""
         await join(self._calls.retry())
 
     async def logs(self, *, last_bytes: int = LOG_BYTES) -> str:
+        """Return the last `last_bytes` bytes of each replica's log. See `ffd.Run.logs` for the format."""
         return await join(self._calls.log("", None, last_bytes))
 
     def follow(self) -> AsyncIterator[str]:
+        """Stream the log lines of all tasks from the beginning until the workflow ends. Use with `async for`."""
         return iterate_async(self._calls.follow("", None))
 
     def __repr__(self) -> str:
@@ -113,7 +145,10 @@ class Run:
 
 
 class Task:
-    """One task of a run. `task[3]` is its item 3."""
+    """A task of a submitted workflow. This class is the asyncio version of `ffd.Task`.
+
+    For a fan-out, `task[3]` returns a `Task` that represents only item 3.
+    """
 
     def __init__(self, calls: RunCalls, name: str, item: int | None = None) -> None:
         self.name = name
@@ -121,34 +156,43 @@ class Task:
         self._calls = calls
 
     async def state(self) -> str:
+        """Return the current state of the task or item, e.g. `running` or `succeeded`."""
         return str((await join(self._calls.task(self.name, self.item)))["state"])
 
     async def outputs(self) -> dict[str, Any]:
+        """Return the outputs of a successful task, keyed by name. For a fan-out, each output is a list."""
         page = await join(self._calls.task(self.name, self.item))
         return Outputs(f"{self._calls.handle}/{self.name}", page["state"], page.get("outputs", {}))
 
     async def progress(self) -> dict[str, Any]:
+        """Return the latest values reported with `ffd.progress`. For a fan-out, select an item first."""
         return await join(self._calls.progress(self.name, self.item))
 
     def __getitem__(self, item: int) -> Task:
         return Task(self._calls, self.name, item)
 
     async def items(self) -> Table:
+        """Return a table with each item's index, `foreach` or `matrix` values, state and outputs."""
         return Table(map(item_row, await join(self._calls.items(self.name))))
 
     async def why(self) -> str:
+        """Return a human-readable explanation of why the task is waiting or why it ended."""
         return await join(self._calls.why(self.name, self.item))
 
     async def approve(self, reason: str = "") -> None:
+        """Approve a task that is waiting for manual approval, so that it can start."""
         await join(self._calls.approve(self.name, False, reason))
 
     async def reject(self, reason: str = "") -> None:
+        """Reject a task that is waiting for manual approval, which makes the task fail."""
         await join(self._calls.approve(self.name, True, reason))
 
     async def logs(self, *, last_bytes: int = LOG_BYTES) -> str:
+        """Return the last `last_bytes` bytes of each replica's log for this task."""
         return await join(self._calls.log(self.name, self.item, last_bytes))
 
     def follow(self) -> AsyncIterator[str]:
+        """Stream the task's log lines from the beginning until the task ends. Use with `async for`."""
         return iterate_async(self._calls.follow(self.name, self.item))
 
     def __repr__(self) -> str:

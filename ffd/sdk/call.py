@@ -1,9 +1,11 @@
-"""Runs a `call:` task: `python -m ffd.sdk.call module:function`, with keyword arguments from `$FFD_WITH_FILE` (JSON).
+"""Run the Python function of a `call:` task, as in `python -m ffd.sdk.call module:function`.
 
-What the function returns becomes outputs, in `$FFD_OUTPUT`: of a dict each key, anything else but None as `result`; as
-far as the task declares them (`$FFD_OUTPUT_NAMES`): work that is done does not fail for what nobody asked for.
-An async function is run to its end. What it raises is shown as its own traceback, without the frames of this file, and
-ends in exit code 1. Needs no daemon. Imported by nobody: runtimes start it.
+The function may be async. Its keyword arguments come from the JSON file `$FFD_WITH_FILE`, and its return value is
+written to `$FFD_OUTPUT`, so the runner normally does not need the daemon. A dict sets one output per key, and any other
+value except None sets the output `result`. Outputs that are not listed in `$FFD_OUTPUT_NAMES` are discarded with a
+warning, because an extra return value should not fail a task that has finished its work.
+
+If the function raises an exception, the process prints the traceback without the runner's frames and exits with code 1.
 """
 
 from __future__ import annotations
@@ -30,145 +32,156 @@ MAX_ARGUMENTS_BYTES = 4 << 20
 
 
 def main(argv: list[str]) -> int:
-    """Exit code: 0, or 1 when the function cannot be found or called, or returned what is no output. What the user's
-    code raises goes through, to `show_fault`."""
+    """Call the function named in `argv`, store its outputs, and return the exit code.
+
+    The exit code is 1 if the function cannot be found or called, or if storing its outputs fails. Exceptions from user
+    code propagate to `sys.excepthook`.
+    """
     try:
         if len(argv) != 1:
             raise Refusal("usage: python -m ffd.sdk.call module:function")
         function = find(argv[0])
         arguments = read_arguments(os.environ.get("FFD_WITH_FILE", ""))
         check_arguments(function, argv[0], arguments)
-    except Refusal as fault:
-        return _refused(fault)
+    except Refusal as error:
+        return _report_error(error)
     result = function(**arguments)
     if inspect.isawaitable(result):
-        result = asyncio.run(_awaited(result))
+        result = asyncio.run(_await_result(result))
     try:
         publish(result, argv[0])
-    except FfdError as fault:
-        return _refused(fault)
+    except FfdError as error:
+        return _report_error(error)
     return 0
 
 
-async def _awaited(result: Any) -> Any:
+async def _await_result(result: Any) -> Any:
     return await result
 
 
-def _refused(fault: FfdError) -> int:
-    notice(fault.message + (f" ({fault.hint})" if fault.hint else ""))
+def _report_error(error: FfdError) -> int:
+    notice(error.message + (f" ({error.hint})" if error.hint else ""))
     return 1
 
 
 def find(target: str) -> Callable[..., Any]:
-    """The function of `module:function`, imported with the working directory first on the path."""
+    """Import and return the function named `module:function`, adding the working directory to `sys.path` if needed."""
     module_name, colon, path = target.partition(":")
     if not (module_name and colon and path):
-        raise Refusal(f"{target[:200]!r} is not module:function")
+        raise Refusal(f"invalid call target {target[:200]!r}: expected module:function")
     if os.getcwd() not in sys.path and "" not in sys.path:
         sys.path.insert(0, os.getcwd())
     try:
-        found: Any = importlib.import_module(module_name)
-    except ModuleNotFoundError as fault:
-        if fault.name is None or not f"{module_name}.".startswith(f"{fault.name}."):
-            raise  # the module is there; what it imports is not
-        hint = "it must be installed, or importable from the task's working directory"
-        raise Refusal(f"there is no module {fault.name} to call", hint=hint) from None
+        resolved: Any = importlib.import_module(module_name)
+    except ModuleNotFoundError as error:
+        if error.name is None or not f"{module_name}.".startswith(f"{error.name}."):
+            raise  # the module exists, but one of its own imports is missing
+        hint = "install the module, or make it importable from the task's working directory"
+        raise Refusal(f"cannot find the module {error.name}", hint=hint) from None
     for name in path.split("."):
-        if not hasattr(found, name):
-            raise Refusal(f"{module_name} has no {path}")
-        found = getattr(found, name)
-    if inspect.isgeneratorfunction(found) or inspect.isasyncgenfunction(found):
-        raise Refusal(f"{target} is a generator: nothing of it would run", hint="call a function that goes through it")
-    if not callable(found):
-        raise Refusal(f"{target} is not a function, it is a {type(found).__name__}")
-    function: Callable[..., Any] = found
+        if not hasattr(resolved, name):
+            raise Refusal(f"module {module_name} has no attribute {path}")
+        resolved = getattr(resolved, name)
+    if inspect.isgeneratorfunction(resolved) or inspect.isasyncgenfunction(resolved):
+        raise Refusal(
+            f"{target} is a generator function, so calling it would not run its code",
+            hint="wrap it in a function that iterates over the generator",
+        )
+    if not callable(resolved):
+        raise Refusal(f"{target} is not callable: its type is {type(resolved).__name__}")
+    function: Callable[..., Any] = resolved
     return function
 
 
 def read_arguments(path: str) -> dict[str, Any]:
-    """The keyword arguments; none when there is no file named."""
+    """Read the function's keyword arguments from a JSON file. Return an empty dict if `path` is empty."""
     if not path:
         return {}
     try:
         with open(path, "rb") as file:
             data = file.read(MAX_ARGUMENTS_BYTES + 1)
         if len(data) > MAX_ARGUMENTS_BYTES:
-            raise Refusal(f"FFD_WITH_FILE is over the limit MAX_ARGUMENTS_BYTES = {MAX_ARGUMENTS_BYTES}", code="limit")
+            raise Refusal(f"FFD_WITH_FILE exceeds the limit MAX_ARGUMENTS_BYTES = {MAX_ARGUMENTS_BYTES}", code="limit")
         arguments = json.loads(data)
-    except (OSError, ValueError) as fault:
-        raise Refusal(f"FFD_WITH_FILE cannot be read: {fault}") from None
+    except (OSError, ValueError) as error:
+        raise Refusal(f"cannot read FFD_WITH_FILE: {error}") from None
     if not isinstance(arguments, dict):
-        raise Refusal("FFD_WITH_FILE must hold a JSON object")
+        raise Refusal("FFD_WITH_FILE must contain a JSON object")
     return arguments
 
 
 def check_arguments(function: Callable[..., Any], target: str, arguments: dict[str, Any]) -> None:
-    """Refuse what the function does not take, in words, before it runs."""
+    """Raise `Refusal` if the arguments do not match the function's signature."""
     try:
         signature = inspect.signature(function)
-    except (TypeError, ValueError):  # a builtin without one: it will say so itself
+    except (TypeError, ValueError):  # some builtins have no signature, so let the call itself check the arguments
         return
     try:
         signature.bind(**arguments)
-    except TypeError as fault:
-        raise Refusal(f"{target}{signature}: {fault}", hint="see the task's `with`") from None
+    except TypeError as error:
+        raise Refusal(f"{target}{signature}: {error}", hint="check the arguments in the task's `with` field") from None
 
 
 def publish(result: Any, target: str) -> None:
-    """Set the outputs, those that can be: the function has done its work. One JSON object when `$FFD_OUTPUT` is
-    untouched and large enough, else one by one. Where torchrun starts several processes per replica, which share the
-    file, the first one speaks."""
+    """Store the function's return value as task outputs, skipping undeclared and invalid values with a warning.
+
+    If `$FFD_OUTPUT` is empty and can hold all outputs, they are written to it as one JSON object. Otherwise each output
+    is passed to `set_output`. Under torchrun, the processes of a replica share the file, so only local rank 0 stores
+    outputs.
+    """
     if result is None or os.environ.get("LOCAL_RANK", "0") != "0":
         return
-    outputs = _declared(result if isinstance(result, dict) else {"result": result}, target)
-    texts = _encoded(outputs, target)
-    if not texts:
+    outputs = _filter_declared(result if isinstance(result, dict) else {"result": result}, target)
+    encoded = _encode_outputs(outputs, target)
+    if not encoded:
         return
     env = read_env()
     file = OutputFile(env.output_path, env.output_bytes)
-    whole = "{" + ",".join(f"{json.dumps(name)}:{text}" for name, text in texts.items()) + "}"
-    if file.is_given and file.is_empty() and file.can_hold(len(whole.encode()) + 1):
-        if len(whole.encode()) > MAX_OUTPUT_FILE_BYTES:
-            notice(f"not kept: {target} returned more than MAX_OUTPUT_FILE_BYTES = {MAX_OUTPUT_FILE_BYTES}")
+    json_object = "{" + ",".join(f"{json.dumps(name)}:{text}" for name, text in encoded.items()) + "}"
+    if file.is_given and file.is_empty() and file.can_hold(len(json_object.encode()) + 1):
+        if len(json_object.encode()) > MAX_OUTPUT_FILE_BYTES:
+            notice(
+                f"outputs discarded: {target} returned more than MAX_OUTPUT_FILE_BYTES = {MAX_OUTPUT_FILE_BYTES} bytes"
+            )
         else:
-            file.write_object(whole)
+            file.write_object(json_object)
     else:
-        for name in texts:
+        for name in encoded:
             set_output(name, outputs[name])
 
 
-def _encoded(outputs: dict[Any, Any], target: str) -> dict[str, str]:
-    """The JSON of each; of one that has none it is said why."""
-    texts = {}
+def _encode_outputs(outputs: dict[Any, Any], target: str) -> dict[str, str]:
+    """Encode each output as JSON. Skip invalid outputs, and print a warning for each of them."""
+    encoded = {}
     for name, value in outputs.items():
         try:
             check_name(name, f"an output's name (a key of what {target} returned)")
-            texts[name] = encode_output(value, f"output {name}")
-        except Refusal as fault:
-            notice(f"not kept: {fault.message}" + (f" ({fault.hint})" if fault.hint else ""))
-    return texts
+            encoded[name] = encode_output(value, f"output {name}")
+        except Refusal as error:
+            notice(f"output discarded: {error.message}" + (f" ({error.hint})" if error.hint else ""))
+    return encoded
 
 
-def _declared(outputs: dict[Any, Any], target: str) -> dict[Any, Any]:
-    """Those that the task declares; of the others it is told that they are not kept."""
+def _filter_declared(outputs: dict[Any, Any], target: str) -> dict[Any, Any]:
+    """Return only the outputs that the task declares, and warn that the others are discarded."""
     names = os.environ.get("FFD_OUTPUT_NAMES")
-    if names is None:  # called by somebody who does not say
+    if names is None:  # the runtime did not list the declared outputs
         return outputs
-    kept = {name: value for name, value in outputs.items() if name in names.split(",")}
-    others = [str(name)[:80] for name in outputs if name not in kept]
-    if others:
-        more = f" and {len(others) - 5} more" if len(others) > 5 else ""
-        notice(f"{target} returned {', '.join(others[:5])}{more}: not kept, the task's `outputs` do not declare it")
-    return kept
+    declared = {name: value for name, value in outputs.items() if name in names.split(",")}
+    extra = [str(name)[:80] for name in outputs if name not in declared]
+    if extra:
+        more = f" and {len(extra) - 5} more" if len(extra) > 5 else ""
+        notice(f"discarded values from {target} that are not declared in `outputs`: {', '.join(extra[:5])}{more}")
+    return declared
 
 
 def show_fault(kind: type[BaseException], fault: BaseException, frames: TracebackType | None) -> None:
-    """The traceback as the user knows it: without the frames that led from here to the user's code."""
-    rest = frames
-    while rest is not None:
-        if rest.tb_frame.f_code.co_filename == __file__:
-            frames = rest.tb_next
-        rest = rest.tb_next
+    """Print an exception's traceback, omitting the runner and importlib frames that precede the user's code."""
+    frame = frames
+    while frame is not None:
+        if frame.tb_frame.f_code.co_filename == __file__:
+            frames = frame.tb_next
+        frame = frame.tb_next
     while frames is not None and "importlib" in frames.tb_frame.f_code.co_filename:
         frames = frames.tb_next
     traceback.print_exception(kind, fault, frames)

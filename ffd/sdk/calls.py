@@ -1,9 +1,10 @@
-"""Calls of a Python program to a daemon, from outside of tasks: JSON over HTTP/1.1, in a thread of their own.
+"""The workflow client's connection to the daemon, with retries and leader redirects over HTTP/1.1.
 
-That thread has the only event loop that is used, so the same calls serve blocking programs (`wait`), asyncio (`join`)
-and notebooks, where a loop runs already. A daemon that was never reached fails a call at once; one that was reached and
-is away (a restart, a failover) is waited for. Repeating is safe: what changes something carries an idempotency key.
-Never here: what is asked (`run_calls`).
+All requests run on an event loop in a background thread. The same code can therefore serve blocking programs (through
+`wait`), asyncio programs (through `join`), and notebooks that already run an event loop.
+
+A request fails immediately if the daemon has never been reached. After the first response, requests are retried through
+restarts and failovers. Retries are safe because every request that changes state carries an idempotency key.
 """
 
 from __future__ import annotations
@@ -31,15 +32,18 @@ from ffd.sdk.thread import LoopThread
 
 T = TypeVar("T")
 
-CALL_S = 60.0  # one try of a call
-AWAY_S = 30.0  # how long a call waits for a daemon that is away; a stream waits as long as its reader
+CALL_S = 60.0  # timeout for a single try of a request
+AWAY_S = 30.0  # how long a request retries an unavailable daemon; streams retry indefinitely
 OUTAGE_NOTICE_S = 5.0
 _ADDRESS = re.compile(r"unix:.+|grpcs?://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):\d{1,5}/?")
 _END: Any = object()
 
 
 class Calls:
-    """To one daemon, as one user. `project`: where workflows are looked for, and submitted when they name none."""
+    """An HTTP API client for one daemon and one user, with automatic retries.
+
+    `project` is the project for looking up workflows, and the default project for submitting them.
+    """
 
     def __init__(self, address: str, token: str, project: str) -> None:
         self.address = address
@@ -47,131 +51,147 @@ class Calls:
         self._token = token
         self._target = Target(address)
         self._http: Http | None = None
-        self._process = 0  # whose connections these are: a forked child makes its own
+        self._owner_pid = 0  # the process that owns the connections; a forked child must open new ones
         self._reached = False
 
     async def ask(self, method: str, path: str, body: Any = None, **query: Any) -> Any:
-        """The decoded answer. `query` without what is "" or None."""
-        key = {} if method == "GET" else {"Idempotency-Key": secrets.token_hex(16)}
+        """Send a request with retries, and return the decoded JSON response.
+
+        Query parameters whose value is "" or None are omitted.
+        """
+        headers = {} if method == "GET" else {"Idempotency-Key": secrets.token_hex(16)}
         data = None if body is None else json.dumps(body, ensure_ascii=False).encode()
-        delays, until_s = delays_s(), time.monotonic() + AWAY_S
+        delays, deadline_s = delays_s(), time.monotonic() + AWAY_S
         while True:
             try:
                 http = self._open()
-                answer = await within(CALL_S, http.ask(method, _url(path, query), data, key))
-                return self._read(answer)
+                response = await within(CALL_S, http.ask(method, _url(path, query), data, headers))
+                return self._decode_response(response)
             except (asyncio.TimeoutError, OSError, EOFError, BadAnswer) as raised:
-                fault = self._lost(raised)
+                error = self._handle_connection_error(raised)
             except Unavailable as raised:
-                fault = raised
+                error = raised
             delay_s = next(delays)
-            if not self._reached or time.monotonic() + delay_s > until_s:
-                raise fault
+            if not self._reached or time.monotonic() + delay_s > deadline_s:
+                raise error
             await asyncio.sleep(delay_s)
 
     async def events(self, path: str, **query: Any) -> AsyncGenerator[Event, None]:
-        """The events of a stream until its end, whatever happens to the daemon in between."""
-        last, delays, lost_at_s, is_told = "", delays_s(), 0.0, False
+        """Yield server-sent events until the stream ends, reconnecting and resuming after a daemon outage."""
+        last_id, delays, lost_at_s, has_warned = "", delays_s(), 0.0, False
         while True:
             try:
-                async for event in self._open().events(_url(path, query), {"Last-Event-ID": last} if last else {}):
+                async for event in self._open().events(
+                    _url(path, query), {"Last-Event-ID": last_id} if last_id else {}
+                ):
                     if isinstance(event, Answer):
-                        self._read(event)
+                        self._decode_response(event)
                         return
                     if event.kind == "end":
                         return
                     if event.kind == "error":
-                        raise self._fault(Answer(int(json.loads(event.data)["status"]), event.data.encode()))
+                        raise self._handle_error_response(
+                            Answer(int(json.loads(event.data)["status"]), event.data.encode())
+                        )
                     self._reached = True
-                    last, delays, lost_at_s = event.identity or last, delays_s(), 0.0
+                    last_id, delays, lost_at_s = event.identity or last_id, delays_s(), 0.0
                     yield event
-                fault = self._lost(EOFError())
+                error = self._handle_connection_error(EOFError())
             except (asyncio.TimeoutError, OSError, EOFError, BadAnswer) as raised:
-                fault = self._lost(raised)
+                error = self._handle_connection_error(raised)
             except Unavailable as raised:
-                fault = raised
+                error = raised
             if not self._reached:
-                raise fault
+                raise error
             lost_at_s = lost_at_s or time.monotonic()
-            if not is_told and time.monotonic() - lost_at_s > OUTAGE_NOTICE_S:
-                is_told = True
-                notice(f"{fault.message}; waiting for it")
+            if not has_warned and time.monotonic() - lost_at_s > OUTAGE_NOTICE_S:
+                has_warned = True
+                notice(f"{error.message}; retrying until the daemon is available")
             await asyncio.sleep(next(delays))
 
     def cut(self) -> None:
+        """Abort all connections. The next request opens a new connection."""
         http, self._http = self._http, None
         if http is not None:
             http.cut()
 
     def _open(self) -> Http:
-        if self._http is None or self._process != os.getpid():
-            self._http, self._process = Http(self._target.address, self._token), os.getpid()
+        if self._http is None or self._owner_pid != os.getpid():
+            self._http, self._owner_pid = Http(self._target.address, self._token), os.getpid()
         return self._http
 
-    def _read(self, answer: Answer) -> Any:
+    def _decode_response(self, response: Answer) -> Any:
         self._reached = True
-        if answer.status >= 300:
-            raise self._fault(answer)
-        return json.loads(answer.body) if answer.body else None
+        if response.status >= 300:
+            raise self._handle_error_response(response)
+        return json.loads(response.body) if response.body else None
 
-    def _fault(self, answer: Answer) -> FfdError:
-        found = read_problem(answer)
-        is_final = answer.status < 500 or found["code"] == "unsupported"
-        message, hint = found["detail"], found["hint"]
-        if found.get("faults"):
-            message = "\n".join(_fault_line(fault) for fault in found["faults"])
+    def _handle_error_response(self, response: Answer) -> FfdError:
+        problem = read_problem(response)
+        is_final = response.status < 500 or problem["code"] == "unsupported"
+        message, hint = problem["detail"], problem["hint"]
+        if problem.get("faults"):
+            message = "\n".join(_format_validation_error(error) for error in problem["faults"])
             hint = ""
-        if found["code"] == "unauthenticated" and os.environ.get("FFD_TASK"):
-            hint = "a task's own token is for the task's calls only: ffd.connect(token=...) with a token of a user"
-        fault = self._target.fault(is_final, found["code"], message, hint, found["field"])
-        if isinstance(fault, Unavailable):
+        if problem["code"] == "unauthenticated" and os.environ.get("FFD_TASK"):
+            hint = "a task token cannot be used to manage workflows; pass a user's token to ffd.connect(token=...)"
+        error = self._target.fault(is_final, problem["code"], message, hint, problem["field"])
+        if isinstance(error, Unavailable):
             self.cut()
-        return fault
+        return error
 
-    def _lost(self, raised: BaseException) -> Unavailable:
+    def _handle_connection_error(self, raised: BaseException) -> Unavailable:
+        """Drop the connections, switch back to the configured address, and return an error for the caller to raise."""
         self.cut()
         address, self._target.address = self._target.address, self._target.home
-        is_own = address.startswith("unix:")
-        why = why_unreachable(raised) or "it hung up"
+        is_local = address.startswith("unix:")
+        reason = why_unreachable(raised) or "the server closed the connection"
         if isinstance(raised, asyncio.TimeoutError):
-            why = f"it did not answer within {CALL_S:g} s"
-        hint = "start one with `ffd daemon run`" if is_own else "`ffd config view --origin` says who chose that address"
-        doing = "lost the daemon" if self._reached else "cannot reach a daemon"
-        return Unavailable(f"{doing} at {address}: {why}", hint=hint)
+            reason = f"the daemon did not answer within {CALL_S:g} s"
+        hint = (
+            "start a daemon with `ffd daemon run`"
+            if is_local
+            else "run `ffd config view --origin` to see where this address is configured"
+        )
+        summary = "lost the connection to the daemon" if self._reached else "cannot reach a daemon"
+        return Unavailable(f"{summary} at {address}: {reason}", hint=hint)
 
 
 def _url(path: str, query: dict[str, Any]) -> str:
-    given = {name: value for name, value in query.items() if value not in ("", None)}
-    return f"{path}?{urlencode(given)}" if given else path
+    params = {name: value for name, value in query.items() if value not in ("", None)}
+    return f"{path}?{urlencode(params)}" if params else path
 
 
-def _fault_line(fault: dict[str, Any]) -> str:
-    """`tasks.a.rnu (line 3): unknown field; did you mean run?`"""
-    place = f"{fault.get('file', '')} line {fault.get('line', 0)}".lstrip()
-    where = f"{fault.get('path', '')} ({place}): ".lstrip()
-    return where + str(fault["message"]) + (f"; {fault['hint']}" if fault.get("hint") else "")
+def _format_validation_error(error: dict[str, Any]) -> str:
+    """Format a validation error as one line, e.g. `tasks.a.rnu (line 3): unknown field; did you mean run?`."""
+    location = f"{error.get('file', '')} line {error.get('line', 0)}".lstrip()
+    prefix = f"{error.get('path', '')} ({location}): ".lstrip()
+    return prefix + str(error["message"]) + (f"; {error['hint']}" if error.get("hint") else "")
 
 
-# -------------------------------------------------------------------------------------------- one thread, many daemons
+# -------------------------------------------------------------------------------------------- shared event loop thread
 
 _lock = threading.Lock()
-_process = 0  # whose thread and connections these are: a forked child makes its own
+_owner_pid = 0  # the process that owns the thread and the clients; a forked child must create new ones
 _thread: LoopThread
 _calls: dict[tuple[str, str, str], Calls] = {}
 
 
 def calls_to(address: str, token: str, project: str) -> Calls:
-    """Where `ffd` on the command line would go from here; what is given here wins."""
+    """Return the cached client for this address, token and project, creating it if necessary.
+
+    Empty arguments default to the configuration that the `ffd` command would use.
+    """
     config = resolve({"address": address, "project": project})
     if not token and not (os.environ.get("FFD_TASK") and config.token.origin.startswith("environment")):
         token = config.token.text
-    where = config.address.text
-    if "://" not in where and not where.startswith("unix:"):
-        where = f"grpc://{where}"  # HOST:PORT
-    if not _ADDRESS.fullmatch(where):
-        hint = "write unix:PATH, grpc://HOST:PORT or grpcs://HOST:PORT"
-        raise Refusal(f"{config.address.text[:200]!r} is not an address", hint=hint, field="address")
-    key = (where, check_token(token), config.project.text)
+    full_address = config.address.text
+    if "://" not in full_address and not full_address.startswith("unix:"):
+        full_address = f"grpc://{full_address}"  # a bare HOST:PORT implies grpc://
+    if not _ADDRESS.fullmatch(full_address):
+        hint = "use unix:PATH, grpc://HOST:PORT or grpcs://HOST:PORT"
+        raise Refusal(f"{config.address.text[:200]!r} is not a valid daemon address", hint=hint, field="address")
+    key = (full_address, check_token(token), config.project.text)
     _loop_thread()
     with _lock:
         if key not in _calls:
@@ -180,7 +200,7 @@ def calls_to(address: str, token: str, project: str) -> Calls:
 
 
 def wait(work: Coroutine[Any, Any, T]) -> T:
-    """Run it in the thread, and block until it is done. ^C cancels it."""
+    """Run a coroutine in the background thread, and block until it returns. Ctrl-C cancels the coroutine."""
     future = _loop_thread().submit(work)
     try:
         return future.result()
@@ -190,23 +210,26 @@ def wait(work: Coroutine[Any, Any, T]) -> T:
 
 
 async def join(work: Coroutine[Any, Any, T]) -> T:
-    """The same for asyncio: await it in whatever loop."""
+    """Run a coroutine in the background thread, and await its result from the caller's event loop."""
     return await asyncio.wrap_future(_loop_thread().submit(work))
 
 
 def iterate(stream: AsyncIterator[T]) -> Iterator[T]:
-    """What the stream gives, for a blocking program. Closed where it was begun, while that process still calls."""
-    process = os.getpid()
+    """Iterate synchronously over an async stream that runs in the background thread.
+
+    The stream is closed afterwards, unless the caller is a forked child or the thread has already shut down.
+    """
+    pid = os.getpid()
     try:
         while (value := wait(_next(stream))) is not _END:
             yield value
     finally:
-        if process == _process == os.getpid():
+        if pid == _owner_pid == os.getpid():
             wait(_close(stream))
 
 
 async def iterate_async(stream: AsyncIterator[T]) -> AsyncIterator[T]:
-    """What the stream gives, in whatever loop."""
+    """Iterate from the caller's event loop over an async stream that runs in the background thread."""
     try:
         while (value := await join(_next(stream))) is not _END:
             yield value
@@ -222,30 +245,30 @@ async def _next(stream: AsyncIterator[T]) -> T:
 
 
 async def _close(stream: Any) -> None:
-    while stream.ag_running:  # a step that ^C or a cancellation ended is still on its way out
+    while stream.ag_running:  # wait for a cancelled `__anext__` call to finish
         await asyncio.sleep(0)
     await stream.aclose()
 
 
 def _loop_thread() -> LoopThread:
-    global _process, _thread
+    global _owner_pid, _thread
     with _lock:
-        if _process != os.getpid():
-            _process = os.getpid()
+        if _owner_pid != os.getpid():
+            _owner_pid = os.getpid()
             _calls.clear()
             _thread = LoopThread("ffd-calls")
-            atexit.register(_leave, _process)
+            atexit.register(_shut_down, _owner_pid)
         return _thread
 
 
-def _leave(process: int) -> None:
-    global _process
-    if process == os.getpid():
-        _thread.stop(_cut_all())
-        _process = 0
+def _shut_down(pid: int) -> None:
+    global _owner_pid
+    if pid == os.getpid():
+        _thread.stop(_abort_connections())
+        _owner_pid = 0
 
 
-async def _cut_all() -> None:
+async def _abort_connections() -> None:
     for calls in _calls.values():
         calls.cut()
-    await asyncio.sleep(0)  # the sockets are closed by the loop's next turn
+    await asyncio.sleep(0)  # asyncio closes the sockets in the next loop iteration

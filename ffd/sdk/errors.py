@@ -1,5 +1,4 @@
-"""The one exception that only tasks see (the others, Refusal and Unavailable, come from `ffd.errors`), and one signal
-that never leaves the SDK."""
+"""Exceptions specific to the task API. See `ffd.errors` for the shared ones, such as `Refusal` and `Unavailable`."""
 
 from __future__ import annotations
 
@@ -7,18 +6,22 @@ from ffd.errors import Refusal
 
 
 class Superseded(Refusal):
-    """This attempt is not the live one of its task any more: a newer attempt owns it, or the workflow has ended.
+    """Raised when a newer attempt has replaced this attempt of the task, or when the workflow has ended.
 
-    Nothing this process writes counts from now on. Let it propagate, or clean up and exit."""
+    The daemon accepts no further updates from this process. Let the exception propagate, or clean up and exit.
+    """
 
     code = "superseded"
 
     def __init__(self, message: str = "") -> None:
         super().__init__(
-            message or "this attempt has been superseded: the daemon refuses its token",
-            hint="stop working: a newer attempt owns the task, or the workflow has ended",
+            message or "this attempt has been superseded: the daemon no longer accepts its token",
+            hint="exit this process, because a newer attempt has replaced it or the workflow has ended",
         )
 
 
 class NotYet(Exception):
-    """A try at a barrier ended with replicas still missing. Neither a success nor an outage: try again."""
+    """Raised internally when a barrier request ends before all replicas have arrived.
+
+    The SDK repeats the request and does not treat this exception as a daemon outage.
+    """

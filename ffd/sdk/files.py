@@ -1,13 +1,13 @@
-"""What the SDK keeps on this machine while the daemon is away. Two small files, no log to replay in order:
+"""Local storage for outputs and checkpoints while the daemon is unavailable.
 
-- `$FFD_OUTPUT` (`OutputFile`): the runtime reads it when the process has ended and the exit report commits it, so an
-  output written there is as safe as the exit itself. Lines `name=value`; the last line of a name wins. A text is
-  written raw, anything else as JSON; the core types it by the task's declaration.
-- `$FFD_SPOOL_DIR/<rank>.checkpoint.json` (`PendingCheckpoint`): the newest checkpoint that the daemon has not
-  acknowledged. A newer one replaces it, so one slot is the whole spool. It is on disk so that a later process of the
-  same replica finds it (a script of several steps). The directory belongs to one attempt; its replicas may share it.
+`OutputFile` writes outputs to `$FFD_OUTPUT`. The runtime reads this file when the process exits, and the daemon commits
+the outputs together with the exit status. The file consists of `name=value` lines, and the last line for a name wins.
+Strings are written unquoted and other values as JSON. The daemon converts each value to its declared type.
 
-Never here: the network. Called by `ffd.sdk.live` (in its thread), `ffd.sdk.outside` and `ffd.sdk.call`.
+`PendingCheckpoint` writes the newest unacknowledged checkpoint to `$FFD_SPOOL_DIR/<rank>.checkpoint.json`. Each
+checkpoint replaces the previous one, so there is no log to replay. Because the checkpoint is on disk, a later process
+of the same replica can find it, e.g. the next command in a shell script. The spool directory belongs to one attempt,
+whose replicas may share it.
 """
 
 from __future__ import annotations
@@ -24,60 +24,77 @@ MAX_OUTPUT_FILE_BYTES = 1 << 20
 
 
 class OutputFile:
-    """`$FFD_OUTPUT`. Each append is durable when it returns; several processes of the replica may share the file."""
+    """The file `$FFD_OUTPUT`, from which the runtime reads a task's outputs.
+
+    Every write is synced to disk before it returns. Several processes of a replica may share the file. `kept_bytes` is
+    the runtime's size limit for the file, or 0 if the runtime has no limit.
+    """
 
     def __init__(self, path: str, kept_bytes: int = 0) -> None:
         self._path = path
-        self._kept_bytes = kept_bytes
+        self._max_bytes = kept_bytes
 
     def can_hold(self, size_bytes: int) -> bool:
-        """False when the runtime would cut a file of this size, as Kubernetes does."""
-        return not self._kept_bytes or size_bytes <= self._kept_bytes
+        """Return whether a file of this size is within the runtime's limit. Kubernetes truncates larger files."""
+        return not self._max_bytes or size_bytes <= self._max_bytes
 
     def mentions(self, name: str) -> bool:
-        """True when the file (a line of ours or of the user's script) sets this name already. At exit the file wins
-        over what the daemon was told, so a later value must go there too."""
-        present = self._read()
-        if _is_object(present):
-            return json.dumps(name).encode() in present
-        return any(line.partition(b"=")[0].strip() == name.encode() for line in present.splitlines())
+        """Return whether the SDK or the user's script has already written the named output to the file.
+
+        When the task exits, values in the file override values sent to the daemon. Later values of such an output must
+        therefore also be written to the file.
+        """
+        contents = self._read()
+        if _is_json_object(contents):
+            return json.dumps(name).encode() in contents
+        return any(line.partition(b"=")[0].strip() == name.encode() for line in contents.splitlines())
 
     @property
     def is_given(self) -> bool:
+        """Whether `$FFD_OUTPUT` is set."""
         return bool(self._path)
 
     def is_empty(self) -> bool:
         return not self._read().strip()
 
     def append(self, name: str, text: str) -> None:
-        """Add the line of one output (`text` is its JSON) and fsync. Refusal when that cannot be: no such file, a full
-        disk, a text that a line would not give back as it is, a file that is a JSON object or over its bound."""
+        """Append an output to the file and sync it to disk. `text` is the value encoded as JSON.
+
+        Raises:
+            Refusal: If the file is not configured, cannot be written, contains a JSON object, or would exceed its size
+                limit. Also raised if the value is a string with line breaks or surrounding whitespace.
+        """
         value = json.loads(text)
         line = value if isinstance(value, str) else text
         if line != line.strip() or len(line.splitlines()) > 1:
-            raise Refusal(f"output {name} has a line break or outer spaces, which $FFD_OUTPUT cannot hold", field=name)
-        present = self._read()
-        if _is_object(present):
-            raise Refusal("$FFD_OUTPUT is a JSON object, which no line can follow", field="FFD_OUTPUT")
-        gap = "\n" if present and not present.endswith(b"\n") else ""
-        data = f"{gap}{name}={line}\n".encode()
-        if not self.can_hold(len(present) + len(data)):
             raise Refusal(
-                f"output {name} does not fit into $FFD_OUTPUT, which holds {self._kept_bytes} bytes here",
+                f"output {name} contains a line break or surrounding whitespace, which $FFD_OUTPUT cannot store",
+                field=name,
+            )
+        contents = self._read()
+        if _is_json_object(contents):
+            raise Refusal(
+                "$FFD_OUTPUT already contains a JSON object, so no outputs can be appended", field="FFD_OUTPUT"
+            )
+        separator = "\n" if contents and not contents.endswith(b"\n") else ""
+        data = f"{separator}{name}={line}\n".encode()
+        if not self.can_hold(len(contents) + len(data)):
+            raise Refusal(
+                f"output {name} does not fit into $FFD_OUTPUT, which is limited to {self._max_bytes} bytes",
                 code="limit",
-                hint="larger outputs go to the daemon, which tasks reach at daemon.advertise_to_tasks",
+                hint="set daemon.advertise_to_tasks so that tasks can send larger outputs directly to the daemon",
                 field="FFD_OUTPUT_BYTES",
             )
-        if len(present) + len(data) > MAX_OUTPUT_FILE_BYTES:
+        if len(contents) + len(data) > MAX_OUTPUT_FILE_BYTES:
             raise Refusal(
-                f"$FFD_OUTPUT would grow over the limit MAX_OUTPUT_FILE_BYTES = {MAX_OUTPUT_FILE_BYTES}",
+                f"$FFD_OUTPUT would exceed the limit MAX_OUTPUT_FILE_BYTES = {MAX_OUTPUT_FILE_BYTES}",
                 code="limit",
                 field="MAX_OUTPUT_FILE_BYTES",
             )
         self._write(data)
 
     def write_object(self, text: str) -> None:
-        """Make the (empty) file one JSON object, and fsync. Refusal when the disk refuses."""
+        """Write a JSON object to the file, which must be empty. Raise `Refusal` if the write or sync fails."""
         self._write(text.encode() + b"\n")
 
     def _read(self) -> bytes:
@@ -88,12 +105,12 @@ class OutputFile:
                 return file.read(MAX_OUTPUT_FILE_BYTES + 1)
         except FileNotFoundError:
             return b""
-        except OSError as fault:
-            raise _refused(fault) from None
+        except OSError as error:
+            raise _output_file_error(error) from None
 
     def _write(self, data: bytes) -> None:
         if not self._path:
-            raise Refusal("there is no $FFD_OUTPUT to keep outputs in", field="FFD_OUTPUT")
+            raise Refusal("$FFD_OUTPUT is not set, so outputs cannot be stored locally", field="FFD_OUTPUT")
         try:
             fd = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
             try:
@@ -102,13 +119,16 @@ class OutputFile:
                 os.fsync(fd)
             finally:
                 os.close(fd)
-        except OSError as fault:
-            raise _refused(fault) from None
+        except OSError as error:
+            raise _output_file_error(error) from None
 
 
 class PendingCheckpoint:
-    """The newest checkpoint not yet acknowledged: on disk, or in memory when there is no spool directory or its disk
-    refuses (one notice: a full disk must not end a training run)."""
+    """Storage for the newest checkpoint that the daemon has not yet acknowledged.
+
+    The checkpoint is kept in memory if the spool directory is not configured or cannot be written. Disk errors produce
+    only a single warning, because a full disk must not end a training run.
+    """
 
     def __init__(self, directory: str, rank: int) -> None:
         self._path = os.path.join(directory, f"{rank}.checkpoint.json") if directory else ""
@@ -116,7 +136,7 @@ class PendingCheckpoint:
         self._warned = False
 
     def put(self, text: str) -> None:
-        """Hold the JSON text instead of what was held."""
+        """Store a JSON-encoded checkpoint, replacing the previous one."""
         self._in_memory = text
         if not self._path:
             return
@@ -129,11 +149,14 @@ class PendingCheckpoint:
                 os.fsync(file.fileno())
             os.replace(temporary, self._path)
             self._in_memory = None
-        except OSError as fault:
-            self._warn(fault)
+        except OSError as error:
+            self._warn(error)
 
     def get(self) -> str | None:
-        """Reads the disk each time: another process of this attempt may have left it there, or sent it."""
+        """Return the pending checkpoint as JSON, or None if no checkpoint is pending.
+
+        The file is not cached, because another process of this attempt may have saved or delivered a checkpoint.
+        """
         if self._in_memory is not None or not self._path:
             return self._in_memory
         try:
@@ -141,12 +164,12 @@ class PendingCheckpoint:
                 return file.read(MAX_VALUE_BYTES).decode()
         except FileNotFoundError:
             return None
-        except (OSError, UnicodeDecodeError) as fault:
-            self._warn(fault)
+        except (OSError, UnicodeDecodeError) as error:
+            self._warn(error)
             return None
 
     def clear(self, text: str) -> None:
-        """The daemon has it, or refused it. A newer one that came meanwhile stays."""
+        """Remove a checkpoint that the daemon has accepted or rejected, unless a newer one has replaced it."""
         if self.get() != text:
             return
         self._in_memory = None
@@ -156,20 +179,20 @@ class PendingCheckpoint:
             os.unlink(self._path)
         except FileNotFoundError:
             return
-        except OSError as fault:
-            self._warn(fault)
+        except OSError as error:
+            self._warn(error)
 
-    def _warn(self, fault: Exception) -> None:
+    def _warn(self, error: Exception) -> None:
         if not self._warned:
-            notice(f"$FFD_SPOOL_DIR cannot keep a checkpoint ({fault}); it is held in memory only")
+            notice(f"cannot store the checkpoint in $FFD_SPOOL_DIR ({error}); keeping it in memory only")
         self._warned = True
 
 
-def _is_object(data: bytes) -> bool:
+def _is_json_object(data: bytes) -> bool:
     return data.lstrip().startswith(b"{")
 
 
-def _refused(fault: OSError) -> Refusal:
-    reason = fault.strerror or type(fault).__name__
-    code = "storage_full" if fault.errno == errno.ENOSPC else "invalid"
-    return Refusal(f"$FFD_OUTPUT cannot be used: {reason}", code=code, field="FFD_OUTPUT")
+def _output_file_error(error: OSError) -> Refusal:
+    reason = error.strerror or type(error).__name__
+    code = "storage_full" if error.errno == errno.ENOSPC else "invalid"
+    return Refusal(f"$FFD_OUTPUT cannot be read or written: {reason}", code=code, field="FFD_OUTPUT")

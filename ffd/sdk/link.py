@@ -1,7 +1,6 @@
-"""The link to the daemon as the session uses it: each call retried until its deadline, and what is known of outages.
+"""Retry a task's calls to the daemon with exponential backoff, and track daemon outages.
 
-A call that misses its deadline declares the daemon `away`; the first that reaches it again ends that. Never here: what
-to do with a value that could not be sent (`live`), gRPC (`transport`). Runs in the SDK's thread only.
+All calls run in the SDK's background thread. `ffd.sdk.live` decides what to do with values that could not be sent.
 """
 
 from __future__ import annotations
@@ -20,52 +19,67 @@ from ffd.sdk.values import Progress
 
 T = TypeVar("T")
 
-TRY_TIMEOUT_S = 30.0  # of one try; then the connection counts as dead
-LAST_TRY_TIMEOUT_S = 2.0  # the same, for calls that have no time left
-PROTOBUF_MAJORS = ("5", "6")  # generated code runs with its own version and the next one
-OUTAGE_NOTICE_S = 5.0  # shorter outages (a restart) are not worth a line
+TRY_TIMEOUT_S = 30.0  # timeout for a single try, after which the connection is considered dead
+LAST_TRY_TIMEOUT_S = 2.0  # minimum timeout for a try, even if the call's deadline has passed
+PROTOBUF_MAJORS = ("5", "6")  # generated code supports its own major version of protobuf and the next one
+OUTAGE_NOTICE_S = 5.0  # do not warn about shorter outages, such as a quick restart
 
 
 class Wire(Protocol):
-    """The daemon's `Tasks` service as `transport` (gRPC) and `json_transport` have it: each call tried once.
+    """The interface of the gRPC and HTTP clients for the daemon's `Tasks` service.
 
-    Errors: Superseded, Refusal (the daemon says no), Unavailable (try again: nobody there, a timeout, trouble)."""
+    Each call is tried once, and can raise these exceptions:
+
+    - `Superseded` if this attempt is no longer the task's current attempt.
+    - `Refusal` if the daemon rejects the call.
+    - `Unavailable` after a connection error, timeout or temporary server error. The caller can retry.
+    """
 
     def __init__(self, address: str, token: str, rank: int) -> None: ...
 
     def renew(self, token: str) -> None:
-        """Later calls present this one."""
+        """Use a new authentication token for subsequent calls."""
         ...
 
     async def inputs(self, timeout_s: float) -> Inputs: ...
 
     async def set_output(self, name: str, text: str, timeout_s: float) -> None:
-        """`text` is the value's JSON. Repeating is harmless: it says what the output shall be."""
+        """Set an output to the JSON-encoded value `text`. This call is idempotent."""
         ...
 
     async def save_checkpoint(self, text: str, timeout_s: float) -> None:
-        """Repeating is harmless, as above."""
+        """Save the JSON-encoded checkpoint `text`. This call is idempotent."""
         ...
 
     async def checkpoint(self, restart: int, timeout_s: float) -> str:
-        """The JSON text of the last acknowledged checkpoint; "" = none. With a `restart` above 0 the same for all."""
+        """Return the last checkpoint that the daemon stored, as JSON, or "" if there is no checkpoint.
+
+        `restart` is torchrun's restart count. All callers that pass the same nonzero count get the same checkpoint.
+        """
         ...
 
     async def progress(self, report: Progress, timeout_s: float) -> None: ...
 
     async def heartbeat(self, timeout_s: float) -> str:
-        """ "" or why the attempt shall stop."""
+        """Send a heartbeat. Return the reason why the attempt must stop, or "" if it can continue."""
         ...
 
     async def barrier(self, name: str, timeout_s: float) -> None:
-        """Arrive and wait until all have. NotYet after the timeout."""
+        """Wait until all replicas have reached the barrier. Raise `NotYet` if the timeout expires first."""
         ...
 
     async def close(self) -> None: ...
 
 
 class Link:
-    """`superseded` and `away` may be read from any thread."""
+    """A task's connection to the daemon, with automatic retries.
+
+    Both attributes may be read from any thread.
+
+    Attributes:
+        superseded: Whether the daemon has reported that this attempt is no longer the current attempt.
+        away: Whether the daemon is considered down. Set when a call exhausts its deadline, and cleared on success.
+    """
 
     def __init__(self, env: TaskEnv, clock: Clock, stop: StopNotice, try_timeout_s: float) -> None:
         self.superseded = False
@@ -75,34 +89,37 @@ class Link:
         self._stop = stop
         self._try_timeout_s = try_timeout_s
         self._wire: Wire | None = None
-        self._lost_at_s: float | None = None  # when the present outage began
-        self._told = False
+        self._outage_start_s: float | None = None  # when the current outage began
+        self._has_warned = False
 
     async def call(self, call: Callable[[Wire, float], Awaitable[T]], deadline_s: float) -> T:
-        """`call(wire, timeout_s)`, again and again until it succeeds or the next try would come after the deadline
-        (an instant of the clock); at least once. Raises Unavailable then, anything else that it raised at once."""
+        """Await `call(wire, timeout_s)`, retrying with backoff while it raises `Unavailable`.
+
+        `deadline_s` is an absolute time on the link's clock. The call is tried at least once, and `Unavailable` is
+        re-raised if the next try would start after the deadline. Other exceptions propagate immediately.
+        """
         delays = delays_s()
-        patient = deadline_s > self._clock.now_s()
+        can_retry = deadline_s > self._clock.now_s()
         while True:
             if self.superseded:
                 raise Superseded
-            left_s = deadline_s - self._clock.now_s()
+            remaining_s = deadline_s - self._clock.now_s()
             try:
-                answer = await call(self._open(), min(self._try_timeout_s, max(left_s, LAST_TRY_TIMEOUT_S)))
+                result = await call(self._open(), min(self._try_timeout_s, max(remaining_s, LAST_TRY_TIMEOUT_S)))
             except Superseded:
                 self.superseded = True
                 self._stop.tell("superseded")
                 raise
-            except Unavailable as fault:
+            except Unavailable as error:
                 delay_s = next(delays)
-                self._lost(fault)
+                self._record_failure(error)
                 if self._clock.now_s() + delay_s > deadline_s:
-                    self.away = self.away or patient
+                    self.away = self.away or can_retry
                     raise
                 await self._clock.sleep(delay_s)
             else:
-                self._found()
-                return answer
+                self._record_success()
+                return result
 
     async def close(self) -> None:
         if self._wire is not None:
@@ -111,30 +128,32 @@ class Link:
     def _open(self) -> Wire:
         if self._wire is None:
             with importing:
-                kind = kind_of_wire()
-            self._wire = kind(self._env.address, self._env.token, self._env.rank)
+                transport_class = kind_of_wire()
+            self._wire = transport_class(self._env.address, self._env.token, self._env.rank)
         token = content_of(self._env.token_path)
         if token:
             self._wire.renew(token)
         return self._wire
 
-    def _lost(self, fault: Unavailable) -> None:
+    def _record_failure(self, error: Unavailable) -> None:
         now_s = self._clock.now_s()
-        if self._lost_at_s is None:
-            self._lost_at_s = now_s
-        if not self._told and now_s - self._lost_at_s >= OUTAGE_NOTICE_S:
-            self._told = True
-            notice(f"{fault.message}; the task goes on, and calls are tried again")
+        if self._outage_start_s is None:
+            self._outage_start_s = now_s
+        if not self._has_warned and now_s - self._outage_start_s >= OUTAGE_NOTICE_S:
+            self._has_warned = True
+            notice(f"{error.message}; the task keeps running while the SDK retries")
 
-    def _found(self) -> None:
-        if self._told:
-            notice("the daemon is reached again")
-        self._lost_at_s, self._told, self.away = None, False, False
+    def _record_success(self) -> None:
+        if self._has_warned:
+            notice("reconnected to the daemon")
+        self._outage_start_s, self._has_warned, self.away = None, False, False
 
 
 def kind_of_wire() -> type[Wire]:
-    """What this interpreter can speak: gRPC where grpclib is, with a protobuf that reads our messages; else JSON. Late,
-    for either brings much."""
+    """Return the gRPC transport class if grpclib and a compatible protobuf are installed, or else the HTTP class.
+
+    The transports are imported here because both are slow to load.
+    """
     try:
         from google.protobuf import __version__ as protobuf
 

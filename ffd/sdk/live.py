@@ -1,23 +1,32 @@
-"""A session with the daemon: what is retried, what waits, what is kept while the daemon is away.
+"""The SDK session inside a task, which handles write ordering, daemon outages, progress reports and heartbeats.
 
-The rules, and why they are right:
-- Writes (`set_output`, `save_checkpoint`) leave this process one at a time, in the order made, and each says the state
-  it wants ("this output is that"): repeating a try is harmless, and no older value can overtake a newer one.
-- A call is retried until its deadline. The one that misses it declares the daemon away: until somebody reaches it
-  again, writes try once and keep their value here. An outage of any length costs a task one deadline.
-- An output is kept in `$FFD_OUTPUT`, which the exit report commits; nothing is replayed. Once that file names an
-  output, later values are appended to it too, because at exit it wins. A value it cannot hold waits for the daemon.
-- A checkpoint is put in its one slot before it is sent, and leaves it with the acknowledgement: what lies there is the
-  newest that the daemon may not have. The background sends it when the daemon is back, and once more at exit.
-- Processes that train together load what their attempt began with, and after a restart of torchrun's own what the
-  daemon had then: the quickest may have saved again when the slowest loads, and two that resume from different steps
-  would wait for each other forever.
-- Progress is one slot: the background sends what is in it, the latest wins, nobody waits.
-- A heartbeat goes out only if the user's code called the SDK since the last one: beats from a thread beside a hung
-  program would defeat the idle timeout. A replica that passed a barrier goes on arriving at it, because a restarted
-  daemon has forgotten the barrier, and others may still be waiting there.
+Writes (`set_output` and `save_checkpoint`) are idempotent and are sent one at a time, in call order. Retries are
+therefore safe, and an older value cannot overwrite a newer one.
 
-Two threads meet here: callers (`wait`, `join`, `progress`, `listen_for_stop`, `close`) and the loop (all coroutines).
+Once a call exhausts its deadline, the daemon is considered down until another call succeeds. During that time, writes
+try once and then store their value locally, so they delay a task by only one deadline per outage.
+
+An output that cannot be sent is appended to `$FFD_OUTPUT`, which the runtime reads at exit. The SDK does not resend it.
+Because the file overrides values sent to the daemon, later values of the same output are appended too. If the file
+cannot store a value, the call waits for the daemon.
+
+A checkpoint is stored locally before it is sent, and removed when the daemon acknowledges it. The background thread
+resends an unacknowledged checkpoint periodically and once more at exit.
+
+In distributed training, all processes load the checkpoint that existed when the attempt started or when torchrun
+restarted them. Otherwise a fast process could save a new checkpoint before a slow process loads one, and the two would
+resume from different steps and deadlock.
+
+Progress reports never block. The background thread sends only the latest report.
+
+A heartbeat is sent only if user code has called the SDK since the previous heartbeat. Unconditional heartbeats would
+prevent the idle timeout from detecting a hung program.
+
+A replica periodically repeats its arrival at the last barrier that it passed. The daemon forgets barriers when it
+restarts, and other replicas may still be waiting there.
+
+The methods `wait`, `join`, `progress`, `listen_for_stop` and `close` run in the caller's thread. All other coroutines
+run in the background thread.
 """
 
 from __future__ import annotations
@@ -48,12 +57,12 @@ T = TypeVar("T")
 
 HEARTBEAT_S = 10.0
 PROGRESS_INTERVAL_S = 1.0
-BARRIER_AGAIN_S = 30.0
-MAX_BARRIERS_COUNT = 10_000  # names of barriers that one process may use
+BARRIER_AGAIN_S = 30.0  # interval for repeating the arrival at the last barrier passed
+MAX_BARRIERS_COUNT = 10_000  # maximum number of distinct barrier names per process
 
 
 class Live:
-    """Implements `session.Session`. The network is first touched by the first call."""
+    """The `Session` implementation that talks to a daemon. It connects on first use."""
 
     def __init__(self, env: TaskEnv, clock: Clock | None = None, try_timeout_s: float = TRY_TIMEOUT_S) -> None:
         self.env = env
@@ -63,87 +72,87 @@ class Live:
         self._outputs = OutputFile(env.output_path, env.output_bytes)
         self._pending = PendingCheckpoint(env.spool_dir, env.rank)
         self._thread = LoopThread("ffd-sdk")
-        self._used = False  # the user's code called since the last heartbeat
-        self._slot = threading.Lock()  # guards _progress
+        self._was_active = False  # whether user code has called the SDK since the last heartbeat
+        self._progress_lock = threading.Lock()  # guards _progress
         self._progress: Progress | None = None
-        # ---- of the loop alone
+        # ------------------------------------------------ Only the background thread accesses the following attributes.
         self._inputs: Inputs | None = None
         self._barrier_uses: dict[str, int] = {}
         self._passed_barrier = ""
-        self._refusal_told = False
-        self._thread.post(self._begin)
-        self._pumps = self._thread.submit(self._run_pumps())
-        self._pumps.add_done_callback(_tell_fault)
+        self._warned_of_rejection = False
+        self._thread.post(self._create_primitives)
+        self._background = self._thread.submit(self._run_background_loops())
+        self._background.add_done_callback(_report_background_error)
 
-    # ------------------------------------------------------------------------------------------------------ callers
+    # ---------------------------------------------------------------------------------------------- caller's thread
 
     def wait(self, work: Coroutine[Any, Any, T]) -> T:
-        self._used = True
+        self._was_active = True
         future = self._thread.submit(work)
         try:
             return future.result()
         except BaseException:
-            future.cancel()  # a ^C in the caller; without effect on what has ended
+            future.cancel()  # stops the coroutine after Ctrl-C; has no effect if it has already finished
             raise
 
     async def join(self, work: Coroutine[Any, Any, T]) -> T:
-        self._used = True
+        self._was_active = True
         return await asyncio.wrap_future(self._thread.submit(work))
 
     def progress(self, report: Progress) -> None:
         if self._link.superseded:
             raise Superseded
-        self._used = True
-        with self._slot:
-            waiting, self._progress = self._progress, report
-        if waiting is None:
+        self._was_active = True
+        with self._progress_lock:
+            previous, self._progress = self._progress, report
+        if previous is None:
             self._thread.post(lambda: self._progressed.set())
 
     def listen_for_stop(self) -> None:
         if not self.env.stop_path:
-            self._used = True  # a heartbeat's answer tells
+            self._was_active = True  # trigger a heartbeat, because its response carries the stop reason
 
     def close(self, timeout_s: float) -> None:
-        self._pumps.cancel()
+        self._background.cancel()
         flushed = self._thread.submit(self._flush())
         try:
             flushed.result(timeout_s)
         except TooLate:
             flushed.cancel()
-            notice("left without telling the daemon the last progress or checkpoint: it did not answer in time")
+            notice("the daemon did not answer before exit, so the last progress report or checkpoint may be lost")
         finally:
             self._thread.stop(self._link.close())
 
-    # ---------------------------------------------------------------------------------------------------- the calls
+    # ------------------------------------------------------------------------------------------------- daemon calls
 
     async def inputs(self) -> Inputs:
         if self._inputs is None:
             self._inputs = await self._link.call(
-                lambda wire, try_s: wire.inputs(try_s), self._in_s(self.env.deadline_s)
+                lambda wire, try_s: wire.inputs(try_s), self._deadline_in(self.env.deadline_s)
             )
         return self._inputs
 
     async def set_output(self, name: str, text: str) -> None:
-        deadline_s, known_away = self._write_deadline_s(), self._link.away
-        async with self._order:
+        deadline_s, was_unavailable = self._write_deadline_s(), self._link.away
+        async with self._write_lock:
             try:
                 await self._link.call(lambda wire, try_s: wire.set_output(name, text, try_s), deadline_s)
             except Unavailable:
-                if self._keep_output(name, text, quiet=known_away):
+                if self._store_output_locally(name, text, quiet=was_unavailable):
                     return
                 await self._link.call(lambda wire, try_s: wire.set_output(name, text, try_s), math.inf)
             if self._outputs.mentions(name):
                 self._outputs.append(name, text)
 
     async def save_checkpoint(self, text: str) -> bool:
-        deadline_s, known_away = self._write_deadline_s(), self._link.away
-        async with self._order:
+        deadline_s, was_unavailable = self._write_deadline_s(), self._link.away
+        async with self._write_lock:
             self._pending.put(text)
             try:
                 await self._send_checkpoint(text, deadline_s)
             except Unavailable:
-                if not known_away:
-                    notice("the daemon is away: the checkpoint is kept here, and sent when it is back")
+                if not was_unavailable:
+                    notice("the daemon is unavailable; the checkpoint is stored locally and will be sent on reconnect")
                 return False
         return True
 
@@ -154,49 +163,55 @@ class Live:
         else:
             text = None if restart else self._pending.get()
         if text is None:
-            deadline_s = self._in_s(self.env.deadline_s)
+            deadline_s = self._deadline_in(self.env.deadline_s)
             text = await self._link.call(lambda wire, try_s: wire.checkpoint(restart, try_s), deadline_s)
         return json.loads(text) if text else None
 
     async def barrier(self, name: str, timeout_s: float | None) -> None:
         wire_name = self._barrier_name(name)
-        deadline_s = math.inf if timeout_s is None else self._in_s(timeout_s)
+        deadline_s = math.inf if timeout_s is None else self._deadline_in(timeout_s)
         while True:
             try:
                 await self._link.call(lambda wire, try_s: wire.barrier(wire_name, try_s), deadline_s)
             except NotYet:
                 if self._clock.now_s() >= deadline_s:
                     raise TimeoutError(f"barrier {name}: not all replicas arrived within {timeout_s} s") from None
-            except Unavailable as fault:
-                raise TimeoutError(f"barrier {name}: {fault.message}; gave up after {timeout_s} s") from None
+            except Unavailable as error:
+                raise TimeoutError(f"barrier {name}: {error.message}; gave up after {timeout_s} s") from None
             else:
                 self._passed_barrier = wire_name
                 return
 
-    def _begin(self) -> None:
-        """The loop's first work: before Python 3.10 a lock belongs to the loop that it was made in."""
-        self._order = asyncio.Lock()
+    def _create_primitives(self) -> None:
+        """Create the lock and the event in the background thread.
+
+        Before Python 3.10, asyncio primitives bind to the event loop of the thread that creates them.
+        """
+        self._write_lock = asyncio.Lock()
         self._progressed = asyncio.Event()
 
-    def _in_s(self, seconds: float) -> float:
+    def _deadline_in(self, seconds: float) -> float:
         return self._clock.now_s() + seconds
 
     def _write_deadline_s(self) -> float:
-        return self._in_s(0.0 if self._link.away else self.env.deadline_s)
+        return self._deadline_in(0.0 if self._link.away else self.env.deadline_s)
 
-    def _keep_output(self, name: str, text: str, quiet: bool) -> bool:
-        """Keep it in `$FFD_OUTPUT`. False, with a notice, when that cannot hold it."""
+    def _store_output_locally(self, name: str, text: str, quiet: bool) -> bool:
+        """Append an output to `$FFD_OUTPUT`. Print a warning and return False if the file cannot store it."""
         try:
             self._outputs.append(name, text)
-        except Refusal as fault:
-            notice(f"the daemon is away and {fault.message}: set_output waits until the daemon is back")
+        except Refusal as error:
+            notice(f"the daemon is unavailable and {error.message}; set_output will block until the daemon recovers")
             return False
         if not quiet:
-            notice("the daemon is away: outputs are kept in $FFD_OUTPUT, which counts when the task exits")
+            notice("the daemon is unavailable; writing outputs to $FFD_OUTPUT, which ffd reads when the task exits")
         return True
 
     async def _send_checkpoint(self, text: str, deadline_s: float) -> None:
-        """Send what lies in the slot; it leaves the slot with the daemon's answer, yes or no. Holds `_order`."""
+        """Send the pending checkpoint, and remove the local copy once the daemon accepts or rejects it.
+
+        The caller must hold `_write_lock`.
+        """
         try:
             await self._link.call(lambda wire, try_s: wire.save_checkpoint(text, try_s), deadline_s)
         except Refusal:
@@ -205,99 +220,105 @@ class Live:
         self._pending.clear(text)
 
     def _barrier_name(self, name: str) -> str:
-        """`name`, at its second use `name#2`, and so on: alike on all replicas, which pass it equally often."""
+        """Return a unique name for this use of a barrier: first `name`, then `name#2`, and so on.
+
+        The names match across replicas because each replica passes the barrier the same number of times.
+        """
         if len(self._barrier_uses) >= MAX_BARRIERS_COUNT and name not in self._barrier_uses:
             raise Refusal(
-                f"more barriers than MAX_BARRIERS_COUNT = {MAX_BARRIERS_COUNT}",
+                f"the number of barrier names exceeds the limit MAX_BARRIERS_COUNT = {MAX_BARRIERS_COUNT}",
                 code="limit",
                 field="MAX_BARRIERS_COUNT",
-                hint="use one name again: each use is a new barrier",
+                hint="reuse a name, because each call creates a new barrier even if the name is the same",
             )
-        use = self._barrier_uses[name] = self._barrier_uses.get(name, 0) + 1
-        return name if use == 1 else f"{name}#{use}"
+        use_count = self._barrier_uses[name] = self._barrier_uses.get(name, 0) + 1
+        return name if use_count == 1 else f"{name}#{use_count}"
 
-    # ----------------------------------------------------------------------------------------------- the background
+    # --------------------------------------------------------------------------------------------- background loops
 
-    async def _run_pumps(self) -> None:
-        """Each ends when the attempt is superseded. A fault in one ends all."""
-        pumps = [self._pump_progress(), self._pump_heartbeats(), self._pump_barrier()]
-        tasks = [asyncio.ensure_future(pump) for pump in pumps]
+    async def _run_background_loops(self) -> None:
+        """Run the background loops until the attempt is superseded. An exception in one loop cancels the others."""
+        loops = [self._progress_loop(), self._heartbeat_loop(), self._barrier_loop()]
+        tasks = [asyncio.ensure_future(loop) for loop in loops]
         try:
             await asyncio.gather(*tasks)
         finally:
             for task in tasks:
                 task.cancel()
 
-    async def _pump_progress(self) -> None:
+    async def _progress_loop(self) -> None:
         while not self._link.superseded:
             await self._progressed.wait()
             self._progressed.clear()
             while self._progress is not None and not self._link.superseded:
-                await self._quietly(self._link.call(self._send_latest, math.inf))
+                await self._best_effort(self._link.call(self._send_progress, math.inf))
                 await self._clock.sleep(PROGRESS_INTERVAL_S)
 
-    async def _pump_heartbeats(self) -> None:
+    async def _heartbeat_loop(self) -> None:
         while not self._link.superseded:
             await self._deliver_checkpoint()
             await self._clock.sleep(HEARTBEAT_S)
-            used, self._used = self._used, False
-            if used:
-                beat = self._link.call(lambda wire, try_s: wire.heartbeat(try_s), self._in_s(0.0))
-                self.stop.tell(await self._quietly(beat) or "")
+            was_active, self._was_active = self._was_active, False
+            if was_active:
+                heartbeat = self._link.call(lambda wire, try_s: wire.heartbeat(try_s), self._deadline_in(0.0))
+                self.stop.tell(await self._best_effort(heartbeat) or "")
 
-    async def _pump_barrier(self) -> None:
+    async def _barrier_loop(self) -> None:
         while not self._link.superseded:
             await self._clock.sleep(BARRIER_AGAIN_S)
             if self._passed_barrier:
                 with contextlib.suppress(NotYet):
-                    await self._quietly(self._link.call(self._arrive_again, self._in_s(0.0)))
+                    await self._best_effort(self._link.call(self._arrive_again, self._deadline_in(0.0)))
 
     async def _arrive_again(self, wire: Wire, try_s: float) -> None:
         await wire.barrier(self._passed_barrier, try_s)
 
-    async def _send_latest(self, wire: Wire, try_s: float) -> None:
-        """The progress of this very moment, also in a later try."""
+    async def _send_progress(self, wire: Wire, try_s: float) -> None:
+        """Send the latest progress report. Each retry picks up the newest report instead of resending a stale one."""
         report = self._progress
         if report is None:
             return
         await wire.progress(report, try_s)
-        with self._slot:
+        with self._progress_lock:
             if self._progress is report:
                 self._progress = None
 
     async def _deliver_checkpoint(self) -> None:
-        """One try with what an earlier save, or an earlier process of this attempt, could not send."""
+        """Try once to send a checkpoint that this process, or an earlier process of the attempt, failed to deliver."""
         if self._pending.get() is None:
             return
-        async with self._order:
+        async with self._write_lock:
             text = self._pending.get()
             if text is not None:
-                await self._quietly(self._send_checkpoint(text, self._in_s(0.0)))
+                await self._best_effort(self._send_checkpoint(text, self._deadline_in(0.0)))
 
-    async def _quietly(self, work: Awaitable[T]) -> T | None:
-        """Nobody waits for this answer: an outage is no news here, and a refusal is told once."""
+    async def _best_effort(self, work: Awaitable[T]) -> T | None:
+        """Await a background call, and return None if the daemon is unavailable or rejects the call.
+
+        Only the first rejection prints a warning.
+        """
         try:
             return await work
         except Unavailable:
             return None
-        except Refusal as fault:
-            if not self._refusal_told:
-                self._refusal_told = True
-                notice(f"the daemon refuses: {fault.message}")
+        except Refusal as error:
+            if not self._warned_of_rejection:
+                self._warned_of_rejection = True
+                notice(f"the daemon rejected a background update: {error.message}")
             return None
 
     async def _flush(self) -> None:
-        """What is left to send, one try each."""
+        """Try once to send any pending progress report and checkpoint."""
         try:
             if self._progress is not None:
-                await self._quietly(self._link.call(self._send_latest, self._in_s(0.0)))
+                await self._best_effort(self._link.call(self._send_progress, self._deadline_in(0.0)))
             await self._deliver_checkpoint()
-        except RuntimeError as fault:  # the interpreter ends: it starts no thread to look a host name up any more
-            notice(f"the daemon cannot be reached any more: {fault}")
+        except RuntimeError as error:  # Python cannot start a thread for DNS lookups during interpreter shutdown
+            notice(f"cannot reach the daemon while the process is exiting: {error}")
         if self._pending.get() is not None:
             notice("the last checkpoint did not reach the daemon")
 
 
-def _tell_fault(pumps: Future[None]) -> None:
-    if not pumps.cancelled() and (fault := pumps.exception()) is not None:
-        notice(f"heartbeats and progress have stopped by a fault in the SDK: {fault!r}")
+def _report_background_error(loops: Future[None]) -> None:
+    if not loops.cancelled() and (error := loops.exception()) is not None:
+        notice(f"heartbeats and progress reports have stopped because of an internal SDK error: {error!r}")

@@ -1,7 +1,8 @@
-"""A session outside ffd: the same calls, answered in this process, so that a task's program also runs by hand.
+"""The SDK session outside a task, which lets users run a task's program directly, without a daemon.
 
-Outputs and checkpoints stay in memory (outputs go to `$FFD_OUTPUT` where that is set), progress goes nowhere, barriers
-do not wait. Inputs exist only in a workflow: asking for one is refused. One notice says so at the first call.
+Checkpoints are kept in memory. Outputs are written to `$FFD_OUTPUT` if it is set, and are discarded otherwise. Progress
+reports are ignored, and barriers return immediately. Reading inputs or parameters raises `Refusal`, because they exist
+only in a workflow. The first call prints a warning about these limits.
 """
 
 from __future__ import annotations
@@ -22,34 +23,34 @@ T = TypeVar("T")
 
 
 class Outside:
-    """Implements `session.Session` with nothing behind it."""
+    """The `Session` implementation that handles all calls locally, without a daemon."""
 
     def __init__(self, env: TaskEnv) -> None:
         self.env = env
         self.stop = StopNotice(env.stop_path)
         self._outputs = OutputFile(env.output_path, env.output_bytes)
         self._checkpoint: str | None = None
-        self._said = False
+        self._has_warned = False
 
     def wait(self, work: Coroutine[Any, Any, T]) -> T:
-        """None of the coroutines below ever waits, so one step ends them."""
-        self._say()
+        """Run a coroutine without an event loop, which works because this session's coroutines never suspend."""
+        self._warn_once()
         try:
             work.send(None)
         except StopIteration as done:
-            answer: T = done.value
-            return answer
-        raise AssertionError("a local call waited")
+            result: T = done.value
+            return result
+        raise AssertionError("a coroutine of the local session suspended unexpectedly")
 
     async def join(self, work: Coroutine[Any, Any, T]) -> T:
-        self._say()
+        self._warn_once()
         return await work
 
     async def inputs(self) -> Inputs:
         raise Refusal(
-            "there are no inputs and no parameters outside an ffd task (FFD_TASK is not set)",
+            "inputs and parameters are not available outside an ffd task (FFD_TASK is not set)",
             code="unsupported",
-            hint="run it in a workflow: ffd run FILE",
+            hint="run this program as part of a workflow with `ffd run FILE`",
         )
 
     async def set_output(self, name: str, text: str) -> None:
@@ -67,7 +68,7 @@ class Outside:
         return None
 
     def progress(self, report: Progress) -> None:
-        self._say()
+        self._warn_once()
 
     def listen_for_stop(self) -> None:
         return None
@@ -75,7 +76,10 @@ class Outside:
     def close(self, timeout_s: float) -> None:
         return None
 
-    def _say(self) -> None:
-        if not self._said:
-            self._said = True
-            notice("not inside an ffd task: inputs are unknown; outputs, checkpoints and progress stay in this process")
+    def _warn_once(self) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            notice(
+                "not inside an ffd task: inputs are unavailable, "
+                "and outputs, checkpoints and progress are not sent to a daemon"
+            )

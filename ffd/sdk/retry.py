@@ -1,7 +1,4 @@
-"""Time, as the SDK uses it: the clock it can be given, time limits, and how long to wait between tries.
-
-Never here: what is tried. Called by `ffd.sdk.link`; tests put their own clock in.
-"""
+"""Timeouts, exponential backoff with jitter, and a clock interface that tests can replace."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ _FACTOR = 2.0
 
 
 class Clock(Protocol):
-    """Seconds that only grow, and a wait measured in them."""
+    """A monotonic clock that measures time in seconds."""
 
     def now_s(self) -> float: ...
 
@@ -32,15 +29,18 @@ class SystemClock:
         return time.monotonic()
 
     async def sleep(self, seconds: float) -> None:
-        import asyncio  # late: `import ffd.sdk` stays light
+        import asyncio  # imported lazily to keep `import ffd.sdk` fast
 
         await asyncio.sleep(seconds)
 
 
 async def within(timeout_s: float | None, work: Coroutine[Any, Any, T]) -> T:
-    """What the work returns, or asyncio.TimeoutError. Unlike `asyncio.wait_for` before Python 3.12 it never swallows a
-    cancellation that comes just as the work is done: whoever cancelled would wait forever."""
-    import asyncio  # late, as above
+    """Await a coroutine and return its result, or raise `asyncio.TimeoutError` after `timeout_s` seconds.
+
+    Before Python 3.12, `asyncio.wait_for` can swallow a cancellation that arrives just as the coroutine finishes, which
+    leaves the cancelling task waiting forever. This function always propagates the cancellation.
+    """
+    import asyncio  # imported lazily to keep `import ffd.sdk` fast
 
     task = asyncio.ensure_future(work)
     try:
@@ -53,12 +53,14 @@ async def within(timeout_s: float | None, work: Coroutine[Any, Any, T]) -> T:
             task.cancel()
             await asyncio.wait({task})
         if not task.cancelled():
-            task.exception()  # looked at, or asyncio complains
+            task.exception()  # prevents asyncio's "exception was never retrieved" warning
 
 
 def delays_s() -> Iterator[float]:
-    """Waits between tries, for ever: they double up to MAX_DELAY_S, each shortened at random by up to a half, so that
-    the tasks of a whole cluster do not all come back in the same instant."""
+    """Yield an endless sequence of retry delays, in seconds, that double up to MAX_DELAY_S.
+
+    Each delay is randomly shortened by up to half, so that the tasks of a cluster do not all reconnect at once.
+    """
     delay_s = FIRST_DELAY_S
     while True:
         yield delay_s * random.uniform(0.5, 1.0)

@@ -1,6 +1,6 @@
-"""What a program may ask about one workflow and its tasks, as coroutines over `calls`; pages are plain dicts.
+"""The workflow client's API requests, shared by the blocking (`runs`) and asyncio (`aruns`) interfaces.
 
-`runs` has it blocking, `aruns` for asyncio: both are thin, and promise the same.
+A `Page` is a decoded JSON response, such as the status of a workflow, task or item.
 """
 
 from __future__ import annotations
@@ -27,21 +27,25 @@ Source = Union[str, bytes, "os.PathLike[str]", Mapping[str, Any]]
 
 
 class RunFailed(FfdError):
-    """A workflow ended as `failed` or `cancelled`. The message says why, with the last lines of the first replica that
-    failed."""
+    """Raised by `Run.wait(check=True)` when the workflow failed or was cancelled.
+
+    The message explains the cause and includes the last log lines of the first replica that failed.
+    """
 
     code = "failed"
 
 
 class Outputs(dict[str, Any]):
-    """Outputs by name. A missing one says why it is missing."""
+    """A dict of task outputs whose `KeyError` includes the task's state and the available output names."""
 
     def __init__(self, task: str, state: str, outputs: Mapping[str, Any]) -> None:
         super().__init__(outputs)
-        self._why = f"{task} has no such output; it is {state}, and has {', '.join(outputs) or 'none'}"
+        self._missing_message = (
+            f"{task} has no such output; state: {state}; available outputs: {', '.join(outputs) or 'none'}"
+        )
 
     def __missing__(self, name: str) -> Any:
-        raise KeyError(f"{name}: {self._why}")
+        raise KeyError(f"{name}: {self._missing_message}")
 
 
 async def submit(
@@ -53,30 +57,32 @@ async def submit(
     labels: Mapping[str, str] | None,
     no_cache: bool = False,
 ) -> RunCalls:
-    """Refusal lists all faults of the document."""
-    text, filename, form = read_source(source)
-    envelope = {
+    """Submit a workflow with its sub-workflow files. If it is invalid, raise `Refusal` with all validation errors."""
+    text, filename, source_format = read_source(source)
+    request = {
         "source": text,
         "filename": filename,
-        "format": form,
+        "format": source_format,
         "params": json.loads(to_json(dict(params), "params")),
         "project": project,
         "default_project": calls.project,
         "priority": priority,
         "base_dir": os.getcwd() if calls.address.startswith("unix:") else "",
         "labels": dict(labels or {}),
-        **({"no_cache": True} if no_cache else {}),  # older daemons do not know it
+        **({"no_cache": True} if no_cache else {}),  # older daemons do not support this field
     }
-    used = used_files(text.encode(), filename if form == "auto" else "")
-    if used:
-        envelope["documents"] = {path: data.decode(errors="replace") for path, data in used.items()}
-    accepted = await calls.ask("POST", WORKFLOWS, envelope)
+    subworkflows = used_files(text.encode(), filename if source_format == "auto" else "")
+    if subworkflows:
+        request["documents"] = {path: data.decode(errors="replace") for path, data in subworkflows.items()}
+    accepted = await calls.ask("POST", WORKFLOWS, request)
     return RunCalls(calls, accepted["workflow"], accepted["handle"])
 
 
 def read_source(source: Source) -> tuple[str, str, str]:
-    """The document's text, what it is called in messages, and its format. A text of one line is the path of a file,
-    unless it is in braces."""
+    """Return a workflow definition's text, its file name for error messages, and its format.
+
+    A single-line string is treated as a file path unless it is enclosed in braces.
+    """
     if isinstance(source, Mapping):
         return to_json(dict(source), "the document"), "<dict>", "json"
     if isinstance(source, bytes):
@@ -85,25 +91,26 @@ def read_source(source: Source) -> tuple[str, str, str]:
         return source, "<text>", "auto"
     if not isinstance(source, (str, os.PathLike)):
         kind = type(source).__name__
-        raise TypeError(f"a document is the path of a file, a text of several lines, or a dict; this is of type {kind}")
+        raise TypeError(f"the workflow source must be a file path, a multi-line string or a dict, got {kind}")
     with open(source, encoding="utf-8") as file:
         return file.read(), os.fspath(source), "auto"
 
 
 async def find(calls: Calls, ref: str) -> RunCalls:
-    """`name.N`, a name alone for its newest run, `@latest`, a number, or the beginning of a handle."""
+    """Look up a workflow by handle, handle prefix, numeric ID or `@latest`. A bare name selects its newest run."""
     page = await calls.ask("GET", f"{WORKFLOWS}/{quote(str(ref), safe='')}", project=calls.project)
     return RunCalls(calls, page["id"], page["handle"])
 
 
 async def newest(calls: Calls, name: str, state: str, limit: int) -> list[Page]:
-    found = await calls.ask("GET", WORKFLOWS, project=calls.project, name=name, state=state, limit=limit)
-    pages: list[Page] = found["workflows"]
+    """Return the status of up to `limit` matching workflows, newest first."""
+    response = await calls.ask("GET", WORKFLOWS, project=calls.project, name=name, state=state, limit=limit)
+    pages: list[Page] = response["workflows"]
     return pages
 
 
 class RunCalls:
-    """Of one workflow."""
+    """The API requests for one workflow and its tasks."""
 
     def __init__(self, calls: Calls, workflow: int, handle: str) -> None:
         self.workflow = workflow
@@ -116,24 +123,32 @@ class RunCalls:
         return page
 
     async def wait(self, timeout_s: float | None, check: bool) -> Page:
-        """The page of the ended workflow. TimeoutError; with `check` RunFailed unless it succeeded."""
+        """Wait for the workflow to end, and return its final status.
+
+        Raises:
+            TimeoutError: If the workflow does not end within `timeout_s` seconds.
+            RunFailed: If `check` is true and the workflow did not succeed.
+        """
         try:
             page = await within(timeout_s, self._until_ended())
         except asyncio.TimeoutError:
-            raise TimeoutError(f"{self.handle} has not ended within {timeout_s:g} s") from None
+            raise TimeoutError(f"{self.handle} did not end within {timeout_s:g} s") from None
         if check and page["state"] != "succeeded":
-            raise RunFailed(await self.why(), hint=f"ffd describe {self.handle}")
+            raise RunFailed(await self.why(), hint=f"run `ffd describe {self.handle}` for details")
         return page
 
     async def _until_ended(self) -> Page:
-        """Watches from the commit that the first page reflects: no change falls between the two."""
+        """Watch the workflow's events until it ends, and return its final status.
+
+        The event stream starts at the commit number of the fetched status, so no change can be missed in between.
+        """
         page = await self.get()
         while page["state"] not in ENDED:
             stream = self._calls.events(f"{self._path}/events", token=f"{page.get('number', 0)}.0", version=1)
             try:
                 async for event in stream:
-                    told = json.loads(event.data)["events"]
-                    if event.kind == "gap" or any(one["type"] == "workflow.ended" for one in told):
+                    entries = json.loads(event.data)["events"]
+                    if event.kind == "gap" or any(entry["type"] == "workflow.ended" for entry in entries):
                         page = await self.get()
                         if page["state"] in ENDED:
                             return page
@@ -143,15 +158,17 @@ class RunCalls:
         return page
 
     async def why(self, task: str = "", item: int | None = None) -> str:
-        """Why it waits, or why it ended as it did, as text."""
+        """Return a human-readable explanation of why the workflow, task or item is waiting or why it ended."""
         page = await self._calls.ask("GET", f"{self._path}/why", task=task, item=item)
         state, headline = page["state"], page["headline"]
         lines = [f"{page['subject']} {headline if headline.startswith(state) else f'{state}: {headline}'}"]
         failing = [check for check in page.get("checks", ()) if check["verdict"] != "pass"]
         lines += [f"  {check['name']}: {check['detail']}" for check in failing]
-        lines += [f"  {one['task']} waits for {one['reason']}: {one['detail']}" for one in page.get("groups", ())]
+        lines += [
+            f"  {group['task']} is waiting for {group['reason']}: {group['detail']}" for group in page.get("groups", ())
+        ]
         lines += [f"  | {line}" for line in (page.get("cause") or {}).get("tail", "").splitlines()]
-        lines += [f"  what would help: {hint}" for hint in page.get("hints", ())]
+        lines += [f"  hint: {hint}" for hint in page.get("hints", ())]
         return "\n".join(lines)
 
     async def cancel(self, now: bool) -> None:
@@ -164,65 +181,80 @@ class RunCalls:
         await self._calls.ask("POST", f"{self._path}:retry", {})
 
     async def tasks(self) -> list[Page]:
-        return await self._pages(f"{self._path}/tasks", "tasks")
+        return await self._fetch_all(f"{self._path}/tasks", "tasks")
 
     async def items(self, task: str) -> list[Page]:
-        return await self._pages(f"{self._path}/tasks/{quote(task, safe='')}/items", "items")
+        return await self._fetch_all(f"{self._path}/tasks/{quote(task, safe='')}/items", "items")
 
     async def task(self, name: str, item: int | None = None, history: bool = False) -> Page:
-        """The page of a task, or of one of its items, with its `history` too. Refusal (not_found) says which there
-        are."""
+        """Return the status of a task, or of one item if `item` is given.
+
+        If `history` is true, an item's status includes its attempts.
+
+        Raises:
+            Refusal: With code `not_found`, if the task or item does not exist.
+        """
         if item is not None:
             path = f"{self._path}/tasks/{quote(name, safe='')}/items"
-            found = (await self._calls.ask("GET", path, after=item - 1, limit=1, history=str(history).lower()))["items"]
-            if item < 0 or not found or found[0]["item"] != item:
+            items = (await self._calls.ask("GET", path, after=item - 1, limit=1, history=str(history).lower()))["items"]
+            if item < 0 or not items or items[0]["item"] != item:
                 raise Refusal(f"{self.handle}/{name} has no item {item}", code="not_found", field="item")
-            page: Page = found[0]
+            page: Page = items[0]
             return page
         pages = await self.tasks()
         for page in pages:
             if page["name"] == name:
                 return page
         names = ", ".join(page["name"] for page in pages[:20])
-        raise Refusal(f"{self.handle} has no task {name!r}", code="not_found", field="task", hint=f"there are: {names}")
+        raise Refusal(
+            f"{self.handle} has no task {name!r}", code="not_found", field="task", hint=f"available tasks: {names}"
+        )
 
     async def progress(self, task: str, item: int | None) -> dict[str, Any]:
-        """What it reported last, also when it has ended. Refusal for all items of a fan-out at once."""
+        """Return the last progress report, even if the task has ended.
+
+        Raises:
+            Refusal: If the task is a fan-out and `item` is None.
+        """
         if item is None and (await self.task(task)).get("fanout"):
-            hint = f'run["{task}"][0].progress is that of its first one'
-            raise Refusal(f"{self.handle}/{task} has several items: ask for one", hint=hint, field="item")
+            hint = f'use run["{task}"][0].progress for the first item'
+            raise Refusal(
+                f"{self.handle}/{task} has several items; select one item to read its progress", hint=hint, field="item"
+            )
         return dict((await self.task(task, item or 0, history=True)).get("progress", {}))
 
     async def log(self, task: str, item: int | None, last_bytes: int) -> str:
-        """What replicas wrote, one after the other; with a line that names it where there are several."""
-        texts: dict[str, list[str]] = {}
-        async for head, text in self._log_pieces(task, item, follow=False, offset=-last_bytes):
-            texts.setdefault(head, []).append(text)
-        if len(texts) == 1:
-            return "".join(next(iter(texts.values())))
-        return "".join(f"==> {head} <==\n{''.join(texts[head])}" for head in texts)
+        """Concatenate the last `last_bytes` bytes of each replica's log, with headers if there are several logs."""
+        chunks: dict[str, list[str]] = {}
+        async for source, text in self._log_chunks(task, item, follow=False, offset=-last_bytes):
+            chunks.setdefault(source, []).append(text)
+        if len(chunks) == 1:
+            return "".join(next(iter(chunks.values())))
+        return "".join(f"==> {source} <==\n{''.join(chunks[source])}" for source in chunks)
 
     async def follow(self, task: str, item: int | None) -> AsyncIterator[str]:
-        """Lines from the beginning, then as they are written, until it has ended. Headed by their replica where there
-        are several, or several attempts."""
-        heads = {""} if await self._has_many_replicas(task, item) else set()
-        async for head, text in self._log_pieces(task, item, follow=True, offset=0):
-            heads.add(head)
-            for line in text.splitlines():
-                yield line if len(heads) == 1 else f"{head} | {line}"
+        """Yield the existing log lines, and then new lines until the task or workflow ends.
 
-    async def _has_many_replicas(self, task: str, item: int | None) -> bool:
-        """Or a replica with several attempts."""
+        If there are several replicas or attempts, each line is prefixed with its source.
+        """
+        sources = {""} if await self._has_multiple_logs(task, item) else set()
+        async for source, text in self._log_chunks(task, item, follow=True, offset=0):
+            sources.add(source)
+            for line in text.splitlines():
+                yield line if len(sources) == 1 else f"{source} | {line}"
+
+    async def _has_multiple_logs(self, task: str, item: int | None) -> bool:
+        """Return whether the selected logs come from more than one replica or attempt."""
         pages = [page for page in await self.tasks() if task in ("", page["name"])]
         return len(pages) > 1 or any(
             page.get("replicas", 1) > 1 or page.get("attempt", 0) > 1 or (page.get("fanout") and item is None)
             for page in pages
         )
 
-    async def _log_pieces(
+    async def _log_chunks(
         self, task: str, item: int | None, follow: bool, offset: int
     ) -> AsyncIterator[tuple[str, str]]:
-        """Who wrote it, and the text."""
+        """Yield log chunks as (source, text) pairs, where the source has the form `TASK[ITEM]#ATTEMPT:RANK`."""
         options = {"task": task, "item": item, "follow": str(follow).lower(), "offset": offset}
         stream = self._calls.events(f"{self._path}/logs", **options)
         try:
@@ -232,12 +264,13 @@ class RunCalls:
         finally:
             await stream.aclose()
 
-    async def _pages(self, path: str, name: str) -> list[Page]:
+    async def _fetch_all(self, path: str, name: str) -> list[Page]:
+        """Fetch all entries from a paginated endpoint. `name` is the response field that holds the entries."""
         pages: list[Page] = []
         after: Any = None
         while True:
-            found = await self._calls.ask("GET", path, after=after, limit=PAGE_COUNT)
-            pages += found[name]
-            after = found["next"]
+            response = await self._calls.ask("GET", path, after=after, limit=PAGE_COUNT)
+            pages += response[name]
+            after = response["next"]
             if after is None:
                 return pages

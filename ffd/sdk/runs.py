@@ -1,11 +1,10 @@
-"""Workflows from a Python program: submit one, wait for it, read what came out.
+"""The blocking workflow client, which submits workflows, waits for them and reads their results.
 
     run = ffd.submit("train.yaml", lr=3e-4)
     run.wait(check=True)
     print(run["train"].outputs["loss"])
 
-Blocking, also in a notebook; `aruns` has the same for asyncio (`ffd.aio`). What is a property here asks the daemon anew
-each time. Never here: what is asked (`run_calls`), how (`calls`).
+The client also works in notebooks, where an event loop is already running. `ffd.aio` provides the asyncio version.
 """
 
 from __future__ import annotations
@@ -32,33 +31,74 @@ def submit(
     labels: Mapping[str, str] | None = None,
     **more_params: Any,
 ) -> Run:
-    """Start a workflow; it is stored when this returns. `source`: the path of a YAML or JSON file, a text of several
-    lines, or a dict. Keywords are the workflow's parameters; `params` is for those whose names are taken here.
+    """Submit a workflow, and return as soon as the daemon has stored it.
 
-    Refusal lists all faults of the document; Unavailable: no daemon is there."""
+    This function uses the same daemon as the `ffd` command. Use `connect` to choose a different daemon.
+
+    Args:
+        source: The workflow definition, as a file path, a dict, or YAML or JSON text. A single-line string is treated
+            as a path unless it is enclosed in braces.
+        params: Workflow parameters. Use this argument for names that clash with the other arguments, such as `project`.
+        project: The project to submit to. Defaults to the project in the workflow file, then to the configured project.
+        priority: A priority from 0 to 1000, which overrides the priority in the workflow file.
+        labels: Labels to add to the workflow.
+        **more_params: Workflow parameters, e.g. `lr=3e-4`. These take precedence over `params`.
+
+    Returns:
+        The new run. Call `Run.wait` to wait for it to end.
+
+    Raises:
+        Refusal: If the daemon rejects the workflow. The message lists all validation errors.
+        Unavailable: If the daemon cannot be reached.
+    """
     return connect().submit(
         source, params={**(params or {}), **more_params}, project=project, priority=priority, labels=labels
     )
 
 
 def run(ref: str | int) -> Run:
-    """A workflow that exists: `llm.42`, `llm` for the newest of that name, `@latest`, or the beginning of a handle."""
+    """Look up an existing workflow.
+
+    Args:
+        ref: A handle such as `"llm.42"`, a prefix of a handle, or a numeric ID. A name such as `"llm"` selects the
+            newest run with that name, and `"@latest"` selects the newest run with any name.
+
+    Raises:
+        Refusal: If no workflow matches, or the reference is ambiguous.
+    """
     return connect().run(ref)
 
 
 def runs(name: str = "", *, state: str = "", limit: int = 100) -> list[Run]:
-    """Workflows, the newest first."""
+    """List workflows, newest first.
+
+    Args:
+        name: If given, list only workflows with this name.
+        state: If given, list only workflows in this state, e.g. `"failed"`.
+        limit: The maximum number of workflows to return.
+    """
     return connect().runs(name, state=state, limit=limit)
 
 
 def connect(address: str = "", *, token: str = "", project: str = "", no_cache: bool = False) -> Daemon:
-    """A daemon other than the one that the command line would use from here. Nothing is sent yet. `no_cache`: workflows
-    submitted to it run all their tasks, also those whose result is known."""
+    """Create a client for a specific daemon. The connection is opened on the first request.
+
+    The address, token and project default to the values that the `ffd` command would use.
+
+    Args:
+        address: The daemon's address, in the form `unix:PATH`, `grpc://HOST:PORT` or `grpcs://HOST:PORT`.
+        token: A user's authentication token.
+        project: The project for looking up workflows, and the default project for submitting them.
+        no_cache: If true, workflows submitted through this client run every task instead of using cached results.
+
+    Raises:
+        Refusal: If the address or token is malformed.
+    """
     return Daemon(calls_to(address, token, project), no_cache)
 
 
 class Daemon:
-    """Made by `connect`. Its methods are those of the package, for this daemon."""
+    """A client for one daemon. Use `ffd.connect` to create it."""
 
     def __init__(self, calls: Calls, no_cache: bool = False) -> None:
         self._calls = calls
@@ -77,89 +117,120 @@ class Daemon:
         labels: Mapping[str, str] | None = None,
         **more_params: Any,
     ) -> Run:
-        given = {**(params or {}), **more_params}
-        return Run(wait(run_calls.submit(self._calls, source, given, project, priority, labels, self._no_cache)))
+        """Submit a workflow to this daemon. See `ffd.submit` for the arguments."""
+        all_params = {**(params or {}), **more_params}
+        return Run(wait(run_calls.submit(self._calls, source, all_params, project, priority, labels, self._no_cache)))
 
     def run(self, ref: str | int) -> Run:
+        """Look up an existing workflow on this daemon. See `ffd.run` for the accepted references."""
         return Run(wait(run_calls.find(self._calls, str(ref))))
 
     def runs(self, name: str = "", *, state: str = "", limit: int = 100) -> list[Run]:
+        """List this daemon's workflows, newest first. See `ffd.runs` for the arguments."""
         pages = wait(run_calls.newest(self._calls, name, state, limit))
         return [Run(RunCalls(self._calls, page["id"], page["handle"]), page) for page in pages]
 
 
 class Run:
-    """One workflow. `run["train"]` is its task of that name."""
+    """A submitted workflow, as returned by `ffd.submit`, `ffd.run` and `ffd.runs`.
+
+    Use `run["train"]` to select the task named `train`. The properties `state`, `params` and `tasks` query the daemon
+    on every access.
+    """
 
     def __init__(self, calls: RunCalls, page: Page | None = None) -> None:
         self._calls = calls
-        self._page = page or {}  # as it was last seen: what ended does not change, unless it is retried
+        self._page = page or {}  # the most recently fetched status, used by `__repr__`
 
     @property
     def handle(self) -> str:
-        """Its name everywhere else: `ffd logs HANDLE`."""
+        """The workflow's name and run number, e.g. `llm.42`, as accepted by commands such as `ffd logs`."""
         return self._calls.handle
 
     @property
     def state(self) -> str:
-        """accepted, running, suspended, succeeded, failed or cancelled."""
+        """The current state: `accepted`, `running`, `suspended`, `succeeded`, `failed` or `cancelled`."""
         return str(self._seen()["state"])
 
     @property
     def params(self) -> dict[str, Any]:
+        """The workflow's parameters, keyed by name."""
         return dict(self._seen().get("params", {}))
 
     @property
     def tasks(self) -> Table:
+        """A table with one row per task and the columns `task`, `state`, `items` and `reason`."""
         return Table(map(task_row, wait(self._calls.tasks())))
 
     def __getitem__(self, task: str) -> Task:
         return Task(self._calls, task)
 
     def wait(self, timeout_s: float | None = None, *, check: bool = False) -> Run:
-        """Until it has ended, however often the daemon restarts. TimeoutError; with `check` RunFailed, which says why,
-        unless it succeeded."""
+        """Block until the workflow ends, and return this run. The wait continues across daemon restarts.
+
+        Args:
+            timeout_s: The maximum number of seconds to wait, or None to wait indefinitely.
+            check: Whether to raise an exception if the workflow does not succeed.
+
+        Raises:
+            TimeoutError: If the timeout expires. The workflow keeps running.
+            RunFailed: If `check` is true and the workflow failed or was cancelled. The message explains the cause.
+        """
         self._page = wait(self._calls.wait(timeout_s, check))
         return self
 
     def why(self) -> str:
-        """Why it waits, or why it ended as it did."""
+        """Return a human-readable explanation of why the workflow is waiting or why it ended."""
         return wait(self._calls.why())
 
     def cancel(self, *, now: bool = False) -> None:
-        """For good. `now`: without its `finally` tasks."""
+        """Cancel the workflow. If `now` is true, also skip its `finally` cleanup tasks."""
         wait(self._calls.cancel(now))
 
     def retry(self) -> None:
-        """Run again what did not succeed, in this same workflow."""
+        """Rerun the failed and cancelled tasks and all tasks downstream of them, within the same run."""
         wait(self._calls.retry())
 
     def logs(self, *, last_bytes: int = LOG_BYTES) -> str:
-        """The end of what each replica wrote."""
+        """Return the last `last_bytes` bytes of each replica's log as one string.
+
+        If there are several logs, each starts with the header `==> TASK[ITEM]#ATTEMPT:RANK <==`.
+        """
         return wait(self._calls.log("", None, last_bytes))
 
     def follow(self) -> Iterator[str]:
-        """Lines of all tasks from the beginning, then as they are written, until it has ended."""
+        """Yield the existing log lines of all tasks, and then new lines until the workflow ends.
+
+        If there are several replicas or attempts, each line starts with `TASK[ITEM]#ATTEMPT:RANK`.
+        """
         return iterate(self._calls.follow("", None))
 
     def _seen(self) -> Page:
+        """Fetch the workflow's current status from the daemon, and cache it for `__repr__`."""
         self._page = wait(self._calls.get())
         return self._page
 
     def __repr__(self) -> str:
-        """As it was last seen: it asks nobody."""
+        """Show the handle and the last known state, without contacting the daemon."""
         return f"<ffd run {self.handle}{' ' * bool(self._page)}{self._page.get('state', '')}>"
 
     def _repr_html_(self) -> str:
         try:
-            head, tasks = f"{self.handle} {self.state}", self.tasks._repr_html_()
-        except FfdError as fault:
-            head, tasks = f"{self!r}: {fault.message}", ""
-        return f"<b>{html.escape(head)}</b>{tasks}"
+            title, tasks = f"{self.handle} {self.state}", self.tasks._repr_html_()
+        except FfdError as error:
+            title, tasks = f"{self!r}: {error.message}", ""
+        return f"<b>{html.escape(title)}</b>{tasks}"
 
 
 class Task:
-    """One task of a run. `task[3]` is its item 3, with the same properties."""
+    """A task of a submitted workflow, as returned by `run["name"]`.
+
+    For a fan-out, `task[3]` returns a `Task` that represents only item 3. Properties query the daemon on every access.
+
+    Attributes:
+        name: The name of the task.
+        item: The index of the selected item, or None if this object represents the whole task.
+    """
 
     def __init__(self, calls: RunCalls, name: str, item: int | None = None) -> None:
         self.name = name
@@ -168,47 +239,59 @@ class Task:
 
     @property
     def state(self) -> str:
+        """The current state of the task or item, e.g. `running` or `succeeded`."""
         return str(self._seen()["state"])
 
     @property
     def outputs(self) -> dict[str, Any]:
-        """By name, once it has succeeded; of a fan-out each is a list, in item order."""
+        """The task's outputs, keyed by name. Outputs are available once the task has succeeded.
+
+        For a fan-out, each output is a list with one value per item, in item order.
+        """
         page = self._seen()
         return Outputs(self._label, page["state"], page.get("outputs", {}))
 
     @property
     def progress(self) -> dict[str, Any]:
-        """What it told `ffd.progress` last: `step`, `total` and the metrics. Of a fan-out ask one item."""
+        """The latest `step`, `total` and metrics that the task reported with `ffd.progress`.
+
+        For a fan-out, select an item first, e.g. `task[0].progress`. Otherwise this property raises `Refusal`.
+        """
         return wait(self._calls.progress(self.name, self.item))
 
     def __getitem__(self, item: int) -> Task:
         return Task(self._calls, self.name, item)
 
     def items(self) -> Table:
-        """One row an item: `index`, its values, `state`, its outputs."""
+        """Return a table with each item's index, `foreach` or `matrix` values, state and outputs."""
         return Table(map(item_row, wait(self._calls.items(self.name))))
 
     def why(self) -> str:
-        """Why it waits, or why it ended as it did."""
+        """Return a human-readable explanation of why the task is waiting or why it ended."""
         return wait(self._calls.why(self.name, self.item))
 
     def approve(self, reason: str = "") -> None:
-        """Let it start, when it waits for a person. Refusal says who may."""
+        """Approve a task that is waiting for manual approval, so that it can start.
+
+        Raises:
+            Refusal: If you are not allowed to approve the task. The error names the allowed approvers.
+        """
         wait(self._calls.approve(self.name, False, reason))
 
     def reject(self, reason: str = "") -> None:
-        """Fail it, when it waits for a person."""
+        """Reject a task that is waiting for manual approval, which makes the task fail."""
         wait(self._calls.approve(self.name, True, reason))
 
     def logs(self, *, last_bytes: int = LOG_BYTES) -> str:
-        """The end of what each replica wrote."""
+        """Return the last `last_bytes` bytes of each replica's log for this task. See `Run.logs` for the format."""
         return wait(self._calls.log(self.name, self.item, last_bytes))
 
     def follow(self) -> Iterator[str]:
-        """Its lines from the beginning, then as they are written, until it has ended."""
+        """Yield the task's existing log lines, and then new lines until the task ends."""
         return iterate(self._calls.follow(self.name, self.item))
 
     def _seen(self) -> Page:
+        """Fetch the current status of the task or item from the daemon."""
         return wait(self._calls.task(self.name, self.item))
 
     @property

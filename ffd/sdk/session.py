@@ -1,10 +1,11 @@
-"""The session of this process: which one it is, when it begins, what happens at fork and at exit.
+"""Manage the process-wide SDK session, including its fork and exit handlers.
 
-    Session = Live    FFD_ADDRESS and FFD_TOKEN are set: talks to the daemon from its own thread
-            | Outside otherwise: everything stays here
+The first SDK call creates the session. If the environment provides a daemon address, a token and a task name, the
+session is a `Live`, which calls the daemon from a background thread. Otherwise it is an `Outside`, which handles all
+calls locally.
 
-The first SDK call makes it from the environment. A forked child forgets its parent's session (the thread is not there)
-and makes its own on first use. Called by `ffd.sdk.task` and `ffd.sdk.aio`.
+A forked child does not inherit the background thread, so it discards its parent's session and creates a new session on
+first use.
 """
 
 from __future__ import annotations
@@ -19,28 +20,30 @@ from ffd.sdk.context import TaskEnv, read_env
 from ffd.sdk.stop import StopNotice
 from ffd.sdk.values import Progress
 
-EXIT_FLUSH_S = 5.0  # the most that leaving the process may take for the SDK's sake
+EXIT_FLUSH_S = 5.0  # maximum time spent sending pending data at process exit
 
-IMPORT_WAIT_S = 5.0  # the most that a fork waits for an import of ours; one takes a quarter of a second
+IMPORT_WAIT_S = 5.0  # maximum time that a fork waits for the transport import, which takes about 0.25 s
 
 T = TypeVar("T")
 
 
 class Inputs(NamedTuple):
-    """What the attempt was given; it never changes while the attempt lives."""
+    """The parameters, upstream outputs and initial checkpoint of an attempt. They do not change during the attempt."""
 
     workflow: int
     handle: str
     project: str
     params: dict[str, Any]
     outputs: dict[str, dict[str, Any]]  # task -> name -> value (fan-outs: a list in item order)
-    checkpoint: str  # the last one of earlier attempts, as JSON; "" = none
+    checkpoint: str  # the last checkpoint of earlier attempts as JSON, or "" if they saved none
 
 
 class Session(Protocol):
-    """What the public calls need. Coroutines are run by `wait` (blocking) or `join` (awaiting), never directly.
+    """The backend interface behind the public task functions, such as `ffd.set_output`.
 
-    Errors of all: Superseded, Refusal (the caller's fault), Unavailable (only where said)."""
+    Do not await the coroutines directly. Pass them to `wait` from blocking code or to `join` from async code. Any call
+    can raise `Superseded`, or `Refusal` for an invalid request. Calls raise `Unavailable` only where documented.
+    """
 
     env: TaskEnv
     stop: StopNotice
@@ -50,7 +53,7 @@ class Session(Protocol):
     async def join(self, work: Coroutine[Any, Any, T]) -> T: ...
 
     async def inputs(self) -> Inputs:
-        """Unavailable when the daemon stays away past the deadline."""
+        """Return the attempt's inputs. Raise `Unavailable` if the daemon does not respond before the deadline."""
         ...
 
     async def set_output(self, name: str, text: str) -> None: ...
@@ -58,44 +61,46 @@ class Session(Protocol):
     async def save_checkpoint(self, text: str) -> bool: ...
 
     async def load_checkpoint(self) -> dict[str, Any] | None:
-        """Unavailable when the daemon stays away past the deadline."""
+        """Return the checkpoint, if any. Raise `Unavailable` if the daemon does not respond before the deadline."""
         ...
 
     async def barrier(self, name: str, timeout_s: float | None) -> None:
-        """TimeoutError."""
+        """Wait for all replicas to reach the barrier. Raise `TimeoutError` after `timeout_s` seconds."""
         ...
 
     def progress(self, report: Progress) -> None:
-        """Never waits."""
+        """Report progress without blocking."""
         ...
 
     def listen_for_stop(self) -> None:
-        """Ask the daemon for stop notices too, where the runtime brings none. Never waits."""
+        """Poll the daemon for stop requests in the background, unless the runtime delivers them through a file."""
         ...
 
     def close(self, timeout_s: float) -> None: ...
 
 
-importing = threading.Lock()  # held while the SDK's thread imports: a fork waits, or its child would get half a module
+# Held while the background thread imports the transport. Forks wait for this lock, so that the child does not inherit a
+# partially imported module.
+importing = threading.Lock()
 
 _lock = threading.Lock()
 _session: Session | None = None
-_forking: tuple[Session | None, bool] = (None, False)  # while a fork is under way: the session; is `importing` ours
-_hooked = False
+_fork_state: tuple[Session | None, bool] = (None, False)  # during a fork: the session, and whether we hold `importing`
+_hooks_registered = False
 
 
 def current_session() -> Session:
-    """The session of this process, made on first use. Refusal when the environment makes no sense."""
+    """Return this process's session, creating it on first use. Raise `Refusal` if the environment is invalid."""
     global _session
     if _session is None:
         with _lock:
             if _session is None:
-                _session = _open(read_env())
+                _session = _create_session(read_env())
     return _session
 
 
 def close_session(timeout_s: float = EXIT_FLUSH_S) -> None:
-    """Send what is still to be sent, within the timeout, and forget the session. The next call makes a new one."""
+    """Flush pending data for up to `timeout_s` seconds and close the session. The next SDK call opens a new one."""
     global _session
     with _lock:
         session, _session = _session, None
@@ -104,25 +109,29 @@ def close_session(timeout_s: float = EXIT_FLUSH_S) -> None:
         session.close(timeout_s)
 
 
-def _open(env: TaskEnv) -> Session:
+def _create_session(env: TaskEnv) -> Session:
     if env.connected:
-        from ffd.sdk.live import Live  # late: brings asyncio
+        from ffd.sdk.live import Live  # imported lazily because it loads asyncio
 
         session: Session = Live(env)
     else:
         from ffd.sdk.outside import Outside
 
         session = Outside(env)
-    _hook()
+    _register_hooks()
     return session
 
 
-def _hook() -> None:
-    """Once per process. After asyncio was imported: hooks before a fork run last one first, and ours, which waits for
-    imports, must not come after that of `logging`, which holds a lock that imports need."""
-    global _hooked
-    if not _hooked:
-        _hooked = True
+def _register_hooks() -> None:
+    """Register the exit and fork handlers, once per process.
+
+    Call this function after importing asyncio, which imports `logging`. Pre-fork handlers run in reverse order of
+    registration. The SDK's handler waits for imports, so it must run before the `logging` handler acquires a lock that
+    those imports need.
+    """
+    global _hooks_registered
+    if not _hooks_registered:
+        _hooks_registered = True
         atexit.register(close_session)
         os.register_at_fork(
             before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child
@@ -130,17 +139,17 @@ def _hook() -> None:
 
 
 def _before_fork() -> None:
-    global _forking
-    held = importing.acquire(timeout=IMPORT_WAIT_S)  # better a child that cannot use the SDK than a fork that hangs
+    global _fork_state
+    held = importing.acquire(timeout=IMPORT_WAIT_S)  # on timeout, fork anyway, although the SDK may fail in the child
     session = _session
-    _forking = (session, held)
+    _fork_state = (session, held)
     if session is not None:
         session.stop.before_fork()
 
 
 def _after_fork_in_parent() -> None:
-    global _forking
-    (session, held), _forking = _forking, (None, False)
+    global _fork_state
+    (session, held), _fork_state = _fork_state, (None, False)
     if session is not None:
         session.stop.after_fork(in_child=False)
     if held:
@@ -148,9 +157,9 @@ def _after_fork_in_parent() -> None:
 
 
 def _after_fork_in_child() -> None:
-    global _forking, _lock, _session
-    (session, held), _forking = _forking, (None, False)
-    _lock = threading.Lock()  # the old one may be held by a thread that does not exist here
+    global _fork_state, _lock, _session
+    (session, held), _fork_state = _fork_state, (None, False)
+    _lock = threading.Lock()  # the old lock may be held by a thread that does not exist in the child
     _session = None
     if session is not None:
         session.stop.after_fork(in_child=True)

@@ -1,7 +1,8 @@
-"""Starts a `call:` task in whatever Python the task's PATH names: `python3 DIR/ffd/sdk/start.py module:function`.
+"""Run a `call:` task with the Python interpreter on the task's PATH, even if ffd is not installed there.
 
-DIR holds the package `ffd` and nothing else. It comes last on the path, so that packages of the user's environment, an
-`ffd` there included, win. Run as a file by runtimes; what it starts is `ffd.sdk.call`.
+Runtimes run this file as `python3 DIR/ffd/sdk/start.py module:function`, and it delegates to `ffd.sdk.call`. DIR
+contains only the `ffd` package. DIR is added to the end of `sys.path`, so the user's packages take precedence,
+including any installed version of ffd.
 """
 
 import os

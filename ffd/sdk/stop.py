@@ -1,7 +1,10 @@
-"""The notice to stop: has anybody asked this attempt to end, and why.
+"""Detect graceful shutdown requests, for `ffd.should_stop` and `ffd.stop_reason`.
 
-Three ways in, whichever comes first: the runtime writes `$FFD_STOP_FILE` (its text is the reason), the daemon answers a
-heartbeat with a reason, or SIGTERM arrives. Never here: the network. Called by `ffd.sdk.task` and `ffd.sdk.live`.
+A stop request can arrive in three ways:
+
+- The runtime writes the reason to `$FFD_STOP_FILE`.
+- The daemon includes the reason in its response to a heartbeat.
+- The process receives SIGTERM.
 """
 
 from __future__ import annotations
@@ -15,8 +18,10 @@ MAX_REASON_BYTES = 200
 
 
 class StopNotice:
-    """`reason()` is "" until somebody asks; then it stays what it first was. Only a bare signal's `terminated` gives
-    way to a reason that says more."""
+    """A record of whether this attempt has been asked to stop, and why.
+
+    The first reason received is final, except that a specific reason replaces the generic `terminated` from SIGTERM.
+    """
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -25,12 +30,12 @@ class StopNotice:
         self._mask_at_fork: set[int] | None = None
 
     def tell(self, reason: str) -> None:
-        """The daemon asks. Later reasons do not replace the first."""
+        """Record a stop reason from the daemon, unless a reason is already recorded."""
         if reason and not self._reason:
             self._reason = reason
 
     def reason(self) -> str:
-        """One `stat` while nobody asked."""
+        """Return the stop reason, or "" if no stop was requested. Each poll costs one `stat` system call."""
         if not self._reason and self._path and os.path.exists(self._path):
             self._reason = self._read() or "stop"
         return self._reason or ("terminated" if self._is_terminated else "")
@@ -43,20 +48,28 @@ class StopNotice:
             return ""
 
     def catch_sigterm(self) -> None:
-        """Turn SIGTERM into a notice, so that a task that asks `should_stop()` lives to act on it: runtimes send TERM
-        with the notice, and KILL when the grace is over. Only where nobody else handles the signal, and only from the
-        main thread (a later call from there makes up for one that was not). Undone in forked children."""
+        """Install a handler that treats SIGTERM as a stop request.
+
+        Runtimes send SIGTERM with a stop request, and SIGKILL after the grace period. The handler keeps the process
+        alive in between, so that it can react to `should_stop()`.
+
+        This method does nothing outside the main thread, or if the program already handles SIGTERM. Forked children
+        revert to the default handler.
+        """
         if _in_main_thread() and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
             signal.signal(signal.SIGTERM, self._on_sigterm)
 
     def release_sigterm(self) -> None:
-        """Give SIGTERM its default meaning back, if it is ours."""
+        """Restore the default SIGTERM handler if the SDK's handler is installed."""
         if _in_main_thread() and self._has_sigterm():
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
     def before_fork(self) -> None:
-        """Let SIGTERM wait while it is ours: Python forgets signals that a child gets before it is on its feet, and a
-        child must be one that `terminate()` ends."""
+        """Block SIGTERM during a fork if the SDK's handler is installed.
+
+        Python discards signals that a child receives immediately after a fork, so the child could otherwise survive an
+        early `terminate()`.
+        """
         if self._has_sigterm():
             self._mask_at_fork = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
 

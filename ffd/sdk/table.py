@@ -1,8 +1,4 @@
-"""Rows with names, as `Run.tasks` and `Task.items()` give them: a list of dicts that prints as a table, in notebooks
-too.
-
-`pandas.DataFrame(table)` takes it as it is.
-"""
+"""The result tables returned by `Run.tasks` and `Task.items`."""
 
 from __future__ import annotations
 
@@ -10,50 +6,58 @@ import html
 from collections.abc import Mapping
 from typing import Any
 
-SHOWN_COUNT = 100  # rows that are printed; all are there
+SHOWN_COUNT = 100  # maximum number of rows displayed; the list itself is not truncated
 
 
 class Table(list[dict[str, Any]]):
+    """A list of dicts that is displayed as a table in terminals and notebooks.
+
+    You can pass it directly to `pandas.DataFrame`.
+    """
+
     @property
     def columns(self) -> list[str]:
+        """The column names, in order of first appearance."""
         return list(dict.fromkeys(name for row in self for name in row))
 
     def __str__(self) -> str:
-        cells = [self.columns, *([_text(row.get(name)) for name in self.columns] for row in self[:SHOWN_COUNT])]
+        cells = [self.columns, *([_format_cell(row.get(name)) for name in self.columns] for row in self[:SHOWN_COUNT])]
         widths = [max(map(len, column)) for column in zip(*cells)]
         lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths)).rstrip() for row in cells]
-        return "\n".join([*lines, *self._more()])
+        return "\n".join([*lines, *self._footer()])
 
     __repr__ = __str__
 
     def _repr_html_(self) -> str:
         head = "".join(f"<th>{html.escape(name)}</th>" for name in self.columns)
         rows = [
-            "".join(f"<td>{html.escape(_text(row.get(name)))}</td>" for name in self.columns)
+            "".join(f"<td>{html.escape(_format_cell(row.get(name)))}</td>" for name in self.columns)
             for row in self[:SHOWN_COUNT]
         ]
         body = "".join(f"<tr>{row}</tr>" for row in rows)
-        return f"<table><tr>{head}</tr>{body}</table>{''.join(self._more())}"
+        return f"<table><tr>{head}</tr>{body}</table>{''.join(self._footer())}"
 
-    def _more(self) -> list[str]:
+    def _footer(self) -> list[str]:
         return [f"... and {len(self) - SHOWN_COUNT} more"] if len(self) > SHOWN_COUNT else []
 
 
 def item_row(page: Mapping[str, Any]) -> dict[str, Any]:
-    """Of one item: its number, the values that make it this item, its state, what it put out. A name that was there
-    before keeps its first meaning."""
+    """Build a table row with an item's index, `matrix` and `foreach` values, state and outputs.
+
+    If two columns have the same name, the first one in that order wins.
+    """
     row: dict[str, Any] = {"index": page["item"]}
     values = page.get("values", {})
     element = values.get("item")
-    named = element if isinstance(element, dict) else {"item": element} if "item" in values else {}
-    for part in (values.get("matrix", {}), named, {"state": page["state"]}, page.get("outputs", {})):
+    foreach_values = element if isinstance(element, dict) else {"item": element} if "item" in values else {}
+    for part in (values.get("matrix", {}), foreach_values, {"state": page["state"]}, page.get("outputs", {})):
         for name, value in part.items():
             row.setdefault(name, value)
     return row
 
 
 def task_row(page: Mapping[str, Any]) -> dict[str, Any]:
-    """Of one task. `reason`: why it does not run, or why it ended as it did."""
+    """Build a table row for a task. The `reason` column explains why the task is waiting or why it ended."""
     cause = page.get("cause") or {}
     counts = page.get("counts", {}) if page.get("fanout") else {}
     return {
@@ -64,5 +68,5 @@ def task_row(page: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _text(value: Any) -> str:
+def _format_cell(value: Any) -> str:
     return "" if value is None else " ".join(str(value).split())

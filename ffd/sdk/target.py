@@ -1,7 +1,7 @@
-"""Which daemon is called next, and what its answers mean for the caller: the same whatever is spoken.
+"""Leader redirects and error classification, shared by the SDK's gRPC and HTTP clients.
 
-A standby names the leader; who is lost or hangs is left for the daemon at home, which may know who leads now. Used by
-both transports.
+A standby daemon responds with the leader's address, and the client switches to that address. If the leader becomes
+unreachable or hangs, the client returns to the configured daemon, which may know the new leader.
 """
 
 from __future__ import annotations
@@ -9,38 +9,54 @@ from __future__ import annotations
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.sdk.errors import Superseded
 
-# Codes of a daemon in trouble, whatever the status: it, or another one, will do it later.
+# Error codes that are always retried, regardless of the response status, because the daemon may recover or fail over.
 LATER = frozenset({"unavailable", "storage_full", "plugin", "internal", "fenced"})
-EVERYWHERE = ("0.0.0.0:", "[::]:")  # where a daemon listens that serves other machines
+EVERYWHERE = ("0.0.0.0:", "[::]:")  # bind addresses that mean "all interfaces"
 _SCHEMES = ("unix:", "grpc://", "grpcs://")
 
 
 class Target:
-    """`address`: of the leader as far as it is known."""
+    """The daemon address to use for the next request.
+
+    Attributes:
+        home: The configured address.
+        address: The last known address of the leader, initially `home`.
+    """
 
     def __init__(self, home: str) -> None:
         self.home = home
         self.address = home
 
     def left(self, why: str, code: str = "") -> Unavailable:
-        """Nobody is there, or one who hangs."""
+        """Switch back to the configured address after a connection error or timeout, and return the error to raise."""
         address, self.address = self.address, self.home
         return Unavailable(f"the daemon at {address} {why}", code=code)
 
     def fault(self, is_final: bool, code: str, message: str, hint: str, field: str) -> FfdError:
-        """The error for a daemon's answer. `is_final`: by its status, asking again is no use."""
+        """Convert an error response into an exception, and follow the leader redirect if the response has one.
+
+        `is_final` is true if the HTTP or gRPC status indicates that retrying would not help.
+        """
         if code == "superseded":
             return Superseded(message)
         if is_final and code not in LATER:
             return Refusal(message, code=code, hint=hint, field=field)
         if code == "unavailable":
-            self._follow(hint)
-        return Unavailable(f"the daemon at {self.home} cannot do it now: {message}", code=code, hint=hint)
+            self._follow_redirect(hint)
+        return Unavailable(
+            f"the daemon at {self.home} is temporarily unable to handle the request: {message}", code=code, hint=hint
+        )
 
-    def _follow(self, leader: str) -> None:
-        """Never from an encrypted address to one that is not. Who listens everywhere is on the standby's machine."""
-        for everywhere in EVERYWHERE:
-            if leader.partition("://")[2].startswith(everywhere) and "://" in self.home:
-                leader = leader.replace(everywhere, f"{self.home.partition('://')[2].rpartition(':')[0]}:", 1)
-        known = leader.startswith(_SCHEMES) and (leader.startswith("grpcs://") or not self.home.startswith("grpcs://"))
-        self.address = leader if known and leader != self.address else self.home
+    def _follow_redirect(self, leader: str) -> None:
+        """Switch to the leader's address, or back to the configured address if the redirect is unusable.
+
+        A redirect from TLS to an unencrypted address is never accepted. If the leader's address is a wildcard such as
+        0.0.0.0, the leader is assumed to run on the same host as the configured daemon.
+        """
+        for wildcard in EVERYWHERE:
+            if leader.partition("://")[2].startswith(wildcard) and "://" in self.home:
+                leader = leader.replace(wildcard, f"{self.home.partition('://')[2].rpartition(':')[0]}:", 1)
+        is_allowed = leader.startswith(_SCHEMES) and (
+            leader.startswith("grpcs://") or not self.home.startswith("grpcs://")
+        )
+        self.address = leader if is_allowed and leader != self.address else self.home

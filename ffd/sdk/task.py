@@ -1,13 +1,18 @@
-"""The calls a task makes, blocking. `ffd.sdk.aio` has the same for asyncio programs; both go through `session`.
+"""The blocking API for code that runs inside a task. `ffd.aio` provides the asyncio version.
 
-Safe in any thread and after a fork. Outside ffd each is a local no-op (see `outside`).
+You can call these functions from any thread and after a fork. Outside an ffd task they work without a daemon, except
+for `get_input` and `params` (see `ffd.sdk.outside`).
 
-When the daemon is away (restart, failover), calls retry with backoff for up to FFD_SDK_DEADLINE_S (300) seconds. Then
-- `set_output` keeps the value in `$FFD_OUTPUT`, which counts when the task exits, and returns;
-- `save_checkpoint` keeps the value, sends it when the daemon is back, and returns False;
-- `get_input`, `params`, `load_checkpoint` raise Unavailable: there is nothing right to answer;
-- `barrier` goes on until its own timeout; `progress` never waits.
-While that outage lasts, later writes try once and keep their value at once: an outage costs one deadline, not many.
+If the daemon is unavailable, e.g. during a restart or failover, calls retry with backoff for up to FFD_SDK_DEADLINE_S
+seconds (300 by default). After that deadline:
+
+- `set_output` writes the value to `$FFD_OUTPUT`, which ffd reads when the task exits.
+- `save_checkpoint` keeps the value locally and returns False. The value is sent when the daemon is available again.
+- `get_input`, `params` and `load_checkpoint` raise `Unavailable`.
+- `barrier` keeps waiting until its own timeout expires.
+
+For the rest of the outage, each write tries the daemon only once before it falls back to local storage. `progress`
+never blocks, so the deadline does not apply to it.
 """
 
 from __future__ import annotations
@@ -25,44 +30,63 @@ from ffd.sdk.values import check_name, check_progress, encode_object, encode_out
 
 
 class Context(NamedTuple):
-    """Who this process is. Ranks and `world_size` count replicas of the gang. Outside ffd: empty texts, zeros, and a
-    gang of one."""
+    """Information about the task that this process belongs to, as returned by `ffd.current`.
 
-    run: str  # the workflow's handle, name.N
-    workflow: int  # its number, unique in the daemon
+    Outside an ffd task, the strings are empty, `world_size` is 1, and the other numbers are 0.
+
+    Attributes:
+        run: The workflow's handle, e.g. `train.3`.
+        workflow: The workflow's numeric ID, which is unique within the daemon.
+        project: The project that owns the workflow.
+        task: The name of the task.
+        item: The index of the item in a fan-out, starting at 0.
+        attempt: The attempt number, starting at 1.
+        rank: The index of this replica in its gang, starting at 0. All processes of a replica have the same rank.
+        world_size: The number of replicas in the gang.
+        checkpoint_dir: The directory for large checkpoint files, such as model weights.
+    """
+
+    run: str
+    workflow: int
     project: str
     task: str
-    item: int  # index in the fan-out, from 0
-    attempt: int  # from 1
+    item: int
+    attempt: int
     rank: int
     world_size: int
     checkpoint_dir: str
 
     @property
     def handle(self) -> str:
-        """The workflow's handle, as everywhere else: the same as `run`."""
+        """The workflow's handle, e.g. `train.3`. This property is an alias for `run`."""
         return self.run
 
     @property
     def run_dir(self) -> str:
-        """The directory that all tasks of the workflow share; "" where there is none."""
+        """The directory shared by all tasks of the workflow, or "" if there is no shared directory."""
         return read_env().run_dir
 
     @property
     def restored(self) -> bool:
-        """There is a checkpoint to begin with, which `load_checkpoint` gives. A first attempt knows by itself that
-        there is none; later ones, and processes that torchrun started again, ask the daemon."""
-        is_again = read_env().restart > 0
-        if self.attempt <= 1 and not is_again:
+        """Whether there is a checkpoint to resume from with `load_checkpoint`.
+
+        Reading this property may contact the daemon, unless this is the first attempt and torchrun has not restarted
+        the process.
+        """
+        was_restarted = read_env().restart > 0
+        if self.attempt <= 1 and not was_restarted:
             return False
         session = current_session()
-        if is_again:
+        if was_restarted:
             return session.wait(session.load_checkpoint()) is not None
         return session.wait(session.inputs()).checkpoint != ""
 
 
 def current() -> Context:
-    """The environment of this task, parsed. Asks no daemon."""
+    """Return information about the current task, such as its name, attempt number and rank.
+
+    This function reads environment variables and does not contact the daemon.
+    """
     env = read_env()
     return Context(
         run=env.run,
@@ -78,30 +102,66 @@ def current() -> Context:
 
 
 def get_input(reference: str) -> Any:
-    """The value of an upstream output, `"task.name"`; of a fan-out the list of all items' values, in item order.
+    """Return the value of an upstream task's output.
 
-    Only tasks that this one needs, and that succeeded, can be read. Refusal(not_found) says what there is."""
+    The upstream task must be a dependency of this task and must have succeeded. If it is a fan-out, the result is a
+    list with one value per item, in item order.
+
+    Args:
+        reference: The task name and output name, separated by a dot, e.g. `"tokenize.rows"`.
+
+    Raises:
+        Refusal: If the output is not available (code `not_found`), or this process is not part of an ffd task.
+        Unavailable: If the daemon does not respond within FFD_SDK_DEADLINE_S seconds.
+    """
     session = current_session()
     return pick_input(session.wait(session.inputs()), reference)
 
 
 def params() -> dict[str, Any]:
-    """The workflow's parameters, typed as declared."""
+    """Return the workflow's parameters with their declared types.
+
+    Raises:
+        Refusal: If this process is not part of an ffd task.
+        Unavailable: If the daemon does not respond within FFD_SDK_DEADLINE_S seconds.
+    """
     session = current_session()
     return copy.deepcopy(session.wait(session.inputs()).params)
 
 
 def progress(step: int, total: int | None = None, **metrics: float) -> None:
-    """Say how far the work is (`step` of `total`), with metrics. Cheap and never waits: only the latest is sent, in the
-    background, at most one a second; what came between is dropped. Where a replica has several processes (torchrun),
-    one of them reports."""
+    """Report the task's progress without blocking.
+
+    This function is cheap enough to call on every step. A background thread sends the latest report at most once per
+    second and drops the reports in between. If a replica has several processes, as under torchrun, report from only one
+    of them.
+
+    Args:
+        step: The number of completed steps.
+        total: The total number of steps, or None if it is unknown.
+        **metrics: Up to 64 numbers, e.g. `loss=0.3`. NaN and infinite values are skipped with a warning.
+
+    Raises:
+        Refusal: If an argument is not a number, a step count is negative, or there are too many metrics.
+        Superseded: If the daemon has reported that this attempt is no longer the current attempt.
+    """
     current_session().progress(check_progress(step, total, dict(metrics)))
 
 
 def set_output(name: str, value: Any) -> None:
-    """Set an output that the document declares. Durable when it returns; a later value replaces an earlier one, and
-    children see it if this attempt succeeds. One that is not declared, or of another type, leaves a warning (`ffd
-    describe`). Refusal when it is not JSON, or too large."""
+    """Set an output of this task, and block until the value is stored durably.
+
+    Setting an output again replaces its value. Downstream tasks see the value only if this attempt succeeds. If the
+    output is undeclared or has the wrong type, the call succeeds and `ffd describe` shows a warning.
+
+    Args:
+        name: The name of an output declared under `outputs` in the workflow file.
+        value: A JSON-serializable value. NumPy and PyTorch scalars are converted to Python numbers.
+
+    Raises:
+        Refusal: If the name is not an identifier, or the value is too large or not JSON-serializable.
+        Superseded: If a newer attempt has replaced this attempt, or the workflow has ended.
+    """
     check_name(name, "an output's name")
     text = encode_output(value, f"output {name}")
     session = current_session()
@@ -109,40 +169,87 @@ def set_output(name: str, value: Any) -> None:
 
 
 def save_checkpoint(value: dict[str, Any]) -> bool:
-    """Save a small JSON object that the next attempt gets from `load_checkpoint`; large data goes to files in
-    FFD_CHECKPOINT_DIR, and their names here. True when the daemon has it durably; False when it is away: the value is
-    then kept, and sent when the daemon is back while this attempt still runs. A later one replaces it, also one of
-    another process or replica: let rank 0 save."""
+    """Save a checkpoint that the next attempt can read with `load_checkpoint`.
+
+    Each checkpoint replaces the previous one, even if another process or replica saved it, so save only from rank 0.
+
+    Args:
+        value: A small JSON-serializable dict. Write large data to files in `current().checkpoint_dir`, and put the
+            file names in this dict.
+
+    Returns:
+        True if the daemon has stored the checkpoint durably, or False if the daemon is unavailable. In that case the
+        SDK keeps the checkpoint, and sends it if the daemon recovers while this attempt is still running.
+
+    Raises:
+        Refusal: If the value is not a JSON-serializable dict, or is too large.
+        Superseded: If a newer attempt has replaced this attempt, or the workflow has ended.
+    """
     text = encode_object(value, "the checkpoint")
     session = current_session()
     return session.wait(session.save_checkpoint(text))
 
 
 def load_checkpoint() -> dict[str, Any] | None:
-    """The last checkpoint that was saved, by this or an earlier attempt; None when there is none. Where several
-    processes train together, each gets what their attempt began with, or what was saved when `torchrun` started them
-    again: they must resume from one step, however far the quickest is."""
+    """Return the latest checkpoint saved by this attempt or an earlier one, or None if there is no checkpoint.
+
+    In distributed training (WORLD_SIZE > 1), all processes must resume from the same step, even if the fastest process
+    has already saved a new checkpoint. They therefore all get the checkpoint that existed when the attempt started, or
+    when torchrun last restarted them.
+
+    Raises:
+        Unavailable: If the daemon does not respond within FFD_SDK_DEADLINE_S seconds.
+    """
     session = current_session()
     return session.wait(session.load_checkpoint())
 
 
 def barrier(name: str, timeout_s: float | None = None) -> None:
-    """Wait until every replica of the gang has called it. Each use of a name is a new barrier, so loops may repeat it,
-    if all replicas do so alike. One process per replica calls it. TimeoutError after `timeout_s`."""
+    """Block until every replica of the gang has reached the named barrier.
+
+    Call this function from exactly one process per replica. You can reuse a name, e.g. in a loop, as long as every
+    replica uses it the same number of times.
+
+    Args:
+        name: An identifier for the barrier, e.g. `"data_ready"`.
+        timeout_s: The maximum number of seconds to wait, or None to wait indefinitely.
+
+    Raises:
+        TimeoutError: If the timeout expires before all replicas arrive.
+        Refusal: If the name is not an identifier, or a replica failed before reaching the barrier.
+    """
     check_name(name, "a barrier's name")
     session = current_session()
     session.wait(session.barrier(name, timeout_s))
 
 
 def should_stop() -> bool:
-    """True once this attempt was asked to end (preemption, cancel, timeout, or it is superseded): save a checkpoint and
-    exit. Cheap enough for each step. The first call also makes SIGTERM such a notice, unless the program handles it."""
+    """Return whether this attempt has been asked to stop, e.g. because of preemption, cancellation or a timeout.
+
+    This function is cheap enough to call on every step. When it returns True, save a checkpoint and exit. Use
+    `stop_reason` to find out why the attempt must stop.
+
+    The first call from the main thread installs a handler that treats SIGTERM as a stop request, unless your program
+    already handles that signal.
+    """
     return stop_reason() != ""
 
 
 def stop_reason() -> str:
-    """Why `should_stop()` is True: `preempted`, `cancelled`, `timeout`, `error` (another replica failed), `fail-fast`
-    (another task did), `superseded`, `terminated`, or another word; "" while not."""
+    """Return the reason why this attempt was asked to stop, or "" if there is no stop request.
+
+    These are the common reasons, but your program should also accept others:
+
+    - `preempted`: The scheduler needs the resources for other work.
+    - `cancelled`: The workflow was cancelled.
+    - `timeout`: A timeout expired.
+    - `error`: Another replica of the gang failed.
+    - `fail-fast`: Another task of the workflow failed.
+    - `superseded`: A newer attempt has replaced this attempt.
+    - `terminated`: The process received SIGTERM, and no more specific reason is known.
+
+    Like `should_stop`, this function installs a SIGTERM handler.
+    """
     session = current_session()
     if session.env.task:
         session.stop.catch_sigterm()
@@ -151,38 +258,48 @@ def stop_reason() -> str:
 
 
 def log(message: str, level: str = "INFO", **fields: object) -> None:
-    """Write one line `LEVEL message key=value ...` to stdout. Control bytes are escaped, the task's token is masked."""
+    """Write one log line to stdout, in the format `LEVEL message key=value ...`.
+
+    Control characters are escaped, and the task token is masked.
+
+    Args:
+        message: The text to log.
+        level: DEBUG, INFO, WARNING, ERROR or CRITICAL, in any letter case.
+        **fields: Values to append as `key=value` pairs.
+    """
     line = format_line(level, message, fields, secret=read_env().token)
     sys.stdout.write(line + "\n")
     sys.stdout.flush()
 
 
 def pick_input(inputs: Inputs, reference: str) -> Any:
-    """Look `task.name` up. Refusal says what is there instead."""
+    """Return a copy of the upstream output named `task.name`, or raise `Refusal` with suggestions if it is missing."""
     task, dot, name = reference.partition(".")
     if not (task and dot and name):
-        raise Refusal(f"get_input takes 'task.output', got {reference!r:.80}", field="reference")
-    if task not in inputs.outputs:
-        near = _near(task, list(inputs.outputs))
         raise Refusal(
-            f"no outputs of a task {task!r:.80} can be read here{near}",
+            f"get_input expects a reference of the form 'task.output', got {reference!r:.80}", field="reference"
+        )
+    if task not in inputs.outputs:
+        suggestion = _suggest_name(task, list(inputs.outputs))
+        raise Refusal(
+            f"no outputs are available from task {task!r:.80}{suggestion}",
             code="not_found",
             field="reference",
-            hint=f"only tasks that this one needs, and that succeeded, can be read: see `needs`, and how {task} ended",
+            hint=f"check that {task} is listed in this task's `needs` and that it succeeded",
         )
     if name not in inputs.outputs[task]:
-        near = _near(name, list(inputs.outputs[task]))
+        suggestion = _suggest_name(name, list(inputs.outputs[task]))
         raise Refusal(
-            f"task {task} has set no output {name!r:.80}{near}",
+            f"task {task} did not set the output {name!r:.80}{suggestion}",
             code="not_found",
             field="reference",
-            hint="the task that makes it has to declare it under `outputs`, and to set it",
+            hint="the upstream task must declare the output under `outputs` and set its value",
         )
     return copy.deepcopy(inputs.outputs[task][name])
 
 
-def _near(word: str, known: list[str]) -> str:
-    near = difflib.get_close_matches(word, known, n=1)
-    if near:
-        return f"; did you mean {near[0]}?"
-    return f"; there is {', '.join(sorted(known)[:10])}" if known else "; there are none"
+def _suggest_name(name: str, known: list[str]) -> str:
+    matches = difflib.get_close_matches(name, known, n=1)
+    if matches:
+        return f"; did you mean {matches[0]}?"
+    return f"; available: {', '.join(sorted(known)[:10])}" if known else "; available: none"

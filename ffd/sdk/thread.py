@@ -1,7 +1,7 @@
-"""The SDK's own thread: one event loop beside the user's code, started with the first call that needs the network.
+"""The background thread that runs the SDK's event loop.
 
-A daemon thread, so it never keeps a process alive. Never here: what runs in it (`ffd.sdk.live`). asyncio is imported by
-whoever starts one, not by `import ffd.sdk`.
+The thread starts with the first call that needs the network, so `import ffd.sdk` does not load this module or asyncio.
+It is created with `daemon=True` and never prevents the process from exiting.
 """
 
 from __future__ import annotations
@@ -19,8 +19,11 @@ STOP_S = 1.0
 
 
 class _Loop(asyncio.SelectorEventLoop):
-    """Looks names up also when the process ends, which is when the last progress is sent: asyncio does so in another
-    thread, and none can be started any more."""
+    """An event loop that can resolve host names during interpreter shutdown.
+
+    The SDK sends its last progress report at exit, when asyncio can no longer start a thread for the DNS lookup. This
+    loop then falls back to a blocking lookup.
+    """
 
     async def getaddrinfo(self, host: Any, port: Any, **more: Any) -> Any:
         try:
@@ -30,26 +33,28 @@ class _Loop(asyncio.SelectorEventLoop):
 
 
 class LoopThread:
-    """An event loop in a thread. `submit` and `post` may be called from any other thread, until `stop`."""
+    """An event loop in a background thread. Other threads may call `submit` and `post` until the loop is stopped."""
 
     def __init__(self, name: str) -> None:
         self._loop = _Loop()
-        self._last: Coroutine[Any, Any, None] | None = None
+        self._cleanup: Coroutine[Any, Any, None] | None = None
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
     def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
-        """Run the coroutine in the loop. Cancelling the future cancels it there."""
+        """Schedule a coroutine on the loop and return a future. Cancelling the future cancels the coroutine."""
         return asyncio.run_coroutine_threadsafe(work, self._loop)
 
     def post(self, callback: Callable[[], object]) -> None:
-        """Call it in the loop, soon. Costs a microsecond or two; waits for nothing."""
+        """Schedule a callback on the loop without blocking. This takes only a few microseconds."""
         self._loop.call_soon_threadsafe(callback)
 
     def stop(self, last: Coroutine[Any, Any, None]) -> None:
-        """Cancel what still runs, then run `last`, then end the loop and the thread. A thread that does not end in
-        STOP_S is left behind."""
-        self._last = last
+        """Cancel all running coroutines, run the cleanup coroutine `last`, and stop the thread.
+
+        The thread is abandoned if it does not stop within STOP_S seconds.
+        """
+        self._cleanup = last
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(STOP_S)
 
@@ -57,12 +62,12 @@ class LoopThread:
         asyncio.set_event_loop(self._loop)
         try:
             self._loop.run_forever()
-            rest = asyncio.all_tasks(self._loop)
-            for task in rest:
+            tasks = asyncio.all_tasks(self._loop)
+            for task in tasks:
                 task.cancel()
-            self._loop.run_until_complete(asyncio.gather(*rest, return_exceptions=True))
+            self._loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))
             self._loop.run_until_complete(self._loop.shutdown_asyncgens())
-            if self._last is not None:
-                self._loop.run_until_complete(self._last)
+            if self._cleanup is not None:
+                self._loop.run_until_complete(self._cleanup)
         finally:
             self._loop.close()

@@ -1,6 +1,6 @@
-"""The daemon's `Tasks` service over gRPC: `link.Wire` with one connection.
+"""The task API's gRPC transport, which uses a single connection from the SDK's background thread.
 
-Never here: retries, ordering, what to do when the daemon is away (`link`, `live`). Runs in the SDK's thread only.
+`ffd.sdk.link` adds retries, and `ffd.sdk.live` handles write ordering and daemon outages.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ from ffd.sdk.values import Progress
 
 T = TypeVar("T")
 
-# Statuses of a call that would be refused again however often it is repeated, and the code when no detail tells it.
-_REFUSED = {
+# Non-retryable gRPC statuses, mapped to the ffd error code to use if the response has no error details.
+_NON_RETRYABLE = {
     Status.INVALID_ARGUMENT: "invalid",
     Status.OUT_OF_RANGE: "invalid",
     Status.NOT_FOUND: "not_found",
@@ -47,11 +47,11 @@ _REFUSED = {
 }
 
 
-class _Details(StatusDetailsCodecBase):
-    """Reads the error detail of a failed call (see errors.proto); None when there is none that makes sense."""
+class _DetailsCodec(StatusDetailsCodecBase):
+    """A codec for the gRPC error details in errors.proto. Missing or malformed details decode to None."""
 
     def encode(self, status: Status, message: str | None, details: Any) -> bytes:
-        raise AssertionError("a client sends no error details")
+        raise AssertionError("a client must never encode error details")
 
     def decode(self, status: Status, message: str | None, data: bytes) -> errors_pb2.ErrorDetail | None:
         detail = errors_pb2.ErrorDetail()
@@ -63,22 +63,31 @@ class _Details(StatusDetailsCodecBase):
 
 
 class _Channel(Channel):
-    """A channel that is cut rather than closed, and whose finaliser leaves a forked child's copy alone: closing it
-    there would take the socket out of the event poll that the child shares with its parent."""
+    """A gRPC channel that can be aborted and is safe to garbage-collect after a fork.
+
+    The finalizer does nothing in a forked child. Closing the channel there would remove the socket from the epoll
+    instance that the child shares with its parent.
+    """
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._pid = os.getpid()
 
     async def __connect__(self) -> H2Protocol:
-        """grpclib uses also a connection that was closed as soon as it was made: that is an AttributeError."""
+        """Connect, and raise `ConnectionResetError` if the server closed the connection immediately.
+
+        grpclib would otherwise use the closed connection and fail with an `AttributeError`.
+        """
         protocol = await super().__connect__()
         if protocol.connection.is_closing():
-            raise ConnectionResetError("it hung up")
+            raise ConnectionResetError("the server closed the connection")
         return protocol
 
     def cut(self) -> None:
-        """Close without TLS's goodbye, which takes round trips: the other end may be dead, or our loop near its end."""
+        """Abort the connection without a TLS shutdown handshake.
+
+        The handshake might never finish, because the server may be dead or the event loop may be about to stop.
+        """
         socket = getattr(getattr(self._protocol, "connection", None), "_transport", None)
         self.close()
         if socket is not None:
@@ -90,7 +99,10 @@ class _Channel(Channel):
 
 
 class Transport:
-    """Calls of one replica. A timeout drops the connection, for it may be dead."""
+    """A gRPC client for the daemon's `Tasks` service, which implements `link.Wire` for one replica.
+
+    After a timeout, the client drops its connection because it may be dead.
+    """
 
     def __init__(self, address: str, token: str, rank: int) -> None:
         self._target = Target(address)
@@ -102,30 +114,32 @@ class Transport:
         self._metadata = {"authorization": f"Bearer {token}"}
 
     async def inputs(self, timeout_s: float) -> Inputs:
-        answer = await self._try(
+        response = await self._call_once(
             lambda stub: stub.GetInputs(tasks_pb2.GetInputsRequest(), timeout=timeout_s, metadata=self._metadata)
         )
         return Inputs(
-            workflow=answer.workflow,
-            handle=answer.handle,
-            project=answer.project,
-            params=json.loads(answer.params_json or b"{}"),
-            outputs=json.loads(answer.outputs_json or b"{}"),
-            checkpoint=str(answer.checkpoint_json, "utf-8"),
+            workflow=response.workflow,
+            handle=response.handle,
+            project=response.project,
+            params=json.loads(response.params_json or b"{}"),
+            outputs=json.loads(response.outputs_json or b"{}"),
+            checkpoint=str(response.checkpoint_json, "utf-8"),
         )
 
     async def set_output(self, name: str, text: str, timeout_s: float) -> None:
         request = tasks_pb2.SetOutputRequest(outputs_json=f"{{{json.dumps(name)}:{text}}}".encode())
-        await self._try(lambda stub: stub.SetOutput(request, timeout=timeout_s, metadata=self._metadata))
+        await self._call_once(lambda stub: stub.SetOutput(request, timeout=timeout_s, metadata=self._metadata))
 
     async def save_checkpoint(self, text: str, timeout_s: float) -> None:
         request = tasks_pb2.SaveCheckpointRequest(value_json=text.encode())
-        await self._try(lambda stub: stub.SaveCheckpoint(request, timeout=timeout_s, metadata=self._metadata))
+        await self._call_once(lambda stub: stub.SaveCheckpoint(request, timeout=timeout_s, metadata=self._metadata))
 
     async def checkpoint(self, restart: int, timeout_s: float) -> str:
         request = tasks_pb2.GetCheckpointRequest(restart=restart)
-        answer = await self._try(lambda stub: stub.GetCheckpoint(request, timeout=timeout_s, metadata=self._metadata))
-        return str(answer.value_json, "utf-8")
+        response = await self._call_once(
+            lambda stub: stub.GetCheckpoint(request, timeout=timeout_s, metadata=self._metadata)
+        )
+        return str(response.value_json, "utf-8")
 
     async def progress(self, report: Progress, timeout_s: float) -> None:
         request = tasks_pb2.ReportProgressRequest(
@@ -134,66 +148,72 @@ class Transport:
             total=report.total,
             metrics_json=json.dumps(report.metrics, allow_nan=False).encode(),
         )
-        await self._try(lambda stub: stub.ReportProgress(request, timeout=timeout_s, metadata=self._metadata))
+        await self._call_once(lambda stub: stub.ReportProgress(request, timeout=timeout_s, metadata=self._metadata))
 
     async def heartbeat(self, timeout_s: float) -> str:
         request = tasks_pb2.HeartbeatRequest(rank=self._rank)
-        answer = await self._try(lambda stub: stub.Heartbeat(request, timeout=timeout_s, metadata=self._metadata))
-        return str(answer.stop_reason)
+        response = await self._call_once(
+            lambda stub: stub.Heartbeat(request, timeout=timeout_s, metadata=self._metadata)
+        )
+        return str(response.stop_reason)
 
     async def barrier(self, name: str, timeout_s: float) -> None:
         request = tasks_pb2.BarrierRequest(rank=self._rank, name=name)
         try:
-            answer = await self._try(lambda stub: stub.Barrier(request, timeout=timeout_s, metadata=self._metadata))
-        except Unavailable as fault:
-            if fault.code == "deadline":
+            response = await self._call_once(
+                lambda stub: stub.Barrier(request, timeout=timeout_s, metadata=self._metadata)
+            )
+        except Unavailable as error:
+            if error.code == "deadline":
                 raise NotYet from None
             raise
-        if not answer.released:
+        if not response.released:
             raise NotYet
 
     async def close(self) -> None:
-        self._drop()
-        await asyncio.sleep(0)  # the socket is closed by the loop's next turn
+        self._disconnect()
+        await asyncio.sleep(0)  # asyncio closes the socket in the next loop iteration
 
-    async def _try(self, call: Callable[[TasksStub], Awaitable[T]]) -> T:
-        """One try, its failure put in our words."""
+    async def _call_once(self, call: Callable[[TasksStub], Awaitable[T]]) -> T:
+        """Make a gRPC call once, and translate failures into `ffd.errors` exceptions."""
         try:
             return await call(TasksStub(self._connection()))
-        except GRPCError as fault:
-            raise self._fault(fault) from None
+        except GRPCError as error:
+            raise self._handle_error_response(error) from None
         except TimeoutError:
-            self._drop()
+            self._disconnect()
             raise self._target.left("did not answer in time", code="deadline") from None
-        except (OSError, StreamTerminatedError, ProtocolError, H2Error) as fault:
-            self._drop()
-            raise self._target.left(f"cannot be reached: {fault}") from None
+        except (OSError, StreamTerminatedError, ProtocolError, H2Error) as error:
+            self._disconnect()
+            raise self._target.left(f"cannot be reached: {error}") from None
 
-    def _fault(self, fault: GRPCError) -> FfdError:
-        detail = fault.details if isinstance(fault.details, errors_pb2.ErrorDetail) else errors_pb2.ErrorDetail()
-        code = detail.code or _REFUSED.get(fault.status, "unavailable")
-        if fault.status is Status.DEADLINE_EXCEEDED:
+    def _handle_error_response(self, grpc_error: GRPCError) -> FfdError:
+        detail = (
+            grpc_error.details if isinstance(grpc_error.details, errors_pb2.ErrorDetail) else errors_pb2.ErrorDetail()
+        )
+        code = detail.code or _NON_RETRYABLE.get(grpc_error.status, "unavailable")
+        if grpc_error.status is Status.DEADLINE_EXCEEDED:
             code = "deadline"
-        message = detail.message or fault.message or fault.status.name
-        error = self._target.fault(fault.status in _REFUSED, code, message, detail.hint, detail.field)
+        message = detail.message or grpc_error.message or grpc_error.status.name
+        error = self._target.fault(grpc_error.status in _NON_RETRYABLE, code, message, detail.hint, detail.field)
         if isinstance(error, Unavailable):
-            self._drop()
+            self._disconnect()
         return error
 
     def _connection(self) -> _Channel:
         if self._channel is None:
-            self._channel = _open(self._target.address)
+            self._channel = _open_channel(self._target.address)
         return self._channel
 
-    def _drop(self) -> None:
+    def _disconnect(self) -> None:
         channel, self._channel = self._channel, None
         if channel is not None:
             channel.cut()
 
 
-def _open(address: str) -> _Channel:
-    """A channel; it connects with its first call."""
-    codecs = {"codec": ProtoCodec(), "status_details_codec": _Details()}
+def _open_channel(address: str) -> _Channel:
+    """Create a channel that connects on its first call."""
+    codecs = {"codec": ProtoCodec(), "status_details_codec": _DetailsCodec()}
     if address.startswith("unix:"):
         return _Channel(path=address.removeprefix("unix:").removeprefix("//"), **codecs)
     parts = urlsplit(address)
