@@ -218,10 +218,10 @@ def _format_drain_preview(page: DrainPage) -> str:
         Column("PROJECT", lambda stop: stop.project),
         Column("REPLICAS", lambda stop: str(stop.replica_count), right=True),
         Column("GPUS", lambda stop: formatting.cpus(stop.gpu_millis), right=True),
-        Column("LOST", lambda stop: terminal.duration(stop.lost_ms), right=True),
+        Column("LOST WORK", lambda stop: terminal.duration(stop.lost_ms), right=True),
         Column("SINCE", lambda stop: "checkpoint" if stop.has_checkpoint else "start"),
         Column("GRACE", lambda stop: terminal.duration(stop.grace_ms), right=True),
-        Column("ELSEWHERE", lambda stop: formatting.some(stop.elsewhere, 4) if stop.elsewhere else "waits"),
+        Column("RESTARTS ON", lambda stop: formatting.some(stop.elsewhere, 4) if stop.elsewhere else "waits"),
     ]
     count = len(page.stops)
     headline = f"draining {formatting.some(page.nodes, 4)} would stop {counted(count, 'attempt')}"
@@ -244,8 +244,8 @@ def gpus(session: Session, form: str) -> None:
     The table also shows the largest gang of whole nodes that could start now. Extra columns count the free GPUs on
     partly used (shared), cordoned and quarantined nodes, if there are any.
 
-    With -o wide, these columns always appear, and the IN ONE column shows the largest gang that fits in one topology
-    domain, such as a rack.
+    With -o wide, these columns always appear, and the PER DOMAIN column shows the largest gang that fits in one
+    topology domain, such as a rack.
     """
     pages = session.read(lambda client: client.gpus())
 
@@ -263,7 +263,9 @@ def gpus(session: Session, form: str) -> None:
         optional_column("QUARANTINED", lambda page: page.quarantined_count),
         Column("LARGEST GANG THAT FITS NOW", _largest_gang),
         Column(
-            "IN ONE", lambda page: ", ".join(f"{level}: {count}" for level, count in page.domains.items()), wide=True
+            "PER DOMAIN",
+            lambda page: ", ".join(f"{level}: {count}" for level, count in page.domains.items()),
+            wide=True,
         ),
     ]
     output.emit_list(pages, columns, form, lambda page: str(page.model), "no GPUs")

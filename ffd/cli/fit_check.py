@@ -32,9 +32,9 @@ def verdict(spec: Spec, nodes: Sequence[NodePage] | None) -> str:
     empty, current = _build_capacity(nodes, is_empty=True), _build_capacity(nodes, is_empty=False)
     infeasible = [task.name for task in tasks if not _fits(task, empty)]
     if infeasible:
-        return f"never here: no set of nodes is large enough for {', '.join(infeasible)}"
+        return f"never: no set of nodes in this cluster is large enough for {', '.join(infeasible)}"
     blocked = [task.name for task in tasks if not _fits(task, current)]
-    return f"yes, but now there is no room for {', '.join(blocked)}" if blocked else "yes, now"
+    return f"yes, but there is currently not enough free capacity for {', '.join(blocked)}" if blocked else "yes, now"
 
 
 def _fits(task: Task, capacity: ClusterCapacity) -> bool:

@@ -65,12 +65,12 @@ def _sizes(result: Result, min_size: int) -> list[SizeWaits]:
 def _show_starts(result: Result, is_comparison: bool) -> None:
     if not result.starts:
         return
-    title = f"STARTS, {result.label}" if is_comparison else "STARTS"
+    title = f"TASK ({result.label})" if is_comparison else "TASK"
     columns = [
         Column(title, lambda start: start.name),
         Column("PROJECT", lambda start: start.tenant),
-        Column("IN", lambda start: "not started" if start.in_s < 0 else _seconds(start.in_s), right=True),
-        Column("WAITED IN ALL", lambda start: _seconds(start.waited_s), right=True),
+        Column("STARTS IN", lambda start: "not started" if start.in_s < 0 else _seconds(start.in_s), right=True),
+        Column("TOTAL WAIT", lambda start: _seconds(start.waited_s), right=True),
         Column("NODES", lambda start: start.nodes),
     ]
     output.write("\n" + output.table(result.starts[:STARTS_SHOWN_COUNT], columns))
@@ -121,6 +121,6 @@ def _size_columns(unit: str, is_comparison: bool) -> list[Column]:
     return [
         Column(f"GANG {unit.upper()}S", span),
         *policy,
-        Column("SETTLED", lambda row: str(row.stats.wait.count), right=True),
+        Column("FINISHED", lambda row: str(row.stats.wait.count), right=True),
         *_wait_columns("mean", "p50", "p90", "p99", "max"),
     ]

@@ -181,5 +181,7 @@ class Daemon:
     def _on_failure(self, name: str, error: Exception) -> None:
         self.failure = self.failure or error
         bug = None if isinstance(error, FfdError) else error
-        self._deps.log.error("the daemon stops", part=name, reason=str(error), exc_info=bug)
+        self._deps.log.error(
+            "stopping the daemon because a component failed", part=name, reason=str(error), exc_info=bug
+        )
         self.stop()

@@ -286,7 +286,7 @@ async def _open_store(settings: Settings, stack: AsyncExitStack, clock: Clock, l
                 raise
             if not has_warned:
                 fields = {"reason": error.message, "hint": error.hint, "most_s": PASSWORD_MS / 1000}
-                log.warning("waiting for the right password", **fields)
+                log.warning("the database rejected the password; retrying", **fields)
                 has_warned = True
         await clock.sleep_ms(PASSWORD_PAUSE_MS)
 

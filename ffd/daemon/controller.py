@@ -232,7 +232,7 @@ class Controller:
                 # The shutdown deadline expired. Clients never see this error.
                 raise Unavailable("the store did not respond in time")
             except Unavailable as error:
-                self._deps.log.warning("the store is away, trying again", reason=error.message)
+                self._deps.log.warning("the store is unavailable; retrying", reason=error.message)
             except Refusal as error:
                 if error.code != "storage_full":
                     raise
@@ -252,7 +252,7 @@ class Controller:
         if self.degraded:
             self.degraded = ""
             self._inbox.refuse_commands(None)
-            self._deps.log.info("the storage has room again", commit=batch.number)
+            self._deps.log.info("storage is no longer full", commit=batch.number)
 
     def _degrade(self, error: Refusal) -> None:
         """Switch to read-only mode because the storage is full.
@@ -265,7 +265,7 @@ class Controller:
         hint = "free disk space for the state directory; the daemon will resume automatically"
         self._inbox.refuse_commands(Refusal("the daemon's storage is full", code="storage_full", hint=hint))
         self._commits.stick()
-        self._deps.log.error("the storage is full, trying again", reason=error.message)
+        self._deps.log.error("storage is full; retrying the commit", reason=error.message)
 
     def _finish(self, prepared: Prepared) -> None:
         """Dispatch the effects of a committed decision, then respond to the callers.

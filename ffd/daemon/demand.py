@@ -42,6 +42,6 @@ class Demand:
                     await self._notify(waiting)
                     last_sent = waiting
                 except Unavailable as error:
-                    self._deps.log.warning("the runtime cannot be told what waits", reason=error.message)
+                    self._deps.log.warning("failed to notify the runtime of pending tasks", reason=error.message)
                     self._stepped.set()
             await self._deps.clock.sleep_ms(INTERVAL_MS)

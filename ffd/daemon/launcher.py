@@ -163,7 +163,9 @@ class Launcher:
         if isinstance(error, PluginError | Fenced):
             raise error
         if not isinstance(error, Unavailable):
-            self._deps.log.error("a call to the runtime hit a bug", attempt=attempt.label(), exc_info=error)
+            self._deps.log.error(
+                "a runtime call raised an unexpected exception", attempt=attempt.label(), exc_info=error
+            )
             if isinstance(effect, Launch):
                 queue.orders[0] = Stop(attempt, len(effect.places), 0, "launch", effect.project)
                 return True
@@ -173,7 +175,7 @@ class Launcher:
         queue.is_full = isinstance(error, Unavailable) and error.code == "storage_full"
         if queue.is_full and not self._has_logged_full_disk:
             self._has_logged_full_disk = True
-            self._deps.log.error("the storage is full, tasks wait to be started", reason=str(error))
+            self._deps.log.error("storage is full; tasks cannot start until space is freed", reason=str(error))
         self._schedule_retry(attempt, queue, str(error))
         return False
 
@@ -182,7 +184,7 @@ class Launcher:
         at_ms = self._deps.clock.monotonic_ms() + queue.backoff.next_ms()
         queue.alarm = self._deps.clock.call_at(at_ms, lambda: self._resume(attempt))
         self._metrics.retries.labels("runtime").inc()
-        self._deps.log.debug("the runtime is away, trying again", attempt=attempt.label(), reason=reason)
+        self._deps.log.debug("the runtime is unavailable; retrying", attempt=attempt.label(), reason=reason)
 
     def _resume_after_full_disk(self) -> None:
         """Immediately retry the effects that failed on a full disk, now that space is available again."""

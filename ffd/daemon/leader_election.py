@@ -76,11 +76,11 @@ class Leader:
         if isinstance(failure, PluginError | Refusal):
             raise failure
         if isinstance(failure, Unavailable):
-            self._deps.log.warning("could not go on leading, trying again", reason=failure.message)
+            self._deps.log.warning("the leader term ended with a temporary error; retrying", reason=failure.message)
             await self._deps.clock.sleep_ms(self._backoff.next_ms())
             return
         self._failures = 1 if has_progressed else self._failures + 1
-        self._deps.log.error("the reign failed, loading again", exc_info=failure, failures=self._failures)
+        self._deps.log.error("the leader term failed; reloading the state", exc_info=failure, failures=self._failures)
         if self._failures >= FAILURES_COUNT and not self._poison.suspects:
             raise failure
         await self._deps.clock.sleep_ms(self._backoff.next_ms())
@@ -148,7 +148,9 @@ class Leader:
             try:
                 await self._deps.store.release(guard.lease)
             except (Unavailable, Refusal) as error:
-                self._deps.log.warning("could not release the lease: it runs out by itself", reason=error.message)
+                self._deps.log.warning(
+                    "failed to release the lease; it will expire automatically", reason=error.message
+                )
 
     # ---------------------------------------------------------------------------------------------------- leader term
 

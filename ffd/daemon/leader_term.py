@@ -193,13 +193,13 @@ class LeaderTerm:
         """
         if self.failure is None:
             self.failure = error
-            self._deps.log.error("a part of the reign failed", part=name, reason=str(error))
+            self._deps.log.error("ending the leader term because a component failed", part=name, reason=str(error))
             if name == "controller" and not isinstance(error, FfdError) and self.controller.suspects:
                 entries, self.controller.suspects = self.controller.suspects, []
                 if self._poison.step_failed(entries):
                     self._metrics.poisoned.inc()
                     kind = type(entries[0].given).__name__
-                    self._deps.log.error("dropped an input that hits a bug", kind=kind)
+                    self._deps.log.error("dropped an input that caused an internal error", kind=kind)
         self._scope.cancel()
 
     async def _close(self, reason: Unavailable) -> None:

@@ -37,7 +37,7 @@ class Retention:
             try:
                 removed = await self.sweep()
             except (Unavailable, Refusal) as error:
-                self._deps.log.warning("the sweep failed, the next one goes on", reason=error.message)
+                self._deps.log.warning("retention cleanup failed; retrying at the next interval", reason=error.message)
             else:
                 if removed:
                     self._deps.log.info("swept", workflows=removed)

@@ -100,7 +100,7 @@ class LagSampler(Collector):
             self._samples.append(lag_ms)
             self._count, self._sum_ms = self._count + 1, self._sum_ms + lag_ms
             if lag_ms > self._warn_ms:
-                self._log.warning("the event loop stood still", lag_ms=round(lag_ms))
+                self._log.warning("the event loop was blocked", lag_ms=round(lag_ms))
 
 
 async def watch_loop(clock: Clock, log: Any) -> None:
@@ -128,7 +128,7 @@ def _run_watchdog(thread: int, heartbeats: SimpleQueue[bool], log: Any) -> None:
             is_running = heartbeats.get(timeout=STANDSTILL_S)
         except Empty:
             stack = traceback.format_stack(sys._current_frames().get(thread))
-            log.error("the event loop stands still", stack="".join(stack))
+            log.error("the event loop is blocked", stack="".join(stack))
             is_running = heartbeats.get()
 
 

@@ -35,7 +35,9 @@ class Authority:
             try:
                 self._text = self._read()
             except WrongSettings as error:
-                self._log.warning("tasks get the authority as it was", error=error.message)
+                self._log.warning(
+                    "failed to reload the CA certificate; tasks will receive the previous version", error=error.message
+                )
         return self._text
 
     def _file_version(self) -> tuple[int, int, int] | None:

@@ -47,7 +47,7 @@ class Watcher:
                     await self._deps.failpoints.reach("report.before")
                     await self._inbox.report([self._with_metrics(report) for report in self._poison.without(reports)])
             except Unavailable as error:
-                self._deps.log.warning("the runtime is away, watching again", reason=error.message)
+                self._deps.log.warning("the runtime is unavailable; restarting the watch", reason=error.message)
             await self._deps.clock.sleep_ms(self._backoff.next_ms())
 
     def _with_metrics(self, report: AnyReport) -> AnyReport:
