@@ -26,6 +26,7 @@ FFD = ROOT / "ffd"
 FILE_LINES, FUNCTION_LINES = 600, 70
 LONG_FILES = {  # exceptions to FILE_LINES, with the reason
     "ffd/moved.py": "one table",
+    "ffd/client/client.py": "the documentation of a public class",
     "ffd/core/state/apply.py": "one handler per event",
 }
 FORBIDDEN_NAMES = {"util", "utils", "common", "helper", "helpers", "base", "manager", "service", "services", "misc"}

@@ -38,7 +38,7 @@ class Doomed:
     """A daemon process that launched `count` replicas of task `a`; `kill` is kill -9."""
 
     def __init__(self, folder: Path, count: int) -> None:
-        script = str(Path(__file__).with_name("doomed_daemon.py"))
+        script = str(Path(__file__).with_name("crashing_daemon.py"))
         env = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
         self._process = subprocess.Popen(
             [sys.executable, script, str(folder), "a", str(count)], stdout=subprocess.PIPE, env=env

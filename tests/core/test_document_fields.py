@@ -106,7 +106,7 @@ TIMEOUT: Samples = {
 }
 LEVELS = {  # shape of the document -> (its samples, those that stand elsewhere, what each is tried beside)
     RawDocument: (DOCUMENT, {"tasks"}, {}),
-    RawTask: (TASK, {*BESIDE, "use"}, {"run": "true"}),  # `use` makes other tasks: see test_use.py
+    RawTask: (TASK, {*BESIDE, "use"}, {"run": "true"}),  # `use` makes other tasks: see test_subworkflow.py
     RawResources: (RESOURCES, set(), {"gpus": 1}),
     RawGang: (GANG, set(), {"replicas": 4}),
     RawRetry: (RETRY, set(), {}),

@@ -295,7 +295,7 @@ BUGS = [
         "core/scheduler/capacity_arrays.py",
         "        room[self.closed[at]] = 0\n",
         "",
-        core("health"),
+        core("node_health"),
     ),
     Bug(
         "a quarantine never ends",
@@ -319,7 +319,7 @@ BUGS = [
         "core/state/persistence.py",
         'elif kind == "node":',
         'elif kind == "no such":',
-        core("health"),
+        core("node_health"),
     ),
     Bug(
         "quota is not looked at when a gang is planned and verified",
@@ -343,7 +343,7 @@ BUGS = [
         "core/quota/admission.py",
         "bound, kept = quota.bound, reserve if borrows else 0",
         "bound, kept = quota.bound, 0",
-        core("tenancy", "test_a_cohort_lends_what_lies_idle_and_keeps_what_is_not_lent"),
+        core("tenant_tree", "test_a_cohort_lends_what_lies_idle_and_keeps_what_is_not_lent"),
     ),
     Bug(
         "a tenant is disabled for its own projects only",
@@ -415,7 +415,7 @@ BUGS = [
         "core/scheduler/cycle.py",
         "        while self._promised:\n",
         "        while False:\n",
-        core("preempt", "test_room_that_is_made_is_for_the_next_when_the_first_found_another"),
+        core("preemption_planning", "test_room_that_is_made_is_for_the_next_when_the_first_found_another"),
     ),
     Bug(
         "the quota of victims is anybody's",
@@ -423,7 +423,7 @@ BUGS = [
         "core/scheduler/cycle.py",
         "                if block is None and places is not None:\n                    return Proposal(",
         "                if places is not None:\n                    return Proposal(",
-        core("preempt", "test_quota_that_comes_back_in_parts_is_kept_together"),
+        core("preemption_planning", "test_quota_that_comes_back_in_parts_is_kept_together"),
     ),
     Bug(
         "promises are kept one by one",
@@ -431,7 +431,7 @@ BUGS = [
         "core/scheduler/backfill.py",
         "    if len(promises) > 1:\n",
         "    if False:\n",
-        core("preempt", "test_two_promises_on_one_node_are_kept_together"),
+        core("preemption_planning", "test_two_promises_on_one_node_are_kept_together"),
     ),
     Bug(
         "quota of a promise to nobody is kept",
@@ -439,7 +439,7 @@ BUGS = [
         "core/scheduler/cycle.py",
         "                    state.tenancy.touch(found.lane.project)  # its quota is not kept for it any more\n",
         "                    pass\n",
-        core("preempt", "test_a_promise_to_nobody_keeps_nobody_waiting"),
+        core("preemption_planning", "test_a_promise_to_nobody_keeps_nobody_waiting"),
     ),
     Bug(
         "who borrows after it is never stopped for it",
@@ -447,7 +447,7 @@ BUGS = [
         "core/scheduler/cycle.py",
         "        if self._looks.in_vain.may_stop(live, lane.kind.shape.ask, len(proposal.places)):\n",
         "        if False:\n",
-        core("preempt", "test_who_could_stop_nobody_is_looked_at_when_another_begins_to_borrow"),
+        core("preemption_planning", "test_who_could_stop_nobody_is_looked_at_when_another_begins_to_borrow"),
     ),
     Bug(
         "who lacked room beside its quota waits for quota alone",
@@ -455,7 +455,7 @@ BUGS = [
         "core/scheduler/preemption_budget.py",
         "        if block is not None and self._is_real:\n",
         "        if False:\n",
-        core("preempt", "test_who_lacked_room_beside_its_quota_is_looked_at_when_another_tenant_leaves_some"),
+        core("preemption_planning", "test_who_lacked_room_beside_its_quota_is_looked_at_when_another_tenant_leaves_some"),
     ),
     Bug(
         "for whom the looks did not last is forgotten",
@@ -463,7 +463,7 @@ BUGS = [
         "core/scheduler/preemption_budget.py",
         "        is_short = not self.left_count and",
         "        is_short = False and",
-        core("preempt", "test_who_comes_after_those_that_used_up_the_looks_of_a_cycle_has_its_turn_in_the_next"),
+        core("preemption_planning", "test_who_comes_after_those_that_used_up_the_looks_of_a_cycle_has_its_turn_in_the_next"),
     ),
     Bug(
         "a reservation of unknown start never binds",
@@ -479,7 +479,7 @@ BUGS = [
         "core/scheduler/cycle.py",
         "                later = postpone(state, shape, found, self._now_ms)\n",
         "                later = None\n",
-        core("reserve", "test_a_gang_keeps_its_nodes_when_what_runs_there_takes_longer_than_expected"),
+        core("backfill", "test_a_gang_keeps_its_nodes_when_what_runs_there_takes_longer_than_expected"),
     ),
     Bug(
         "urgent work is stopped before the rest of its project",
@@ -487,7 +487,7 @@ BUGS = [
         "core/scheduler/preemption.py",
         "            most = max(most, lost)\n",
         "            most = lost\n",
-        core("preempt", "test_less_urgent_work_of_a_project_is_stopped_first"),
+        core("preemption_planning", "test_less_urgent_work_of_a_project_is_stopped_first"),
     ),
     Bug(
         "a share that grew is not compared anew",
@@ -559,6 +559,6 @@ BUGS = [
         "core/state/apply.py",
         "            self._sort_anew(live, task.name)\n",
         "",
-        core("waiting", "test_items_that_wait_go_ahead_once_it_is_known_that_they_are_short"),
+        core("queue_timeouts", "test_items_that_wait_go_ahead_once_it_is_known_that_they_are_short"),
     ),
 ]

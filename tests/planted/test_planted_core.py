@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import core_bugs
-import place_bugs
+import placement_bugs
 import pytest
 from planting import Bug, copy, plant, run
 
-BUGS = core_bugs.BUGS + place_bugs.BUGS
+BUGS = core_bugs.BUGS + placement_bugs.BUGS
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name.replace(" ", "-"))

@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager
 from typing import Any, cast
 
 import pytest
-from pretend_client import NOW_MS, PretendClient
-from tui_hands import Hands, Open
+from fake_client import NOW_MS, PretendClient
+from tui_driver import Hands, Open
 
 from ffd.client.client import Client
 from ffd.tui.app import Dashboard

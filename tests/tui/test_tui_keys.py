@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 import anyio
 import msgspec
 import pytest
-from pretend_client import FAILED, PretendClient, nodes, tasks, workflows
-from tui_hands import Hands, Open
+from fake_client import FAILED, PretendClient, nodes, tasks, workflows
+from tui_driver import Hands, Open
 
 from ffd.cli import why
 from ffd.core.pages import Explain, GpuPage, NodePage, TaskPage, WorkflowPage

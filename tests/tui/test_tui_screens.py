@@ -7,7 +7,7 @@ from pathlib import Path
 
 import anyio
 import pytest
-from tui_hands import Open
+from tui_driver import Open
 
 from ffd.tui.widgets.question import Question
 

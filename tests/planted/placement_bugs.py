@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from planting import Bug
 
-FINDER = "tests/core/test_place.py"
-BOOKS = "tests/core/test_space.py"
+FINDER = "tests/core/test_placement.py"
+BOOKS = "tests/core/test_capacity.py"
 
 BUGS = [
     Bug(
@@ -62,7 +62,7 @@ BUGS = [
         "core/scheduler/placement.py",
         "        enough &= np.array([name in domains for name in level.names], bool)\n",
         "        pass\n",
-        "tests/core/test_schedule.py::test_another_task_is_followed_into_its_domain",
+        "tests/core/test_scheduler.py::test_another_task_is_followed_into_its_domain",
     ),
     Bug(
         "a compact gang fills nodes that others use",

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from planting import Bug, plant
-from shell_bugs import BUGS
+from daemon_bugs import BUGS
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name.replace(" ", "-"))

@@ -1,6 +1,6 @@
 """Run as a program by test_runtime_local: launches replicas that wait, says who they are, and waits to be killed.
 
-doomed_daemon.py FOLDER TASK COUNT
+crashing_daemon.py FOLDER TASK COUNT
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from place_strategies import MODELS, PHASES, clusters, gangs, requests
+from placement_strategies import MODELS, PHASES, clusters, gangs, requests
 
 from ffd.core.cluster.capacity import ClusterCapacity, could_host
 from ffd.core.cluster.request_mix import Mix, Shape, shape_of

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from place_strategies import PHASES, clusters, gangs, requests
+from placement_strategies import PHASES, clusters, gangs, requests
 
 from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.node_capacity import misfit
