@@ -1,15 +1,9 @@
-"""The pure core of ffd: it decides, and does nothing else.
+"""The core of ffd: a deterministic state machine that makes all workflow and scheduling decisions without I/O.
 
-Laws of this package:
-1. No I/O, clock, randomness, threads or event loop. Time and ids come in as arguments.
-2. Four message families cross its border, nothing else: `commands` (asked), `reports` (observed), `events` (decided),
-   `effects` (what the shell must now do).
-3. `State.apply(event)` is the only code that writes state; `State.load(rows)` the only other way in.
-4. Lifecycles are tables (`lifecycle.py`). Control flow is three tables (`step.py`).
-5. Same state and same inputs give the same output, whatever the hash seed: no set is ever iterated into an event.
+The core receives commands and reports, and it emits events and effects. `step.step` is the entry point.
 
-Read: model -> commands, reports, events, effects -> lifecycle -> state -> step -> submit -> control -> schedule
--> launch -> observe -> finish -> views.
+See docs/invariants.md for the design rules that this package must follow. See docs/architecture.md for its layers and a
+suggested reading order.
 """
 
 from ffd import moved

@@ -1,8 +1,7 @@
-"""Commands: what users ask. May be refused. Each carries who asks (`by`), and a client-made idempotency `key`.
+"""Commands and their responses. A command is a user's request to change the state, and the core may reject it.
 
-Frozen values; made by `api.codec` and tests; handled by `core.handlers.submit` and `core.handlers.control` through
-`core.step`.
-The same (project, verb, key) with the same payload digest gets the same answer again; with another payload, a conflict.
+A command can carry an idempotency key chosen by the client. Repeating a command with the same project, type, key and
+payload returns the same response. Reusing the key with a different payload is a conflict.
 """
 
 from __future__ import annotations
@@ -15,20 +14,25 @@ from ffd.core.spec import Spec
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Common head of all commands. `key` "" = not idempotent. `payload_digest` names what was asked."""
+    """The base class of all commands."""
 
-    by: str = ""
+    by: str = ""  # the user who sent the command
     project: str = "default"
-    key: str = ""
-    payload_digest: str = ""
+    key: str = ""  # idempotency key; empty disables deduplication
+    payload_digest: str = ""  # digest of the request, used to detect a key that is reused for a different request
 
 
 class Submit(Command, frozen=True, kw_only=True):
-    """Start a workflow. `spec_digest` = digest of the encoded spec. `params` are already resolved and typed. `draft`: a
-    large document, made ready (core.draft). `no_cache`: all of it runs, whatever is known. `file_digests`: what is in
-    the files that `cache` names, by path; one that cannot be seen is left out; and lost artifacts, as in `Workflow`.
+    """A request to start a workflow. The response is `Accepted`.
 
-    Answer: Accepted."""
+    Attributes:
+        spec_digest: The digest of the encoded `spec`.
+        params: The parameter values, already resolved and converted to their declared types.
+        draft: The precomputed data for a large workflow (see `core.workflow.prebuilt`).
+        no_cache: Whether to run every task even if a cached result exists.
+        file_digests: The digests of the accessible files in `cache.files`, and the change times of stale artifacts. See
+            `Workflow.file_digests`.
+    """
 
     spec: Spec
     spec_digest: str
@@ -36,39 +40,48 @@ class Submit(Command, frozen=True, kw_only=True):
     priority: int | None = None
     base_dir: str = ""
     labels: dict[str, str] = {}
-    draft: Any = None  # draft.Draft | None
+    draft: Any = None  # PrebuiltWorkflow | None
     no_cache: bool = False
     file_digests: dict[str, str] = {}
 
 
 class Cancel(Command, frozen=True, kw_only=True):
-    """Final: after the acknowledgement no new attempt of the main DAG starts. `now` also skips finally tasks.
-    Cancelling a cancelled workflow succeeds; one that ended otherwise is a conflict."""
+    """A request to cancel a workflow. Once it is acknowledged, only `finally` tasks can start new attempts.
+
+    With `now`, the `finally` tasks are skipped too. Cancelling a cancelled workflow succeeds. Cancelling a workflow
+    that has succeeded or failed is a conflict.
+    """
 
     workflow: int
     now: bool = False
 
 
 class Suspend(Command, frozen=True, kw_only=True):
-    """Nothing new starts; what runs goes on. Idempotent."""
+    """An idempotent request to stop starting new attempts in a workflow. Running attempts continue."""
 
     workflow: int
 
 
 class Resume(Command, frozen=True, kw_only=True):
-    """Undo Suspend. Idempotent."""
+    """An idempotent request to resume a suspended workflow."""
 
     workflow: int
 
 
 class Retry(Command, frozen=True, kw_only=True):
-    """Run again what went wrong in an ended workflow and all behind it, as new attempts of the same workflow (a new
-    round).
+    """A request to rerun the failed and cancelled tasks of a finished workflow, along with their downstream tasks.
 
-    `rows` are the workflow's stored rows: the shell reads them, because ended workflows are not in memory; those of a
-    large one it loads, too (core.returning). `mended`: go on with this document; `given` are params for it. It is
-    refused when tasks that succeeded would have to run again only for its changes, or are gone from it, unless
-    `may_lose`. `file_digests`: as they are now."""
+    The tasks run as new attempts in a new round of the same workflow.
+
+    Attributes:
+        rows: The workflow's stored rows. The daemon reads them because finished workflows are not in memory. For a
+            large workflow, the daemon passes an already loaded state instead (see `core.state.reload`).
+        mended: An updated workflow definition to use from now on.
+        given: Parameter values for the updated definition.
+        may_lose: Whether the updated definition may discard successful results by changing or removing tasks. If False,
+            such a retry is rejected.
+        file_digests: The current file digests, in the same format as for `Submit`.
+    """
 
     workflow: int
     rows: Any = None  # model.Rows | state.State | None
@@ -79,15 +92,17 @@ class Retry(Command, frozen=True, kw_only=True):
 
 
 class SetPriority(Command, frozen=True, kw_only=True):
-    """Change a live workflow's priority (0-1000); applies to what is not yet admitted."""
+    """A request to change an unfinished workflow's priority (0-1000). It applies to items not yet admitted."""
 
     workflow: int
     priority: int
 
 
 class Approve(Command, frozen=True, kw_only=True):
-    """Let a task start that waits for a person, or fail it (`reject`). Idempotent. Refused unless `by`, one of its
-    `groups`, or an administrator may."""
+    """An idempotent request to approve a task, or to fail it if `reject` is set.
+
+    The user must be an administrator or a listed approver, either directly or through one of `groups`.
+    """
 
     workflow: int
     task: str
@@ -98,33 +113,47 @@ class Approve(Command, frozen=True, kw_only=True):
 
 
 class OfNodes(Command, frozen=True, kw_only=True):
-    """Common head of commands about nodes: those named, and those that have all of `labels`. Answer: NodesMarked."""
+    """The base class of node commands. The response is `NodesMarked`.
+
+    A command applies to the nodes named in `nodes` and to the nodes that have all of `labels`.
+    """
 
     nodes: tuple[str, ...] = ()
     labels: dict[str, str] = {}
 
 
 class Cordon(OfNodes, frozen=True, kw_only=True):
-    """These nodes take no new work; what runs there goes on. Idempotent; the last `why` counts."""
+    """An idempotent request to stop placing new work on nodes.
+
+    Running work continues. Repeating the request replaces the reason, `why`.
+    """
 
     why: str = ""
 
 
 class Uncordon(OfNodes, frozen=True, kw_only=True):
-    """These nodes take work again, whatever they were closed for (cordon, drain, quarantine). Idempotent."""
+    """An idempotent request to make cordoned, drained or quarantined nodes accept work again."""
 
 
 class Drain(OfNodes, frozen=True, kw_only=True):
-    """Cordon these nodes and stop what runs there, whole gangs; it is run again elsewhere, and nobody's tries are used
-    up. `grace_ms`: how long each may take to stop; None = its own checkpoint grace."""
+    """A request to cordon nodes and stop every gang that has a replica on them.
+
+    The stopped gangs run again on other nodes without using up a retry.
+    """
 
     why: str = ""
-    grace_ms: int | None = None
+    grace_ms: int | None = None  # grace period for stopping; None uses each task's checkpoint grace period
 
 
 class SetTenant(Command, frozen=True, kw_only=True):
-    """Declare or change a tenant; None leaves as it is. `parent`: charge it and all below it to that tenant.
-    Disabled: nothing of it or below it is admitted or submitted; what runs goes on. Answer: TenantSet."""
+    """A request to create or update a tenant. The response is `TenantSet`.
+
+    Fields that are None stay unchanged.
+
+    Attributes:
+        enabled: If False, submissions and admissions stop for the tenant and its descendants. Running work continues.
+        parent: The tenant that is charged for the usage of this tenant and its descendants.
+    """
 
     tenant: str
     weight_millis: int | None = None
@@ -133,8 +162,13 @@ class SetTenant(Command, frozen=True, kw_only=True):
 
 
 class SetQuota(Command, frozen=True, kw_only=True):
-    """Change quotas of a tenant. `changes`: resource -> fields of model.Quota to set (None = unset that field), or None
-    to remove the resource's quota. `replace`: resources that are not named lose theirs. Answer: TenantSet."""
+    """A request to change a tenant's quotas. The response is `TenantSet`.
+
+    Attributes:
+        changes: Maps each resource to the `Quota` fields to set, or to None to remove the resource's quota. A field
+            value of None unsets that field.
+        replace: Whether to remove the quotas of resources that are not in `changes`.
+    """
 
     tenant: str
     changes: dict[str, dict[str, int | None] | None]
@@ -142,15 +176,21 @@ class SetQuota(Command, frozen=True, kw_only=True):
 
 
 class RemoveTenant(Command, frozen=True, kw_only=True):
-    """Forget what was declared of a tenant, and the tenant itself; refused while anything is charged to it. Answer:
-    TenantSet."""
+    """A request to delete a tenant and its configuration. The response is `TenantSet`.
+
+    The request is rejected while any usage is charged to the tenant.
+    """
 
     tenant: str
 
 
 class Accepted(msgspec.Struct, frozen=True):
-    """Answer to Submit; `duplicate` when the idempotency key had been used for the same payload. `warnings`: what will
-    never run here as the cluster is now, one line each."""
+    """The response to a workflow submission.
+
+    Attributes:
+        duplicate: Whether the same request was already accepted with this idempotency key.
+        warnings: One-line warnings about tasks that cannot run on the current cluster.
+    """
 
     workflow: int
     handle: str
@@ -160,7 +200,7 @@ class Accepted(msgspec.Struct, frozen=True):
 
 
 class Done(msgspec.Struct, frozen=True):
-    """Answer to every other command on a workflow: its state after it."""
+    """The response to a command on an existing workflow, with the workflow's state after the command."""
 
     workflow: int
     handle: str
@@ -169,9 +209,16 @@ class Done(msgspec.Struct, frozen=True):
 
 
 class NodesMarked(msgspec.Struct, frozen=True):
-    """Answer to a command about nodes: which ones, by name, and how many attempts are being stopped there now. A
-    repeated key changes nothing, and tells of the nodes that are meant now. `closed`: those that were to be
-    opened and that somebody else has closed, too, as with kubectl: how, in words for people."""
+    """The response to a cordon, uncordon or drain command.
+
+    Attributes:
+        nodes: The names of the selected nodes.
+        stopping_count: The number of attempts that are currently stopping on these nodes.
+        duplicate: Whether the idempotency key was already used. If so, nothing changed, and the response describes the
+            nodes that match now.
+        closed: After an uncordon, the nodes that are still cordoned outside ffd (e.g. with kubectl), each with a
+            description.
+    """
 
     nodes: tuple[str, ...]
     stopping_count: int = 0
@@ -180,7 +227,7 @@ class NodesMarked(msgspec.Struct, frozen=True):
 
 
 class TenantSet(msgspec.Struct, frozen=True):
-    """Answer to SetTenant, SetQuota and RemoveTenant."""
+    """The response to a command that changes or removes a tenant or its quotas."""
 
     tenant: str
     duplicate: bool = False

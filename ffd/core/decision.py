@@ -1,7 +1,4 @@
-"""What one step of the core decided: an ordered to-do list for the shell. Persist first, then act.
-
-Made by `core.step`; read by `daemon.controller`, the simulation and tests.
-"""
+"""The result of one step of the core, which tells the daemon what to store and what to do afterward."""
 
 from __future__ import annotations
 
@@ -15,10 +12,14 @@ from ffd.errors import FfdError
 
 
 class Decision(msgspec.Struct):
-    """`events`, `rows` and `listings` go into one commit. Only when that is durable: perform `effects` in order and
-    give `answers`: (index of the input, answer | refusal | None). None answers a report of the SDK that was accepted.
+    """The changes to commit after a step, and the actions to take once the commit is durable.
 
-    Empty events mean nothing to commit; effects and answers may still be there (a refusal, a repeated key, Again)."""
+    The daemon writes `events`, `rows` and `listings` in one commit. It then executes `effects` in order and sends
+    `answers`. Each answer pairs the index of an input with a response, an error, or None for an accepted SDK report.
+
+    If there are no events, there is nothing to commit. There may still be effects or answers, e.g. an `Again` effect or
+    the response to a rejected or duplicate command.
+    """
 
     events: list[AnyEvent]
     effects: list[AnyEffect]

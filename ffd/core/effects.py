@@ -1,7 +1,7 @@
-"""Effects: what the shell must do now that the events are durable. An ordered to-do list, each entry idempotent.
+"""Effects: the actions that the daemon executes, in order, once a step's events are durable.
 
-Frozen values; made by the EFFECT table of `core.step`; performed by `daemon.launcher` and `daemon.timers`. Performing
-one twice, or after a crash again, has the effect of once: each names its attempt.
+The handlers in `core.step.EFFECT` emit effects, and `daemon.launcher` and `daemon.timers` execute them. Every effect
+identifies its target and is idempotent, so the daemon can safely repeat it after a crash.
 """
 
 from __future__ import annotations
@@ -15,24 +15,27 @@ from ffd.core.spec import ARTIFACT, Gang, Resources, Volume
 
 
 class Effect(msgspec.Struct, frozen=True, tag=True, gc=False):
-    """Common head."""
+    """The base class of all effects."""
 
 
 class Launch(Effect, frozen=True, gc=False):
-    """Start the whole gang. Results come back as reports (ReplicaStarted, ReplicaExited, LaunchFailed per rank).
+    """A request to start all replicas of an attempt.
 
-    Exactly one of `script`, `argv`, `function` is set. `env` holds the user's variables and expression bindings; the
-    runtime adds its `identity`, FFD_OUTPUT, FFD_CHECKPOINT_DIR, rank variables and MASTER_ADDR/MASTER_PORT, the shell
-    FFD_ADDRESS and FFD_TOKEN. `places[rank]` says where each replica runs."""
+    The runtime reports the result for each rank as `ReplicaStarted`, `ReplicaExited` or `LaunchFailed`. Exactly one of
+    `script`, `argv` and `function` is set.
+
+    `env` holds the user's variables and the expression bindings. The daemon adds FFD_ADDRESS and FFD_TOKEN. The runtime
+    adds the variables from `identity`, FFD_OUTPUT, FFD_CHECKPOINT_DIR, MASTER_ADDR, MASTER_PORT and the rank variables.
+    """
 
     attempt: AttemptId
     handle: str  # name.number of the workflow
     project: str
-    places: tuple[Place, ...]
+    places: tuple[Place, ...]  # the placement of each replica, indexed by rank
     script: str = ""
     argv: tuple[str, ...] = ()
     function: str = ""
-    outputs: tuple[str, ...] = ()  # names of those that what the function returns may set
+    outputs: tuple[str, ...] = ()  # names of the outputs that the function's return value may set
     with_: dict[str, Any] = {}
     env: dict[str, str] = {}
     files: dict[str, str] = {}
@@ -41,21 +44,21 @@ class Launch(Effect, frozen=True, gc=False):
     image: str = ""
     resources: Resources = Resources()
     launcher: str = "none"  # none | torchrun | mpi
-    idle_ms: int = 0  # > 0: the runtime reports signs of life
-    keeps_checkpoint: bool = False  # it declares `checkpoint`: its directory must be there
-    checkpoint_path: str = ""  # where, when the document says so
+    idle_ms: int = 0  # idle timeout; if positive, the runtime reports the attempt's activity
+    keeps_checkpoint: bool = False  # the task declares `checkpoint`, so its checkpoint directory must exist
+    checkpoint_path: str = ""  # the checkpoint directory, if the workflow file specifies one
     restored: dict[str, Any] | None = None  # checkpoint of an earlier attempt
-    report_only: bool = False  # it ran before a restart: start nothing, report each replica as it is (lost: node-lost)
-    forgotten_count: int = (
-        0  # its first so many attempts shared a directory of checkpoints that is not to be used again
-    )
+    # The attempt was already running before a daemon restart. The runtime must start nothing and only report each
+    # replica's status. It reports a missing replica as node-lost.
+    report_only: bool = False
+    forgotten_count: int = 0  # the checkpoint directory of attempts up to this number must not be reused
     volumes: tuple[Volume, ...] = ()
     template: str = ""
-    secrets: dict[str, str] = {}  # variable -> NAME/KEY
-    grace_ms: int = 0  # how long it may take to stop, also when somebody else stops it
+    secrets: dict[str, str] = {}  # environment variable -> NAME/KEY of the secret
+    grace_ms: int = 0  # grace period for stopping, which also applies to stops that ffd did not request
 
     def identity(self) -> dict[str, str]:
-        """Variables that tell a task which attempt of what it is."""
+        """Return the environment variables that identify the workflow, task, item and attempt."""
         attempt = self.attempt
         return {
             "FFD_RUN": self.handle,
@@ -67,59 +70,68 @@ class Launch(Effect, frozen=True, gc=False):
         }
 
     def artifacts(self) -> dict[str, str]:
-        """What the task is to register when it has succeeded: paths and addresses by name, as its document has them."""
-        return {name.removeprefix(ARTIFACT): at for name, at in self.env.items() if name.startswith(ARTIFACT)}
+        """Return the declared path or URI of each artifact that the task must register on success, keyed by name."""
+        return {
+            name.removeprefix(ARTIFACT): location for name, location in self.env.items() if name.startswith(ARTIFACT)
+        }
 
 
 class Stop(Effect, frozen=True, gc=False):
-    """Stop every living replica of the attempt: notice and TERM, `grace_ms` later KILL, whole process groups.
-    Replicas that do not exist any more (or never did) are reported as exited again."""
+    """A request to stop all running replicas of an attempt.
+
+    The runtime notifies each replica and sends SIGTERM to its process group, followed by SIGKILL after `grace_ms`.
+    Replicas that have already exited or never started are reported as exited.
+    """
 
     attempt: AttemptId
-    ranks: int  # how many replicas it has
+    ranks: int  # number of replicas
     grace_ms: int
     reason: str  # a CauseKind
-    project: str = ""  # of its workflow; "" = that is not known any more
+    project: str = ""  # the workflow's project, or "" if it is no longer known
 
 
 class Settled(Effect, frozen=True, gc=False):
-    """The end of this attempt is durable (or it never mattered): the runtime may forget its replicas."""
+    """A notice that the runtime may discard an attempt's records, because its end is stored or it is obsolete."""
 
     attempt: AttemptId
 
 
 class SetTimer(Effect, frozen=True, gc=False):
-    """Report TimerFired(timer) at `at_ms`; replaces an earlier setting of the same timer."""
+    """A request to report `TimerFired` at `at_ms`. It replaces any earlier deadline for the same timer."""
 
     timer: Timer
     at_ms: int
 
 
 class ClearTimers(Effect, frozen=True, gc=False):
-    """Timers of this attempt matter no more (attempt.attempt 0 and item -1: those of the whole workflow)."""
+    """A request to cancel an attempt's timers. An ID with attempt 0 and item -1 selects the whole workflow."""
 
     attempt: AttemptId
 
 
 class Forget(Effect, frozen=True, gc=False):
-    """The workflow left memory: drop what the shell keeps for it (progress, barriers, timers)."""
+    """A request to drop the daemon's progress data, barriers and timers for a workflow that was unloaded."""
 
     workflow: int
 
 
 class Again(Effect, frozen=True, gc=False):
-    """A budget was used up, of the scheduling cycle or for large workflows: send Poke after others had their turn."""
+    """A request for another step, because the scheduler or a large workflow used up this step's work budget.
+
+    The daemon responds by sending `Poke` after the other queued inputs.
+    """
 
 
 class Waiting(msgspec.Struct, frozen=True, gc=False):
-    """Gangs that wait for nothing but room, all alike: no effect of a step, but what runtimes are told that can get
-    more nodes (`core.scheduler.demand`). `duration_ms`: how long each will take, as far as is known; 0 = nobody
-    knows."""
+    """A group of identical gangs that are waiting only for capacity.
+
+    This is not an effect. The daemon sends these groups to runtimes that can add nodes (see `core.scheduler.demand`).
+    """
 
     resources: Resources
     gang: Gang
     gang_count: int
-    duration_ms: int = 0
+    duration_ms: int = 0  # estimated run time of each gang, or 0 if unknown
 
 
 AnyEffect = Launch | Stop | Settled | SetTimer | ClearTimers | Forget | Again

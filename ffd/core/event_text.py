@@ -1,7 +1,6 @@
-"""The story in words: one line per event, for `ffd events`, progress and logs. A table, no branches.
+"""Format events as one-line descriptions for `ffd events`, progress output and logs.
 
-Called by `core.views.workflows`. Text never contains raw values from users' programs beyond messages that were made
-bounded.
+The descriptions contain no raw values from users' programs, except for messages that are already limited in size.
 """
 
 from __future__ import annotations
@@ -15,46 +14,49 @@ from ffd.core.resources import amount_text
 
 
 def event_text(event: ev.AnyEvent) -> str:
-    """One line for people; never empty."""
+    """Return a human-readable, one-line description of the event. The result is never empty."""
     return WORDS[type(event)](event)
 
 
 def cause_text(cause: Cause | None) -> str:
-    """`error: exit code 3 (rank 1)`, told of another: `train[0]#2 error: exit code 3 (rank 1)`; "" for no cause."""
+    """Format a failure cause, e.g. `error: exit code 3 (rank 1)`. Return "" if there is no cause.
+
+    If the cause names a task, the text starts with that task, e.g. `train[0]#2 error: exit code 3 (rank 1)`.
+    """
     if cause is None:
         return ""
-    is_told = cause.task and not cause.message.startswith(cause.task)
-    where = f"{_place(cause.task, cause.item, cause.attempt)} " if is_told else ""
+    needs_location = cause.task and not cause.message.startswith(cause.task)
+    location = f"{_label(cause.task, cause.item, cause.attempt)} " if needs_location else ""
     rank = f" (rank {cause.rank})" if cause.rank > 0 else ""
     if cause.message.startswith(cause.kind):
-        return f"{where}{cause.message}{rank}"
-    return f"{where}{cause.kind}: {cause.message}{rank}" if cause.message else f"{where}{cause.kind}{rank}"
+        return f"{location}{cause.message}{rank}"
+    return f"{location}{cause.kind}: {cause.message}{rank}" if cause.message else f"{location}{cause.kind}{rank}"
 
 
-def _with_cause(words: str, cause: Cause | None) -> str:
+def _with_cause(summary: str, cause: Cause | None) -> str:
     text = cause_text(cause)
-    return f"{words}: {text}" if text else words
+    return f"{summary}: {text}" if text else summary
 
 
-def _who(event: Any) -> str:
-    return _place(event.attempt.task, event.attempt.item, event.attempt.attempt)
+def _attempt_label(event: Any) -> str:
+    return _label(event.attempt.task, event.attempt.item, event.attempt.attempt)
 
 
-def _place(task: str, item: int, attempt: int) -> str:
-    """`train[3]#2`; what is not known is left out."""
+def _label(task: str, item: int, attempt: int) -> str:
+    """Format a task, item and attempt as `train[3]#2`, omitting the unknown parts."""
     return task + (f"[{item}]" if item >= 0 else "") + (f"#{attempt}" if attempt else "")
 
 
 def any_of(approvers: Sequence[str]) -> str:
-    """`user:anna or group:leads`."""
+    """Format a list of approvers as alternatives, e.g. `user:anna or group:leads`."""
     return " or ".join(filter(None, (", ".join(approvers[:-1]), *approvers[-1:])))
 
 
 def quota_text(resource: str, quota: Quota | None) -> str:
-    """`gpus 64, borrows at most 16, lends at most 8`: a quota for people."""
+    """Format a quota for display, e.g. `has a quota of 64 gpus, borrows at most 16, lends at most 8`."""
     if quota is None:
-        return f"has no quota of {resource}"
-    text = f"{resource} {amount_text(resource, quota.nominal)}"
+        return f"has no quota for {resource}"
+    text = f"has a quota of {amount_text(resource, quota.nominal)} {resource}"
     if quota.borrow_max is not None:
         text += f", borrows at most {amount_text(resource, quota.borrow_max)}"
     if quota.lend_max is not None:
@@ -66,12 +68,12 @@ def _by(by: str) -> str:
     return f" by {by}" if by else ""
 
 
-def _warned(e: ev.OutputsSet | ev.AttemptEnded) -> str:
+def _warning_suffix(e: ev.OutputsSet | ev.AttemptEnded) -> str:
     return f"; warning: {warning_text(e.warnings)}" if e.warnings else ""
 
 
 def warning_text(warnings: Mapping[str, str] | None) -> str:
-    """What is odd about outputs, in one line."""
+    """Join output warnings into one line."""
     return "; ".join(warnings.values()) if warnings else ""
 
 
@@ -81,63 +83,64 @@ def _nodes_text(e: ev.ItemAdmitted) -> str:
 
 
 WORDS: dict[type, Callable[[Any], str]] = {
-    ev.SpecAdded: lambda e: f"document {e.digest[:12]} added",
-    ev.KeyRemembered: lambda e: "idempotency key remembered",
+    ev.SpecAdded: lambda e: f"workflow definition {e.digest[:12]} added",
+    ev.KeyRemembered: lambda e: "idempotency key recorded",
     ev.WorkflowAccepted: lambda e: f"accepted as {e.name}.{e.number}{_by(e.by)}",
     ev.WorkflowStarted: lambda e: "started",
     ev.WorkflowSuspended: lambda e: f"suspended{_by(e.by)}",
     ev.WorkflowResumed: lambda e: f"resumed{_by(e.by)}",
     ev.WorkflowDoomed: lambda e: _with_cause(
-        f"will end {e.verdict}{', without its finally tasks' if e.skip_finally else ''}", e.cause
+        f"will end as {e.verdict}{', skipping its finally tasks' if e.skip_finally else ''}", e.cause
     ),
-    ev.WorkflowFinalizing: lambda e: f"main tasks {e.state}, finally tasks start",
+    ev.WorkflowFinalizing: lambda e: f"main tasks {e.state}, starting any finally tasks",
     ev.WorkflowEnded: lambda e: _with_cause(e.state, e.cause),
     ev.WorkflowReopened: lambda e: (
-        f"retried{_by(e.by)}{' with a mended document' if e.mended else ''}, round {e.round}"
+        f"retried{_by(e.by)}{' with an updated workflow file' if e.mended else ''}, round {e.round}"
     ),
-    ev.WorkflowForgotten: lambda e: "left memory",
-    ev.PriorityChanged: lambda e: f"priority {e.priority}{_by(e.by)}",
-    ev.ApprovalAsked: lambda e: f"{e.task} waits for the approval of {any_of(e.approvers)}",
+    ev.WorkflowForgotten: lambda e: "unloaded from memory",
+    ev.PriorityChanged: lambda e: f"priority set to {e.priority}{_by(e.by)}",
+    ev.ApprovalAsked: lambda e: f"{e.task} is waiting for approval from {any_of(e.approvers)}",
     ev.TaskApproved: lambda e: f"{e.task} approved{_by(e.by)}{f': {e.reason}' if e.reason else ''}",
-    ev.TaskOpened: lambda e: f"{e.task} opened with {e.item_count} item{'' if e.item_count == 1 else 's'}",
+    ev.TaskOpened: lambda e: f"{e.task} is ready with {e.item_count} item{'' if e.item_count == 1 else 's'}",
     ev.TaskEnded: lambda e: _with_cause(f"{e.task} {e.state}", e.cause),
-    ev.ItemAdmitted: lambda e: f"{_who(e)} admitted to {_nodes_text(e)}",
-    ev.AttemptLaunching: lambda e: f"{_who(e)} launching",
-    ev.ReplicaStarted: lambda e: f"{_who(e)} rank {e.rank} started",
-    ev.ReplicaMoved: lambda e: f"{_who(e)} rank {e.rank} is on {e.place.node}",
-    ev.AttemptRunning: lambda e: f"{_who(e)} running",
+    ev.ItemAdmitted: lambda e: f"{_attempt_label(e)} admitted to {_nodes_text(e)}",
+    ev.AttemptLaunching: lambda e: f"{_attempt_label(e)} launching",
+    ev.ReplicaStarted: lambda e: f"{_attempt_label(e)} rank {e.rank} started",
+    ev.ReplicaMoved: lambda e: f"{_attempt_label(e)} rank {e.rank} was placed on {e.place.node}",
+    ev.AttemptRunning: lambda e: f"{_attempt_label(e)} running",
     ev.ReplicaEnded: lambda e: (
-        f"{_who(e)} rank {e.rank} {f'ended with code {e.exit_code}' if e.exit_code >= 0 else 'is gone'}"
+        f"{_attempt_label(e)} rank {e.rank} ended "
+        + (f"with code {e.exit_code}" if e.exit_code >= 0 else "without an exit code")
     ),
-    ev.AttemptStopping: lambda e: _with_cause(f"{_who(e)} stopping", e.cause),
-    ev.OutputsSet: lambda e: f"{_who(e)} set {', '.join(e.outputs) or 'no output'}{_warned(e)}",
-    ev.CheckpointSaved: lambda e: f"{_who(e)} saved a checkpoint",
-    ev.AttemptEnded: lambda e: _with_cause(f"{_who(e)} ended {e.outcome}", e.cause) + _warned(e),
-    ev.ItemBackedOff: lambda e: f"{_who(e)} will be retried",
-    ev.ItemReady: lambda e: f"{_who(e)} ready again",
-    ev.ItemQueued: lambda e: f"{_who(e)} may start now and waits for resources",
+    ev.AttemptStopping: lambda e: _with_cause(f"{_attempt_label(e)} stopping", e.cause),
+    ev.OutputsSet: lambda e: f"{_attempt_label(e)} set {', '.join(e.outputs) or 'no output'}{_warning_suffix(e)}",
+    ev.CheckpointSaved: lambda e: f"{_attempt_label(e)} saved a checkpoint",
+    ev.AttemptEnded: lambda e: _with_cause(f"{_attempt_label(e)} ended as {e.outcome}", e.cause) + _warning_suffix(e),
+    ev.ItemBackedOff: lambda e: f"{_attempt_label(e)} will be retried",
+    ev.ItemReady: lambda e: f"{_attempt_label(e)} ready again",
+    ev.ItemQueued: lambda e: f"{_attempt_label(e)} got a max_parallel slot and is waiting for resources",
     ev.ItemEnded: lambda e: (
-        _with_cause(f"{_who(e)} {e.state}", e.cause)
-        + (f" with the result of {e.result.origin.ref}" if e.result else "")
+        _with_cause(f"{_attempt_label(e)} {e.state}", e.cause)
+        + (f" with the cached result of {e.result.origin.ref}" if e.result else "")
     ),
-    ev.InputsRead: lambda e: f"{_who(e)} asked for its inputs",
-    ev.ResultKept: lambda e: f"result of {_who(e)} kept for others that do the same",
-    ev.NodesChanged: lambda e: f"{len(e.nodes)} nodes",
-    ev.NodesUpdated: lambda e: f"{len(e.nodes)} nodes new or changed, {len(e.removed)} gone",
+    ev.InputsRead: lambda e: f"{_attempt_label(e)} read its inputs",
+    ev.ResultKept: lambda e: f"result of {_attempt_label(e)} saved to the cache",
+    ev.NodesChanged: lambda e: f"inventory has {len(e.nodes)} nodes",
+    ev.NodesUpdated: lambda e: f"{len(e.nodes)} nodes added or changed, {len(e.removed)} removed",
     ev.NodeCordoned: lambda e: (
         f"{e.node} {'drained' if e.draining else 'cordoned'}{_by(e.by)}{f': {e.why}' if e.why else ''}"
     ),
-    ev.NodeUncordoned: lambda e: f"{e.node} opened{_by(e.by)}",
+    ev.NodeUncordoned: lambda e: f"{e.node} uncordoned{_by(e.by)}",
     ev.NodeFailed: lambda e: f"{e.node} failed: {e.kind}",
     ev.NodeQuarantined: lambda e: f"{e.node} quarantined: {e.why}",
-    ev.NodeOnProbation: lambda e: f"{e.node} on probation",
-    ev.NodeProven: lambda e: f"{e.node} proven",
+    ev.NodeOnProbation: lambda e: f"{e.node} left quarantine and is on probation",
+    ev.NodeProven: lambda e: f"{e.node} passed probation",
     ev.TenantChanged: lambda e: (
         f"tenant {e.tenant or '/'} {'enabled' if e.enabled else 'disabled'}, "
         f"weight {e.weight_millis / 1000:g}{_by(e.by)}"
     ),
-    ev.UsageNoted: lambda e: f"past usage of {len(e.past)} tenants noted",
-    ev.NumbersSkipped: lambda e: f"commits may be lost: the next workflow is number {e.next_workflow}",
+    ev.UsageNoted: lambda e: f"past usage of {len(e.past)} tenants recorded",
+    ev.NumbersSkipped: lambda e: f"commits may have been lost, so workflow IDs continue at {e.next_workflow}",
     ev.TenantMoved: lambda e: f"tenant {e.tenant} moved under {e.parent or '/'}{_by(e.by)}",
     ev.TenantRemoved: lambda e: f"tenant {e.tenant} removed{_by(e.by)}",
     ev.QuotaChanged: lambda e: f"tenant {e.tenant or '/'} {quota_text(e.resource, e.quota)}{_by(e.by)}",

@@ -1,8 +1,11 @@
-"""Events: what was decided. Stored in the story, and the only thing that changes state (`State.apply`).
+"""Events: immutable records of the core's decisions, stored in the event log.
 
-Frozen, made by the stages of the core only. They carry no instant: all events of one step happen at the instant of
-their commit, which travels beside them. Folding all events of the story gives exactly the stored rows (S22).
-The wire form is a msgpack array headed by the type's name; fields are only ever appended (old stories stay readable).
+Only the core's handlers create events, and the state changes only by applying them (`State.apply`). Replaying the event
+log reproduces the stored rows exactly (invariant S22). Events have no timestamp of their own, because all events of a
+step share the timestamp of their commit.
+
+An event is encoded as a msgpack array that starts with its class name. To keep old event logs readable, never rename a
+class, and add new fields only at the end.
 """
 
 from __future__ import annotations
@@ -18,21 +21,24 @@ from ffd.core.spec import Spec
 
 
 class Event(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Common head."""
+    """The base class of all events."""
 
 
 # ---------------------------------------------------------------------------------------------------- workflow
 
 
 class SpecAdded(Event, frozen=True, gc=False):
-    """A document enters memory; workflows share it by digest. It leaves with the last of them."""
+    """A workflow definition was added to memory.
+
+    Workflows with the same digest share the definition. It is unloaded together with the last of these workflows.
+    """
 
     digest: str
     spec: Spec
 
 
 class KeyRemembered(Event, frozen=True, gc=False):
-    """An idempotency key was used: `scope` is "project/Verb/key"."""
+    """An idempotency key was recorded. `scope` has the form "project/CommandName/key"."""
 
     scope: str
     payload_digest: str
@@ -55,40 +61,42 @@ class WorkflowAccepted(Event, frozen=True, gc=False):
 
 
 class WorkflowStarted(Event, frozen=True, gc=False):
-    """Its first tasks may open."""
+    """A workflow started, so its tasks without dependencies can become ready."""
 
     workflow: int
 
 
 class WorkflowSuspended(Event, frozen=True, gc=False):
-    """`stops_clocks`: until it is resumed, no time counts for a `timeout.queue` or `gang.wait` of its tasks."""
+    """A workflow was suspended."""
 
     workflow: int
     by: str
-    stops_clocks: bool = False
+    stops_clocks: bool = False  # pause the `timeout.queue` and `gang.wait` timers until the workflow is resumed
 
 
 class WorkflowResumed(Event, frozen=True, gc=False):
-    """`restarts_clocks`: it is not known since when they stood still, so they begin anew."""
+    """A suspended workflow was resumed."""
 
     workflow: int
     by: str
-    restarts_clocks: bool = False
+    restarts_clocks: bool = False  # restart the queue timers from zero, because the time of the suspension is unknown
 
 
 class WorkflowDoomed(Event, frozen=True, gc=False):
-    """It is settled that the workflow will not succeed and that nothing of its main DAG starts any more: a cancel, the
-    first failure under fail_fast, or its timeout. `by` is the user of a cancel, else ""."""
+    """A workflow was aborted by a cancellation, its timeout, or the first failure under `fail_fast`.
+
+    The workflow can no longer succeed, and it stops starting its main tasks.
+    """
 
     workflow: int
     verdict: Literal["failed", "cancelled"]
     skip_finally: bool
     cause: Cause
-    by: str
+    by: str  # the user who cancelled the workflow, or ""
 
 
 class WorkflowFinalizing(Event, frozen=True, gc=False):
-    """The main DAG is settled; `run.state` for the finally tasks is `state`."""
+    """All main tasks have ended, so the `finally` tasks can start. They see `state` as `run.state`."""
 
     workflow: int
     state: Outcome
@@ -102,10 +110,18 @@ class WorkflowEnded(Event, frozen=True, gc=False):
 
 
 class WorkflowReopened(Event, frozen=True, gc=False):
-    """A user's retry: a new round. `waiting` tasks start over; `items` (task, item) of fan-outs that had opened become
-    ready again, their task open; everything else is kept. `forgets`: who starts over does so without the directory in
-    which it had saved checkpoints. With a `mended` document its new tasks wait, too. `later`: tasks like those of
-    `items`, with more of them than one step has room for: an ItemReady follows for each that had not succeeded."""
+    """A user retried a finished workflow, which starts a new round. Tasks that are not listed keep their results.
+
+    Attributes:
+        waiting: The tasks that start over, including new tasks from an updated workflow file.
+        items: The (task, item) pairs that become ready again. Their tasks reopen and keep their successful items.
+        forgets: Whether the tasks that start over get a new checkpoint directory.
+        mended: An encoded Spec that replaces the workflow's definition. Empty if the definition is unchanged.
+        params: The parameter values for the new definition.
+        later: Reopened tasks with too many unsuccessful items for one step. An `ItemReady` follows for each such item.
+        notes_round: Whether tasks that start over record the round number instead of rewriting all their item rows.
+        asks: Tasks that keep their successful items but need a new approval first. An `ApprovalAsked` follows.
+    """
 
     workflow: int
     round: int
@@ -113,16 +129,16 @@ class WorkflowReopened(Event, frozen=True, gc=False):
     items: tuple[tuple[str, int], ...]
     by: str
     forgets: bool = False
-    mended: bytes = b""  # a Spec that the workflow goes by from now on; b"" = as before
-    params: dict[str, Any] = {}  # with `mended`
+    mended: bytes = b""
+    params: dict[str, Any] = {}
     later: tuple[str, ...] = ()
-    notes_round: bool = False  # who starts over notes the round, instead of new rows for all its items
+    notes_round: bool = False
     file_digests: dict[str, str] = {}
-    asks: tuple[str, ...] = ()  # tasks like those of `items` that wait for an approval first; ApprovalAsked follows
+    asks: tuple[str, ...] = ()
 
 
 class WorkflowForgotten(Event, frozen=True, gc=False):
-    """An ended workflow leaves memory; its rows stay in the store until retention removes them."""
+    """A finished workflow was unloaded from memory. Its rows stay in the store until its retention period ends."""
 
     workflow: int
 
@@ -137,7 +153,7 @@ class PriorityChanged(Event, frozen=True, gc=False):
 
 
 class ApprovalAsked(Event, frozen=True, gc=False):
-    """Its needs are settled as asked and `when` is true: it waits for one of `approvers`."""
+    """A task is waiting for approval from one of `approvers`. Its dependencies and `when` condition are satisfied."""
 
     workflow: int
     task: str
@@ -145,7 +161,7 @@ class ApprovalAsked(Event, frozen=True, gc=False):
 
 
 class TaskApproved(Event, frozen=True, gc=False):
-    """A person lets it start; it opens in the same step."""
+    """A user approved a task. `TaskOpened` follows in the same step."""
 
     workflow: int
     task: str
@@ -154,8 +170,11 @@ class TaskApproved(Event, frozen=True, gc=False):
 
 
 class TaskOpened(Event, frozen=True, gc=False):
-    """Its needs are settled as asked and `when` is true: its items are ready. `foreach` is the evaluated list. One that
-    has items already was retried and approved: it keeps what succeeded, and an ItemReady follows for each other."""
+    """A task's dependencies and `when` condition are satisfied, so its items are ready to be scheduled.
+
+    `foreach` is the evaluated list. A task that was retried and approved again already has items. It keeps the
+    successful items, and an `ItemReady` follows for each of the others.
+    """
 
     workflow: int
     task: str
@@ -164,40 +183,43 @@ class TaskOpened(Event, frozen=True, gc=False):
 
 
 class TaskEnded(Event, frozen=True, gc=False):
-    """Every item is settled, or the task never opened (`skipped`, `cancelled`, or `failed` by an expression)."""
+    """A task ended, either because all its items ended or without running any items.
+
+    A task ends without items if it is skipped or cancelled, or if one of its expressions fails.
+    """
 
     workflow: int
     task: str
     state: Literal["succeeded", "failed", "skipped", "cancelled"]
     cause: Cause | None
-    blocked: bool = False  # skipped, and a failure or a cancel was behind it
+    blocked: bool = False  # the task was skipped because of an upstream failure or cancellation
 
 
 # ---------------------------------------------------------------------------------------------- item and attempt
 
 
 class ItemAdmitted(Event, frozen=True, gc=False):
-    """Attempt `attempt` begins to exist and its reservation (quota and space, the whole gang) is taken."""
+    """The scheduler admitted an item, which creates an attempt and allocates quota and capacity for its whole gang."""
 
     attempt: AttemptId
     places: tuple[Place, ...]
 
 
 class AttemptLaunching(Event, frozen=True, gc=False):
-    """The runtime is told to start it (as soon as this is durable)."""
+    """An attempt is being launched. The runtime gets the launch request once this event is durable."""
 
     attempt: AttemptId
 
 
 class ReplicaStarted(Event, frozen=True, gc=False):
-    """One replica of a gang runs, but not all yet."""
+    """One replica of a gang has started, but other replicas have not started yet."""
 
     attempt: AttemptId
     rank: int
 
 
 class ReplicaMoved(Event, frozen=True, gc=False):
-    """The runtime placed this replica itself: it is at `place`, not where its admission reserved room."""
+    """The runtime placed a replica at `place` instead of the placement that the scheduler chose."""
 
     attempt: AttemptId
     rank: int
@@ -205,21 +227,21 @@ class ReplicaMoved(Event, frozen=True, gc=False):
 
 
 class AttemptRunning(Event, frozen=True, gc=False):
-    """All replicas run."""
+    """All replicas of an attempt have started."""
 
     attempt: AttemptId
 
 
 class ReplicaEnded(Event, frozen=True, gc=False):
-    """One replica of a gang is gone, others may live. `exit_code`: 128+n for signal n, -1 when unknown or never run."""
+    """One replica of a gang has ended. Other replicas may still be running."""
 
     attempt: AttemptId
     rank: int
-    exit_code: int
+    exit_code: int  # 128+n for signal n; -1 if the status is unknown or the replica never ran
 
 
 class AttemptStopping(Event, frozen=True, gc=False):
-    """What lives of the attempt is to be stopped, whole: TERM, `grace_ms`, KILL. `cause` says why."""
+    """All remaining replicas of an attempt are being stopped with SIGTERM, followed by SIGKILL after `grace_ms`."""
 
     attempt: AttemptId
     cause: Cause
@@ -227,7 +249,7 @@ class AttemptStopping(Event, frozen=True, gc=False):
 
 
 class OutputsSet(Event, frozen=True, gc=False):
-    """The live attempt committed outputs (later values replace earlier ones). `warnings`: what is odd, by output."""
+    """A running attempt committed outputs. Later values replace earlier ones. `warnings` is keyed by output name."""
 
     attempt: AttemptId
     outputs: dict[str, Any]
@@ -240,10 +262,15 @@ class CheckpointSaved(Event, frozen=True, gc=False):
 
 
 class AttemptEnded(Event, frozen=True, gc=False):
-    """Nothing of the attempt lives any more: its reservation is released. `outputs` were read from $FFD_OUTPUT.
-    `warnings`: all that is odd about the outputs of one that succeeded, by output. `teaches`: how long it ran is learnt
-    although its task has a `timeout.run`; else only where there is none. (One that went on from a checkpoint did not do
-    all of it.) `metrics`: the progress and metrics that it reported last, by name."""
+    """All replicas of an attempt have ended, and its allocation is released.
+
+    Attributes:
+        outputs: The outputs that were read from $FFD_OUTPUT.
+        warnings: All output warnings of a successful attempt, keyed by output name.
+        teaches: Whether the run time updates the duration estimate even if the task has a `timeout.run`. False for an
+            attempt that resumed from a checkpoint, because it did only part of the work.
+        metrics: The last progress and metrics that the attempt reported, keyed by name.
+    """
 
     attempt: AttemptId
     outcome: Outcome
@@ -255,45 +282,46 @@ class AttemptEnded(Event, frozen=True, gc=False):
 
 
 class InputsRead(Event, frozen=True, gc=False):
-    """The program has all params and all outputs of what its task needs: who is to have its result has the same."""
+    """An attempt read all params and upstream outputs, so these values become part of its cache key."""
 
     attempt: AttemptId
 
 
 class ItemBackedOff(Event, frozen=True, gc=False):
-    """The failed attempt will be followed by another, not before `retry_at_ms`. `infra`: it did not use up a try."""
+    """A failed attempt will be retried at `retry_at_ms` or later."""
 
     attempt: AttemptId
     retry_at_ms: int
-    infra: bool
+    infra: bool  # an infrastructure failure, which does not count against the task's retry limit
 
 
 class ItemReady(Event, frozen=True, gc=False):
-    """The backoff is over; or the attempt was preempted, and the item is back in the queue at once."""
+    """An item is ready to be scheduled again after a retry backoff, a preemption or a manual retry."""
 
     attempt: AttemptId
 
 
 class ItemQueued(Event, frozen=True, gc=False):
-    """Its turn under a `max_parallel` came, and there is no room: from now on its `timeout.queue` and `gang.wait`
-    count. `attempt` is its last one. An item without a `max_parallel` needs no such event: it counts from `ready`."""
+    """An item got a `max_parallel` slot but must wait for capacity. Its `timeout.queue` and `gang.wait` start now.
+
+    `attempt` is the item's latest attempt. Items without a `max_parallel` limit do not need this event, because their
+    timers start when they become ready.
+    """
 
     attempt: AttemptId
 
 
 class ItemEnded(Event, frozen=True, gc=False):
-    """The item is settled for good (until a user's retry). `result`: it succeeded without an attempt, with that of an
-    earlier one that did the same."""
+    """An item reached a terminal state, which only a manual retry can change."""
 
     attempt: AttemptId
     state: Outcome
     cause: Cause | None
-    result: Result | None = None
+    result: Result | None = None  # the cached result, if the item succeeded through a cache hit
 
 
 class ResultKept(Event, frozen=True, gc=False):
-    """What this attempt gave is there for others that do the same. `key` names what it did; `dropped` are the keys of
-    results that made room for it."""
+    """An attempt's outputs were added to the result cache under `key`. `dropped` lists the evicted keys."""
 
     attempt: AttemptId
     key: str
@@ -304,23 +332,23 @@ class ResultKept(Event, frozen=True, gc=False):
 
 
 class NodesChanged(Event, frozen=True, gc=False):
-    """The inventory is now exactly this, sorted by name."""
+    """The inventory was replaced by `nodes`, which is sorted by name."""
 
     nodes: tuple[Node, ...]
 
 
 class NodesUpdated(Event, frozen=True, gc=False):
-    """These nodes came, or are otherwise than before; the `removed` are gone. All others are as they were."""
+    """An incremental inventory update, with the new or changed `nodes` and the names of the `removed` nodes."""
 
     nodes: tuple[Node, ...]
     removed: tuple[str, ...]
 
 
-# ------------------------------------------------------------------------------------------------- health of nodes
+# ---------------------------------------------------------------------------------------------------------- node health
 
 
 class NodeCordoned(Event, frozen=True, gc=False):
-    """A person closed the node: it takes no new work. `draining`: what runs there is stopped too."""
+    """A user cordoned a node, so it accepts no new work. With `draining`, its running work is stopped too."""
 
     node: str
     by: str
@@ -329,14 +357,14 @@ class NodeCordoned(Event, frozen=True, gc=False):
 
 
 class NodeUncordoned(Event, frozen=True, gc=False):
-    """A person opened the node, whatever it was closed for: nothing is known against it any more."""
+    """A user uncordoned a node. This also clears any drain, quarantine and recorded failures."""
 
     node: str
     by: str
 
 
 class NodeFailed(Event, frozen=True, gc=False):
-    """An attempt ended by an infrastructure failure of this node. `evidence` names it."""
+    """An infrastructure failure on this node ended an attempt. `evidence` identifies the attempt."""
 
     node: str
     kind: str  # a CauseKind
@@ -344,7 +372,7 @@ class NodeFailed(Event, frozen=True, gc=False):
 
 
 class NodeQuarantined(Event, frozen=True, gc=False):
-    """It failed too often, or again while on probation: it takes no new work until `until_at_ms`."""
+    """A node failed too often or failed during probation, so it accepts no new work until `until_at_ms`."""
 
     node: str
     until_at_ms: int
@@ -352,13 +380,16 @@ class NodeQuarantined(Event, frozen=True, gc=False):
 
 
 class NodeOnProbation(Event, frozen=True, gc=False):
-    """Its quarantine is over: it takes work, and the next failure or success decides."""
+    """A node's quarantine expired, so it accepts work on probation.
+
+    The next failure quarantines the node again, and the next success ends its probation.
+    """
 
     node: str
 
 
 class NodeProven(Event, frozen=True, gc=False):
-    """An attempt succeeded on a node on probation: its failures are forgotten."""
+    """An attempt succeeded on a node during its probation, so the node's recorded failures are cleared."""
 
     node: str
     evidence: AttemptId
@@ -368,7 +399,7 @@ class NodeProven(Event, frozen=True, gc=False):
 
 
 class TenantChanged(Event, frozen=True, gc=False):
-    """A tenant is declared, or has another weight, or admits (`enabled`) or not."""
+    """A tenant was created, enabled or disabled, or its weight changed."""
 
     tenant: str
     weight_millis: int
@@ -377,7 +408,7 @@ class TenantChanged(Event, frozen=True, gc=False):
 
 
 class TenantMoved(Event, frozen=True, gc=False):
-    """A tenant, with all below it and all they hold, is charged to another parent. Its name stays."""
+    """A tenant moved to a new parent, together with its descendants and their usage. Its name does not change."""
 
     tenant: str
     parent: str
@@ -385,14 +416,14 @@ class TenantMoved(Event, frozen=True, gc=False):
 
 
 class TenantRemoved(Event, frozen=True, gc=False):
-    """Nothing is declared of a tenant any more; nothing was charged to it."""
+    """A tenant without any usage was deleted, along with its configuration."""
 
     tenant: str
     by: str
 
 
 class QuotaChanged(Event, frozen=True, gc=False):
-    """A tenant's quota for one resource; None = it has none any more."""
+    """A tenant's quota for one resource was set, or removed if `quota` is None."""
 
     tenant: str
     resource: str
@@ -401,15 +432,18 @@ class QuotaChanged(Event, frozen=True, gc=False):
 
 
 class UsageNoted(Event, frozen=True, gc=False):
-    """What tenants held in the past, decayed until `now_ms`, by path and resource: what a restart should know."""
+    """A snapshot of the tenants' historical usage, stored so that it survives a restart."""
 
     now_ms: int
-    past: dict[str, dict[str, int]]
+    past: dict[str, dict[str, int]]  # tenant path -> resource -> usage, decayed up to `now_ms`
 
 
 class NumbersSkipped(Event, frozen=True, gc=False):
-    """The store may have forgotten workflows. They left logs and records of attempts under their numbers; a new one
-    with such a number would be taken for the old one. Nor is a `name.N` given again with an N below `first_number`."""
+    """Workflow IDs were skipped because the store may have lost workflows.
+
+    Lost workflows leave logs and attempt records under their IDs, so a new workflow with the same ID would be confused
+    with the lost one. For the same reason, the N in new `name.N` handles is at least `first_number`.
+    """
 
     next_workflow: int
     first_number: int = 0
@@ -465,7 +499,7 @@ AnyEvent = (
 )
 
 
-def _subject_of(kind: type[Event]) -> Callable[[Any], AttemptId]:
+def _subject_getter(kind: type[Event]) -> Callable[[Any], AttemptId]:
     fields = kind.__struct_fields__
     if "attempt" in fields:
         return attrgetter("attempt")
@@ -477,9 +511,12 @@ def _subject_of(kind: type[Event]) -> Callable[[Any], AttemptId]:
 
 
 NOBODY = AttemptId(0, "", -1, 0)
-_SUBJECT_OF = {kind: _subject_of(kind) for kind in get_args(AnyEvent)}
+_SUBJECT_GETTERS = {kind: _subject_getter(kind) for kind in get_args(AnyEvent)}
 
 
 def subject_of(event: AnyEvent) -> AttemptId:
-    """What an event is about: an attempt, a task (item -1), a workflow (no task), or none of them (workflow 0)."""
-    return _SUBJECT_OF[type(event)](event)
+    """Return the ID of the attempt, task or workflow that an event refers to.
+
+    A task's ID has item -1, and a workflow's ID also has an empty task name. Other events return workflow 0.
+    """
+    return _SUBJECT_GETTERS[type(event)](event)

@@ -1,7 +1,8 @@
-"""What must always hold of a `State` between two steps. `check(state)` looks at everything: in tests, the simulation
-and `ffd fsck`; each fault begins with the name of its invariant (S7, S9, ...) as docs and tests use it.
+"""Check the invariants that a `State` must satisfy between steps.
 
-Never here: what must hold between states (histories): see `ffd.testing.ledger`. Changes nothing, decides nothing.
+Tests and simulations call `check`, which inspects the whole state without changing it. Each violation starts with the
+invariant's code from docs/invariants.md, such as S7. `ffd.testing.ledger` checks the invariants that span several
+steps.
 """
 
 from __future__ import annotations
@@ -23,79 +24,87 @@ from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
 
 class Broken(AssertionError):
-    """An invariant does not hold: raised by whoever checks as it goes."""
+    """An invariant violation, raised by callers that check the state after each step."""
 
 
 def check(state: State) -> list[str]:
-    """Every invariant that is broken, in words; empty = all hold. To be called between steps, not within one. What is
-    still to do of a large workflow (`state.unfinished`) may be undone, but nothing else."""
-    faults = [*_space(state), *_marks(state), *_counts(state), *_tenants(state), *_queue(state)]
+    """Return a description of each violated invariant, or an empty list if the state is consistent.
+
+    Call this only between steps. The only work that may be outstanding is the work listed in `state.deferred_work`.
+    """
+    violations = [
+        *_check_capacity(state),
+        *_check_node_health(state),
+        *_check_counters(state),
+        *_check_tenants(state),
+        *_check_queue(state),
+    ]
     for live in state.workflows.values():
-        faults.extend(_workflow(live))
-        left = state.unfinished.get(live.row.id, DeferredWork())
-        faults.extend(_tasks(live, left))
-        faults.extend(_places(live, left))
-    return faults
+        violations.extend(_check_workflow(live))
+        deferred = state.unfinished.get(live.row.id, DeferredWork())
+        violations.extend(_check_tasks(live, deferred))
+        violations.extend(_check_slots(live, deferred))
+    return violations
 
 
-# ------------------------------------------------------------------------------------------- reservations, counters
+# --------------------------------------------------------------------------------------------- allocations and counters
 
 
-def _space(state: State) -> Iterator[str]:
-    """S7: what is free is what there is minus what is reserved. S3: no GPU has two owners."""
-    fresh = ClusterCapacity(state.policy)
-    fresh.closed = state.space.closed
-    fresh.replace(state.nodes)
-    owners: Counter[tuple[str, str, int]] = Counter()  # thousandths of GPUs, and slices
+def _check_capacity(state: State) -> Iterator[str]:
+    """Check that free capacity equals total capacity minus allocations (S7), and that no GPU is overbooked (S3)."""
+    recomputed = ClusterCapacity(state.policy)
+    recomputed.closed = state.space.closed
+    recomputed.replace(state.nodes)
+    allocated: Counter[tuple[str, str, int]] = Counter()  # allocated thousandths of each GPU and MIG slice
     for attempt, running, live in state.reserved():
-        fresh.take(running.places, live.dag.tasks[attempt.task].resources)
+        recomputed.take(running.places, live.dag.tasks[attempt.task].resources)
         profile = live.dag.tasks[attempt.task].resources.mig_profile
         for place in running.places:
-            owners.update({(place.node, "GPU", gpu): place.gpu_millis for gpu in place.gpus})
-            owners.update({(place.node, profile, index): WHOLE_MILLIS for index in place.mig})
-    for (node, what, index), millis in owners.items():
+            allocated.update({(place.node, "GPU", gpu): place.gpu_millis for gpu in place.gpus})
+            allocated.update({(place.node, profile, index): WHOLE_MILLIS for index in place.mig})
+    for (node, device, index), millis in allocated.items():
         if millis > WHOLE_MILLIS:
-            yield f"S3 {what} {index} of {node} is given out {millis / WHOLE_MILLIS:g} times"
-    if list(fresh.nodes) != list(state.space.nodes):
-        yield f"S7 space has nodes {list(state.space.nodes)}, the inventory {list(fresh.nodes)}"
+            yield f"S3 {device} {index} of {node} is allocated {millis / WHOLE_MILLIS:g} times"
+    if list(recomputed.nodes) != list(state.space.nodes):
+        yield f"S7 the capacity index has nodes {list(state.space.nodes)}, expected {list(recomputed.nodes)}"
         return
-    for name, wanted in fresh.nodes.items():
-        if state.space.nodes[name].free() != wanted.free():
-            yield f"S7 free on {name}: {state.space.nodes[name].free()}, by its reservations {wanted.free()}"
+    for name, expected in recomputed.nodes.items():
+        if state.space.nodes[name].free() != expected.free():
+            yield f"S7 free capacity on {name} is {state.space.nodes[name].free()}, expected {expected.free()}"
 
 
-def _marks(state: State) -> Iterator[str]:
-    """S7: the books know which nodes are closed, and why. L6: no quarantine is without an end."""
+def _check_node_health(state: State) -> Iterator[str]:
+    """Check that the capacity index agrees with node health (S7), and that every quarantine has an end time (L6)."""
     closed = {name: closed_text(mark) for name, mark in state.health.marks.items() if mark.is_closed}
     if closed != state.space.closed:
-        yield f"S7 closed nodes are {state.space.closed}, by their marks {closed}"
+        yield f"S7 the unschedulable nodes are {state.space.closed}, but node health records give {closed}"
     for name, mark in state.health.marks.items():
         if (mark.quarantine == "closed") != bool(mark.until_at_ms):
-            yield f"L6 {name} is {mark.quarantine or 'not'} quarantined until {mark.until_at_ms}"
+            yield f"L6 {name} has quarantine state {mark.quarantine or 'none'} but end time {mark.until_at_ms}"
         if mark.draining and not mark.cordoned:
-            yield f"S7 {name} is drained and not cordoned"
+            yield f"S7 {name} is draining but not cordoned"
 
 
-def _counts(state: State) -> Iterator[str]:
-    """S7: each cached counter equals the recomputed sum."""
+def _check_counters(state: State) -> Iterator[str]:
+    """Check that each cached counter equals its recomputed value (S7)."""
     items = sum(max(1, len(task.items)) for live in state.workflows.values() for task in live.tasks.values())
     users = Counter(live.row.spec for live in state.workflows.values())
-    for what, counted, wanted in (
+    for name, actual, expected in (
         ("item_count", state.item_count, items),
-        ("holders", sorted(state.holders), sorted(_holders(state))),
+        ("the allocation index", sorted(state.holders), sorted(_active_attempts(state))),
         ("dag_users", {digest: n for digest, n in state.dag_users.items() if n}, dict(users)),
-        ("documents in memory", sorted(state.dags), sorted(users)),
-        ("keys in the ring", sorted(state.key_ring.values()), sorted(state.keys)),
+        ("the list of loaded specs", sorted(state.dags), sorted(users)),
+        ("the idempotency key ring", sorted(state.key_ring.values()), sorted(state.keys)),
     ):
-        if counted != wanted:
-            yield f"S7 {what} is {counted}, by the rows {wanted}"
+        if actual != expected:
+            yield f"S7 {name} is {actual}, but recomputing it from the rows gives {expected}"
     for tenant in state.holders.tenants():
         lowest = min(live.row.priority for _, _, live in state.holders.of(tenant))
         if not state.holders.are_below(lowest + 1, tenant):
-            yield f"S7 an attempt of {tenant} with priority {lowest} is not counted"
+            yield f"S7 an attempt of {tenant} with priority {lowest} is missing from the priority index"
 
 
-def _holders(state: State) -> Iterator[AttemptId]:
+def _active_attempts(state: State) -> Iterator[AttemptId]:
     for live in state.workflows.values():
         for name, task in live.tasks.items():
             for number, item in enumerate(task.items):
@@ -103,230 +112,265 @@ def _holders(state: State) -> Iterator[AttemptId]:
                     yield AttemptId(live.row.id, name, number, item.number)
 
 
-def _tenants(state: State) -> Iterator[str]:
-    """S7: what each tenant holds, and what its members keep back, is the recomputed sum. S6: it is within its bound, or
-    within what it held when the bound was set below it."""
-    fresh = Tenancy()
+def _check_tenants(state: State) -> Iterator[str]:
+    """Check that each tenant's usage counters match their recomputed values (S7) and respect its quota (S6).
+
+    If a quota was lowered below the tenant's usage, the usage may stay at the level it had then.
+    """
+    recomputed = Tenancy()
     for live in state.workflows.values():
-        fresh.charge(fresh.tenant(live.row.project), ONE_WORKFLOW)
+        recomputed.charge(recomputed.tenant(live.row.project), ONE_WORKFLOW)
     for attempt, running, live in state.reserved():
-        ask = live.dag.tasks[attempt.task].resources
-        fresh.charge(fresh.tenant(live.row.project), amounts_on(ask, len(running.places), running.models))
-    fresh.declare({path: node.row for path, node in state.tenancy.nodes.items()})
+        request = live.dag.tasks[attempt.task].resources
+        recomputed.charge(recomputed.tenant(live.row.project), amounts_on(request, len(running.places), running.models))
+    recomputed.declare({path: node.row for path, node in state.tenancy.nodes.items()})
     for path, node in state.tenancy.nodes.items():
-        wanted = fresh.nodes[path]
-        if _books(node) != _books(wanted):
-            yield f"S7 tenant {node.label} has {_books(node)}, by the rows {_books(wanted)}"
+        expected = recomputed.nodes[path]
+        if _counters(node) != _counters(expected):
+            yield f"S7 tenant {node.label} has counters {_counters(node)}, expected {_counters(expected)}"
         for resource, quota in node.row.quotas.items():
             used, excused = node.usage.get(resource, 0), node.excused.get(resource, 0)
             if quota.bound is not None and used > max(quota.bound, excused):
-                yield f"S6 {node.label} holds {used} of {quota.bound} {resource}, {excused} when that was set"
+                yield (
+                    f"S6 {node.label} uses {used} {resource}, which exceeds its limit of {quota.bound} "
+                    f"(it used {excused} when the limit was set)"
+                )
 
 
-def _books(node: Tenant) -> tuple[object, ...]:
+def _counters(node: Tenant) -> tuple[object, ...]:
     return node.usage, node.reserve, node.lent, node.is_open, node.has_quota, node.parent.path if node.parent else None
 
 
 # ------------------------------------------------------------------------------------------------------- workflows
 
 
-def _workflow(live: LiveWorkflow) -> Iterator[str]:
-    row, who = live.row, live.row.handle
-    left = Counter(live.is_finally(name) for name, task in live.tasks.items() if task.row.state not in TERMINAL)
-    if (live.main_left, live.finally_left) != (left[False], left[True]):
-        yield f"S7 {who} has {left[False]} and {left[True]} tasks left, counted {live.main_left}, {live.finally_left}"
+def _check_workflow(live: LiveWorkflow) -> Iterator[str]:
+    row, label = live.row, live.row.handle
+    remaining = Counter(live.is_finally(name) for name, task in live.tasks.items() if task.row.state not in TERMINAL)
+    if (live.main_left, live.finally_left) != (remaining[False], remaining[True]):
+        yield (
+            f"S7 {label} has {remaining[False]} main and {remaining[True]} finally tasks left, "
+            f"but its counters are {live.main_left} and {live.finally_left}"
+        )
     if row.state in TERMINAL:
-        yield f"S10 {who} is {row.state} and still in memory"
-    elif not left[False] and not left[True]:
-        yield f"L2 {who} has nothing left to do and did not end"
-    if row.finalizing != (not left[False]):
-        yield f"L2 {who} has {left[False]} main tasks left and finalizing is {row.finalizing}"
+        yield f"S10 {label} is {row.state} but is still in memory"
+    elif not remaining[False] and not remaining[True]:
+        yield f"L2 {label} has no tasks left but has not ended"
+    if row.finalizing != (not remaining[False]):
+        yield f"L2 {label} has {remaining[False]} main tasks left, but its finalizing flag is {row.finalizing}"
     if row.verdict and row.cause is None:
-        yield f"S10 {who} will be {row.verdict} and has no cause"
+        yield f"S10 {label} is ending as {row.verdict} but has no cause"
 
 
-def _tasks(live: LiveWorkflow, left: DeferredWork) -> Iterator[str]:
+def _check_tasks(live: LiveWorkflow, deferred: DeferredWork) -> Iterator[str]:
     for name, task in live.tasks.items():
-        who = f"{live.row.handle}/{name}"
+        label = f"{live.row.handle}/{name}"
         parents = [(need, live.tasks[need.task]) for need in live.dag.tasks[name].needs]
         ended = [(need, parent.end) for need, parent in parents if parent.row.state in TERMINAL]
         unheard, unmet = len(parents) - len(ended), len(parents) - sum(is_met(need, end) for need, end in ended)
         if (task.unheard, task.unmet) != (unheard, unmet):
-            yield f"S7 {who} waits for {unheard} tasks, {unmet} needs not met; counted {task.unheard}, {task.unmet}"
+            yield (
+                f"S7 {label} has {unheard} unfinished and {unmet} unsatisfied dependencies, "
+                f"but its counters are {task.unheard} and {task.unmet}"
+            )
         if task.row.state == "open":
-            yield from _open_task(live, name, task, who, left)
+            yield from _check_open_task(live, name, task, label, deferred)
         elif task.row.state == "waiting":
-            yield from _waiting_task(live, name, task, who, left)
+            yield from _check_waiting_task(live, name, task, label, deferred)
         elif task.row.state == "unapproved":
-            yield from _unapproved_task(live, name, task, who, left)
+            yield from _check_unapproved_task(live, name, task, label, deferred)
         else:
-            yield from _ended_task(task, who)
+            yield from _check_ended_task(task, label)
         for number, item in enumerate(task.items):
-            yield from _item(live, name, item, AttemptId(live.row.id, name, number, item.number))
+            yield from _check_item(live, name, item, AttemptId(live.row.id, name, number, item.number))
 
 
-def _open_task(live: LiveWorkflow, name: str, task: LiveTask, who: str, left_over: DeferredWork) -> Iterator[str]:
+def _check_open_task(
+    live: LiveWorkflow, name: str, task: LiveTask, label: str, deferred: DeferredWork
+) -> Iterator[str]:
     states = Counter("due" if task.is_due(item) else item.state for item in task.items)
-    left = sum(count for state, count in states.items() if state not in TERMINAL)
-    if (task.left, task.failed, task.cancelled) != (left, states["failed"], states["cancelled"]):
-        yield f"S7 {who} counts {task.left}, {task.failed}, {task.cancelled}; its items are {dict(states)}"
-    if not left:
-        yield f"L2 {who} is open and all its items are settled"
+    remaining = sum(count for state, count in states.items() if state not in TERMINAL)
+    if (task.left, task.failed, task.cancelled) != (remaining, states["failed"], states["cancelled"]):
+        yield (
+            f"S7 {label} counts {task.left} unfinished, {task.failed} failed and {task.cancelled} cancelled items, "
+            f"but its item states are {dict(states)}"
+        )
+    if not remaining:
+        yield f"L2 {label} is still open although all its items have ended"
     if task.unmet:
-        yield f"S21 {who} is open and {task.unmet} of its needs are not met"
+        yield f"S21 {label} is open although {task.unmet} of its dependencies are not satisfied"
     if task.vertex.spec.approve and task.row.approval is None:
-        yield f"S28 {who} is open, and nobody has approved it"
+        yield f"S28 {label} is open without the required approval"
     if (task.row.cause is None) != (not states["failed"]):
-        yield f"S10 {who} has {states['failed']} failed items and the cause {task.row.cause}"
+        yield f"S10 {label} has {states['failed']} failed items, but its failure cause is {task.row.cause}"
     if live.is_doomed(name):
-        order, number = left_over.settle or (len(live.dag.names), 0)
-        place = task.vertex.order
-        settled = task.items if place < order else task.items[:number] if place == order else ()
-        loose = [item.state for item in settled if item.state not in TERMINAL and item.state != "stopping"]
-        if loose:
-            yield f"S16 {live.row.handle} will be {live.row.verdict} and {who} has items {loose}"
+        order, number = deferred.settle or (len(live.dag.names), 0)
+        task_order = task.vertex.order
+        processed = task.items if task_order < order else task.items[:number] if task_order == order else ()
+        active = [item.state for item in processed if item.state not in TERMINAL and item.state != "stopping"]
+        if active:
+            yield f"S16 {live.row.handle} is ending as {live.row.verdict}, but {label} still has active items: {active}"
 
 
-def _waiting_task(live: LiveWorkflow, name: str, task: LiveTask, who: str, left: DeferredWork) -> Iterator[str]:
+def _check_waiting_task(
+    live: LiveWorkflow, name: str, task: LiveTask, label: str, deferred: DeferredWork
+) -> Iterator[str]:
     if task.items:
-        yield f"S21 {who} is waiting and has {len(task.items)} items"
+        yield f"S21 {label} is waiting but already has {len(task.items)} items"
     if live.is_doomed(name):
-        if left.settle is None or task.vertex.order < left.settle[0]:
-            yield f"S16 {live.row.handle} will be {live.row.verdict} and {who} is waiting"
-    elif name in left.judge:
+        if deferred.settle is None or task.vertex.order < deferred.settle[0]:
+            yield f"S16 {live.row.handle} is ending as {live.row.verdict}, but {label} is still waiting"
+    elif name in deferred.judge:
         pass
     elif not live.is_finally(name) or live.row.finalizing:
-        settled = [need for need in live.dag.tasks[name].needs if live.tasks[need.task].row.state in TERMINAL]
-        is_lost = not all(is_met(need, live.tasks[need.task].end) for need in settled)
-        if not task.unmet or (is_lost and not (task.vertex.hears_all and task.unheard)):
-            yield f"L2 {who} is waiting and all it waits for is decided"
+        ended = [need for need in live.dag.tasks[name].needs if live.tasks[need.task].row.state in TERMINAL]
+        is_unsatisfiable = not all(is_met(need, live.tasks[need.task].end) for need in ended)
+        if not task.unmet or (is_unsatisfiable and not (task.vertex.hears_all and task.unheard)):
+            yield f"L2 {label} is still waiting although its dependencies are resolved"
 
 
-def _unapproved_task(live: LiveWorkflow, name: str, task: LiveTask, who: str, left: DeferredWork) -> Iterator[str]:
+def _check_unapproved_task(
+    live: LiveWorkflow, name: str, task: LiveTask, label: str, deferred: DeferredWork
+) -> Iterator[str]:
     if task.unmet or not task.vertex.spec.approve or not task.lacks_approval:
-        yield f"S28 {who} waits for an approval, with {task.unmet} needs not met, of {task.vertex.spec.approve}"
-    if live.is_doomed(name) and (left.settle is None or task.vertex.order < left.settle[0]):
-        yield f"S16 {live.row.handle} will be {live.row.verdict} and {who} waits for an approval"
+        yield (
+            f"S28 {label} should not be waiting for approval "
+            f"(unsatisfied dependencies: {task.unmet}, approvers: {task.vertex.spec.approve})"
+        )
+    if live.is_doomed(name) and (deferred.settle is None or task.vertex.order < deferred.settle[0]):
+        yield f"S16 {live.row.handle} is ending as {live.row.verdict}, but {label} is still waiting for approval"
     if any(item.state not in TERMINAL for item in task.items):
-        yield f"S28 {who} waits for an approval, and has items that go on"
+        yield f"S28 {label} is waiting for approval but has active items"
 
 
-def _ended_task(task: LiveTask, who: str) -> Iterator[str]:
+def _check_ended_task(task: LiveTask, label: str) -> Iterator[str]:
     states = Counter(item.state for item in task.items)
-    want = "failed" if states["failed"] else "cancelled" if states["cancelled"] else "succeeded"
+    expected = "failed" if states["failed"] else "cancelled" if states["cancelled"] else "succeeded"
     if any(state not in TERMINAL for state in states):
-        yield f"S10 {who} is {task.row.state} and has items {dict(states)}"
-    elif task.items and task.row.state != want and not task.lacks_approval:
-        yield f"S10 {who} is {task.row.state}, by its items {want}"
+        yield f"S10 {label} is {task.row.state} but has unfinished items: {dict(states)}"
+    elif task.items and task.row.state != expected and not task.lacks_approval:
+        yield f"S10 {label} is {task.row.state}, but its item states imply {expected}"
     elif task.row.state == "failed" and task.row.cause is None:
-        yield f"S10 {who} failed without a cause"
+        yield f"S10 {label} failed without a cause"
 
 
 # ----------------------------------------------------------------------------------------------- items and attempts
 
 
-def _item(live: LiveWorkflow, name: str, item: Item, attempt: AttemptId) -> Iterator[str]:
-    task, who = live.dag.tasks[name], attempt.label()
+def _check_item(live: LiveWorkflow, name: str, item: Item, attempt: AttemptId) -> Iterator[str]:
+    task, label = live.dag.tasks[name], attempt.label()
     if item.state in ("admitted", "ended"):
-        yield f"S9 {who} is {item.state} between two steps"
+        yield f"S9 {label} is still in the transient state {item.state} after a step"
     if (item.live is not None) != (item.state in HOLDS_RESERVATION):
-        yield f"S9 {who} is {item.state} and its reservation is {item.live}"
+        yield f"S9 {label} is {item.state}, but its active attempt is {item.live}"
     if item.live is not None:
-        yield from _attempt(task, item, item.live, who)
+        yield from _check_attempt(task, item, item.live, label)
     if (item.outputs is not None) != (item.state == "succeeded"):
-        yield f"S20 {who} is {item.state} and gives outputs {item.outputs}"
+        yield f"S20 {label} is {item.state}, but its outputs are {item.outputs}"
     if not item.warnings and any(output not in task.outputs for output in item.outputs or ()):
-        yield f"S20 {who} gives outputs that are not declared, without a warning: {item.outputs}"
+        yield f"S20 {label} has undeclared outputs but no warning: {item.outputs}"
     if item.user_failures > task.retry.max_count and not (live.row.mended and item.state in TERMINAL):
-        yield f"S26 {who} used {item.user_failures} of {task.retry.max_count} retries"
+        yield f"S26 {label} used {item.user_failures} retries, but its limit is {task.retry.max_count}"
     if item.state == "backoff" and item.cause is None:
-        yield f"S26 {who} is tried again without a cause"
+        yield f"S26 {label} is waiting for a retry but has no failure cause"
     if item.number < live.tasks[name].row.attempts_before + item.user_failures + item.infra_failures:
-        yield f"S26 {who} failed {item.user_failures} and {item.infra_failures} times: more often than it was tried"
+        yield (
+            f"S26 {label} has more failures than attempts: "
+            f"{item.user_failures} task failures and {item.infra_failures} infrastructure failures"
+        )
 
 
-def _attempt(task: Task, item: Item, attempt: Attempt, who: str) -> Iterator[str]:
+def _check_attempt(task: Task, item: Item, attempt: Attempt, label: str) -> Iterator[str]:
     size, ranks = len(attempt.places), range(len(attempt.places))
-    least = task.gang.min_replicas or task.gang.replicas
-    if not least <= size <= task.gang.replicas:
-        yield f"S8 {who} has places for {size} of {task.gang.replicas} replicas"
-    ask = task.resources
-    if any((len(place.gpus), len(place.mig)) != (ask.gpu_count, ask.mig_count) for place in attempt.places):
-        yield f"S8 {who} asks {ask.gpu_count} GPUs, {ask.mig_count} slices for each replica and has {attempt.places}"
+    min_size = task.gang.min_replicas or task.gang.replicas
+    if not min_size <= size <= task.gang.replicas:
+        yield f"S8 {label} has placements for {size} of {task.gang.replicas} replicas"
+    request = task.resources
+    if any((len(place.gpus), len(place.mig)) != (request.gpu_count, request.mig_count) for place in attempt.places):
+        yield (
+            f"S8 {label} requests {request.gpu_count} GPUs and {request.mig_count} MIG slices per replica, "
+            f"but its placement is {attempt.places}"
+        )
     if len(attempt.exited) >= size or any(rank not in ranks for rank in (*attempt.exited, *attempt.started)):
-        yield f"S9 {who} of {size} replicas goes on and {attempt.exited} exited, {attempt.started} started"
+        yield f"S9 {label} is active with {size} replicas, but {attempt.exited} exited and {attempt.started} started"
     if item.state == "stopping":
         if attempt.stop_cause is None:
-            yield f"S8 {who} is stopping without a cause"
+            yield f"S8 {label} is stopping without a cause"
     elif any(attempt.exited.values()):
-        yield f"S8 {who} is {item.state} although replicas failed: {attempt.exited}"
+        yield f"S8 {label} is {item.state} although replicas failed: {attempt.exited}"
     elif task.gang.success == "leader" and 0 in attempt.exited:
-        yield f"S8 {who} is {item.state} although its leader is done"
+        yield f"S8 {label} is {item.state} although its leader (rank 0) has exited"
 
 
 # ---------------------------------------------------------------------------------------- max_parallel and the queue
 
 
-def _places(live: LiveWorkflow, left: DeferredWork) -> Iterator[str]:
-    """S7: who holds a place under `max_parallel` is who is queued or reserved; nobody waits while there is room."""
-    who = live.row.handle
+def _check_slots(live: LiveWorkflow, deferred: DeferredWork) -> Iterator[str]:
+    """Check that only queued and admitted items hold `max_parallel` slots (S7), and that free slots are used (L2)."""
+    label = live.row.handle
     held = 0
     for name, task in live.tasks.items():
-        own, order = live.dag.tasks[name].max_parallel, live.dag.vertices[name].order
-        is_hopeless = order in live.hopeless
-        if not live.is_bounded(name) and not is_hopeless:
+        task_limit, order = live.dag.tasks[name].max_parallel, live.dag.vertices[name].order
+        is_infeasible = order in live.hopeless
+        if not live.is_bounded(name) and not is_infeasible:
             continue
         numbers = [number for number in range(len(task.items)) if (order, number) in live.placed]
         held += len(numbers)
         if task.active != len(numbers):
-            yield f"S7 {who}/{name} counts {task.active} places, {len(numbers)} are held"
-        wrong = [number for number in numbers if task.items[number].state not in ("ready", *HOLDS_RESERVATION)]
-        loose = [n for n, item in enumerate(task.items) if item.live and (order, n) not in live.placed]
-        if wrong or loose:
-            yield f"S7 {who}/{name}: items {wrong} hold a place and do not use it, {loose} run without one"
+            yield f"S7 {label}/{name} counts {task.active} max_parallel slots, but {len(numbers)} are held"
+        unused = [number for number in numbers if task.items[number].state not in ("ready", *HOLDS_RESERVATION)]
+        slotless = [n for n, item in enumerate(task.items) if item.live and (order, n) not in live.placed]
+        if unused or slotless:
+            yield f"S7 {label}/{name}: items {unused} hold an unused max_parallel slot, and {slotless} run without one"
         if live.is_doomed(name):
-            continue  # nobody waits for a place any more, though not all are settled yet
-        recalled = left.recalled(name)
-        ready = [n for n, item in enumerate(task.items) if item.state == "ready" and n not in recalled]
+            continue  # the items of an aborted task do not wait for slots, even if they have not ended yet
+        awaiting_lookup = deferred.recalled(name)
+        ready = [n for n, item in enumerate(task.items) if item.state == "ready" and n not in awaiting_lookup]
         waiting = [number for number in ready if (order, number) not in live.placed]
-        if is_hopeless:
+        if is_infeasible:
             if waiting != ready:
-                yield f"L2 {who}/{name} can never run here, and {ready} hold places"
+                yield f"L2 {label}/{name} cannot run on this cluster, but some of items {ready} hold max_parallel slots"
             continue
         if sorted(waiting) != sorted(n for n in task.backlog or () if task.items[n].state == "ready"):
-            yield f"S7 {who}/{name}: {waiting} have no place, the backlog is {task.backlog}"
-        whole = live.dag.spec.max_parallel
-        if waiting and not live.is_full(name) and not (whole and len(live.placed) >= whole):
-            yield f"L2 {who}/{name}: {waiting} wait for a place while there is room (at most {own} and {whole})"
+            yield f"S7 {label}/{name}: items {waiting} have no max_parallel slot, but the backlog is {task.backlog}"
+        workflow_limit = live.dag.spec.max_parallel
+        if waiting and not live.is_full(name) and not (workflow_limit and len(live.placed) >= workflow_limit):
+            yield (
+                f"L2 {label}/{name}: items {waiting} are waiting although a max_parallel slot is free "
+                f"(task limit {task_limit}, workflow limit {workflow_limit})"
+            )
     if held != len(live.placed):
-        yield f"S7 {who} counts {len(live.placed)} places, {held} are held"
+        yield f"S7 {label} counts {len(live.placed)} max_parallel slots, but {held} are held"
 
 
-def _queue(state: State) -> Iterator[str]:
-    """L2: whatever may be scheduled is in the queue once; when no cycle is due, a cycle would do nothing."""
+def _check_queue(state: State) -> Iterator[str]:
+    """Check that each schedulable item is queued exactly once, and that the scheduler has not missed any work (L2)."""
     queued: Counter[tuple[int, ...]] = Counter()
     for lane in state.lanes.lanes.values():
         queued.update(entry[1:2] + entry[3:5] for entry in lane.entries() if state.is_eligible(entry, lane))
         if lane.count != sum(1 for _ in lane.entries()):
-            yield f"S7 a lane of {lane.project} counts {lane.count} entries"
+            yield f"S7 a ready queue lane of {lane.project} has an incorrect entry count of {lane.count}"
     for live in state.workflows.values():
         for name, task in live.tasks.items():
             for number, item in enumerate(task.items):
                 if item.state == "ready" and live.holds_place(name, number) and _may_be_queued(live, name):
                     count = queued[live.row.id, live.dag.vertices[name].order, number]
-                    left = state.unfinished.get(live.row.id)
-                    if count != (left is None or left.is_queued(name, number)):
-                        yield f"L2 {live.row.handle}/{name}[{number}] is ready and in the queue {count} times"
+                    deferred = state.unfinished.get(live.row.id)
+                    if count != (deferred is None or deferred.is_queued(name, number)):
+                        yield f"L2 {live.row.handle}/{name}[{number}] is ready but appears in the queue {count} times"
     if not state.wants_cycle():
         proposal = plan(state, state.now_ms)
-        if proposal is not None and not (proposal.victims and _is_any_ending(state)):
+        if proposal is not None and not (proposal.victims and _is_any_stopping(state)):
             victims = [victim.label() for victim in proposal.victims]
-            what = f"stop {victims} for" if victims else "admit"
-            yield f"L2 a cycle would {what} {proposal.attempt.label()} and none is due"
+            action = f"preempt {victims} for" if victims else "admit"
+            yield f"L2 a scheduling cycle would {action} {proposal.attempt.label()}, but no cycle was requested"
 
 
-def _is_any_ending(state: State) -> bool:
-    """Then a cycle comes with its end; until then it may already help to stop others beside it."""
+def _is_any_stopping(state: State) -> bool:
+    """Return whether any attempt is stopping.
+
+    The attempt's exit will trigger a scheduling cycle, so a preemption that is already possible can wait until then.
+    """
     return any(running.stop_cause is not None for _, running, _ in state.reserved())
 
 

@@ -1,8 +1,10 @@
-"""The lifecycles, as tables: (state, trigger) -> next state. A missing key is an illegal transition.
+"""State transition tables for workflows, tasks and items.
 
-A trigger is an event's name, with `.outcome` where the event decides between ends. `State.apply` is the only caller of
-`advance`; the diagrams in docs/reference/lifecycles.md are generated from these tables.
-Terminal states have no way out but a user's retry (`WorkflowReopened`), which opens a new round.
+Each table maps (state, trigger) to the next state, and a missing key is an illegal transition. A trigger is an event
+name, followed by `.outcome` if the event can lead to several states. Only a manual retry (`WorkflowReopened`) leaves a
+terminal state, and it starts a new round.
+
+Only `State.apply` calls `advance`. The diagrams in docs/reference/lifecycles.md are generated from these tables.
 """
 
 from __future__ import annotations
@@ -21,8 +23,8 @@ WORKFLOW: Final[dict[tuple[str, str], WorkflowState]] = {
     ("suspended", "WorkflowResumed"): "running",
     ("running", "WorkflowDoomed.failed"): "running",
     ("running", "WorkflowDoomed.cancelled"): "running",
-    ("suspended", "WorkflowDoomed.failed"): "suspended",  # its finally tasks wait for a resume
-    ("suspended", "WorkflowDoomed.cancelled"): "running",  # a cancel is the user's last word: they run
+    ("suspended", "WorkflowDoomed.failed"): "suspended",  # the `finally` tasks wait until the workflow is resumed
+    ("suspended", "WorkflowDoomed.cancelled"): "running",  # cancelling ends the suspension, so `finally` tasks run
     ("running", "WorkflowEnded.succeeded"): "succeeded",
     ("running", "WorkflowEnded.failed"): "failed",
     ("running", "WorkflowEnded.cancelled"): "cancelled",
@@ -31,7 +33,7 @@ WORKFLOW: Final[dict[tuple[str, str], WorkflowState]] = {
     ("suspended", "WorkflowEnded.cancelled"): "cancelled",
     ("failed", "WorkflowReopened"): "running",
     ("cancelled", "WorkflowReopened"): "running",
-    ("succeeded", "WorkflowReopened"): "running",  # with failures that were allowed
+    ("succeeded", "WorkflowReopened"): "running",  # e.g. to retry tasks that failed with `allow_failure`
 }
 
 TASK: Final[dict[tuple[str, str], TaskState]] = {
@@ -46,7 +48,7 @@ TASK: Final[dict[tuple[str, str], TaskState]] = {
     ("open", "TaskEnded.succeeded"): "succeeded",
     ("open", "TaskEnded.failed"): "failed",
     ("open", "TaskEnded.cancelled"): "cancelled",
-    ("succeeded", "WorkflowReopened.waiting"): "waiting",  # something before it runs again
+    ("succeeded", "WorkflowReopened.waiting"): "waiting",  # an upstream task runs again
     ("failed", "WorkflowReopened.waiting"): "waiting",
     ("skipped", "WorkflowReopened.waiting"): "waiting",
     ("cancelled", "WorkflowReopened.waiting"): "waiting",
@@ -56,8 +58,8 @@ TASK: Final[dict[tuple[str, str], TaskState]] = {
 
 ITEM: Final[dict[tuple[str, str], ItemState]] = {
     ("ready", "ItemAdmitted"): "admitted",
-    ("ready", "ItemEnded.succeeded"): "succeeded",  # an earlier one did the same
-    ("ready", "ItemEnded.failed"): "failed",  # its queue timeout
+    ("ready", "ItemEnded.succeeded"): "succeeded",  # cache hit
+    ("ready", "ItemEnded.failed"): "failed",  # the queue timeout expired
     ("ready", "ItemEnded.cancelled"): "cancelled",
     ("admitted", "AttemptLaunching"): "launching",
     ("admitted", "AttemptEnded"): "ended",
@@ -67,11 +69,11 @@ ITEM: Final[dict[tuple[str, str], ItemState]] = {
     ("running", "AttemptStopping"): "stopping",
     ("running", "AttemptEnded"): "ended",
     ("stopping", "AttemptEnded"): "ended",
-    ("ended", "ItemEnded.succeeded"): "succeeded",  # `ended` never outlives the step that entered it
+    ("ended", "ItemEnded.succeeded"): "succeeded",  # an item enters and leaves `ended` within one step
     ("ended", "ItemEnded.failed"): "failed",
     ("ended", "ItemEnded.cancelled"): "cancelled",
     ("ended", "ItemBackedOff"): "backoff",
-    ("ended", "ItemReady"): "ready",  # it was preempted: back to the queue at once
+    ("ended", "ItemReady"): "ready",  # a preempted item is requeued immediately
     ("backoff", "ItemReady"): "ready",
     ("backoff", "ItemEnded.failed"): "failed",
     ("backoff", "ItemEnded.cancelled"): "cancelled",
@@ -81,12 +83,15 @@ ITEM: Final[dict[tuple[str, str], ItemState]] = {
 
 
 class IllegalTransition(AssertionError):
-    """Our bug: a stage decided an event that the object's state does not allow. Carries the object's story."""
+    """An event that is not allowed in the object's current state. This indicates a bug in a handler."""
 
 
 def advance(table: Mapping[tuple[str, str], S], state: S, trigger: str, who: str) -> S:
-    """The state after `trigger`; raises IllegalTransition naming `who`, the state and the trigger."""
-    after = table.get((state, trigger))
-    if after is None:
-        raise IllegalTransition(f"{who} is {state}: {trigger} is not in its lifecycle")
-    return after
+    """Return the state that follows `state` on `trigger`.
+
+    Raise `IllegalTransition` if the table has no such transition. `who` names the object in the error message.
+    """
+    next_state = table.get((state, trigger))
+    if next_state is None:
+        raise IllegalTransition(f"{who} is {state}: the event {trigger} is not allowed in this state")
+    return next_state

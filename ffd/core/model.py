@@ -1,11 +1,13 @@
-"""The nouns of ffd and their identities. Rows (mutable, written by `State.apply` only) and values (frozen).
+"""The data model: identifiers, immutable values, and the mutable rows that only `State.apply` may modify.
 
-Never here: behaviour of lifecycles, I/O, message families. Everybody imports this.
+The main objects form a hierarchy:
 
-    Workflow 1 ── n Task (a named node of the DAG) 1 ── n Item (an element of the fan-out; a plain task has exactly one)
-    Item 1 ── n Attempt over time (at most one live) 1 ── n Replica (rank 0..n-1; together the gang)
+* A workflow consists of tasks, which are the named nodes of its DAG.
+* A task has one item, or one item per element if it is a fan-out.
+* An item runs as a sequence of attempts. At most one attempt is active at a time.
+* An attempt has one or more replicas with ranks 0 to n-1. Together they form a gang.
 
-Instants are milliseconds since the Unix epoch (`_at_ms`), for people only: they never order anything.
+Fields that end in `_at_ms` are timestamps in milliseconds since the Unix epoch. They are never used for ordering.
 """
 
 from __future__ import annotations
@@ -21,25 +23,26 @@ ItemState = Literal[
 ]
 Outcome = Literal["succeeded", "failed", "cancelled"]
 CauseKind = Literal[
-    # the user's tries
+    # Task failures, which count against the task's retry limit.
     "error", "oom", "timeout", "input", "output",
-    # infrastructure: counted apart
+    # Infrastructure failures, which are counted separately.
     "node-lost", "preempted", "evicted", "gpu-error", "image-pull", "launch",
-    # decided by ffd
+    # Decisions made by ffd.
     "cancelled", "fail-fast", "leader-done", "queue-timeout", "expression", "need", "workflow-timeout", "rejected",
 ]  # fmt: skip
 
 INFRASTRUCTURE_CAUSES: frozenset[str] = frozenset(
     {"node-lost", "preempted", "evicted", "gpu-error", "image-pull", "launch"}
 )
-# An attempt that ended for one of these goes back to the queue at once, with its priority, and nobody's try is used up.
+# After one of these causes, the item is requeued immediately. It keeps its priority and does not use up a retry.
 REQUEUED_CAUSES: frozenset[str] = frozenset({"preempted"})
-# Infrastructure failures that speak against the node they happened on. Not `evicted`: who drains a node, deletes pods
-# or stops a queue finds no fault with it, and one that is short of memory or disk is closed by its cluster.
+# Infrastructure failures that count against the node's health. `evicted` is excluded because draining a node, deleting
+# pods or stopping a queue does not mean that the node is broken. If a node runs low on memory or disk, its cluster
+# already stops scheduling on it.
 NODE_CAUSES: frozenset[str] = frozenset({"node-lost", "gpu-error", "launch"})
-# What a runtime may say of a replica; anything else it says counts as "error".
+# The causes that a runtime may report for a replica. Any other cause is treated as "error".
 RUNTIME_CAUSES: frozenset[str] = frozenset({"error", "oom", "timeout"}) | INFRASTRUCTURE_CAUSES
-# An attempt that was stopped for one of these counts as cancelled.
+# An attempt that is stopped for one of these causes ends as cancelled.
 DOOMED_CAUSES: frozenset[str] = frozenset({"cancelled", "fail-fast", "workflow-timeout"})
 TERMINAL: frozenset[str] = frozenset({"succeeded", "failed", "skipped", "cancelled"})
 HOLDS_RESERVATION: frozenset[str] = frozenset({"admitted", "launching", "running", "stopping"})
@@ -51,9 +54,12 @@ STATE_PRECEDENCE: tuple[ItemState, ...] = (
 
 
 class AttemptId(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True, cache_hash=True):
-    """Names one attempt for all time. `attempt` counts from 1; 0 means "no attempt yet" (names the item itself).
+    """The permanent, unique ID of an attempt.
 
-    Everything outside derives from it: process and pod names, directories, tokens. Reports echo it (staleness).
+    Attempts are numbered from 1. An ID with `attempt` 0 refers to the item itself, before its first attempt.
+
+    Process names, pod names, directories and tokens are derived from this ID. Reports include the ID so that the core
+    can detect stale reports.
     """
 
     workflow: int
@@ -62,31 +68,36 @@ class AttemptId(msgspec.Struct, frozen=True, array_like=True, gc=False, order=Tr
     attempt: int
 
     def path(self) -> str:
-        """Relative directory of what belongs to the attempt as a whole, and of all its replicas but the first."""
+        """Return the relative directory for the attempt's shared files and for the files of ranks above 0."""
         return f"{self.workflow}/{self.task}.{self.item}.{self.attempt}"
 
     def replica_path(self, rank: int) -> str:
-        """What the names of a replica's files (log, outputs, exit status) begin with; runtime and log store share it.
-        Those of the first lie beside the directory, so that most attempts need none: making one can cost as much as
-        starting a process."""
+        """Return the path prefix of a replica's log, output and exit status files.
+
+        The runtime and the log store both use this prefix. The files of rank 0 are stored next to the attempt's
+        directory, so most attempts need no directory. Creating a directory can cost as much as starting a process.
+        """
         return f"{self.path()}/{rank}" if rank else self.path()
 
     def label(self) -> str:
-        """`42/train[3]#2`: for messages and process titles. Not parsed by anybody."""
+        """Format the ID for messages and process titles, e.g. `42/train[3]#2`. The result is never parsed."""
         return f"{self.workflow}/{self.task}[{self.item}]#{self.attempt}"
 
 
 class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """Why something ended other than well: the *first* failing replica speaks for its gang.
+    """The reason why an attempt, task or workflow did not succeed.
 
-    `kind` is one of CauseKind. `tail` holds the last lines of that replica's log (bounded, raw text, never printed
-    unsanitised). `task`/`item`/`attempt` say where, when the cause is told of a workflow or another task.
+    For a gang, the cause describes the first replica that failed.
+
+    Attributes:
+        tail: The last lines of that replica's log, limited in size. Sanitize this raw text before printing it.
+        task, item, attempt: The source of the failure, if the cause is attached to a workflow or to another task.
     """
 
     kind: CauseKind
     message: str = ""
     rank: int = -1
-    exit_code: int = -1  # -1 = did not exit by itself
+    exit_code: int = -1  # -1 if the process did not exit on its own
     signal: int = 0
     tail: str = ""
     task: str = ""
@@ -96,39 +107,42 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Place(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Where one replica runs: a node, the indices of the GPUs it owns there, and how much of each (thousandths; below
-    1000 only for a single shared GPU), or the indices of its MIG slices (of the profile that it asks for)."""
+    """The placement of one replica: its node and its GPUs or MIG slices."""
 
     node: str
-    gpus: tuple[int, ...] = ()
-    gpu_millis: int = 1000
-    mig: tuple[int, ...] = ()
+    gpus: tuple[int, ...] = ()  # indices of the GPUs assigned to the replica
+    gpu_millis: int = 1000  # thousandths of each GPU; below 1000 only for a single shared GPU
+    mig: tuple[int, ...] = ()  # indices of the assigned MIG slices, within the requested profile
 
 
 class Use(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """What somebody holds of a node. `gpu_count` whole GPUs, whichever these are; `mig`: profile -> slices."""
+    """The amount of a node's resources that is in use."""
 
     cpu_millis: int = 0
     memory_bytes: int = 0
     disk_bytes: int = 0
     slot_count: int = 0
-    gpu_count: int = 0
-    mig: dict[str, int] = {}
+    gpu_count: int = 0  # number of whole GPUs; their indices are not tracked
+    mig: dict[str, int] = {}  # MIG profile -> number of slices
 
 
 NOTHING_USED = Use()
 
 
 class Node(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One machine of the inventory, as its runtime reports it. `slot_count` bounds replicas on it (pods per node).
+    """A machine in the cluster inventory, as reported by the runtime.
 
-    `others`: what of it is not ours to give: daemons of the system, other users of the cluster. `ends_at_ms`: when the
-    node goes (a batch system takes it back, a spot machine ends); 0 = nobody knows of an end.
-
-    `gpu_count` counts whole GPUs; those cut into MIG slices are told by `mig` alone. `numa` says for each GPU index the
-    NUMA node it hangs on; empty = not known. A task lands on a node only if it tolerates each of its `taints`.
-    `conditions`: those that say how the node is now, not whom it is for; each with words for people, of which the first
-    is `cordoned` or `lost`."""
+    Attributes:
+        gpu_count: The number of whole GPUs. GPUs that are partitioned into MIG slices appear only in `mig`.
+        slot_count: The maximum number of replicas (pods) on the node.
+        numa: The NUMA node of each GPU, by GPU index. Empty if unknown.
+        taints: A task can run on the node only if it tolerates all of these taints.
+        others: The resources used by system daemons and other cluster users, which ffd cannot allocate.
+        ends_at_ms: The time at which the node expires, e.g. when a batch allocation or spot instance ends. 0 if no
+            expiry is known.
+        conditions: The taints that describe the node's current condition instead of dedicating it to certain workloads.
+            Each maps to a description that starts with `cordoned` or `lost`.
+    """
 
     name: str
     gpu_type: str = ""
@@ -139,20 +153,23 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
     disk_bytes: int = 0
     slot_count: int = 110
     rdma: bool = False
-    labels: dict[str, str] = {}  # topology levels live here: zone, block, rack, nvlink
-    mig: dict[str, int] = {}  # profile -> slices
+    labels: dict[str, str] = {}  # includes the topology levels: zone, block, rack, nvlink
+    mig: dict[str, int] = {}  # MIG profile -> number of slices
     numa: tuple[int, ...] = ()
     taints: tuple[str, ...] = ()
     others: Use = NOTHING_USED
     ends_at_ms: int = 0
-    conditions: dict[str, str] = {}  # taint -> words
+    conditions: dict[str, str] = {}
 
 
 class Quota(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """What one tenant may hold of one resource, in the resource's unit (see `core.resources`).
+    """A tenant's quota for one resource, in the resource's unit (see `core.resources`).
 
-    `nominal` is its own; what is above it is borrowed from the level above, at most `borrow_max` (None = as much as the
-    levels above have). What of it lies idle may be lent to siblings, at most `lend_max` (None = all of it)."""
+    Attributes:
+        nominal: The amount that the tenant can use without borrowing.
+        borrow_max: The most that the tenant may borrow from its parent. If None, only its ancestors' quotas apply.
+        lend_max: The most idle quota that the tenant lends to its siblings. If None, it lends all idle quota.
+    """
 
     nominal: int
     borrow_max: int | None = None
@@ -160,47 +177,50 @@ class Quota(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def bound(self) -> int | None:
-        """The most it may hold; None = only the levels above say."""
+        """The maximum usage including borrowing, or None if only the ancestors' quotas limit the tenant."""
         return None if self.borrow_max is None else self.nominal + self.borrow_max
 
     @property
     def unlent(self) -> int:
-        """What siblings never get, even while it lies idle."""
+        """The part of the nominal quota that is never lent to sibling tenants, even when it is idle."""
         return 0 if self.lend_max is None else max(0, self.nominal - self.lend_max)
 
 
 class TenantRow(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """What was declared of one tenant. `parent` None = the tenant that its own path names. `quotas` by resource."""
+    """The stored configuration of a tenant."""
 
-    parent: str | None = None
+    parent: str | None = None  # None means that the parent is derived from the tenant's path
     weight_millis: int = 1_000
     enabled: bool = True
-    quotas: dict[str, Quota] = {}
+    quotas: dict[str, Quota] = {}  # keyed by resource name
 
 
-# ----------------------------------------------------------------------------------------------------- mutable rows
-# gc=False: rows hold no reference back to their parents, so no cycle can form; a finished workflow is freed at once.
+# --------------------------------------------------------------------------------------------------------- mutable rows
+# gc=False is safe because rows never refer to their parents, so they cannot form reference cycles. A finished workflow
+# is freed without waiting for the garbage collector.
 
 
 class Origin(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The attempt that made a result which others use, too (`cache`). It may be long forgotten: `handle` names its
-    workflow for people."""
+    """The attempt that produced a cached result.
+
+    The attempt's workflow may have been deleted since, so its `handle` is stored here for display.
+    """
 
     workflow: int
     handle: str
     task: str
-    item: int  # -1: of a task that has no others
+    item: int  # -1 if the task is not a fan-out
     attempt: int
     ended_at_ms: int
 
     @property
     def ref(self) -> str:
-        """`etl.3/merge`, `etl.3/prepare[7]`: as commands take it."""
+        """A reference to the item in command-line syntax, e.g. `etl.3/merge` or `etl.3/prepare[7]`."""
         return f"{self.handle}/{self.task}" + (f"[{self.item}]" if self.item >= 0 else "")
 
 
 class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What an attempt gave, for others that do the same."""
+    """A cached result: the outputs of a successful attempt, saved for later items with the same cache key."""
 
     origin: Origin
     outputs: dict[str, Any]
@@ -208,48 +228,50 @@ class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
-    """The live attempt of an item. Exists exactly while the item's state is in HOLDS_RESERVATION (or `ended`)."""
+    """The active attempt of an item. It exists only while the item's state is in `ALLOCATED_STATES`."""
 
-    places: tuple[Place, ...]  # by rank
+    places: tuple[Place, ...]  # indexed by rank
     admitted_at_ms: int = 0
     running_at_ms: int = 0
-    started: tuple[int, ...] = ()  # ranks seen running, ascending; only kept for gangs of two and more
-    exited: dict[int, int] = {}  # rank -> exit code (128+n for signal n), of ranks that ended; gangs only
-    outputs: dict[str, Any] = {}  # committed so far by this attempt
-    restored: dict[str, Any] | None = None  # the checkpoint it began with, of an earlier attempt
-    saved_at_ms: int = 0  # its last checkpoint; 0 = none: what it did since is lost when it is stopped
-    stop_cause: Cause | None = None  # why it is stopping; decides what happens after it ended
-    stop_grace_ms: int = 0  # how long it may go on once it is stopping
-    outcome: Outcome | None = None  # set when it ended; consumed by `finish` within the same step
+    started: tuple[int, ...] = ()  # sorted ranks that have started; tracked only for gangs of two or more replicas
+    exited: dict[int, int] = {}  # rank -> exit code (128+n for signal n); tracked only for gangs
+    outputs: dict[str, Any] = {}  # the outputs that this attempt has committed so far
+    restored: dict[str, Any] | None = None  # the earlier attempt's checkpoint that this attempt resumed from
+    saved_at_ms: int = 0  # time of the last checkpoint, or 0; later progress is lost if the attempt is stopped
+    stop_cause: Cause | None = None  # the reason for stopping, which determines what happens after the attempt ends
+    stop_grace_ms: int = 0  # how long the attempt may keep running after the stop request
+    outcome: Outcome | None = None  # never set; `AttemptEnded` carries the outcome
     cause: Cause | None = None
-    models: tuple[str, ...] = ()  # GPU model by rank, as reserved; one entry when all are equal; () without GPUs
-    warnings: dict[str, str] | None = None  # what is odd about its outputs, by output; "" = about their file
+    models: tuple[str, ...] = ()  # allocated GPU model by rank; one entry if all are equal; empty without GPUs
+    warnings: dict[str, str] | None = None  # output name -> warning; the key "" refers to the output file
 
 
 class Item(msgspec.Struct, omit_defaults=True, gc=False):
-    """The unit of execution. `number` is the last attempt started (0 = none). One to which nothing happened since
-    its task opened (`LiveTask.untouched`) needs no row in the store."""
+    """The stored state of an item, which is the unit of work that ffd schedules.
+
+    An item that has not changed since its task opened needs no row in the store (see `LiveTask.untouched`).
+    """
 
     state: ItemState = "ready"
-    number: int = 0
+    number: int = 0  # number of the latest attempt, or 0 before the first attempt
     user_failures: int = 0
     infra_failures: int = 0
-    since_at_ms: int = 0  # when it entered its state; 0 = when its task opened
-    ran_ms: int = 0  # how long its last attempt that ended ran
-    retry_at_ms: int = 0  # in `backoff`: when it will be ready
-    live: Attempt | None = None
-    outputs: dict[str, Any] | None = None  # of the succeeding attempt
-    cause: Cause | None = None  # of the last failed attempt
-    checkpoint: dict[str, Any] | None = None  # last acknowledged one
-    warnings: dict[str, str] | None = None  # of the succeeding attempt
-    queued_at_ms: int = -1  # when its turn under a `max_parallel` came, where a clock counts from it; -1 = it did not
-    round: int = 0  # of the workflow, in which it became ready, where its task notes rounds
-    origin: Origin | None = None  # it never ran: this is whose result it has
-    has_inputs: bool = False  # its program asked for all params and for outputs of what its task needs (`cache`)
+    since_at_ms: int = 0  # when the item entered its current state; 0 means when its task opened
+    ran_ms: int = 0  # run time of the last finished attempt
+    retry_at_ms: int = 0  # when an item in `backoff` becomes ready again
+    live: Attempt | None = None  # the active attempt
+    outputs: dict[str, Any] | None = None  # outputs of the successful attempt
+    cause: Cause | None = None  # why the last attempt failed
+    checkpoint: dict[str, Any] | None = None  # the last acknowledged checkpoint
+    warnings: dict[str, str] | None = None  # output warnings of the successful attempt
+    queued_at_ms: int = -1  # when the item got a `max_parallel` slot, if that started a queue timer; otherwise -1
+    round: int = 0  # the workflow round in which the item became ready, if its task tracks rounds
+    origin: Origin | None = None  # on a cache hit, the attempt that produced the cached result
+    has_inputs: bool = False  # the program read all params and upstream outputs, so they are part of the cache key
 
 
 class Approval(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Who let a task start, and when."""
+    """A record of who approved a task and when."""
 
     by: str
     at_ms: int
@@ -257,66 +279,68 @@ class Approval(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Task(msgspec.Struct, omit_defaults=True, gc=False):
-    """One node of one workflow's DAG. A task in `waiting` that equals Task() needs no row in the store."""
+    """The stored state of one task in a workflow. A task that still equals `Task()` needs no row in the store."""
 
     state: TaskState = "waiting"
     foreach: list[Any] | None = None  # the evaluated list, when `foreach` was an expression
     item_count: int = 0
     opened_at_ms: int = 0
     ended_at_ms: int = 0
-    cause: Cause | None = None  # of the item that failed first, also while others go on
-    attempts_before: int = 0  # the highest attempt number used before it started over: numbers go on from there
-    blocked: bool = False  # skipped, and a failure or a cancel was behind it (`core/workflow/outcomes.py`)
-    forgotten_count: int = 0  # attempts whose checkpoints count no more, because what they needed ran again
-    since_round: int = 0  # in which it started over: rows that its items left before are void
-    again_round: int = 0  # in which a retry has all its items run again that had not succeeded, in portions
-    asked_at_ms: int = -1  # since when it waited for an approval; -1 = it needed none
+    cause: Cause | None = None  # the cause of the first item failure; set even while other items are still running
+    attempts_before: int = 0  # highest attempt number before the task was reset; numbering continues from here
+    blocked: bool = False  # the task was skipped because of an upstream failure or cancellation
+    forgotten_count: int = 0  # number of attempts whose checkpoints are obsolete because an upstream task ran again
+    since_round: int = 0  # the round in which the task was reset; item rows from earlier rounds are ignored
+    again_round: int = 0  # the round in which a retry reruns the task's unsuccessful items in batches
+    asked_at_ms: int = -1  # when the task requested approval, or -1 if it did not
     approval: Approval | None = None
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a list tells of an ended workflow beside its row, so that nobody need load its tasks. `counts`: items by
-    state, where a task that never opened counts as one in its own."""
+    """Totals for a finished workflow, stored so that workflow lists do not have to load its tasks."""
 
     description: str
     task_count: int
-    counts: dict[str, int]
+    counts: dict[str, int]  # items per state; a task that never opened counts as one item in the task's state
 
 
 class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
-    """One submitted run of a document. `number` counts per (project, name): the handle is `name.number`.
+    """The stored state of a workflow, which is one submitted run of a workflow file.
 
-    `verdict`, once set, is what the workflow will end as (a cancel still overrides a failure); while it is set nothing
-    of the main DAG starts any more. `cause` is set by the first failure that is not excused, or by the verdict.
-    `round` counts user retries from failure (`run.attempt` in expressions), from 1.
+    Attributes:
+        number: The run number, counted per project and name. The workflow's handle is `name.number`.
+        verdict: The state in which the workflow will end, once it can no longer succeed. A verdict stops the main tasks
+            from starting. A cancellation still overrides a "failed" verdict.
+        round: Starts at 1 and increases with each manual retry. Expressions read it as `run.attempt`.
+        cause: The first task failure that was not allowed, or the reason for the verdict.
     """
 
     id: int
     name: str
     number: int
     project: str
-    spec: str  # digest of its Spec
+    spec: str  # digest of the workflow's Spec
     params: dict[str, Any]
     state: WorkflowState = "accepted"
     verdict: Literal["", "failed", "cancelled"] = ""
-    finalizing: bool = False  # the main DAG is settled; only finally tasks may run
-    skip_finally: bool = False  # cancel --now
+    finalizing: bool = False  # all main tasks have ended, so only `finally` tasks may run
+    skip_finally: bool = False  # set by `ffd cancel --now`
     round: int = 1
     priority: int = 500
     by: str = ""
-    base_dir: str = ""  # where relative paths of local tasks start; "" = a scratch directory per attempt
+    base_dir: str = ""  # base for the relative paths of local tasks; if empty, each attempt gets a scratch directory
     labels: dict[str, str] = {}
     accepted_at_ms: int = 0
-    started_at_ms: int = 0  # of this round
+    started_at_ms: int = 0  # start of the current round
     ended_at_ms: int = 0
     cause: Cause | None = None
-    summary: Summary | None = None  # once it has ended
-    mended: bytes = b""  # its own document, a Spec: since a retry with one it goes by this, not by `spec`
-    gone: dict[str, int] = {}  # tasks that a mended document has no more -> attempts they had
-    suspensions: tuple[int, ...] = ()  # of this round: when it was suspended, resumed, suspended, ...
-    no_cache: bool = False  # all of it runs, whatever is known
-    # What the files and directories of `cache.files` hold, when this round began; of artifacts that known results have
-    # lost, by their full path, when they were changed last ("" = they are gone).
+    summary: Summary | None = None  # set when the workflow ends
+    mended: bytes = b""  # the encoded Spec from a retry with an updated workflow file; overrides `spec`
+    gone: dict[str, int] = {}  # attempt counts of the tasks that an updated workflow file removed
+    suspensions: tuple[int, ...] = ()  # alternating suspend and resume timestamps in the current round
+    no_cache: bool = False  # run every task even if a cached result exists
+    # The digest of each file or directory in `cache.files` at the start of this round. The map also holds the stale
+    # artifacts of cached results: each absolute path maps to its last change time, or to "" if it was deleted.
     file_digests: dict[str, str] = {}
 
     @property
@@ -330,8 +354,11 @@ TimerKind = Literal["run", "queue", "wait", "start", "idle", "backoff", "workflo
 
 
 class Timer(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True):
-    """Names a timer. Setting an existing one moves it; a firing that no longer matters is dropped by the core. One of a
-    node has the node's name as its task, of workflow 0."""
+    """The ID of a timer.
+
+    Setting an existing timer reschedules it. The core ignores timers that are obsolete when they fire. A node's timer
+    uses workflow 0 and stores the node name in the `task` field.
+    """
 
     kind: TimerKind
     attempt: AttemptId
@@ -339,27 +366,30 @@ class Timer(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True):
 
 # ------------------------------------------------------------------------------------------------------ stored rows
 
-# How long a task takes (core.forecast): sequence (its slot is sequence % bound), name, attempts, mean_ms
+# A task's duration estimate: (sequence number, name, sample count, mean). The row's slot is the sequence number modulo
+# the table size. See `core.workflow.duration_estimates`.
 Learnt = tuple[int, str, int, int]
 
 
-REMOVED = b""  # in place of a meta row: there is none any more
+REMOVED = b""  # as the value of a meta row, tells the store to delete the row
 
 
 class Rows(msgspec.Struct):
-    """Rows as the store keeps them. Keys are (workflow,), (workflow, task), (workflow, task, item); values encoded by
-    `core.state.apply`. A store never looks inside a value. `live` workflows are those recovery must load."""
+    """A set of encoded rows that are written to or read from the store.
+
+    Workflow rows are keyed by ID, task rows by (workflow, task), and item rows by (workflow, task, item). `core.state`
+    encodes the values, and the store treats them as opaque bytes.
+    """
 
     workflows: dict[int, bytes] = {}
     tasks: dict[tuple[int, str], bytes] = {}
     items: dict[tuple[int, str, int], bytes] = {}
-    specs: dict[str, bytes] = {}  # by digest
-    meta: dict[str, bytes] = {}  # counters, nodes, idempotency keys: small, by name; REMOVED: take the row out
+    specs: dict[str, bytes] = {}  # keyed by digest
+    meta: dict[str, bytes] = {}  # small named rows, e.g. counters, nodes and idempotency keys; REMOVED deletes a row
 
 
 class Listing(msgspec.Struct, frozen=True):
-    """The searchable columns of one workflow, upserted with its row. `live` False = recovery need not load it.
-    `keep_ms` > 0: how long after `ended_at_ms` retention keeps it, instead of the store-wide policy."""
+    """The searchable columns of a workflow, which the store upserts together with the workflow's row."""
 
     workflow: int
     project: str
@@ -367,7 +397,7 @@ class Listing(msgspec.Struct, frozen=True):
     number: int
     state: str
     by: str
-    live: bool
+    live: bool  # whether the workflow is unfinished and must be loaded during recovery
     accepted_at_ms: int
     ended_at_ms: int = 0
-    keep_ms: int = 0
+    keep_ms: int = 0  # retention period after `ended_at_ms`; 0 selects the store-wide policy

@@ -1,7 +1,6 @@
-"""Pages: the frozen shapes in which state is shown. `core.views.workflows` makes them; API, CLI and TUI only render
-them.
+"""Immutable API response types, called pages.
 
-One structured answer, rendered everywhere. Never here: how a page is computed, or how it is drawn.
+`core.views` builds pages from the state. The API, the CLI and the dashboard all render the same pages.
 """
 
 from __future__ import annotations
@@ -14,12 +13,17 @@ from ffd.core.model import Cause
 
 
 class Page(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """Common head."""
+    """The base class of API response types."""
 
 
 class WorkflowPage(Page, frozen=True, kw_only=True):
-    """One workflow. `counts` maps state words to numbers of items (a task that never opened counts as one). `ref`, in
-    lists: what to type for it whatever other projects have: its handle, or its number where another has that handle."""
+    """The status of a workflow.
+
+    Attributes:
+        counts: The number of items in each state. A task without items counts as one item.
+        ref: In lists, a reference that is unique across projects. It is the handle, or the numeric ID if another
+            workflow has the same handle.
+    """
 
     id: int
     handle: str
@@ -39,12 +43,12 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
     started_at_ms: int = 0
     ended_at_ms: int = 0
     cause: Cause | None = None
-    number: int = 0  # commit that this page reflects: where to start watching from
+    number: int = 0  # the commit that this page reflects; start watching events from here
     ref: str = ""
 
 
 class ApprovalPage(Page, frozen=True, kw_only=True):
-    """Of a task that waits for a person, or did: who may approve it, since when it waited, and who did when."""
+    """The approval status of a task: who may approve it, when approval was requested, and who approved it."""
 
     approvers: tuple[str, ...] = ()
     asked_at_ms: int = 0
@@ -54,10 +58,17 @@ class ApprovalPage(Page, frozen=True, kw_only=True):
 
 
 class TaskPage(Page, frozen=True, kw_only=True):
-    """One task. `state` is one word even for fan-outs: the most telling among its items. `reason`: why it is not
-    running, in one line. `outputs` only when succeeded; lists for fan-outs. `started_at_ms`: of its last attempt; of
-    a fan-out when it opened. `warning`: what is odd about its outputs, though it succeeded. `reused_from`: whose
-    earlier result it has (`cache`), of a fan-out the first such item; `reused_count`: how many items have one."""
+    """The status of a task.
+
+    Attributes:
+        state: The task's state. For a fan-out, this is the most significant state among its items.
+        reason: A one-line explanation of why the task is not running.
+        outputs: The outputs, if the task succeeded. For a fan-out, each value is a list.
+        started_at_ms: When the latest attempt started or, for a fan-out, when its items were created.
+        warning: Problems with the outputs of a successful task.
+        reused_from: The source of the task's cached result. For a fan-out, this describes the first cache hit.
+        reused_count: The number of items that used a cached result.
+    """
 
     workflow: str  # handle
     name: str
@@ -83,8 +94,13 @@ class TaskPage(Page, frozen=True, kw_only=True):
 
 
 class AttemptPage(Page, frozen=True, kw_only=True):
-    """One attempt of an item. `state`: the item's while the attempt lives, then how it ended. `started_at_ms`: when all
-    its replicas ran; 0 = never. `progress`: what an ended one reported last, metrics too."""
+    """The status of one attempt of an item.
+
+    Attributes:
+        state: The item's state while the attempt is active, and the attempt's outcome afterward.
+        started_at_ms: When all replicas were running, or 0 if that never happened.
+        progress: The last progress and metrics that a finished attempt reported.
+    """
 
     attempt: int
     state: str
@@ -97,9 +113,17 @@ class AttemptPage(Page, frozen=True, kw_only=True):
 
 
 class ItemPage(Page, frozen=True, kw_only=True):
-    """One item of a task. `since_at_ms`: in its state. `ran_ms`: its last attempt that ended. `values`: what makes it
-    this item, as the SDK has it: `{"item": ..., "matrix": {...}}`. `attempts`, oldest first, and the `nodes` of an
-    ended item are there only when its history was asked for. `warning`, `reused_from`: as of a task."""
+    """The status of one item of a task.
+
+    Attributes:
+        nodes: The nodes that the item runs on. For a finished item, set only if the history was requested.
+        since_at_ms: When the item entered its current state.
+        ran_ms: The run time of the last finished attempt.
+        values: The item's fan-out values in the SDK's format: `{"item": ..., "matrix": {...}}`.
+        attempts: All attempts, oldest first. Set only if the history was requested.
+        warning: Problems with the outputs of a successful item.
+        reused_from: The source of the item's cached result.
+    """
 
     workflow: str
     task: str
@@ -122,12 +146,18 @@ class ItemPage(Page, frozen=True, kw_only=True):
 
 
 class NodePage(Page, frozen=True, kw_only=True):
-    """One node: what it has, what is reserved on it, and how it is. `state`: ready, probation (takes work; the next
-    failure or success decides), cordoned, draining (what ran there is still stopping), quarantined, or lost (known, and
-    not in the inventory). `why` it is so. `gpu_free_millis`: free thousandths of each GPU, by index; `mig_free`: free
-    slices by profile. `others_...`: what others use of it (daemons of the system, other users of the cluster); it is
-    in what is used, too. `ends_at_ms`: when the node goes; 0 = nobody knows of an end. `conditions`: those of its
-    taints that say how it is now, not whom it is for."""
+    """The capacity, usage and health of a node.
+
+    Attributes:
+        state: One of `ready`, `probation` (accepts work until a success clears it or a failure quarantines it),
+            `cordoned`, `draining` (its tasks are still stopping), `quarantined` or `lost` (no longer in the inventory).
+        why: The reason for the state.
+        gpu_free_millis: The free thousandths of each GPU, by GPU index.
+        mig_free: The number of free MIG slices per profile.
+        others_*: The resources used by system daemons and other cluster users. The usage fields include them.
+        ends_at_ms: When the node expires, or 0 if no expiry is known.
+        conditions: The taints that describe the node's current condition instead of dedicating it to certain workloads.
+    """
 
     name: str
     gpu_type: str = ""
@@ -142,9 +172,9 @@ class NodePage(Page, frozen=True, kw_only=True):
     labels: dict[str, str] = {}
     state: str = "ready"
     why: str = ""
-    until_at_ms: int = 0  # end of its quarantine
+    until_at_ms: int = 0  # when the quarantine ends
     gpu_free_millis: tuple[int, ...] = ()
-    mig: dict[str, int] = {}  # profile -> slices
+    mig: dict[str, int] = {}  # MIG profile -> number of slices
     mig_free: dict[str, int] = {}
     numa: tuple[int, ...] = ()  # NUMA node of each GPU
     taints: tuple[str, ...] = ()
@@ -157,8 +187,11 @@ class NodePage(Page, frozen=True, kw_only=True):
 
 
 class HoldPage(Page, frozen=True, kw_only=True):
-    """An attempt that holds room on a node. `replica_count`, `gpus`: of it on this node. Without a `workflow`: all of
-    those that the reader may not see, together."""
+    """An attempt's allocation on one node.
+
+    `replica_count` and `gpus` cover only this node. An entry with an empty `workflow` sums up all attempts that the
+    caller has no permission to see.
+    """
 
     workflow: str = ""  # handle
     project: str = ""
@@ -168,21 +201,29 @@ class HoldPage(Page, frozen=True, kw_only=True):
     state: str = ""
     replica_count: int = 0
     gpus: tuple[int, ...] = ()
-    since_at_ms: int = 0  # when it was admitted
+    since_at_ms: int = 0  # when the attempt was admitted
 
 
 class NodeDetail(Page, frozen=True, kw_only=True):
-    """One node, and who holds room there, in the order of admission."""
+    """A node and its allocations, in admission order."""
 
     node: NodePage
     holds: tuple[HoldPage, ...] = ()
 
 
 class GpuPage(Page, frozen=True, kw_only=True):
-    """All GPUs of one model. `total_count` = used + free + closed. Free ones are wholly free, on nodes that take work;
-    `fragmented_count` of them lie on nodes that are not empty: no replica that fills a node can have them. Closed ones
-    are free on nodes that take none. `gang_replicas` x `gang_gpus_count`: the largest gang of whole nodes that fits
-    now; `domains`: the same within one domain of a topology level."""
+    """The cluster-wide usage of one GPU model.
+
+    Attributes:
+        total_count: The sum of the used, free, cordoned and quarantined GPUs.
+        free_count: Completely unused GPUs on nodes that accept work.
+        fragmented_count: Free GPUs on partly used nodes. A replica that needs a whole node cannot use them.
+        cordoned_count: Unused GPUs on cordoned nodes.
+        quarantined_count: Unused GPUs on quarantined nodes.
+        gang_replicas: The size of the largest gang that fits now, with one whole node per replica.
+        gang_gpus_count: The number of GPUs per replica in that gang.
+        domains: For each topology level, the size of the largest such gang that fits in one domain.
+    """
 
     model: str
     node_count: int = 0
@@ -198,8 +239,12 @@ class GpuPage(Page, frozen=True, kw_only=True):
 
 
 class StopPage(Page, frozen=True, kw_only=True):
-    """A gang that a drain would stop. `lost_ms`: its work since its last checkpoint, or its start, which is done again.
-    `elsewhere`: nodes where it could go at once; none = it would wait."""
+    """A gang that would be stopped by draining a node.
+
+    Attributes:
+        lost_ms: The run time that would be lost, measured from the last checkpoint or from the start.
+        elsewhere: The nodes on which the gang could restart immediately. Empty if it would have to wait.
+    """
 
     workflow: str
     project: str = ""
@@ -207,27 +252,31 @@ class StopPage(Page, frozen=True, kw_only=True):
     item: int = -1
     attempt: int = 0
     replica_count: int = 0
-    gpu_millis: int = 0  # of all its replicas
+    gpu_millis: int = 0  # total for all replicas
     lost_ms: int = 0
-    has_checkpoint: bool = False  # of this attempt
+    has_checkpoint: bool = False  # whether the current attempt has saved a checkpoint
     grace_ms: int = 0
     elsewhere: tuple[str, ...] = ()
 
 
 class DrainPage(Page, frozen=True, kw_only=True):
-    """What a drain of these nodes would do now. `lost_gpu_ms`: GPU time that would be spent again."""
+    """A preview of draining the given nodes now. `lost_gpu_ms` is the GPU time that would have to be repeated."""
 
     nodes: tuple[str, ...]
     stops: tuple[StopPage, ...] = ()
     replica_count: int = 0
     gpu_millis: int = 0
     lost_gpu_ms: int = 0
-    waiting_count: int = 0  # gangs that find no room elsewhere now
+    waiting_count: int = 0  # gangs that do not currently fit on other nodes
 
 
 class RetryTaskPage(Page, frozen=True, kw_only=True):
-    """A task that a retry would run again. `state`: how it ended; "" = it is new. `item_count`: how many of its
-    `total_count` items run again; 0 = it starts over."""
+    """A task that a retry would run again.
+
+    Attributes:
+        state: The state in which the task ended, or "" for a new task.
+        item_count: How many of the `total_count` items would run again, or 0 if the whole task starts over.
+    """
 
     task: str
     state: str = ""
@@ -236,8 +285,13 @@ class RetryTaskPage(Page, frozen=True, kw_only=True):
 
 
 class RetryPage(Page, frozen=True, kw_only=True):
-    """What a retry would do now. `again`: at most RETRY_TASKS_COUNT of the `again_count` tasks that run again. `lost`:
-    tasks that had succeeded and run again, or are gone, only because the document was changed."""
+    """A preview of retrying a workflow.
+
+    Attributes:
+        again: The tasks that would run again. At most 1,000 are listed.
+        again_count: The total number of tasks that would run again.
+        lost: Successful tasks whose results would be discarded only because the workflow file changed.
+    """
 
     workflow: str
     again: tuple[RetryTaskPage, ...] = ()
@@ -250,8 +304,13 @@ RETRY_TASKS_COUNT = 1_000
 
 
 class Check(Page, frozen=True, kw_only=True):
-    """One check of the scheduler, in its order. `verdict`: pass, wait (may change by itself), fail (will not). `facts`:
-    the numbers in `detail`, in the units that their names end with, or those of quotas (core.tenancy)."""
+    """The result of one scheduling check. Checks are listed in the order in which the scheduler runs them.
+
+    Attributes:
+        verdict: `pass`, `wait` (may pass later) or `fail` (will not pass without intervention).
+        facts: The numbers mentioned in `detail`. Each uses the unit at the end of its name or, without such a suffix,
+            the quota unit of the resource (see `core.resources`).
+    """
 
     name: str
     verdict: Literal["pass", "wait", "fail"]
@@ -260,9 +319,15 @@ class Check(Page, frozen=True, kw_only=True):
 
 
 class HolderPage(Page, frozen=True, kw_only=True):
-    """A gang that holds something of what is missing. `ends_at_ms`: by forecast; 0 = nobody knows. `basis` of that: the
-    task's timeout.run (declared), attempts before (learnt), or that it is being stopped. Without a `workflow`: all
-    those that the reader may not see, together."""
+    """A gang that holds resources that a pending item needs.
+
+    An entry with an empty `workflow` sums up all gangs that the caller has no permission to see.
+
+    Attributes:
+        ends_at_ms: The estimated end time, or 0 if unknown.
+        basis: The source of the estimate: the task's `timeout.run` (`declared`), earlier attempts (`learnt`), or a stop
+            request (`stopping`).
+    """
 
     workflow: str = ""  # handle
     project: str = ""
@@ -278,20 +343,28 @@ class HolderPage(Page, frozen=True, kw_only=True):
 
 
 class WhatIfPage(Page, frozen=True, kw_only=True):
-    """What would happen if all of `changes` were so: `starts` (in the next cycle, on `nodes`), `waits` (`check` says
-    no), or `unknown` (too much comes first to be played through)."""
+    """The predicted effect of hypothetical changes on a pending item.
+
+    `outcome` is one of:
+
+    * `starts`: The item would start on `nodes` in the next scheduling cycle.
+    * `waits`: The item would still be blocked by the check named in `check`.
+    * `unknown`: Too many items are ahead in the queue to simulate.
+    """
 
     changes: tuple[str, ...]
     outcome: Literal["starts", "waits", "unknown"]
     check: str = ""
     detail: str = ""
     nodes: tuple[str, ...] = ()
-    start_at_ms: int = 0  # of one that waits: by forecast; 0 = nobody knows
+    start_at_ms: int = 0  # estimated start time if the item would wait, or 0 if unknown
 
 
 class WaitPage(Page, frozen=True, kw_only=True):
-    """Items of one task of a workflow that wait for the same. `reason`: the check that says no to the first of them, or
-    their state."""
+    """A group of items in one task that are waiting for the same reason.
+
+    `reason` is the name of the check that blocks the first item, or the state of the items.
+    """
 
     task: str
     item_count: int
@@ -300,17 +373,23 @@ class WaitPage(Page, frozen=True, kw_only=True):
 
 
 class Explain(Page, frozen=True, kw_only=True):
-    """Why something waits, or why it ended as it did. `headline` is the answer in one sentence, `reason` the check that
-    it comes from. `start_at_ms`: expected start, by forecast; 0 = nobody knows. `groups`: of a whole workflow."""
+    """An explanation of why a workflow, task or item is waiting, or why it ended.
+
+    Attributes:
+        headline: The explanation in one sentence.
+        reason: The name of the check that the headline is based on.
+        start_at_ms: The estimated start time, or 0 if unknown.
+        groups: The waiting items grouped by task and reason, if the subject is a whole workflow.
+    """
 
     subject: str  # llm.42 or llm.42/train[3]
     state: str
     headline: str
     checks: tuple[Check, ...] = ()
-    position: int = 0  # 1 = next; 0 = not in the queue, or too far behind to be counted
-    hints: tuple[str, ...] = ()  # what would start it sooner, or at all
+    position: int = 0  # queue position, starting at 1; 0 if not queued or too far back to count
+    hints: tuple[str, ...] = ()  # suggestions for unblocking the item or starting it sooner
     cause: Cause | None = None
-    tail: str = ""  # last lines of the first failing replica
+    tail: str = ""  # last log lines of the first replica that failed
     reason: str = ""
     start_at_ms: int = 0
     holders: tuple[HolderPage, ...] = ()
@@ -319,9 +398,16 @@ class Explain(Page, frozen=True, kw_only=True):
 
 
 class QueuePage(Page, frozen=True, kw_only=True):
-    """Waiting gangs of one project that ask for the same, in scheduling order of their heads. `waiting_count`: at most
-    so many. `expected_at_ms`: when the head starts, as far as known. No `project`: those that the reader may not see,
-    together; or (with a reason) all that come later than what is shown."""
+    """A group of pending gangs with the same project and resource request.
+
+    Groups are listed in the scheduling order of their first gangs. An entry with an empty `project` sums up the gangs
+    that the caller has no permission to see or, if it has a `reason`, the gangs beyond the end of the list.
+
+    Attributes:
+        waiting_count: An upper bound on the number of gangs in the group.
+        head: The first gang in the group.
+        expected_at_ms: The estimated start time of the first gang, or 0 if unknown.
+    """
 
     position: int
     project: str
@@ -333,8 +419,12 @@ class QueuePage(Page, frozen=True, kw_only=True):
 
 
 class TenantPage(Page, frozen=True, kw_only=True):
-    """One node of the tenant tree; the root is `/`. `admits`: it and all levels above it are enabled. `declared`: it
-    was set by an operator, not only seen as a project."""
+    """A tenant in the tenant tree. The root is `/`.
+
+    Attributes:
+        admits: Whether the tenant and all its ancestors are enabled.
+        declared: Whether an operator configured the tenant. Otherwise, it exists only as part of a project path.
+    """
 
     tenant: str
     parent: str = ""
@@ -342,37 +432,46 @@ class TenantPage(Page, frozen=True, kw_only=True):
     enabled: bool = True
     admits: bool = True
     declared: bool = False
-    workflow_count: int = 0  # live
-    pod_count: int = 0  # replicas that hold room
+    workflow_count: int = 0  # unfinished workflows
+    pod_count: int = 0  # replicas with allocated resources
 
 
 class QuotaPage(Page, frozen=True, kw_only=True):
-    """What one tenant, with all below it, holds of one resource, and may. GPUs and cpus with fractions, memory and
-    storage in bytes, pods and workflows counted. None = no quota, no bound, or (`capacity`) nothing to compare with."""
+    """A tenant's usage and quota for one resource. The usage includes the tenant's descendants.
+
+    GPUs and CPUs can be fractional, memory and storage are in bytes, and pods and workflows are counts. None means that
+    no quota or limit is set or, for `capacity`, that the resource has no known capacity.
+    """
 
     tenant: str
     resource: str
     used: float = 0.0
-    borrowed: float = 0.0  # above its nominal, or all of it when only levels above have a quota
+    borrowed: float = 0.0  # usage above the nominal quota, or all usage if only ancestors have a quota
     nominal: float | None = None
     borrow_max: float | None = None
     lend_max: float | None = None
-    capacity: float | None = None  # of the whole cluster
+    capacity: float | None = None  # total for the cluster
 
 
 class SharePage(Page, frozen=True, kw_only=True):
-    """How much of the cluster one tenant has for its weight: the part of its dominant resource, divided by the weight.
-    Who has the lowest among its siblings comes first."""
+    """A tenant's share of the cluster: the fraction of its dominant resource that it uses, divided by its weight.
+
+    Among sibling tenants, the tenant with the lowest share is scheduled first.
+    """
 
     tenant: str
     parent: str = ""
     weight: float = 1.0
-    dominant: str = ""  # "" = it holds nothing
+    dominant: str = ""  # empty if the tenant uses no resources
     share: float = 0.0
 
 
 class EventPage(Page, frozen=True, kw_only=True):
-    """One event of the story. (`number`, `index`) is its position: unique, ordered; events of a number are atomic."""
+    """An entry in the event log.
+
+    The pair (`number`, `index`) is the event's unique, ordered position. Events with the same `number` were committed
+    atomically.
+    """
 
     number: int
     index: int
@@ -383,13 +482,16 @@ class EventPage(Page, frozen=True, kw_only=True):
     task: str = ""
     item: int = -1
     attempt: int = 0
-    text: str = ""  # one line for people
+    text: str = ""  # human-readable one-line description
     data: dict[str, Any] = {}
 
 
 class PublicEvent(Page, frozen=True, kw_only=True):
-    """One event for other programs; its names stay (`core.views.public_events`). `id` is its position in the event log:
-    unique, ascending, and a token to go on from. What does not apply is left out."""
+    """An event in the stable format for external programs (see `core.views.public_events`).
+
+    `id` is the event's unique, increasing position in the event log. Pass it to resume a stream after this event.
+    Fields that do not apply are omitted.
+    """
 
     version: int
     id: str
@@ -401,12 +503,12 @@ class PublicEvent(Page, frozen=True, kw_only=True):
     task: str = ""
     item: int | None = None
     attempt: int = 0
-    text: str = ""  # one line for people
+    text: str = ""  # human-readable one-line description
     data: dict[str, Any] = {}
 
 
 class DaemonPage(Page, frozen=True, kw_only=True):
-    """The daemon itself."""
+    """The status of the daemon."""
 
     version: str
     role: Literal["leader", "standby", "starting", "stopping"]
@@ -417,7 +519,7 @@ class DaemonPage(Page, frozen=True, kw_only=True):
     pid: int = 0
     started_at_ms: int = 0
     commit_number: int = 0
-    workflow_count: int = 0  # live
+    workflow_count: int = 0  # unfinished workflows
     ready_count: int = 0
     running_count: int = 0
-    degraded: str = ""  # e.g. "storage full: submissions are refused"
+    degraded: str = ""  # describes a problem that limits the daemon, such as full storage

@@ -1,7 +1,6 @@
-"""How the scheduler decides, where an operator may choose: one frozen struct, given to the core like the limits.
+"""The scheduling policy, which operators configure in the `[scheduling]` settings.
 
-The settings group `[scheduling]` extends it. Read by `core.admit`, `core.schedule` and the indexes they read. Never
-here: limits (core.limits), quotas and weights (core.tenancy: those change while the daemon runs).
+Quotas and weights are not part of the policy because they can change while the daemon runs. They are in `core.quota`.
 """
 
 from __future__ import annotations
@@ -12,24 +11,31 @@ LEVELS = {"nvlink": "nvlink", "same-rack": "rack", "block": "block", "zone": "zo
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The defaults are those of the product; `fifo`, `sjf`, `bestfit` and `fgd` exist to compare with (see bench)."""
+    """The scheduler's settings and their defaults.
 
-    order: str = "fair"  # fair | fifo | sjf: who goes first; fifo and sjf know neither tenants' shares nor priority
-    backfill: bool = True  # may others go ahead of a gang that does not fit, without delaying it?
-    reservations_count: int = 1  # gangs that wait for space and are sure of their start, at most at once
-    project_reservations_count: int = 4  # the same while only one project waits: submit order holds, shares would not
-    overtakes_count: int = 16  # gangs that may overtake one whose start nobody knows, before room is kept for it
-    preempt: str = "all"  # all | reclaim | off: stop gangs for what a tenant is due, and for a higher priority
-    patience_ms: int = 600_000  # nobody is stopped for a gang that will start by itself within this time
-    victims_count: int = 64  # gangs that one preemption may stop
-    aging_admissions_count: int = 100  # later admissions of its project that earn a waiting gang one point of priority
-    aging_points_count: int = 100  # points of priority that waiting earns at most; 0 = waiting earns nothing
-    usage_half_life_ms: int = 0  # what was held counts too, half of it after this time; 0 = it does not
-    placement: str = "default"  # default | fgd | bestfit: how nodes are scored
-    # topology words of documents -> the node label that names the domain; a word that is not here is itself the label
+    The `fifo` and `sjf` queue orders and the `bestfit` and `fgd` placements exist as baselines for benchmarks.
+    """
+
+    order: str = "fair"  # queue order: fair, fifo or sjf; fifo and sjf ignore fair share and priority
+    backfill: bool = True  # let other gangs start ahead of a gang that does not fit, if they do not delay it
+    reservations_count: int = 1  # maximum number of pending gangs with a reservation
+    # The maximum while only one project has pending work. Additional reservations preserve the submission order within
+    # a project, but with several projects they would override fair share.
+    project_reservations_count: int = 4
+    # gangs that may overtake a gang with an unknown start time before its reservation applies
+    overtakes_count: int = 16
+    preempt: str = "all"  # "reclaim" preempts to restore nominal quota, "all" also for priority, and "off" never
+    patience_ms: int = 600_000  # do not preempt for a gang that is expected to start within this time anyway
+    victims_count: int = 64  # maximum number of gangs that one preemption may stop
+    aging_admissions_count: int = 100  # admissions in the same project that earn a pending gang one priority point
+    aging_points_count: int = 100  # maximum priority points gained by waiting; 0 disables aging
+    usage_half_life_ms: int = 0  # half-life of past usage in fair share; 0 counts only current usage
+    placement: str = "default"  # node scoring policy: default, fgd or bestfit
+    # Maps the topology levels in workflow files to node labels. An unlisted level is used as the label name.
     levels: dict[str, str] = msgspec.field(default_factory=LEVELS.copy)
-    quarantine_failures_count: int = 3  # infrastructure failures of one node that close it; at most 100
-    quarantine_window_ms: int = 3_600_000  # within which they count
-    quarantine_ms: int = 600_000  # for how long; twice as long each time it fails again on probation
-    quarantine_max_ms: int = 86_400_000  # but never longer
-    quarantine_nodes_percent: int = 50  # of all nodes: when more fail, the cause is hardly in the nodes
+    quarantine_failures_count: int = 3  # infrastructure failures that quarantine a node; at most 100
+    quarantine_window_ms: int = 3_600_000  # time window in which these failures are counted
+    quarantine_ms: int = 600_000  # length of the first quarantine; doubles after each failure during probation
+    quarantine_max_ms: int = 86_400_000  # maximum length of a quarantine
+    # The maximum percentage of nodes in quarantine. If more nodes fail, the cause is probably not the nodes.
+    quarantine_nodes_percent: int = 50

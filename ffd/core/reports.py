@@ -1,8 +1,7 @@
-"""Reports: facts observed by runtimes, watchers, timers and the task SDK. Never refused with an error that kills the
-sender; may be stale, late, duplicated or reordered: `core.handlers.report_handlers` is the only place that sorts that
-out.
+"""Reports: observations that runtimes, timers and the task SDK send to the core.
 
-Frozen values; made by plugins, `daemon.timers`, `api`; handled through `core.step`. `at_ms`: when the reporter saw it.
+A report may be stale, late, duplicated or out of order. `core.handlers.report_handlers` deals with all these cases, and
+a report never causes an error that stops its sender. `at_ms` is the time of the observation.
 """
 
 from __future__ import annotations
@@ -15,12 +14,15 @@ from ffd.core.model import AttemptId, Node, Place, Timer
 
 
 class Report(msgspec.Struct, frozen=True, tag=True, gc=False):
-    """Common head. `place` of a replica's report: where it really is, from runtimes that may choose another node than
-    the order names. Without GPU indices: some of that node, nobody knows which."""
+    """The base class of all reports.
+
+    A runtime that may choose a different node than the launch request specifies sets `place` in its replica reports to
+    the actual placement. If `place` has no GPU indices, the runtime does not know which GPUs the replica uses.
+    """
 
 
 class ReplicaStarted(Report, frozen=True, gc=False):
-    """A replica's process or container runs."""
+    """A replica's process or container has started."""
 
     attempt: AttemptId
     rank: int
@@ -29,14 +31,21 @@ class ReplicaStarted(Report, frozen=True, gc=False):
 
 
 class ReplicaExited(Report, frozen=True, gc=False):
-    """A replica is proven gone. Exactly one of exit_code >= 0 or signal > 0, or neither when the status is unknown.
+    """A replica is confirmed to have exited.
 
-    `kind` is the runtime's own classification ("" = derive from the code): oom, node-lost, evicted, gpu-error ...
-    `metrics`: the progress and metrics that its attempt reported last; the daemon adds them, which heard them.
-    `outputs`: what it wrote to $FFD_OUTPUT, as (name, value) pairs in file order: raw text, to be read by the declared
-    type, unless `outputs_are_json` (the file was a JSON object: its strings are strings). `output_fault` says what
-    of that file could not be read (all, when it is too large; a line that is not name=value). `tail`: last lines of its
-    log, bounded."""
+    Either `exit_code` is at least 0 or `signal` is positive. If the exit status is unknown, neither is set.
+
+    Attributes:
+        kind: The runtime's classification, such as oom, node-lost, evicted or gpu-error. If empty, the core derives the
+            cause from the exit code.
+        outputs: The (name, value) pairs from $FFD_OUTPUT, in file order. The core parses each value according to its
+            declared type.
+        output_fault: A description of any error in reading $FFD_OUTPUT, e.g. an oversized file or a line that is not
+            `name=value`.
+        tail: The last lines of the replica's log, limited in size.
+        outputs_are_json: Whether the file was a JSON object. If so, string values are not parsed further.
+        metrics: The attempt's last progress and metrics. The daemon fills in this field.
+    """
 
     attempt: AttemptId
     rank: int
@@ -54,8 +63,11 @@ class ReplicaExited(Report, frozen=True, gc=False):
 
 
 class LaunchFailed(Report, frozen=True, gc=False):
-    """A replica could not be started and does not live. kind: launch | image-pull | node-lost | error (the user's
-    fault: no such command or directory)."""
+    """A replica could not be started and is not running.
+
+    The `kind` "error" means that the task definition is wrong, e.g. its command or directory does not exist. The other
+    kinds are infrastructure failures.
+    """
 
     attempt: AttemptId
     rank: int
@@ -66,52 +78,66 @@ class LaunchFailed(Report, frozen=True, gc=False):
 
 
 class InventoryReported(Report, frozen=True, gc=False):
-    """The full set of nodes, sorted by name. Level-triggered: replaces what was known. A runtime that gives the same
-    `Node` objects for unchanged nodes makes the comparison a hundred times faster."""
+    """The complete list of nodes, sorted by name. It replaces the previous inventory.
+
+    Runtimes should reuse the `Node` objects of unchanged nodes, which makes the comparison about 100 times faster.
+    """
 
     nodes: tuple[Node, ...]
 
 
 class TimerFired(Report, frozen=True, gc=False):
-    """A timer set by an effect came due. For `idle` timers `active_at_ms` is the last sign of life the shell knows."""
+    """A timer has expired. For an `idle` timer, `active_at_ms` is the attempt's last activity known to the daemon."""
 
     timer: Timer
     active_at_ms: int = 0
 
 
 class OutputsReported(Report, frozen=True, gc=False):
-    """The SDK commits outputs of the current attempt. Refused as `superseded` when stale, `output` or `limit`
-    when no row can hold it: the answer goes back to the caller, nothing else happens. One that is not declared, or of
-    another type, leaves a warning."""
+    """A running attempt has set outputs through the SDK.
+
+    The core rejects the report with `superseded` if the attempt is stale, or with `output` or `limit` if a value cannot
+    be stored. The error goes to the caller and has no other effect. An undeclared output or a value of the wrong type
+    only produces a warning.
+    """
 
     attempt: AttemptId
     outputs: dict[str, Any]
 
 
 class CheckpointReported(Report, frozen=True, gc=False):
-    """The SDK saves a checkpoint (small JSON; large data goes to FFD_CHECKPOINT_DIR)."""
+    """A running attempt has saved a checkpoint through the SDK.
+
+    The value is a small JSON object. Large data belongs in FFD_CHECKPOINT_DIR.
+    """
 
     attempt: AttemptId
     value: dict[str, Any]
 
 
 class InputsRead(Report, frozen=True, gc=False):
-    """The program asked for the params and for outputs of what its task needs: told where that counts (`cache`)."""
+    """A task's program has read the params and upstream outputs. Sent only if this affects the task's cache key."""
 
     attempt: AttemptId
 
 
 class Recovered(Report, frozen=True, gc=False):
-    """First input of a reign, after State.load: what the runtime really has, sorted. The core re-emits what is missing
-    (launches, stops, timers). `living`: (attempt, rank) whose process or pod exists; exits arrive as ReplicaExited.
-    `is_after_loss`: the runtime may know workflows that the store has forgotten."""
+    """The replicas that the runtime found during recovery.
+
+    This is the first input of a leader term, after `State.load`. The core responds by emitting any missing launches,
+    stops and timers again.
+
+    Attributes:
+        living: The sorted (attempt, rank) pairs that have a process or pod. Exits are reported as `ReplicaExited`.
+        is_after_loss: Whether the store may have lost workflows that the runtime still knows about.
+    """
 
     living: tuple[tuple[AttemptId, int], ...]
     is_after_loss: bool = False
 
 
 class Poke(Report, frozen=True, gc=False):
-    """Asks for one more step: there was more to do than the budgets of the last one allowed (`effects.Again`)."""
+    """A request for another step, to continue work that exceeded the previous step's budget (see `effects.Again`)."""
 
 
 AnyReport = (

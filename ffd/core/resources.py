@@ -1,8 +1,12 @@
-"""Amounts of resources: their units, what a gang holds, what nodes have, and how people write them.
+"""Resource quantities: compute gang requests and node capacity, and parse and format amounts.
 
-Resources and their units: `gpus` and `gpus/<model>` in thousandths of a GPU (a MIG slice is its part of a GPU, and
-as 1000 of `gpus/<profile>`), `cpus` in thousandths, `memory` and `storage` in bytes, `pods` (replicas) and `workflows`
-(live ones) as counts. *Amounts* are dicts {resource: amount > 0}. Pure; never here: who holds them (core.tenancy).
+`Amounts` maps resource names to positive integers in these units:
+
+* `gpus` and `gpus/<model>` are in thousandths of a GPU. A MIG slice counts as its fraction of a GPU in `gpus`, and as
+  1000 in `gpus/<profile>`.
+* `cpus` is in thousandths of a CPU.
+* `memory` and `storage` are in bytes.
+* `pods` counts replicas, and `workflows` counts unfinished workflows.
 """
 
 from __future__ import annotations
@@ -23,77 +27,83 @@ COUNTS = frozenset({"pods", "workflows"})
 MODEL_PREFIX: Final = "gpus/"
 RESOURCES = ("gpus", "cpus", "memory", "storage", "pods", "workflows")
 GPU_MILLIS: Final = 1_000
-GPU_SLICES = 7  # compute slices of a GPU that is cut by MIG
-LARGEST = 2.0**60  # of any amount, in its unit
+GPU_SLICES = 7  # number of compute slices in a GPU that is partitioned with MIG
+LARGEST = 2.0**60  # applies to every resource, in the resource's unit
 
 
 def shift(books: dict[str, int], amounts: Amounts, sign: int) -> None:
-    """Add (`sign` 1), or take away (-1); what becomes nothing has no entry."""
+    """Add `amounts` to the totals in `books`, or subtract them if `sign` is -1. Remove totals that reach zero."""
     for resource, amount in amounts.items():
-        left = books.get(resource, 0) + (amount if sign > 0 else -amount)
-        if left:
-            books[resource] = left
+        total = books.get(resource, 0) + (amount if sign > 0 else -amount)
+        if total:
+            books[resource] = total
         else:
             books.pop(resource, None)
 
 
 def amounts(ask: Resources, replicas: int) -> dict[str, int]:
-    """What a gang of these replicas holds, whatever GPU models it gets."""
-    found = {"pods": replicas}
+    """Return the total resources of a gang in which each replica requests `ask`, ignoring GPU models."""
+    totals = {"pods": replicas}
     if ask.gpu_count:
-        found["gpus"] = replicas * ask.gpu_count * ask.gpu_millis
+        totals["gpus"] = replicas * ask.gpu_count * ask.gpu_millis
     elif ask.mig_count:
-        found["gpus"] = replicas * ask.mig_count * slice_millis(ask.mig_profile)
-        found[f"{MODEL_PREFIX}{ask.mig_profile}"] = replicas * ask.mig_count * GPU_MILLIS
+        totals["gpus"] = replicas * ask.mig_count * slice_millis(ask.mig_profile)
+        totals[f"{MODEL_PREFIX}{ask.mig_profile}"] = replicas * ask.mig_count * GPU_MILLIS
     if ask.cpu_millis:
-        found["cpus"] = replicas * ask.cpu_millis
+        totals["cpus"] = replicas * ask.cpu_millis
     if ask.memory_bytes or ask.shm_bytes:
-        found["memory"] = replicas * ask.held_memory_bytes
+        totals["memory"] = replicas * ask.held_memory_bytes
     if ask.disk_bytes:
-        found["storage"] = replicas * ask.disk_bytes
-    return found
+        totals["storage"] = replicas * ask.disk_bytes
+    return totals
 
 
 def amounts_on(ask: Resources, replicas: int, models: tuple[str, ...]) -> dict[str, int]:
-    """What a placed gang holds. `models` as in model.Attempt: by rank, or one for all, or () without GPUs."""
-    found = amounts(ask, replicas)
-    each = ask.gpu_count * ask.gpu_millis * (replicas if len(models) == 1 else 1)
-    for model in models if each else ():
+    """Return the total resources of a placed gang, including the amount of each GPU model.
+
+    `models` has one entry per rank, a single entry if all ranks use the same model, or no entries without GPUs.
+    """
+    totals = amounts(ask, replicas)
+    millis_per_entry = ask.gpu_count * ask.gpu_millis * (replicas if len(models) == 1 else 1)
+    for model in models if millis_per_entry else ():
         if model:
-            shift(found, {f"{MODEL_PREFIX}{model}": each}, 1)
-    return found
+            shift(totals, {f"{MODEL_PREFIX}{model}": millis_per_entry}, 1)
+    return totals
 
 
 def amount_text(resource: str, amount: int) -> str:
-    """An amount for people: `64`, `0.5`, `512.0 GiB`."""
+    """Format a resource amount for display, e.g. `64`, `0.5` or `512.0 GiB`."""
     if resource in BYTES:
         return f"{amount / 2**30:.1f} GiB"
     return str(amount) if resource in COUNTS else f"{amount / 1000:g}"
 
 
 def in_units(resource: str, amount: int) -> float:
-    """An amount as people count it: GPUs and cpus (fractions to thousandths), bytes, numbers."""
+    """Convert thousandths of GPUs or CPUs to whole units. Bytes and counts keep their value."""
     return float(amount) if resource in BYTES or resource in COUNTS else amount / 1_000
 
 
 def slice_millis(profile: str) -> int:
-    """How much of a GPU one MIG slice is: `3g.40gb` has three of its seven compute slices."""
+    """Return the size of a MIG slice in thousandths of a GPU. For example, `3g.40gb` is 3/7 of a GPU."""
     slices = profile.partition("g")[0]
     return GPU_MILLIS * min(int(slices), GPU_SLICES) // GPU_SLICES if slices.isdecimal() else GPU_MILLIS
 
 
 def capacity_of(nodes: Sequence[Node]) -> dict[str, int]:
-    """What these nodes have together. There may be many, of few sizes."""
+    """Return the total capacity of the nodes.
+
+    Nodes are grouped by size first, because even a large cluster has few distinct sizes.
+    """
     sizes = list(map(_size_of, nodes))
-    of_size = dict(zip(sizes, nodes, strict=True))
+    node_by_size = dict(zip(sizes, nodes, strict=True))
     capacity: dict[str, int] = {}
     for size, count in Counter(sizes).items():
-        shift(capacity, {resource: count * amount for resource, amount in _capacity_of(of_size[size]).items()}, 1)
+        shift(capacity, {resource: count * amount for resource, amount in _capacity_of(node_by_size[size]).items()}, 1)
     return capacity
 
 
 def _size_of(node: Node) -> tuple[object, ...]:
-    """Nodes of one size add the same to the capacity."""
+    """Return a key that is equal for nodes with the same capacity."""
     sizes = (node.gpu_type, node.gpu_count, node.cpu_millis, node.memory_bytes, node.disk_bytes, node.slot_count)
     return (*sizes, *sorted(node.mig.items())) if node.mig else sizes
 
@@ -101,7 +111,7 @@ def _size_of(node: Node) -> tuple[object, ...]:
 def _capacity_of(node: Node) -> dict[str, int]:
     gpus = node.gpu_count * GPU_MILLIS
     slices = sum(count * slice_millis(profile) for profile, count in node.mig.items())
-    found = {
+    totals = {
         "gpus": gpus + slices,
         "cpus": node.cpu_millis,
         "memory": node.memory_bytes,
@@ -109,18 +119,19 @@ def _capacity_of(node: Node) -> dict[str, int]:
         "pods": node.slot_count,
     }
     if node.gpu_type:
-        found[f"{MODEL_PREFIX}{node.gpu_type}"] = gpus
+        totals[f"{MODEL_PREFIX}{node.gpu_type}"] = gpus
     for profile, count in node.mig.items():
-        found[f"{MODEL_PREFIX}{profile}"] = count * GPU_MILLIS
-    return {resource: amount for resource, amount in found.items() if amount}
+        totals[f"{MODEL_PREFIX}{profile}"] = count * GPU_MILLIS
+    return {resource: amount for resource, amount in totals.items() if amount}
 
 
 def amount_of(resource: str, value: Any) -> int:
-    """An amount as people write it, in the resource's unit. Refusal: invalid."""
+    """Parse a user-supplied amount into the resource's internal unit. Raise `Refusal` if the value is invalid."""
     field = f"quotas.{resource[:80]}"
-    if isinstance(value, str) and value.startswith("+"):  # what a what-if takes: here it would lower a quota to 64
-        hint = "say how much it is then in all; +64 is for what-ifs and simulations"
-        raise Refusal(f"{resource[:80]}: {value[:80]!r} is no amount", field=field, hint=hint)
+    # In a what-if query, "+64" means 64 more. Accepting it here would silently set the quota to 64.
+    if isinstance(value, str) and value.startswith("+"):
+        hint = "specify the new total; relative amounts such as +64 work only in what-if queries and simulations"
+        raise Refusal(f"{resource[:80]}: {value[:80]!r} is not a valid amount", field=field, hint=hint)
     try:
         if resource in BYTES and isinstance(value, str):
             return size_bytes(value)
@@ -130,9 +141,11 @@ def amount_of(resource: str, value: Any) -> int:
             return round(scaled)
     except (ValueError, OverflowError):
         pass
-    except InvalidScalar as wrong:
-        raise Refusal(f"{resource[:80]}: {wrong.message}", field=field) from None
-    what = "a number, to thousandths"
+    except InvalidScalar as error:
+        raise Refusal(f"{resource[:80]}: {error.message}", field=field) from None
+    expected = "a non-negative number with at most three decimal places"
     if resource in COUNTS or resource in BYTES:
-        what = "a whole number" if resource in COUNTS else 'bytes, or a size as "512Gi"'
-    raise Refusal(f"{resource[:80]}: expected {what}, 0 or more, got {str(value)[:80]!r}", field=field)
+        expected = (
+            "a non-negative integer" if resource in COUNTS else 'a non-negative byte count or a size such as "512Gi"'
+        )
+    raise Refusal(f"{resource[:80]}: expected {expected}, got {str(value)[:80]!r}", field=field)

@@ -1,10 +1,10 @@
-"""A validated workflow document, as frozen structs: what `core/document` produces and everybody else only reads.
+"""The compiled form of a workflow file: immutable structs that `core.document` produces after validation.
 
-Nothing here changes after submit. All defaults are resolved (`defaults` merged, short forms expanded), so no reader
-ever asks "was it given?". Units are in the names. Equal specs encode to equal bytes: the digest of a Spec names it.
+All defaults are merged and all short forms are expanded, so code never has to check whether a field was specified.
+Field names end with their unit. Equal specs encode to the same bytes, so a digest identifies a spec.
 
-Every text that may hold `${{ cel }}` is a `Text`: a plain `str` when it holds none (the common case costs nothing),
-else a `Template`.
+A string that may contain `${{ }}` expressions has the type `Text`. It is a `Template` if it contains an expression.
+Otherwise it is a plain `str`, which keeps the common case cheap.
 """
 
 from __future__ import annotations
@@ -20,14 +20,15 @@ NeedOutcome = Literal["success", "not-failed", "failed", "done"]
 TaskKind = Literal["run", "command", "call"]
 OutputType = Literal["string", "int", "float", "bool", "json", "uri"]
 ParamType = Literal["string", "int", "float", "bool", "json", "list", "map", "secret"]
-ARTIFACT: Final = "FFD_ARTIFACT_"  # and its name: the variable of `env` that says where an artifact is
-SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")  # begins what lies elsewhere; anything else is a path
+ARTIFACT: Final = "FFD_ARTIFACT_"  # prefix of the environment variable that holds an artifact's location
+SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")  # distinguishes an external URI from a path
 
 
 class Template(msgspec.Struct, frozen=True, tag="template", gc=False):
-    """`parts` alternates literal, expression, literal, ...; it always starts and ends with a literal (maybe "").
+    """A string with embedded expressions.
 
-    A template of exactly ("", expr, "") keeps the expression's type; any other joins everything to a string.
+    `parts` alternates between literals and expressions. It always starts and ends with a literal, which may be empty. A
+    template of the form ("", expr, "") keeps the expression's type. Any other template evaluates to a string.
     """
 
     parts: tuple[str, ...]
@@ -41,7 +42,7 @@ Text = str | Template
 
 
 class Param(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """One declared parameter. `default` is meaningless when `required`."""
+    """A declared workflow parameter. `default` is ignored if the parameter is `required`."""
 
     name: str
     type: ParamType
@@ -55,59 +56,61 @@ class Param(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Need(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """An edge of the DAG: this task waits until `task` is settled as `outcome` asks. One Need per (child, parent)."""
+    """A dependency on an upstream `task`, which must end in a way that satisfies `outcome`.
+
+    There is at most one dependency between any two tasks.
+    """
 
     task: str
     outcome: NeedOutcome = "success"
 
 
-WHOLE_MILLIS: Final = 1000  # thousandths of a whole GPU; one object, so that `omit_defaults` knows it
+WHOLE_MILLIS: Final = 1000  # thousandths in a whole GPU; a shared object, so that `omit_defaults` recognizes it
 
 
 class Resources(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache_hash=True):
-    """What one replica asks for. Zero or empty means "no demand". `gpu_millis` is how much of each GPU, in thousandths:
-    below 1000 only with `gpu_count` 1 (a shared GPU). `shm_bytes` count against the node's memory, like `memory_bytes`.
-    """
+    """The resource request of one replica. A zero or empty field requests nothing."""
 
     gpu_count: int = 0
-    gpu_types: tuple[str, ...] = ()  # by preference; empty = any model
-    gpu_memory_bytes: int = 0  # least memory of each GPU
+    gpu_types: tuple[str, ...] = ()  # in order of preference; empty allows any model
+    gpu_memory_bytes: int = 0  # minimum memory per GPU
     mig_profile: str = ""
     mig_count: int = 0
     cpu_millis: int = 0
     memory_bytes: int = 0
-    shm_bytes: int = 0
+    shm_bytes: int = 0  # counts against the node's memory, in addition to `memory_bytes`
     disk_bytes: int = 0
     rdma: bool = False
-    gpu_millis: int = WHOLE_MILLIS
+    gpu_millis: int = WHOLE_MILLIS  # thousandths of each GPU; below 1000 only for a single shared GPU
     node_labels: tuple[tuple[str, str], ...] = ()  # labels that the node must have, sorted by key
-    tolerate: tuple[str, ...] = ()  # taints that do not keep it away, sorted
+    tolerate: tuple[str, ...] = ()  # tolerated taints, sorted
 
     @property
     def held_memory_bytes(self) -> int:
-        """What a replica takes of a node's memory."""
+        """The node memory that one replica uses, including shared memory."""
         return self.memory_bytes + self.shm_bytes
 
     @property
     def has_gpus(self) -> bool:
-        """Does a replica take GPUs, or slices of some?"""
+        """Whether the request includes GPUs or MIG slices."""
         return bool(self.gpu_count or self.mig_count)
 
     @property
     def held_gpu_millis(self) -> int:
-        """Thousandths of GPUs that a replica takes; MIG slices are not counted here."""
+        """The GPU request of one replica in thousandths of a GPU, excluding MIG slices."""
         return self.gpu_count * self.gpu_millis
 
 
 class Gang(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache_hash=True):
-    """All-or-nothing set of replicas. A plain task is a gang of one."""
+    """The settings for a set of replicas that are scheduled together. A plain task is a gang of one replica."""
 
     replicas: int = 1
-    min_replicas: int = 0  # elastic floor; 0 = not elastic
-    # any | same-node | compact (every node but one is filled by the gang) | nvlink | same-rack | another level's name
+    min_replicas: int = 0  # minimum size of an elastic gang; 0 if the gang is not elastic
+    # One of "any", "same-node", "compact", or the name of a topology level such as "nvlink" or "same-rack". A compact
+    # gang fills all of its nodes except one.
     topology: str = "any"
     topology_required: bool = True
-    topology_with: tuple[str, ...] = ()  # tasks whose domain to share
+    topology_with: tuple[str, ...] = ()  # place the gang in the same topology domain as these tasks
     launcher: Literal["none", "torchrun", "mpi"] = "none"
     on_failure: Literal["restart-all"] = "restart-all"
     success: Literal["all", "leader"] = "all"
@@ -115,11 +118,15 @@ class Gang(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache_hash
 
 
 class Retry(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """When and how often a failed attempt is tried again. `max_count` counts retries, so attempts <= 1 + max_count.
+    """The policy for automatically retrying failed attempts.
 
-    `causes` empty = any cause. Entries are cause words or exit codes as decimal strings. Infrastructure causes have
-    their own budget (`limits.infrastructure_retries`) and do not use up `max_count`.
-    Delay before retry n (from 1): min(backoff_ms * factor**(n-1), max_backoff_ms), then +- jitter (a fraction).
+    The delay before retry n (starting at 1) is `min(backoff_ms * factor**(n-1), max_backoff_ms)`, plus or minus the
+    fraction `jitter`.
+
+    Attributes:
+        max_count: The maximum number of retries after the first attempt. Infrastructure failures count against
+            `limits.infrastructure_retries_count` instead.
+        causes: The cause names or decimal exit codes to retry. If empty, every cause is retried.
     """
 
     max_count: int = 0
@@ -131,24 +138,23 @@ class Retry(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Timeouts(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """Milliseconds; 0 = none. run: from running to ended. queue: from ready to admitted. start: from launching to
-    running. idle: since the last log line, progress or heartbeat."""
+    """A task's timeouts in milliseconds. 0 disables a timeout."""
 
-    run_ms: int = 0
-    queue_ms: int = 0
-    start_ms: int = 0
-    idle_ms: int = 0
+    run_ms: int = 0  # from running to ended
+    queue_ms: int = 0  # from ready to admitted
+    start_ms: int = 0  # from launching to running
+    idle_ms: int = 0  # since the last log line, progress report or heartbeat
 
 
 class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """`path` "" = a directory the runtime chooses. `grace_ms`: how long a noticed attempt may go on to save."""
+    """A task's checkpoint settings."""
 
-    path: Text = ""
-    grace_ms: int = 30_000
+    path: Text = ""  # if empty, the runtime chooses a directory
+    grace_ms: int = 30_000  # time to save a checkpoint after the attempt is asked to stop
 
 
 class Volume(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """Data that outlives tasks: the volume claim `claim`, or `sub_path` of it, at the absolute path `mount`."""
+    """A persistent volume claim, or its subdirectory `sub_path`, mounted at the absolute path `mount`."""
 
     claim: str
     mount: str
@@ -157,32 +163,34 @@ class Volume(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Cache(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """An earlier result of the task counts, if it did the same (`core/cache/cache_key.py`). `key`: what is compared
-    instead of all
-    that the document says it does. `files`: paths beside the document whose content counts, too."""
+    """A task's result caching settings. See `core.cache.cache_key` for how the cache key is computed."""
 
-    key: tuple[Text, ...] = ()
-    files: tuple[str, ...] = ()
-    ttl_ms: int = 0  # how old a result may be; 0 = any age
+    key: tuple[Text, ...] = ()  # custom values that replace the task's definition in the cache key
+    files: tuple[str, ...] = ()  # paths, relative to the workflow file, whose contents are part of the cache key
+    ttl_ms: int = 0  # maximum age of a cached result; 0 allows any age
 
 
 class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """One named node of the DAG, before it runs.
+    """The definition of one task in a workflow.
 
-    kind `run`: `script` is a shell script in which each `${{ cel }}` was replaced by `"${FFD_EXPR_k}"`-style variable
-    references; `bindings` maps those variable names to their CEL sources (evaluated at launch, passed as environment).
-    kind `command`: `argv`, each Text exactly one element. kind `call`: `function` "module:function" with `with_`.
+    `kind` determines which fields describe the program:
+
+    * `run`: `script` is a shell script in which each `${{ }}` expression was replaced by a variable reference such as
+      `"${FFD_EXPR_k}"`. `bindings` maps these variables to their CEL expressions, which are evaluated at launch and
+      passed in the environment.
+    * `command`: Each entry of `argv` becomes exactly one argument.
+    * `call`: `function` has the form "module:function", and `with_` holds its arguments.
     """
 
     name: str
     kind: TaskKind
-    needs: tuple[Need, ...] = ()  # declared and inferred from expressions, in document order, no duplicates
-    when: str = ""  # CEL -> bool; "" = always
+    needs: tuple[Need, ...] = ()  # declared dependencies and those inferred from expressions; unique, in file order
+    when: str = ""  # a boolean CEL expression; empty means that the task always runs
     script: str = ""
     bindings: dict[str, str] = {}
     argv: tuple[Text, ...] = ()
     function: str = ""
-    # `with_`: plain JSON values; a text with `${{ }}` stands as {"$cel": [part, ...]} (Template.parts)
+    # Plain JSON values. A string with `${{ }}` is stored as {"$cel": [part, ...]}, using `Template.parts`.
     with_: dict[str, Any] = {}
     image: str = ""
     env: dict[str, Text] = {}
@@ -190,38 +198,38 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     workdir: Text = ""
     resources: Resources = Resources()
     gang: Gang = Gang()
-    matrix: dict[str, tuple[Any, ...]] = {}  # key -> values; the product, last key fastest
+    matrix: dict[str, tuple[Any, ...]] = {}  # key -> values; one item per combination, and the last key varies fastest
     foreach: tuple[Any, ...] | Template | None = None  # a Template is exactly one expression that yields a list
-    max_parallel: int = 0  # items of this task at once; 0 = no bound
+    max_parallel: int = 0  # maximum number of concurrent items; 0 means unlimited
     retry: Retry = Retry()
     timeouts: Timeouts = Timeouts()
     outputs: dict[str, OutputType] = {}
     checkpoint: Checkpoint | None = None
-    line: int = 0  # where the task stands in its source, for messages; 0 = unknown
-    allow_failure: bool = False  # its failure does not fail the workflow, and meets plain needs
-    file_names: dict[str, Template] = {}  # of those of `files` whose path has expressions: path as written -> its parts
-    volumes: tuple[Volume, ...] = ()  # with `storage` of the document, which all its tasks have
-    template: str = ""  # of the operator's settings: how it is run
-    secrets: dict[str, str] = {}  # variable -> NAME/KEY of the secret that has its value: known to the runtime only
+    line: int = 0  # the task's line in the workflow file, for messages; 0 if unknown
+    allow_failure: bool = False  # a failure does not fail the workflow and still satisfies plain dependencies
+    file_names: dict[str, Template] = {}  # the parsed form of each path in `files` that contains expressions
+    volumes: tuple[Volume, ...] = ()  # includes the workflow's `storage`, which every task mounts
+    template: str = ""  # name of a pod template in the daemon's settings
+    secrets: dict[str, str] = {}  # environment variable -> NAME/KEY of a secret; only the runtime sees the value
     cache: Cache | None = None
-    approve: tuple[str, ...] = ()  # user:NAME, group:NAME: one of them lets it start; () = nobody is asked
+    approve: tuple[str, ...] = ()  # approvers as user:NAME or group:NAME; any one suffices; empty if not required
 
     @property
     def is_fanout(self) -> bool:
-        """True when outputs of this task are lists in CEL (even if the list has one item or none)."""
+        """Whether the task uses `foreach` or `matrix`. If so, its outputs are lists, even for zero or one items."""
         return self.foreach is not None or bool(self.matrix)
 
     def is_artifact(self, output: str) -> bool:
-        """Is this output a file or directory that is registered? Its value is {uri, size, sha256}, its type `json`."""
+        """Return whether the output is an artifact, which has the type `json` and the value {uri, size, sha256}."""
         return f"{ARTIFACT}{output}" in self.env
 
     def lies_elsewhere(self, artifact: str) -> bool:
-        """Was its address given, not its path? Then that is all that is known of it."""
-        where = self.env[f"{ARTIFACT}{artifact}"]
-        return SCHEME.match(where.parts[0] if isinstance(where, Template) else where) is not None
+        """Return whether the artifact is declared as an external URI. Such an artifact has no size or checksum."""
+        location = self.env[f"{ARTIFACT}{artifact}"]
+        return SCHEME.match(location.parts[0] if isinstance(location, Template) else location) is not None
 
     def types_of(self, artifact: str) -> dict[str, OutputType]:
-        """What can be read of it, as if each were an output."""
+        """Return the types of the artifact's fields that expressions can read, keyed by `artifact.field`."""
         return (
             {f"{artifact}.uri": "uri"}
             if self.lies_elsewhere(artifact)
@@ -230,19 +238,19 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def is_workflow(self) -> bool:
-        """It stands for a workflow that is used (`use`): it waits for the tasks of that, and runs nothing."""
+        """Whether the task is a placeholder for a sub-workflow. It only waits for the sub-workflow's tasks."""
         return self.kind == "run" and not self.script
 
 
 class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """A whole validated document. `tasks` is in document order; `finally_tasks` run after all of them."""
+    """A validated workflow definition. `tasks` is in file order, and `finally_tasks` run after all of them."""
 
     name: str
     tasks: tuple[Task, ...]
     finally_tasks: tuple[Task, ...] = ()
     description: str = ""
     labels: dict[str, str] = {}
-    project: str = ""  # "" = from context
+    project: str = ""  # if empty, the client's context determines the project
     priority: int = 500
     params: tuple[Param, ...] = ()
     max_parallel: int = 0
@@ -250,34 +258,36 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     timeout_ms: int = 0
     ttl_success_ms: int = 0  # 0 = the store's retention policy
     ttl_failure_ms: int = 0
-    rules: int = 1  # which rules say what a failure means (`core/workflow/outcomes.py`); documents read now have RULES
+    rules: int = 1  # version of the failure semantics (see `Dag.is_failure_allowed`); new specs use the latest
 
 
 RULES: Final = 2
-JOINT: Final = "__"  # between the name of a task and those of the workflow that it uses: train__fit
+JOINT: Final = "__"  # joins the name of a `use` task and a task of its sub-workflow, e.g. train__fit
 
 _EMPTY: dict[str, Any] = {}
-_MAPS = ("bindings", "with_", "env", "files", "matrix", "outputs", "file_names", "secrets")
-_PARTS = ("resources", "gang", "timeouts")
-PARTS_COUNT = 4_096  # different ones that are known at once
+_DICT_FIELDS = ("bindings", "with_", "env", "files", "matrix", "outputs", "file_names", "secrets")
+_INTERNED_FIELDS = ("resources", "gang", "timeouts")
+PARTS_COUNT = 4_096  # maximum number of distinct interned values
 
 
 def share_parts(tasks: Iterable[Task]) -> None:
-    """Let equal parts of tasks, in this document and others, be one object: hundreds of bytes less per task, and what
-    all are compared with is at hand. Nobody can tell (frozen)."""
+    """Intern the tasks' common field values, so that equal values share one object across all workflows.
+
+    This saves hundreds of bytes per task and speeds up comparisons. It is safe because specs are never modified.
+    """
     for task in tasks:
-        for field in _MAPS:
+        for field in _DICT_FIELDS:
             value = getattr(task, field)
             if not value and value is not _EMPTY:
                 msgspec.structs.force_setattr(task, field, _EMPTY)
-        for field in _PARTS:
+        for field in _INTERNED_FIELDS:
             part = getattr(task, field)
-            known = _known(part)
-            if known is not part:
-                msgspec.structs.force_setattr(task, field, known)
+            interned = _intern(part)
+            if interned is not part:
+                msgspec.structs.force_setattr(task, field, interned)
 
 
 @lru_cache(PARTS_COUNT)
-def _known(part: Any) -> Any:
-    """The first one that was equal to this."""
+def _intern(part: Any) -> Any:
+    """Return the first cached object that equals `part`."""
     return part

@@ -1,12 +1,11 @@
-"""The table of contents of the product: what each input leads to, what follows from each event, what the shell must do.
+"""The core's entry point, `step`, and the three dispatch tables that define its control flow.
 
-    HANDLE  input -> stage      a command or report arrives
-    REACT   event -> stages     what follows inside
-    EFFECT  event -> effects    what must happen outside
+* `HANDLE` maps each command or report to its handler. A missing entry is a programming error.
+* `REACT` maps an event to the handler that emits its follow-up events.
+* `EFFECT` maps an event to the handler that emits its effects for the daemon.
 
-`step` runs until quiet: inputs in order, each with all that follows from it (of a large workflow only a portion: the
-others are for later steps); then one scheduling cycle. Called by `daemon.controller`, the simulation and the tests;
-pure (law 2). A missing entry in HANDLE is a programming error.
+`step` handles the inputs in order and processes all follow-up events after each input. It then runs the scheduler.
+Large workflows are processed in batches across several steps. `step` performs no I/O (design rule 2).
 """
 
 from __future__ import annotations
@@ -97,28 +96,30 @@ EFFECT: dict[type, Stage] = {
 def step(
     state: State, inputs: Sequence[commands.AnyCommand | reports.AnyReport], now_ms: int, *, keeps_rows: bool = True
 ) -> Decision:
-    """Decide what follows from `inputs`, at the instant `now_ms`. Changes `state` (through its door only). Who stores
-    nothing (a simulation) need not have the rows noted and encoded.
+    """Process `inputs` at time `now_ms`, update `state`, and return the resulting events, effects and responses.
 
-    Raises IllegalTransition or KeyError on a bug of ours; then `state` must be thrown away and loaded again."""
+    Callers that store nothing, such as simulations, can pass `keeps_rows=False` to skip tracking and encoding rows.
+
+    `IllegalTransition` or `KeyError` indicates a bug in ffd. After either exception, discard `state` and reload it.
+    """
     work = StepContext(state, now_ms)
     state.keeps_rows = keeps_rows
     state.now_ms = max(state.now_ms, now_ms)
     state.tenancy.advance(state.now_ms)
-    for work.input_index, given in enumerate(inputs):
+    for work.input_index, message in enumerate(inputs):
         work.meter = Meter()
-        HANDLE[type(given)](work, given)
-        _run_until_quiet(work)
+        HANDLE[type(message)](work, message)
+        _dispatch_events(work)
     work.input_index = -1
     while state.unfinished or state.leaving:
         completion.resume_deferred_work(work)
-        _run_until_quiet(work)
-        if work.room <= 0 or not any(left.recall for left in state.unfinished.values()):
-            break  # else known results of some led to others
+        _dispatch_events(work)
+        if work.room <= 0 or not any(deferred.recall for deferred in state.unfinished.values()):
+            break  # the loop repeats only when cache hits lead to further cache lookups
     is_done = _schedule(work)
     if state.turns:
         queue_timeouts.begin_turns(work)
-        _run_until_quiet(work)
+        _dispatch_events(work)
     if not is_done or state.unfinished or state.leaving:
         work.effect(effects.Again())
     note_usage(work)
@@ -126,58 +127,65 @@ def step(
     return Decision(work.events, work.effects, work.answers, rows, listings)
 
 
-def _run_until_quiet(work: StepContext) -> None:
-    """Effects of an event come before what it leads to: a Launch is said before the Stop that follows from it."""
+def _dispatch_events(work: StepContext) -> None:
+    """Dispatch events to their handlers until no unprocessed events remain.
+
+    An event's effects are emitted before its follow-up events, so a `Launch` always precedes a resulting `Stop`.
+    """
     events, effect, react = work.events, EFFECT.get, REACT.get
     while work.done_count < len(events):
         event = events[work.done_count]
         work.done_count += 1
         kind = type(event)
-        stage = effect(kind)
-        if stage is not None:
-            stage(work, event)
-        stage = react(kind)
-        if stage is not None:
-            stage(work, event)
+        handler = effect(kind)
+        if handler is not None:
+            handler(work, event)
+        handler = react(kind)
+        if handler is not None:
+            handler(work, event)
 
 
 def _schedule(work: StepContext) -> bool:
-    """One coalesced cycle a step; what it admits may fail at once and free space again, hence the loop. A proposal that
-    does not hold (a bug) is left for a later step, so that planner and applier never chase each other. False: it used
-    up its budget before it had looked at all that waits."""
+    """Run the scheduler for this step. Return False if it ran out of budget before examining all pending items.
+
+    One cycle normally covers all inputs of the step. The loop is needed because an admitted item can fail immediately
+    and release its capacity. A proposal that fails verification indicates a bug. It is left for a later step, so that
+    the scheduler cannot propose it again in an endless loop.
+    """
     state = work.state
-    is_sound = True
-    while is_sound and state.wants_cycle():
+    all_verified = True
+    while all_verified and state.wants_cycle():
         state.lanes.is_dirty = False
         state.lanes.seen_version = state.space.version
-        cycle = Cycle(state, state.now_ms)  # not set back with the clock: what is overdue stays so
+        # `state.now_ms` never decreases, so overdue reservations stay overdue if the clock moves backward.
+        cycle = Cycle(state, state.now_ms)
         while (proposal := cycle.next()) is not None:
             if verify(state, proposal):
-                _carry_out(work, proposal)
+                _apply_proposal(work, proposal)
             else:
                 cycle.refuse(proposal)
-                is_sound = False
-        _run_until_quiet(work)
+                all_verified = False
+        _dispatch_events(work)
         state.lanes.drop_empty()
         if cycle.is_loosened or any(not shape.kinds_count for shape in state.reservations):
-            state.lanes.is_dirty = True  # one that is kept for nobody any more makes room for another
+            state.lanes.is_dirty = True  # dropping an unneeded reservation may allow a new one
         if not cycle.is_done:
-            state.lanes.is_dirty = True  # whatever comes next goes on where this one stopped
+            state.lanes.is_dirty = True  # the next step continues where this cycle stopped
             return False
         state.lanes.news = cycle.put_off()
-    if not is_sound or state.lanes.news:
-        state.lanes.is_dirty = True  # it is their turn with the next step
+    if not all_verified or state.lanes.news:
+        state.lanes.is_dirty = True  # the next step handles the remaining items
     return True
 
 
-def _carry_out(work: StepContext, proposal: Proposal) -> None:
+def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
     state = work.state
     if proposal.promise is not None:
         promise(state, proposal.promise)
     for victim in proposal.victims:
-        cause = Cause("preempted", "it makes room for a gang that goes first")
+        cause = Cause("preempted", "stopped to free resources for a gang that takes precedence")
         task = state.workflows[victim.workflow].dag.tasks[victim.task]
         work.emit(ev.AttemptStopping(victim, cause, work.stop_grace_ms(task)))
     if proposal.promise is None:
-        fulfil(state, proposal.lane, proposal.places)  # the next of its kind waits for its own
+        fulfil(state, proposal.lane, proposal.places)  # the next similar gang needs its own reservation
         work.emit(ev.ItemAdmitted(proposal.attempt, proposal.places))

@@ -1,24 +1,27 @@
-"""The stored format: its number, and how what an earlier one stored becomes this one.
+"""The storage format version, and the procedure for migrating from earlier versions.
 
-    1   all nodes in one row (`nodes`)
-    2   a row for each node (`inventory/NAME`; `nodes` counts updates); events NodesUpdated and ReplicaMoved; a task
-        that starts over has a round (`since_round`), and rows of its items from before it are void; a retry of many
-        items is an event that does not name them (`WorkflowReopened.later`)
-    3   known results (`result/KEY`; events ResultKept and InputsRead), and items that succeed without an attempt; tasks
-        that wait for an approval (events ApprovalAsked and TaskApproved); rows of format 2 stay as they are
+Format versions:
 
-New fields of rows and events are no new format: they come last and have defaults. A new number is for what an earlier
-version could not read, or would read wrongly. To add one whose rows must be written anew:
+1. All nodes are stored in one row, `nodes`.
+2. Each node has a row, `inventory/NAME`, and the `nodes` row counts updates. The events `NodesUpdated` and
+   `ReplicaMoved` are added. A task that starts over records the round (`since_round`), which invalidates its older item
+   rows. A retry of many items does not list them in its event (`WorkflowReopened.later`).
+3. Cached results are stored as `result/KEY`, and items can succeed without an attempt (`ResultKept`, `InputsRead`).
+   Tasks can wait for approval (`ApprovalAsked`, `TaskApproved`). Rows in format 2 need no migration.
 
-1. `State.load` reads the rows of both formats, and notes that they are old.
-2. `launch.recovered`, the first that happens in a term, emits an event for old rows. Applying it writes them anew.
+A new field in a row or event does not need a new format, provided that it comes last and has a default. Increase
+`FORMAT` only if an older release could not read the data or would misread it. If existing rows must be rewritten:
 
-So a migration is an ordinary commit, the first of a term: whole or not at all, and only by who leads. Killed before it
-is durable, it begins again; whoever led before is fenced. The event log is never rewritten: old events stay readable.
+1. Make `State.load` read both formats and record that it found old rows.
+2. Make `handlers.launch.recovered`, the first handler in a leader term, emit an event that rewrites the old rows.
 
-What a store does for this (`ports.Store`): it keeps `Batch.format` in the transaction of the commit, when that is
-higher than the number it has, and refuses to open a database whose number is higher than FORMAT. So an earlier version
-stops with words for the operator, and does no harm. Never here: how a store lays out its tables.
+A migration is therefore an ordinary atomic commit, the first of a leader term. Only the leader can write it, and the
+previous leader is fenced off. If the daemon dies before the commit is durable, the next leader repeats the migration.
+The event log is never rewritten, so old events must stay readable.
+
+A store (`ports.Store`) saves `Batch.format` in the commit's transaction if it is higher than the stored version. It
+refuses to open a database whose version is higher than `FORMAT`, so an older release exits with a clear error instead
+of damaging the data. This version does not cover a store's table layout.
 """
 
 FORMAT = 3

@@ -1,16 +1,18 @@
-"""What an item does: the texts of its task with their expressions filled in, and a key for all of it.
+"""Compute an item's cache key from its rendered command, environment, files and upstream results.
 
-Two items with the same key did the same, so the result of one stands for the other (`cache`):
+Items with the same cache key can share a result. The key is a hash of:
 
-    project, directory             where it was submitted from, if the runtime sees files there
-    DOES, texts                    what the document says it does, in plain values
-    item                           its place and value, unless the texts name `item` or `matrix`
-    files                          digests of what `cache.files` names
-    needs                          whose results it has before it (`document.cache.counts_by_run`)
-    inputs                         of a program that asked for them: all params, all outputs of what its task needs
+* The project, and the submission directory if the runtime can access files there.
+* The task definition: `HASHED_FIELDS`, the gang settings, and the fields that `render_task` evaluates.
+* The item's index and fan-out values, unless the task's expressions already use `item` or `matrix`.
+* The digests of the files in `cache.files`.
+* The attempts that produced the upstream results, for the dependencies that `document.cache` selects.
+* All params and upstream outputs, if the program read its inputs through the SDK.
 
-`cache.key` stands for the texts, needs and inputs; then workflows with the same name share results. Called by `launch`
-and `reuse`. Never here: which results there are (`results`).
+A custom `cache.key` replaces the directory, the definition, the upstream attempts and the inputs. Results are then
+shared between workflows with the same name.
+
+Any change to the hashed values invalidates all existing cached results.
 """
 
 from __future__ import annotations
@@ -26,30 +28,35 @@ from ffd.core.spec import Task
 from ffd.core.workflow.expr_context import Values, output_values
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
-# argv, arguments of a call, environment, files, working directory, path of checkpoints
+# (argv, function arguments, environment, files, working directory, checkpoint path)
 Texts = tuple[tuple[str, ...], dict[str, Any], dict[str, str], dict[str, str], str, str]
-DOES: Final = ("name", "kind", "script", "function", "image", "outputs", "volumes", "secrets")  # fields without texts
-AFTER_FAILURE: Final = frozenset({"failed", "allowed", "blocked", "cancelled"})  # ends, as in `failure`
+# The task fields that contain no expressions and are hashed as they are.
+DOES: Final = ("name", "kind", "script", "function", "image", "outputs", "volumes", "secrets")
+# A task does not use the cache if one of its dependencies has one of these outcomes (see `workflow.outcomes`).
+AFTER_FAILURE: Final = frozenset({"failed", "allowed", "blocked", "cancelled"})
 KEY_BYTES: Final = 16
 _encode = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
 def texts_of(live: LiveWorkflow, task: LiveTask, item: int, shared: dict[str, str]) -> Texts:
-    """`shared`: as in Values.files. Raises ExprError."""
+    """Evaluate the expressions in a task's arguments, environment, files and paths for one item.
+
+    `shared` caches the file contents that are the same for all items. Raise `ExprError` if an expression fails.
+    """
     if task.vertex.has_expressions:
-        return _evaluated(task.vertex.spec, Values(live, task.vertex.spec, item), shared)
-    return _literal(task.vertex.spec)
+        return _evaluate_fields(task.vertex.spec, Values(live, task.vertex.spec, item), shared)
+    return _literal_fields(task.vertex.spec)
 
 
-def _literal(task: Task) -> Texts:
-    """What the document says, of a task that mentions no expression: most do not."""
+def _literal_fields(task: Task) -> Texts:
+    """Return the launch fields of a task without expressions. This is the fast path for most tasks."""
     checkpoint = task.checkpoint
     path = checkpoint.path if checkpoint is not None else ""
     return cast(Texts, (task.argv, task.with_, task.env, task.files, task.workdir, path))
 
 
-def _evaluated(task: Task, values: Values, shared: dict[str, str]) -> Texts:
-    """The same with its expressions filled in, and its bindings in its environment."""
+def _evaluate_fields(task: Task, values: Values, shared: dict[str, str]) -> Texts:
+    """Evaluate a task's launch fields, and add its script's expression bindings to the environment."""
     env = {name: values.string(text) for name, text in task.env.items()}
     env.update((name, values.source_string(source)) for name, source in task.bindings.items())
     return (
@@ -66,29 +73,36 @@ def _evaluated(task: Task, values: Values, shared: dict[str, str]) -> Texts:
 
 
 class TaskFingerprint(msgspec.Struct, gc=False):
-    """What all items of a task share. `digest` b"": no other result stands for theirs, nor theirs for others. `inputs`:
-    digest of all that a program may ask for; b"" = nobody needed it yet."""
+    """The part of the cache key that all items of a task share."""
 
-    digest: bytes
-    names_item: bool
-    inputs: bytes = b""
+    digest: bytes  # empty if the task can neither use nor produce cached results
+    names_item: bool  # the task's expressions use `item` or `matrix`, so the key needs no item index
+    inputs: bytes = b""  # digest of all params and upstream outputs; computed on first use
 
 
 def task_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
-    """Of a task with `cache`. That of many items is kept."""
+    """Return the part of the cache key that all items of the task share.
+
+    The task must have `cache` enabled. The fingerprint is computed once per fan-out.
+    """
     name = task.vertex.spec.name
     if len(task.items) == 1:
-        return _deed(live, task)
+        return _compute_fingerprint(live, task)
     if live.deeds is None:
         live.deeds = {}
     if name not in live.deeds:
-        live.deeds[name] = _deed(live, task)
-    found: TaskFingerprint = live.deeds[name]
-    return found
+        live.deeds[name] = _compute_fingerprint(live, task)
+    fingerprint: TaskFingerprint = live.deeds[name]
+    return fingerprint
 
 
 def item_cache_key(live: LiveWorkflow, deed: TaskFingerprint, name: str, item: int, shared: dict[str, str]) -> str:
-    """The key of one item; "" when it has to run, and its result is for nobody else. `shared`: as in Values.files."""
+    """Return an item's cache key, or "" if the item cannot be cached.
+
+    Args:
+        deed: The task's fingerprint, from `task_fingerprint`.
+        shared: A cache of the rendered file contents that are the same for all items.
+    """
     task = live.tasks[name]
     spec = task.vertex.spec
     if not deed.digest or spec.cache is None:
@@ -96,59 +110,63 @@ def item_cache_key(live: LiveWorkflow, deed: TaskFingerprint, name: str, item: i
     values = Values(live, spec, item)
     try:
         if spec.cache.key:
-            texts: Any = [values.string(text) for text in spec.cache.key]
+            rendered: Any = [values.string(text) for text in spec.cache.key]
         else:
-            texts = texts_of(live, task, item, shared)
-        own = (item, values.binding()) if spec.is_fanout and not deed.names_item else None
-        does = _encode((texts, own))
+            rendered = texts_of(live, task, item, shared)
+        item_values = (item, values.binding()) if spec.is_fanout and not deed.names_item else None
+        encoded = _encode((rendered, item_values))
     except (ExprError, ValueError, OverflowError):
-        return ""  # it fails by itself, or holds what no row could
-    return blake2b(deed.digest + does, digest_size=KEY_BYTES).hexdigest()
+        return ""  # the item will fail at launch, or it has a value that cannot be encoded
+    return blake2b(deed.digest + encoded, digest_size=KEY_BYTES).hexdigest()
 
 
 def with_inputs(live: LiveWorkflow, deed: TaskFingerprint, name: str, item: int, key: str) -> str:
-    """The key of an item whose program asked for its inputs, from that of one whose program did not."""
+    """Extend a cache key with all params and upstream outputs, for a program that reads them through the SDK.
+
+    `deed` is the task's fingerprint. An empty or custom key is returned unchanged.
+    """
     spec = live.tasks[name].vertex.spec
     if spec.cache is None or spec.cache.key or not key:
         return key
     if not deed.inputs:
         needs = sorted(need.task for need in spec.needs if live.tasks[need.task].row.state == "succeeded")
-        seen = (live.row.params, [(need, output_values(live, need)) for need in needs])
-        deed.inputs = blake2b(_encode(seen), digest_size=KEY_BYTES).digest()
-    own = _encode(Values(live, spec, item).binding())
-    return blake2b(key.encode() + deed.inputs + own, digest_size=KEY_BYTES).hexdigest()
+        inputs = (live.row.params, [(need, output_values(live, need)) for need in needs])
+        deed.inputs = blake2b(_encode(inputs), digest_size=KEY_BYTES).digest()
+    item_values = _encode(Values(live, spec, item).binding())
+    return blake2b(key.encode() + deed.inputs + item_values, digest_size=KEY_BYTES).hexdigest()
 
 
-def _deed(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
+def _compute_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
     spec, row = task.vertex.spec, live.row
     assert spec.cache is not None
     names_item = any(name.startswith(("item", "matrix.")) for name in names_used(spec))
-    is_bound = any(live.tasks[need.task].end in AFTER_FAILURE for need in spec.needs)  # to this workflow
+    # A result that depends on an upstream failure or on the run directory is valid only in this workflow.
+    is_run_specific = any(live.tasks[need.task].end in AFTER_FAILURE for need in spec.needs)
     if not spec.cache.key:
         names_item = names_item and not mentions(spec, ITEM)
-        is_bound = is_bound or mentions(spec, RUN_DIR)
-    if is_bound or not all(map(row.file_digests.get, spec.cache.files)):
+        is_run_specific = is_run_specific or mentions(spec, RUN_DIR)
+    if is_run_specific or not all(map(row.file_digests.get, spec.cache.files)):
         return TaskFingerprint(b"", names_item)
     files = [(path, row.file_digests[path]) for path in sorted(spec.cache.files)]
     if spec.cache.key:
-        head: Any = ("key", row.project, row.name, spec.name, files)
+        parts: Any = ("key", row.project, row.name, spec.name, files)
     else:
         gang = (spec.gang.replicas, spec.gang.min_replicas, spec.gang.launcher, spec.gang.success)
-        does = [getattr(spec, field) for field in DOES]
-        head = ("all", row.project, row.base_dir, does, gang, files, _needs(live, spec))
-    return TaskFingerprint(blake2b(_encode(head), digest_size=KEY_BYTES).digest(), names_item)
+        definition = [getattr(spec, field) for field in DOES]
+        parts = ("all", row.project, row.base_dir, definition, gang, files, _upstream_origins(live, spec))
+    return TaskFingerprint(blake2b(_encode(parts), digest_size=KEY_BYTES).digest(), names_item)
 
 
-def _needs(live: LiveWorkflow, spec: Task) -> list[Any]:
-    """Whose results it has before it, by task: of each item the attempt that made them."""
-    workflow, found = live.row.id, []
+def _upstream_origins(live: LiveWorkflow, spec: Task) -> list[Any]:
+    """Return the name, state and producing attempts of each dependency that is part of the cache key."""
+    workflow, dependencies = live.row.id, []
     for name in sorted(need.task for need in spec.needs if counts_by_run(need, spec, live.dag.tasks)):
         task = live.tasks[name]
         origins = [
             (workflow, name, number if task.vertex.spec.is_fanout else -1, item.number)
-            if (made := item.origin) is None
-            else (made.workflow, made.task, made.item, made.attempt)
+            if (origin := item.origin) is None
+            else (origin.workflow, origin.task, origin.item, origin.attempt)
             for number, item in enumerate(task.items)
         ]
-        found.append((name, task.row.state, origins))
-    return found
+        dependencies.append((name, task.row.state, origins))
+    return dependencies

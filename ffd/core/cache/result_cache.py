@@ -1,7 +1,7 @@
-"""Results that later tasks may have (`cache`), by the key that says what was done for them; the oldest make room.
+"""The result cache, which maps cache keys to task results and evicts the oldest results first.
 
-An index of State, as the store has it: one row each. They outlive the workflows that made them. Written by `State`,
-read by `reuse`. Never here: what the key of a task is (`deed`).
+Each result is stored as one row and outlives the workflow that produced it. `State` updates the cache, and
+`handlers.cache_lookup` reads it.
 """
 
 from __future__ import annotations
@@ -15,36 +15,42 @@ import msgspec
 from ffd.core.limits import Limits
 from ffd.core.model import Result
 
-EACH_PATH = "/"  # among lost artifacts: stands for the path of each, where they are too many to be named
+EACH_PATH = "/"  # matches every artifact path; used when there are too many stale artifacts to list
 _encode = msgspec.msgpack.Encoder().encode
 
 
-Row = tuple[int, Result]  # a number, which grows from each to the next
+Row = tuple[int, Result]  # (increasing sequence number, result)
 _decode = msgspec.msgpack.Decoder(Row).decode
 _decode_number = msgspec.msgpack.Decoder(tuple[int, msgspec.Raw]).decode
 
 
 def with_artifacts(rows: Iterable[bytes], tasks: Collection[str]) -> Iterator[tuple[Result, list[str]]]:
-    """Those of these tasks, with the paths of their artifacts. Rows of others are hardly looked at."""
+    """Yield the cached results of the named tasks, each with its artifact paths.
+
+    Rows that cannot contain a file artifact are skipped without being decoded.
+    """
     for row in rows:
         if b"size" in row and (result := _decode(row)[1]).origin.task in tasks:
             yield result, paths_of(result.outputs)
 
 
 def paths_of(outputs: dict[str, Any]) -> list[str]:
-    """Where the artifacts are that were files or directories of the task: these have a size. An output of type `json`
-    may look like one."""
-    found = [value["uri"] for value in outputs.values() if isinstance(value, dict) and {"uri", "size"} <= set(value)]
-    return [uri for uri in found if isinstance(uri, str)]
+    """Return the paths of the file and directory artifacts among the outputs.
+
+    These artifacts are recognized by their `uri` and `size` keys, so a `json` output with both keys also matches.
+    """
+    uris = [value["uri"] for value in outputs.values() if isinstance(value, dict) and {"uri", "size"} <= set(value)]
+    return [uri for uri in uris if isinstance(uri, str)]
 
 
 class Results:
-    """Kept as rows: most are never asked for, and a row is small."""
+    """The table of cached results. Results stay encoded to save memory, because most are never read."""
 
     __slots__ = ("_next_number", "_rows", "size_bytes")
 
     def __init__(self) -> None:
-        self._rows: OrderedDict[str, bytes] = OrderedDict()  # oldest first, found at once however many have left
+        # Oldest first. Unlike a dict, an OrderedDict finds its first entry quickly even after many deletions.
+        self._rows: OrderedDict[str, bytes] = OrderedDict()
         self._next_number = 1
         self.size_bytes = 0
 
@@ -55,24 +61,24 @@ class Results:
         return iter(self._rows.items())
 
     def find(self, key: str) -> tuple[Result, int] | None:
-        """It, and its size."""
+        """Return the cached result and its encoded size in bytes, or None on a cache miss."""
         row = self._rows.get(key)
         return None if row is None else (_decode(row)[1], len(row))
 
     def oldest_beyond(self, more_bytes: int, limits: Limits) -> tuple[str, ...]:
-        """Those that have to go before one more of this size comes."""
-        left_count, left_bytes = len(self._rows) + 1, self.size_bytes + more_bytes
-        found = []
+        """Return the oldest keys that must be evicted so that a new result of `more_bytes` fits within the limits."""
+        total_count, total_bytes = len(self._rows) + 1, self.size_bytes + more_bytes
+        evicted = []
         for key, row in self._rows.items():
-            if left_count <= limits.results_count and left_bytes <= limits.results_bytes:
+            if total_count <= limits.results_count and total_bytes <= limits.results_bytes:
                 break
-            found.append(key)
-            left_count -= 1
-            left_bytes -= len(row)
-        return tuple(found)
+            evicted.append(key)
+            total_count -= 1
+            total_bytes -= len(row)
+        return tuple(evicted)
 
     def keep(self, key: str, result: Result) -> bytes:
-        """In place of an earlier one with that key. Returns its row."""
+        """Store a result, replacing any result with the same key, and return its encoded row."""
         row = _encode((self._next_number, result))
         self._put(key, row)
         self._next_number += 1
@@ -82,7 +88,7 @@ class Results:
         self.size_bytes -= len(self._rows.pop(key, b""))
 
     def load(self, rows: dict[str, bytes]) -> None:
-        """As they were stored. Raises msgspec.DecodeError on a row that is not ours."""
+        """Load stored rows in their original order. Raise `msgspec.DecodeError` if a row is invalid."""
         for number, key in sorted((_decode_number(row)[0], key) for key, row in rows.items()):
             self._put(key, rows[key])
             self._next_number = number + 1

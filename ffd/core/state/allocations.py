@@ -1,6 +1,6 @@
-"""Who holds a reservation now: all attempts from their admission to their end, oldest first, and those of each tenant.
+"""An index of the attempts that currently hold resources, in admission order and grouped by tenant.
 
-An index of State: filled by `State.apply` and loading, read by the scheduler. Never here: what they hold (their rows).
+`State.apply` and `State.load` maintain the index, and the scheduler reads it. The placements are in the item rows.
 """
 
 from __future__ import annotations
@@ -11,15 +11,19 @@ from contextlib import contextmanager
 from ffd.core.model import AttemptId
 from ffd.core.workflow.live import LiveWorkflow
 
-FRESH_LEAST_COUNT = 64  # who may wait to be sorted in, beside as many as there are, before all are sorted anew
-End = tuple[int, int, AttemptId]  # when, sequence, who
-Held = tuple[int, AttemptId, LiveWorkflow]  # sequence, who, of which workflow
+FRESH_LEAST_COUNT = 64  # rebuild the end times once pending updates outnumber the entries by this much
+End = tuple[int, int, AttemptId]  # (end time, admission sequence number, attempt)
+Held = tuple[int, AttemptId, LiveWorkflow]  # (admission sequence number, attempt, workflow)
 
 
 class Ends:
-    """When some of them will have ended, sorted: `core.scheduler.end_times` keeps the row. `fresh`: who is not in it
-    yet, or
-    ends at another time now; None: all of them, as long as nobody asks for the row."""
+    """A lazily updated list of the attempts' estimated end times.
+
+    Attributes:
+        entries: The sorted end times, which `core.scheduler.end_times` maintains.
+        outdated: The attempts whose entries are missing or outdated. None means that the whole list must be rebuilt
+            when it is next needed.
+    """
 
     __slots__ = ("fresh", "row")
 
@@ -38,16 +42,25 @@ class Ends:
 
 
 class Allocations:
-    """`sequence` of an attempt: its place in the order of admission (after a restart: in the order of workflows).
-    `with_gpus`: those that hold GPUs or slices of some. `stamp` grows with each change, `gpu_stamp` with each among
-    those. `stopping`: those that are told to stop. `ends`: of all, `gpu_ends`: of those with GPUs."""
+    """The set of attempts that have been admitted and have not ended.
+
+    Each attempt gets a sequence number in admission order. After a restart, the numbers follow workflow order.
+
+    Attributes:
+        with_gpus: The attempts that hold GPUs or MIG slices.
+        stopping: The attempts that have been asked to stop.
+        version: A counter that increases with every change.
+        gpu_version: A counter that increases with every change to an attempt with GPUs.
+        ends: The estimated end times of all attempts.
+        gpu_ends: The estimated end times of the attempts with GPUs.
+    """
 
     __slots__ = (
         "_by_tenant",
         "_count",
         "_gpus_by_tenant",
         "_live",
-        "_lowest",
+        "_min_priority",
         "ends",
         "gpu_ends",
         "gpu_stamp",
@@ -60,10 +73,10 @@ class Allocations:
         self._live: dict[AttemptId, Held] = {}
         self._by_tenant: dict[str, dict[AttemptId, Held]] = {}
         self._gpus_by_tenant: dict[str, dict[AttemptId, Held]] = {}
-        self._lowest: dict[str, int] = {}  # by tenant: none of its attempts has a lower priority
+        self._min_priority: dict[str, int] = {}  # tenant -> lower bound on the priorities of its attempts
         self._count = 0
         self.ends, self.gpu_ends = Ends(), Ends()
-        self.with_gpus: set[AttemptId] = set()  # only asked
+        self.with_gpus: set[AttemptId] = set()  # for membership tests only; iteration order is not deterministic
         self.stopping: dict[AttemptId, None] = {}
         self.stamp = 0
         self.gpu_stamp = 0
@@ -75,33 +88,36 @@ class Allocations:
         self.ends.note(attempt)
         self.has_priority(live)
         self.stamp += 1
-        ask = live.dag.tasks[attempt.task].resources
-        if ask.gpu_count or ask.mig_count:
+        request = live.dag.tasks[attempt.task].resources
+        if request.gpu_count or request.mig_count:
             self._gpus_by_tenant.setdefault(live.tenant.path, {})[attempt] = held
             self.with_gpus.add(attempt)
             self.gpu_ends.note(attempt)
             self.gpu_stamp += 1
 
     def has_priority(self, live: LiveWorkflow) -> None:
-        """An attempt of it holds something, or it has another priority now."""
+        """Update the tenant's lowest known priority after an admission or a priority change in this workflow."""
         path, priority = live.tenant.path, live.row.priority
         if path in self._by_tenant:
-            self._lowest[path] = min(priority, self._lowest.get(path, priority))
+            self._min_priority[path] = min(priority, self._min_priority.get(path, priority))
 
     def are_below(self, priority: int, tenant: str) -> bool:
-        """Does this tenant hold something for a workflow of a lower priority? Walked only where that may be so."""
+        """Return whether the tenant has an active attempt with a priority lower than `priority`.
+
+        A cached lower bound usually avoids scanning the attempts.
+        """
         held = self._by_tenant.get(tenant)
-        if not held or self._lowest[tenant] >= priority:
+        if not held or self._min_priority[tenant] >= priority:
             return False
         return any(live.row.priority < priority for _, _, live in held.values())
 
     def changed(self, attempt: AttemptId) -> None:
-        """What it is to others is another thing now: it can be stopped."""
+        """Invalidate cached scheduling results after an attempt has moved or become preemptible."""
         self.stamp += 1
         self.gpu_stamp += attempt in self.with_gpus
 
     def remove(self, attempt: AttemptId) -> None:
-        """Raises KeyError for one that holds nothing (our bug)."""
+        """Remove an attempt. Raise `KeyError` if it has no allocation, which indicates a bug."""
         _sequence, _, live = self._live.pop(attempt)
         tenant = live.tenant.path
         if self.stopping:
@@ -109,14 +125,14 @@ class Allocations:
         self.stamp += 1
         _drop(self._by_tenant, tenant, attempt)
         if tenant not in self._by_tenant:
-            del self._lowest[tenant]
+            del self._min_priority[tenant]
         if attempt in self.with_gpus:
             _drop(self._gpus_by_tenant, tenant, attempt)
             self.with_gpus.remove(attempt)
             self.gpu_stamp += 1
 
     def stop(self, attempt: AttemptId) -> None:
-        """It is being stopped, and will end at another time than was thought."""
+        """Mark an attempt as stopping and invalidate its estimated end time."""
         self.stopping[attempt] = None
         self.ends.note(attempt)
         if attempt in self.with_gpus:
@@ -125,28 +141,38 @@ class Allocations:
         self.gpu_stamp += 1
 
     def take_fresh(self, ends: Ends) -> list[tuple[int, AttemptId]]:
-        """(sequence, attempt) of those whose ends are to be worked out for this row."""
-        fresh, ends.fresh = ends.fresh, {}
-        if fresh is None:
+        """Return and clear the attempts whose end times must be recomputed, as (sequence number, attempt) pairs."""
+        outdated, ends.fresh = ends.fresh, {}
+        if outdated is None:
             by_tenant = self._gpus_by_tenant if ends is self.gpu_ends else self._by_tenant
-            fresh = {attempt: None for held in by_tenant.values() for attempt in held}
-        return [(self._live[attempt][0], attempt) for attempt in fresh if attempt in self._live]
+            outdated = {attempt: None for held in by_tenant.values() for attempt in held}
+        return [(self._live[attempt][0], attempt) for attempt in outdated if attempt in self._live]
 
     @contextmanager
     def trial(self) -> Iterator[None]:
-        """Attempts that come within it, and go again, and ends that are worked out for them, leave no trace."""
-        count, before = self._count, [(ends, list(ends.row), ends.fresh) for ends in (self.ends, self.gpu_ends)]
-        for ends, _, fresh in before:
-            ends.fresh = None if fresh is None else dict(fresh)
+        """Restore the sequence counter and the end times when the context exits, for use in dry runs.
+
+        The caller must remove any attempts that it adds inside the context.
+        """
+        count, saved = self._count, [(ends, list(ends.row), ends.fresh) for ends in (self.ends, self.gpu_ends)]
+        for ends, _, outdated in saved:
+            ends.fresh = None if outdated is None else dict(outdated)
         try:
             yield
         finally:
             self._count = count
-            for ends, row, fresh in before:
-                ends.row, ends.fresh = row, fresh
+            for ends, entries, outdated in saved:
+                ends.row, ends.fresh = entries, outdated
 
     def clear(self) -> None:
-        for index in (self._live, self._by_tenant, self._gpus_by_tenant, self._lowest, self.with_gpus, self.stopping):
+        for index in (
+            self._live,
+            self._by_tenant,
+            self._gpus_by_tenant,
+            self._min_priority,
+            self.with_gpus,
+            self.stopping,
+        ):
             index.clear()
 
     def __contains__(self, attempt: AttemptId) -> bool:
@@ -162,16 +188,16 @@ class Allocations:
         return ((attempt, live) for _, attempt, live in self._live.values())
 
     def tenants(self) -> Iterator[str]:
-        """Paths of those that hold something."""
+        """Iterate over the paths of the tenants that have allocations."""
         return iter(self._by_tenant)
 
     def of(self, tenant: str, *, with_gpus: bool = False) -> Iterable[Held]:
-        """Those of one tenant, oldest first; `with_gpus`: only who holds some."""
+        """Return a tenant's allocations, oldest first. With `with_gpus`, return only those that include GPUs."""
         return (self._gpus_by_tenant if with_gpus else self._by_tenant).get(tenant, {}).values()
 
 
 def _drop(index: dict[str, dict[AttemptId, Held]], tenant: str, attempt: AttemptId) -> None:
-    mine = index[tenant]
-    del mine[attempt]
-    if not mine:
+    allocations = index[tenant]
+    del allocations[attempt]
+    if not allocations:
         del index[tenant]

@@ -1,7 +1,7 @@
-"""The one door: `State.apply(event)` is the only code that changes state after it was loaded.
+"""Apply events to the state. `State.apply` is the single write path after loading (design rule 4).
 
-Each event has one small handler here, which moves lifecycles (by their tables) and keeps the indexes exact. Called by
-`core.step` and by replay. Never here: deciding anything; what happened is already decided.
+Each event type has a small method that performs its state transitions and updates the indexes. These methods also run
+when the event log is replayed, so they must not make any decisions.
 """
 
 from __future__ import annotations
@@ -27,32 +27,33 @@ from ffd.core.workflow.live import WAITING, LiveTask, LiveWorkflow, end_suspensi
 
 _encode = msgspec.msgpack.Encoder().encode
 
-Instant = Any  # an int, in milliseconds; compiled code passes on what has no such type instead of making it anew
-ITEM_ENDED: Final = {state: f"ItemEnded.{state}" for state in TERMINAL}  # triggers of the lifecycles
+# An int in milliseconds. With the type Any, mypyc passes the existing object instead of allocating a new one.
+Instant = Any
+ITEM_ENDED: Final = {state: f"ItemEnded.{state}" for state in TERMINAL}  # precomputed lifecycle triggers
 TASK_ENDED: Final = {state: f"TaskEnded.{state}" for state in TERMINAL}
-NO_OUTPUTS: Final[dict[str, Any]] = {}  # of all attempts that gave none yet: outputs are never changed in place
-NO_EXITS: Final[dict[int, int]] = {}  # of all attempts but gangs, which alone keep them
+NO_OUTPUTS: Final[dict[str, Any]] = {}  # shared by attempts without outputs; never modified in place
+NO_EXITS: Final[dict[int, int]] = {}  # shared by single-replica attempts, which do not track exit codes by rank
 
 
 class State(PersistentState):
-    """Memory with its door."""
+    """The core's complete in-memory state, which changes by applying events."""
 
-    # --------------------------------------------------------------------------------------------------- the door
+    # ------------------------------------------------------------------------------------------- dispatch and workflows
 
     def apply(self, event: ev.AnyEvent, at_ms: Instant) -> None:
-        """Change state as `event` says. Raises IllegalTransition when the lifecycle forbids it (our bug)."""
+        """Apply an event. Raise `IllegalTransition` if the current state does not allow it, which indicates a bug."""
         _APPLY[type(event)](self, event, at_ms)
 
     def _spec_added(self, e: ev.SpecAdded, at_ms: Instant) -> None:
-        draft = self.draft
-        self.dags[e.digest] = Dag(e.spec) if draft is None else draft.dag
+        prebuilt = self.draft
+        self.dags[e.digest] = Dag(e.spec) if prebuilt is None else prebuilt.dag
         self.dag_users.setdefault(e.digest, 0)
         if self.keeps_rows:
-            self._dirty_specs[e.digest] = _encode(e.spec) if draft is None else draft.row
+            self._dirty_specs[e.digest] = _encode(e.spec) if prebuilt is None else prebuilt.row
 
     def _key_remembered(self, e: ev.KeyRemembered, at_ms: Instant) -> None:
         slot = self.key_count % self.limits.idempotency_keys_count
-        self._remember(self.key_count, e.scope, e.payload_digest, e.workflow)
+        self._add_idempotency_key(self.key_count, e.scope, e.payload_digest, e.workflow)
         self._dirty_meta[f"key/{slot}"] = _encode((self.key_count - 1, e.scope, e.payload_digest, e.workflow))
 
     def _workflow_accepted(self, e: ev.WorkflowAccepted, at_ms: Instant) -> None:
@@ -76,7 +77,7 @@ class State(PersistentState):
         self.numbers[label] = e.number
         self._dirty_meta["next_workflow"] = _encode(self.next_workflow)
         self._dirty_meta[f"number/{label}"] = _encode(e.number)
-        self._enter(row)
+        self._add_workflow(row)
         self._touch(row.id)
 
     def _numbers_skipped(self, e: ev.NumbersSkipped, at_ms: Instant) -> None:
@@ -90,38 +91,38 @@ class State(PersistentState):
         self._dirty_workflows[workflow] = live
         return live
 
-    def _move_workflow(self, workflow: int, trigger: str) -> LiveWorkflow:
+    def _transition_workflow(self, workflow: int, trigger: str) -> LiveWorkflow:
         live = self._touch(workflow)
         live.row.state = advance(WORKFLOW, live.row.state, trigger, live.row.handle)
         return live
 
     def _workflow_started(self, e: ev.WorkflowStarted, at_ms: Instant) -> None:
-        self._move_workflow(e.workflow, "WorkflowStarted").row.started_at_ms = at_ms
+        self._transition_workflow(e.workflow, "WorkflowStarted").row.started_at_ms = at_ms
 
     def _workflow_suspended(self, e: ev.WorkflowSuspended, at_ms: Instant) -> None:
-        row = self._move_workflow(e.workflow, "WorkflowSuspended").row
+        row = self._transition_workflow(e.workflow, "WorkflowSuspended").row
         if e.stops_clocks:
             row.suspensions = (*row.suspensions, at_ms)
-        self.lanes.leave()  # others may be the head of their lane now
+        self.lanes.leave()  # other workflows' items may now be first in their lanes
 
     def _workflow_resumed(self, e: ev.WorkflowResumed, at_ms: Instant) -> None:
-        live = self._move_workflow(e.workflow, "WorkflowResumed")
+        live = self._transition_workflow(e.workflow, "WorkflowResumed")
         if e.restarts_clocks:
             live.row.suspensions = (live.row.started_at_ms,)
         end_suspension(live.row, at_ms)
         self._requeue(live)
 
     def _workflow_doomed(self, e: ev.WorkflowDoomed, at_ms: Instant) -> None:
-        was = self.workflows[e.workflow].row.state
-        live = self._move_workflow(e.workflow, f"WorkflowDoomed.{e.verdict}")
+        previous_state = self.workflows[e.workflow].row.state
+        live = self._transition_workflow(e.workflow, f"WorkflowDoomed.{e.verdict}")
         live.row.verdict = e.verdict
         live.row.skip_finally = e.skip_finally
         live.row.cause = e.cause
         if live.dag.has_bounds:
             live.drop_backlogs(filter(live.is_doomed, live.dag.names))
-        if live.row.state != was:
+        if live.row.state != previous_state:
             end_suspension(live.row, at_ms)
-            self._requeue(live)  # its finally tasks go on
+            self._requeue(live)  # the suspension has ended, so the `finally` tasks can run
 
     def _workflow_finalizing(self, e: ev.WorkflowFinalizing, at_ms: Instant) -> None:
         live = self._touch(e.workflow)
@@ -131,7 +132,7 @@ class State(PersistentState):
             live.row.verdict = e.state
 
     def _workflow_ended(self, e: ev.WorkflowEnded, at_ms: Instant) -> None:
-        live = self._move_workflow(e.workflow, f"WorkflowEnded.{e.state}")
+        live = self._transition_workflow(e.workflow, f"WorkflowEnded.{e.state}")
         live.row.ended_at_ms = at_ms
         live.row.cause = e.cause
         if self.keeps_rows:
@@ -142,7 +143,7 @@ class State(PersistentState):
         self.let_go(e.workflow)
 
     def _workflow_reopened(self, e: ev.WorkflowReopened, at_ms: Instant) -> None:
-        live = self._move_workflow(e.workflow, "WorkflowReopened")
+        live = self._transition_workflow(e.workflow, "WorkflowReopened")
         self.tenancy.charge(live.tenant, ONE_WORKFLOW)
         row = live.row
         row.round, row.verdict, row.skip_finally, row.finalizing, row.suspensions = e.round, "", False, False, ()
@@ -150,82 +151,89 @@ class State(PersistentState):
         row.file_digests = e.file_digests
         since_round = row.round if e.notes_round else 0
         if e.mended:
-            self._mend(live, e.mended, e.params, since_round)
+            self._replace_spec(live, e.mended, e.params, since_round)
         for name in e.waiting:
-            self._start_over(live, name, since_round, forgets=e.forgets)
+            self._reset_task(live, name, since_round, forgets=e.forgets)
         for name in e.asks:
-            self._wait_again(live, name)
+            self._reset_for_approval(live, name)
         for name in dict.fromkeys((*(name for name, _ in e.items), *e.later)):
             self._reopen_task(live, name, at_ms)
         for name in e.later:
-            self._run_rest_again(live, name)
+            self._defer_item_retries(live, name)
         for lane in self.lanes.lanes.values():
             if lane.project == live.row.project or not self.is_fair:
-                self.lanes.discard(e.workflow, lane)  # entries of an earlier round would come to life again
-        self._count_needs(live)
+                self.lanes.discard(e.workflow, lane)  # stale entries from an earlier round must not become valid
+        self._recount_dependencies(live)
         ready: dict[str, list[int]] = {}
         for name, number in e.items:
             task = live.tasks[name]
-            self._count_ended(task, task.items[number].state, -1)
+            self._count_ended_item(task, task.items[number].state, -1)
             self._reopen_item(live, task, AttemptId(row.id, name, number, 0), at_ms)
             ready.setdefault(name, []).append(number)
         for name, numbers in ready.items():
             self._queue(live, name, numbers)
 
-    def _mend(self, live: LiveWorkflow, mended: bytes, params: dict[str, Any], since_round: int) -> None:
-        """It goes by another document from now on. Tasks of the same name stay as they are until they start over; the
-        attempts of one that is gone are counted, in case it comes back."""
-        row, dag, old = live.row, dag_of(mended), live.tasks
-        gone = dict(row.gone)
+    def _replace_spec(self, live: LiveWorkflow, encoded_spec: bytes, params: dict[str, Any], since_round: int) -> None:
+        """Switch the workflow to an updated definition.
+
+        Existing tasks keep their state until they are reset. The attempt count of a removed task is saved in case a
+        later update adds the task again.
+        """
+        row, dag, old = live.row, dag_of(encoded_spec), live.tasks
+        removed = dict(row.gone)
         for name, task in old.items():
             if name not in dag.vertices:
-                gone[name] = task.used_count
+                removed[name] = task.used_count
         tasks: dict[str, LiveTask] = {}
         for name, vertex in dag.vertices.items():
             if name in old:
                 tasks[name] = old[name]
                 tasks[name].vertex = vertex
                 continue
-            used = gone.pop(name, None)
-            new = WAITING if used is None else Task(attempts_before=used, forgotten_count=used, since_round=since_round)
+            attempts = removed.pop(name, None)
+            new = (
+                WAITING
+                if attempts is None
+                else Task(attempts_before=attempts, forgotten_count=attempts, since_round=since_round)
+            )
             tasks[name] = LiveTask(new, vertex, len(vertex.spec.needs))
             self._dirty_tasks[(row.id, name)] = new
         self.item_count += sum(max(1, len(task.items)) for task in tasks.values())
         self.item_count -= sum(max(1, len(task.items)) for task in old.values())
-        row.mended, row.params, row.gone = mended, params, gone
+        row.mended, row.params, row.gone = encoded_spec, params, removed
         live.dag, live.tasks, live.tails = dag, tasks, []
-        self._found_other()
+        self._clear_lookup_cache()
 
-    def _start_over(self, live: LiveWorkflow, name: str, since_round: int, *, forgets: bool) -> None:
-        """The task waits again. Its attempts go on counting: the name of an attempt is never used twice (S4)."""
+    def _reset_task(self, live: LiveWorkflow, name: str, since_round: int, *, forgets: bool) -> None:
+        """Reset a task to `waiting`. Attempt numbering continues, because attempt IDs are never reused (S4)."""
         old = live.tasks[name]
         advance(TASK, old.row.state, "WorkflowReopened.waiting", f"{live.row.handle}/{name}")
-        used = old.used_count
-        forgotten_count = used if forgets else old.row.forgotten_count
+        attempts = old.used_count
+        forgotten_count = attempts if forgets else old.row.forgotten_count
         task = LiveTask(
-            Task(attempts_before=used, forgotten_count=forgotten_count, since_round=since_round), old.vertex
+            Task(attempts_before=attempts, forgotten_count=forgotten_count, since_round=since_round), old.vertex
         )
         self._dirty_tasks[(live.row.id, name)] = task.row
         self.item_count -= max(1, len(old.items)) - 1
         live.tasks[name] = task
-        self._found_other()
+        self._clear_lookup_cache()
 
-    def _wait_again(self, live: LiveWorkflow, name: str) -> None:
-        """The task is to be approved before it goes on; what succeeded of it is kept."""
+    def _reset_for_approval(self, live: LiveWorkflow, name: str) -> None:
+        """Return a task to `waiting` so that it requests approval again. Keep its successful items."""
         row = live.tasks[name].row
         row.state = advance(TASK, row.state, "WorkflowReopened.waiting", f"{live.row.handle}/{name}")
         row.ended_at_ms, row.cause = 0, None
         self._dirty_tasks[(live.row.id, name)] = row
 
-    def _run_rest_again(self, live: LiveWorkflow, name: str) -> None:
-        """Whatever of this task had not succeeded, in portions."""
+    def _defer_item_retries(self, live: LiveWorkflow, name: str) -> None:
+        """Arrange for the task's failed and cancelled items to be rerun in batches."""
         task = live.tasks[name]
         task.row.again_round = live.row.round
         task.left, task.failed, task.cancelled = task.failed + task.cancelled, 0, 0
         self.put_off(live).again.append((name, 0))
 
     def _reopen_task(self, live: LiveWorkflow, name: str, at_ms: Instant) -> None:
-        """The task goes on; what succeeded of it is kept."""
+        """Reopen a finished task for a retry, keeping its successful items."""
         task = live.tasks[name]
         row = task.row
         row.asked_at_ms, row.approval = -1, None
@@ -233,26 +241,26 @@ class State(PersistentState):
         row.opened_at_ms, row.ended_at_ms, row.cause = at_ms, 0, None
         self._dirty_tasks[(live.row.id, name)] = row
 
-    def _reopen_item(self, live: LiveWorkflow, task: LiveTask, who: AttemptId, at_ms: Instant) -> None:
-        """The item is ready again."""
-        item = task.items[who.item]
-        item.state = advance(ITEM, item.state, "WorkflowReopened", f"{live.row.handle}/{who.task}[{who.item}]")
+    def _reopen_item(self, live: LiveWorkflow, task: LiveTask, attempt: AttemptId, at_ms: Instant) -> None:
+        """Make a failed or cancelled item ready again and reset its failure counts."""
+        item = task.items[attempt.item]
+        item.state = advance(ITEM, item.state, "WorkflowReopened", f"{live.row.handle}/{attempt.task}[{attempt.item}]")
         item.user_failures = item.infra_failures = 0
         item.since_at_ms = at_ms
         item.round = max(item.round, task.row.again_round)
-        self._dirty_items[(who.workflow, who.task, who.item)] = item
+        self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
 
     def _priority_changed(self, e: ev.PriorityChanged, at_ms: Instant) -> None:
         live = self._touch(e.workflow)
         live.row.priority = e.priority
-        self.holders.gpu_stamp += 1  # what it holds may be others' now
+        self.holders.gpu_stamp += 1  # the workflow's attempts may have become preemptible
         self.holders.has_priority(live)
         self._requeue(live)
         self.lanes.renew_for(live.tenant)
 
     # ------------------------------------------------------------------------------------------------------ tasks
 
-    def _move_task(self, workflow: int, name: str, trigger: str) -> tuple[LiveWorkflow, LiveTask]:
+    def _transition_task(self, workflow: int, name: str, trigger: str) -> tuple[LiveWorkflow, LiveTask]:
         live = self.workflows[workflow]
         task = live.tasks[name]
         row = task.row
@@ -264,7 +272,7 @@ class State(PersistentState):
         return live, task
 
     def _approval_asked(self, e: ev.ApprovalAsked, at_ms: Instant) -> None:
-        _, task = self._move_task(e.workflow, e.task, "ApprovalAsked")
+        _, task = self._transition_task(e.workflow, e.task, "ApprovalAsked")
         row = task.row
         row.asked_at_ms, row.approval = at_ms, None
 
@@ -275,11 +283,11 @@ class State(PersistentState):
 
     def _task_opened(self, e: ev.TaskOpened, at_ms: Instant) -> None:
         count = e.item_count
-        live, task = self._move_task(e.workflow, e.task, "TaskOpened")
+        live, task = self._transition_task(e.workflow, e.task, "TaskOpened")
         row = task.row
         if task.items:
             row.opened_at_ms = at_ms
-            self._run_rest_again(live, e.task)
+            self._defer_item_retries(live, e.task)
             return
         row.foreach, row.item_count, row.opened_at_ms = e.foreach, count, at_ms
         task.make_items(count)
@@ -288,15 +296,15 @@ class State(PersistentState):
         self._queue(live, e.task, range(count))
 
     def _task_ended(self, e: ev.TaskEnded, at_ms: Instant) -> None:
-        live, task = self._move_task(e.workflow, e.task, TASK_ENDED[e.state])
+        live, task = self._transition_task(e.workflow, e.task, TASK_ENDED[e.state])
         task.row.ended_at_ms, task.row.cause, task.row.blocked = at_ms, e.cause, e.blocked
-        self._settle(live, task)
+        self._count_ended_task(live, task)
         if e.state == "failed" and e.cause and live.row.cause is None and not live.dag.is_excused(e.task):
-            self._touch(e.workflow).row.cause = replace(e.cause, task=e.task)  # the first speaks for the workflow
+            self._touch(e.workflow).row.cause = replace(e.cause, task=e.task)  # the workflow reports its first failure
 
     # -------------------------------------------------------------------------------------------- items, attempts
 
-    def _move_item(self, attempt: AttemptId, trigger: str, at_ms: Instant) -> Found:
+    def _transition_item(self, attempt: AttemptId, trigger: str, at_ms: Instant) -> Found:
         found = self.find(attempt)
         assert found is not None, attempt.label()
         _, _, item = found
@@ -309,23 +317,23 @@ class State(PersistentState):
     def _item_admitted(self, e: ev.ItemAdmitted, at_ms: Instant) -> None:
         attempt, places = e.attempt, e.places
         name = attempt.task
-        live, task, item = self._move_item(attempt, "ItemAdmitted", at_ms)
+        live, task, item = self._transition_item(attempt, "ItemAdmitted", at_ms)
         item.number, item.queued_at_ms, vertex = attempt.attempt, -1, task.vertex
-        ask = self.ask_of(attempt, live) if self.moved else vertex.spec.resources
-        models = self.models_of(places, ask)
+        request = self.ask_of(attempt, live) if self.moved else vertex.spec.resources
+        models = self.models_of(places, request)
         exited = {} if len(places) > 1 else NO_EXITS
         item.live = Attempt(places, at_ms, exited=exited, outputs=NO_OUTPUTS, restored=item.checkpoint, models=models)
         self.holders.add(attempt, live)
-        self._insist(live, name, attempt.item)
+        self._require_full_gang(live, name, attempt.item)
         self.lanes.count(live.tenant, live.row.project if self.is_fair else "")
-        self.space.take(places, ask)
-        self.space.mix.observe(ask, len(places))
-        held = amounts_on(ask, len(places), models) if self.moved else vertex.held(len(places), models)
+        self.space.take(places, request)
+        self.space.mix.observe(request, len(places))
+        held = amounts_on(request, len(places), models) if self.moved else vertex.held(len(places), models)
         self.tenancy.charge(live.tenant, held)
 
     def _attempt_launching(self, e: ev.AttemptLaunching, at_ms: Instant) -> None:
-        self._move_item(e.attempt, "AttemptLaunching", at_ms)
-        self.holders.changed(e.attempt)  # from now on it can be stopped for others
+        self._transition_item(e.attempt, "AttemptLaunching", at_ms)
+        self.holders.changed(e.attempt)  # the attempt can now be preempted
 
     def _live_attempt(self, attempt: AttemptId) -> Attempt:
         found = self.current(attempt)
@@ -342,10 +350,10 @@ class State(PersistentState):
         attempt, rank = self._live_attempt(e.attempt), e.rank
         live = self.workflows[e.attempt.workflow]
         vertex = live.tasks[e.attempt.task].vertex
-        ask, count = vertex.spec.resources, len(attempt.places)
-        models = self.models_after_move(attempt, rank, e.place, ask)
-        self.space.give((attempt.places[rank],), ask)
-        self.space.take((e.place,), ask)
+        request, count = vertex.spec.resources, len(attempt.places)
+        models = self.models_after_move(attempt, rank, e.place, request)
+        self.space.give((attempt.places[rank],), request)
+        self.space.take((e.place,), request)
         self.tenancy.discharge(live.tenant, vertex.held(count, attempt.models))
         self.tenancy.charge(live.tenant, vertex.held(count, models))
         attempt.places = (*attempt.places[:rank], e.place, *attempt.places[rank + 1 :])
@@ -353,7 +361,7 @@ class State(PersistentState):
         self.holders.changed(e.attempt)
 
     def _attempt_running(self, e: ev.AttemptRunning, at_ms: Instant) -> None:
-        _, _, item = self._move_item(e.attempt, "AttemptRunning", at_ms)
+        _, _, item = self._transition_item(e.attempt, "AttemptRunning", at_ms)
         assert item.live is not None
         item.live.running_at_ms = at_ms
         item.live.started = ()
@@ -364,19 +372,21 @@ class State(PersistentState):
         live.exited[e.rank] = e.exit_code
 
     def _attempt_stopping(self, e: ev.AttemptStopping, at_ms: Instant) -> None:
-        _, _, item = self._move_item(e.attempt, "AttemptStopping", at_ms)
+        _, _, item = self._transition_item(e.attempt, "AttemptStopping", at_ms)
         assert item.live is not None
         item.live.stop_cause = e.cause
         item.live.stop_grace_ms = e.grace_ms
         self.holders.stop(e.attempt)
-        if any(e.attempt in found.counts_on for found in self.reservations.values() if not found.victims):
-            self.lanes.is_dirty = True  # that gang may start earlier than was thought
+        if any(
+            e.attempt in reservation.counts_on for reservation in self.reservations.values() if not reservation.victims
+        ):
+            self.lanes.is_dirty = True  # a reservation that depends on this attempt may start earlier
 
     def _outputs_set(self, e: ev.OutputsSet, at_ms: Instant) -> None:
         live = self._live_attempt(e.attempt)
         live.outputs = {**live.outputs, **e.outputs}
-        if live.warnings or e.warnings:  # a value that fits makes up for one that did not
-            before = {name: said for name, said in (live.warnings or {}).items() if name not in e.outputs}
+        if live.warnings or e.warnings:  # a valid value clears an earlier warning for the same output
+            before = {name: warning for name, warning in (live.warnings or {}).items() if name not in e.outputs}
             live.warnings = {**before, **(e.warnings or {})}
 
     def _checkpoint_saved(self, e: ev.CheckpointSaved, at_ms: Instant) -> None:
@@ -385,7 +395,7 @@ class State(PersistentState):
 
     def _attempt_ended(self, e: ev.AttemptEnded, at_ms: Instant) -> None:
         attempt_id = e.attempt
-        live, task, item = self._move_item(attempt_id, "AttemptEnded", at_ms)
+        live, task, item = self._transition_item(attempt_id, "AttemptEnded", at_ms)
         name, attempt, vertex = attempt_id.task, item.live, task.vertex
         assert attempt is not None
         if e.outputs:
@@ -394,31 +404,31 @@ class State(PersistentState):
         self.holders.remove(attempt_id)
         self.space.give(places, vertex.spec.resources)
         self.tenancy.discharge(live.tenant, vertex.held(len(places), attempt.models))
-        self._leave(live, name, attempt_id.item)
+        self._release_slot(live, name, attempt_id.item)
         is_success = e.outcome == "succeeded"
         if is_success and attempt.running_at_ms and (e.teaches or not vertex.spec.timeouts.run_ms):
-            self._learn(live, vertex.spec, at_ms - attempt.running_at_ms)
-        item.ran_ms = max(at_ms - attempt.running_at_ms, 1) if attempt.running_at_ms else 0  # 0 = it never ran
+            self._record_duration(live, vertex.spec, at_ms - attempt.running_at_ms)
+        item.ran_ms = max(at_ms - attempt.running_at_ms, 1) if attempt.running_at_ms else 0  # 0 if it never ran
         item.cause = e.cause
         item.outputs = attempt.outputs if is_success else None
         item.warnings = e.warnings
         item.live = None
 
-    def _learn(self, live: LiveWorkflow, task: TaskSpec, ran_ms: int) -> None:
-        """How long it takes; all that waits for one like it, or waits itself and is like it, is to know."""
-        found = self.forecast.observe(live.series, task, ran_ms)
-        if found is None:
+    def _record_duration(self, live: LiveWorkflow, task: TaskSpec, ran_ms: int) -> None:
+        """Update the task's duration estimate. If it changed significantly, update the queue and reservations too."""
+        update = self.forecast.observe(live.series, task, ran_ms)
+        if update is None:
             return
-        slot, learnt = found
-        _sequence, name, sample_count, _mean = learnt
+        slot, estimate = update
+        _sequence, name, sample_count, _mean = estimate
         if self.keeps_rows:
-            self._dirty_meta[f"learnt/{slot}"] = _encode(learnt)
+            self._dirty_meta[f"learnt/{slot}"] = _encode(estimate)
         if self.forecast.is_news(live.series, name.rpartition("/")[2]):
-            self._sort_anew(live, task.name)
-            self._forecast_anew(live, task.name, is_first=sample_count == 1)
+            self._reorder_queue(live, task.name)
+            self._invalidate_end_times(live, task.name, is_first=sample_count == 1)
 
     def _item_backed_off(self, e: ev.ItemBackedOff, at_ms: Instant) -> None:
-        _, _, item = self._move_item(e.attempt, "ItemBackedOff", at_ms)
+        _, _, item = self._transition_item(e.attempt, "ItemBackedOff", at_ms)
         item.retry_at_ms = e.retry_at_ms
         if e.infra:
             item.infra_failures += 1
@@ -432,7 +442,7 @@ class State(PersistentState):
         if task.is_due(item):
             self._reopen_item(live, task, e.attempt, at_ms)
         else:
-            self._move_item(e.attempt, "ItemReady", at_ms)
+            self._transition_item(e.attempt, "ItemReady", at_ms)
             item.retry_at_ms = 0
         self._queue(live, e.attempt.task, (e.attempt.item,))
 
@@ -444,16 +454,16 @@ class State(PersistentState):
 
     def _item_ended(self, e: ev.ItemEnded, at_ms: Instant) -> None:
         attempt, state, cause = e.attempt, e.state, e.cause
-        live, task, item = self._move_item(attempt, ITEM_ENDED[state], at_ms)
+        live, task, item = self._transition_item(attempt, ITEM_ENDED[state], at_ms)
         item.cause, item.queued_at_ms = cause, -1
         if e.result is not None:
             item.origin, item.outputs, item.warnings = e.result.origin, e.result.outputs, e.result.warnings
-        self._count_ended(task, state)
-        self._leave(live, attempt.task, attempt.item)  # one that ended in the queue still has its place,
-        self._insist(live, attempt.task, attempt.item)
-        self.lanes.leave()  # and may have been the head of its lane
+        self._count_ended_item(task, state)
+        self._release_slot(live, attempt.task, attempt.item)  # an item that ends while queued still holds its slot
+        self._require_full_gang(live, attempt.task, attempt.item)
+        self.lanes.leave()  # the item may have been first in its lane
         if state == "failed" and cause and task.row.cause is None:
-            task.row.cause = replace(cause, item=attempt.item, attempt=attempt.attempt)  # the first to fail
+            task.row.cause = replace(cause, item=attempt.item, attempt=attempt.attempt)  # keep only the first failure
             self._dirty_tasks[(attempt.workflow, attempt.task)] = task.row
 
     def _inputs_read(self, e: ev.InputsRead, at_ms: Instant) -> None:
@@ -484,7 +494,7 @@ class State(PersistentState):
         self._put_nodes(e.nodes, e.removed, self.updated_count + len(e.nodes) + len(e.removed))
 
     def _put_nodes(self, nodes: Sequence[Node], removed: Iterable[str], updated_count: int) -> None:
-        """One row a node."""
+        """Write one row per changed node, and delete the rows of removed nodes."""
         self.updated_count = updated_count
         self._dirty_meta["nodes"] = _encode(updated_count)
         self._dirty_meta.update((f"inventory/{node.name}", _encode(node)) for node in nodes)
@@ -495,7 +505,7 @@ class State(PersistentState):
     def _mark_node(self, node: str, mark: NodeMark) -> None:
         for name in self.health.set(node, mark):
             self._dirty_meta[f"node/{name}"] = _encode(self.health.mark(name))
-        self._close_or_open(node)
+        self._sync_node_health(node)
 
     def _node_cordoned(self, e: ev.NodeCordoned, at_ms: Instant) -> None:
         self._mark_node(e.node, node_health.cordoned(self.health.mark(e.node), e.by, e.why, e.draining, at_ms))
@@ -518,16 +528,16 @@ class State(PersistentState):
     # ----------------------------------------------------------------------------------------------------- tenants
 
     def _tenant_changed(self, e: ev.TenantChanged, at_ms: Instant) -> None:
-        self._declare(e.tenant, weight_millis=e.weight_millis, enabled=e.enabled)
+        self._update_tenant(e.tenant, weight_millis=e.weight_millis, enabled=e.enabled)
 
     def _tenant_moved(self, e: ev.TenantMoved, at_ms: Instant) -> None:
-        self._declare(e.tenant, parent=e.parent)
+        self._update_tenant(e.tenant, parent=e.parent)
 
     def _tenant_removed(self, e: ev.TenantRemoved, at_ms: Instant) -> None:
-        self._declare(e.tenant, **asdict(UNDECLARED))
+        self._update_tenant(e.tenant, **asdict(UNDECLARED))
         self.tenancy.forget(e.tenant)
-        self.lanes.rebuild()  # none may hang where nobody is any more
-        self._dirty_meta[f"tenant/{e.tenant}"] = _encode(None)  # a store only ever puts rows
+        self.lanes.rebuild()  # the queue must not refer to the removed tenant
+        self._dirty_meta[f"tenant/{e.tenant}"] = _encode(None)  # a tombstone marks the tenant as removed
 
     def _quota_changed(self, e: ev.QuotaChanged, at_ms: Instant) -> None:
         quotas = dict(self.tenancy.tenant(e.tenant).row.quotas)
@@ -535,24 +545,24 @@ class State(PersistentState):
             quotas.pop(e.resource, None)
         else:
             quotas[e.resource] = e.quota
-        self._declare(e.tenant, quotas=dict(sorted(quotas.items())))
+        self._update_tenant(e.tenant, quotas=dict(sorted(quotas.items())))
 
     def _usage_noted(self, e: ev.UsageNoted, at_ms: Instant) -> None:
         self.tenancy.set_past(e.now_ms, e.past)
         self._dirty_meta["past"] = _encode((e.now_ms, e.past))
 
-    def _declare(self, path: str, **changed: Any) -> None:
-        """Whoever is blocked may not be any more: all lanes are looked at again."""
-        closed = [name for name, node in self.tenancy.nodes.items() if not node.is_open]
+    def _update_tenant(self, path: str, **changed: Any) -> None:
+        """Update a tenant's configuration and recheck the whole queue, because items may no longer be blocked."""
+        disabled = [name for name, node in self.tenancy.nodes.items() if not node.is_open]
         row = replace(self.tenancy.tenant(path).row, **changed)
         self.tenancy.declare({path: row})
         self._dirty_meta[f"tenant/{path}"] = _encode(row)
         if "parent" in changed:
             self.lanes.rebuild()
-        opened = {name for name in closed if self.tenancy.nodes[name].is_open}  # only asked, never walked
-        for live in self.workflows.values() if opened else ():
-            if live.tenant.path in opened:
-                self._requeue(live)  # entries were dropped while it was disabled
+        enabled = {name for name in disabled if self.tenancy.nodes[name].is_open}  # for membership tests only
+        for live in self.workflows.values() if enabled else ():
+            if live.tenant.path in enabled:
+                self._requeue(live)  # queue entries were dropped while the tenant was disabled
         self.lanes.renew()
         self.lanes.unblock()
         self.lanes.leave()

@@ -1,11 +1,12 @@
-"""A rehearsal: the real state is taken to be otherwise for a moment, the scheduler plays on it, and nothing remains.
+"""Dry runs: change the real state temporarily, run the scheduler on it, and undo all changes.
 
-    with Rehearsal(state) as rehearsal:
-        state.tenancy.suppose(...)          # what is to be tried
-        rehearsal.admit(attempt, places)    # what a cycle proposed
+Example:
+    with DryRun(state) as dry_run:
+        dry_run.add_nodes(nodes)          # the hypothetical change
+        dry_run.admit(attempt, places)    # an admission that the scheduler proposed
 
-It keeps the trials of the three books (space, tenancy, lanes) open, and undoes what an admission changes besides. No
-copy of the cluster is made. Called by `explain.what_if`, between steps. Never here: what is tried, or what it means.
+A dry run does not copy the cluster. It uses the rollback support of the allocation, capacity, tenant and queue indexes,
+and keeps an undo log for other changes. `explain.what_if` performs dry runs between steps.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from ffd.core.workflow.live import LiveWorkflow
 
 
 class DryRun:
-    """One; they do not nest."""
+    """A context manager that undoes hypothetical changes to the state on exit. Dry runs cannot be nested."""
 
     def __init__(self, state: State) -> None:
         self.state = state
@@ -38,12 +39,12 @@ class DryRun:
         state = self.state
         for trial in (state.holders.trial(), state.space.trial(), state.tenancy.trial(), state.lanes.trial()):
             self._stack.enter_context(trial)
-        space, mix, nodes, reservations = state.space, state.space.mix, state.nodes, dict(state.reservations)
-        space.mix = mix.frozen()
+        capacity, mix, nodes, reservations = state.space, state.space.mix, state.nodes, dict(state.reservations)
+        capacity.mix = mix.frozen()
 
         def undo() -> None:
-            state.space, state.nodes, state.reservations, state.moved = space, nodes, reservations, {}
-            space.mix = mix
+            state.space, state.nodes, state.reservations, state.moved = capacity, nodes, reservations, {}
+            capacity.mix = mix
 
         self._undo.append(undo)
         return self
@@ -56,48 +57,51 @@ class DryRun:
         self._stack.close()
 
     def admit(self, attempt: AttemptId, places: tuple[Place, ...]) -> None:
-        """This gang has its places."""
+        """Admit an attempt with the given placement for the duration of the dry run."""
         state = self.state
         found = state.find(attempt)
         assert found is not None
         live, _, item = found
-        place, key = (
+        queue_key, row_key = (
             (attempt.workflow, live.dag.vertices[attempt.task].order, attempt.item),
             (attempt.workflow, attempt.task, attempt.item),
         )
-        before = {field: getattr(item, field) for field in item.__struct_fields__}
-        is_small, is_dirty = place in state.lanes.small, key in state._dirty_items
+        saved = {field: getattr(item, field) for field in item.__struct_fields__}
+        is_small, is_dirty = queue_key in state.lanes.small, row_key in state._dirty_items
 
         def undo() -> None:
-            for field, value in before.items():
+            for field, value in saved.items():
                 setattr(item, field, value)
             state.holders.remove(attempt)
             if is_small:
-                state.lanes.small.add(place)
+                state.lanes.small.add(queue_key)
             if not is_dirty:
-                del state._dirty_items[key]
+                del state._dirty_items[row_key]
 
         self._undo.append(undo)
         state.apply(ev.ItemAdmitted(attempt, places), state.now_ms)
 
     def move(self, live: LiveWorkflow, task: Task, numbers: Sequence[int], is_small: bool) -> Lane:
-        """These ready items of the task of this name (ascending) wait as if it were `task`."""
+        """Requeue ready items as if their task had the definition `task`, and return their new queue lane.
+
+        `numbers` holds the item indices in ascending order.
+        """
         state, order = self.state, live.dag.vertices[task.name].order
         lane = state.lane_for(live, task, is_small)
         for number in numbers:
             state.moved[live.row.id, order, number] = lane
         state._push_to(live, task.name, numbers, lane)
-        for shape, found in list(state.reservations.items()):
-            if item_key(found.entry) in state.moved:
+        for shape, reservation in list(state.reservations.items()):
+            if item_key(reservation.entry) in state.moved:
                 del state.reservations[shape]
         return lane
 
     def set_priority(self, live: LiveWorkflow, priority: int) -> None:
-        """The workflow has this priority: all of it that is in the queue stands elsewhere there."""
-        state, before = self.state, live.row.priority
+        """Change a workflow's priority for the duration of the dry run, and requeue its pending items accordingly."""
+        state, saved = self.state, live.row.priority
 
         def undo() -> None:
-            live.row.priority = before
+            live.row.priority = saved
 
         self._undo.append(undo)
         live.row.priority = priority
@@ -108,7 +112,7 @@ class DryRun:
                     state._push(live, [(name, ready)])
 
     def add_nodes(self, nodes: tuple[Node, ...]) -> None:
-        """The cluster has these nodes as well."""
+        """Add nodes to the cluster for the duration of the dry run."""
         state = self.state
         state.nodes = (*state.nodes, *nodes)
         state.space = state.space.with_more(nodes)

@@ -1,7 +1,7 @@
-"""What the engine holds in memory: rows, and the indexes derived from them.
+"""The core's in-memory rows and the indexes derived from them.
 
-Written by `State` and by loading (recorded) only; read by the stages. Never here: how rows are loaded and given out
-(recorded), what an event changes (state), or deciding anything.
+`state.persistence` extends `IndexedState` with loading and saving, and `state.apply` adds event application. Handlers
+and the scheduler read the indexes to make their decisions.
 """
 
 from __future__ import annotations
@@ -49,58 +49,62 @@ from ffd.core.workflow.live import LiveTask, LiveWorkflow, Placed
 from ffd.core.workflow.prebuilt import Draft
 
 Found = tuple[LiveWorkflow, LiveTask, Item]
-Current = tuple[LiveWorkflow, LiveTask, Item, Attempt]  # an attempt that is its item's live one, and whose it is
+Current = tuple[LiveWorkflow, LiveTask, Item, Attempt]  # an active attempt with its workflow, task and item
 
-FEW_COUNT: Final = 8  # lanes of a workflow that are kept, whether or not anything is in them
+FEW_COUNT: Final = 8  # a workflow keeps references to empty lanes until it has this many lanes
 
 
 class IndexedState(EligibilitySource):
-    """All live workflows, the nodes, the ready queue. Instantiable any number of times; no I/O, no clock."""
+    """The unfinished workflows, the nodes and the ready queue. Instances are independent and use no I/O or clock."""
 
     def __init__(self, limits: Limits | None = None, policy: Policy | None = None) -> None:
         self.limits = limits or Limits()
         self.policy = policy or Policy()
-        self.is_fair = self.policy.order == "fair"  # else all projects stand in one line
+        self.is_fair = self.policy.order == "fair"  # without fair share, all projects share one queue
         self.workflows: dict[int, LiveWorkflow] = {}
-        self.series: dict[str, dict[int, LiveWorkflow]] = {}  # the same by `LiveWorkflow.series`
-        self.unfinished: dict[int, DeferredWork] = {}  # by workflow, whose turn it is first
+        self.series: dict[str, dict[int, LiveWorkflow]] = {}  # workflows grouped by "project/name"
+        self.unfinished: dict[int, DeferredWork] = {}  # keyed by workflow ID, in round-robin order
         self.leaving = DeferredFrees()
-        self.draft: Draft | None = None  # of the workflow that is being accepted
+        self.draft: Draft | None = None  # precomputed data for the submission in progress
         self.dags: dict[str, Dag] = {}
         self.dag_users: dict[str, int] = {}
         self.space = ClusterCapacity(self.policy)
         self.nodes: tuple[Node, ...] = ()
-        self.has_node_rows = True  # False: they were loaded as format 1 stored them
-        self.updated_count = 0  # nodes that came, went or changed since the event log last had all of them
+        self.has_node_rows = True  # False if the nodes were loaded from storage format 1
+        self.updated_count = 0  # nodes added, removed or changed since the last full inventory event
         self.health = Health()
         self.tenancy = Tenancy(self.policy.usage_half_life_ms)
         self.lanes = ReadyQueue(self.tenancy)
         self.forecast = Forecast(self.limits.learnt_durations_count)
-        self.reservations: dict[Shape, Any] = {}  # -> schedule.reserve.Reservation, oldest first; made by cycles
+        self.reservations: dict[Shape, Any] = {}  # values are `scheduler.backfill.Reservation`, oldest first
         self.holders = Allocations()
         self.results = Results()
-        self.moved: dict[tuple[int, int, int], Lane] = {}  # in a rehearsal: (workflow, order, item) -> where it waits
-        self.turns: list[tuple[int, str, Sequence[int]]] = []  # whose turn under a `max_parallel` came in this step
-        self.now_ms = 0  # the latest instant of any step: for forecasts, never for order
+        # During a dry run, maps (workflow, task order, item) to the item's hypothetical lane.
+        self.moved: dict[tuple[int, int, int], Lane] = {}
+        # (workflow, task, items) for the items that got a `max_parallel` slot in this step.
+        self.turns: list[tuple[int, str, Sequence[int]]] = []
+        self.now_ms = 0  # the latest timestamp of any step; used for estimates but never for ordering
         self.keys: dict[str, tuple[str, int]] = {}  # idempotency: scope -> (payload digest, workflow)
-        self.key_ring: dict[int, str] = {}  # slot -> scope: the oldest is overwritten
+        self.key_ring: dict[int, str] = {}  # ring buffer of idempotency keys: slot -> scope
         self.key_count = 0
-        self.numbers: dict[str, int] = {}  # "project/name" -> last number given
-        self.first_number = 1  # least N of a `name.N` that is given from now on
+        self.numbers: dict[str, int] = {}  # "project/name" -> last assigned run number
+        self.first_number = 1  # minimum N for new `name.N` handles
         self.next_workflow = 1
-        self.item_count = 0  # live items and waiting tasks: what `limits.live_tasks_count` bounds
-        self.stale_count = 0  # reports dropped because their attempt was not current; told, not stored
-        self.keeps_rows = True  # False: who steps stores nothing, so what changes often is not noted
-        self._asked: AttemptId | None = None  # the last one that was found
-        self._found: Found | None = None
+        self.item_count = 0  # items and waiting tasks in memory, limited by `limits.live_tasks_count`
+        self.stale_count = 0  # number of reports dropped because their attempt was stale; not stored
+        self.keeps_rows = True  # if False, the caller stores nothing and frequent row changes are not tracked
+        self._last_lookup_id: AttemptId | None = None  # the key of the cached `find` result
+        self._last_lookup: Found | None = None
 
-    # -------------------------------------------------------------------------------------------------- look-ups
+    # ---------------------------------------------------------------------------------------------------------- lookups
 
     def find(self, attempt: AttemptId) -> Found | None:
-        """The item an attempt belongs to, if its workflow is in memory. Several things in a row happen to the same one:
-        who was found last is remembered."""
-        if attempt is self._asked:
-            return self._found
+        """Return the workflow, task and item of an attempt, or None if they are not in memory.
+
+        The last result is cached, because consecutive events often refer to the same attempt.
+        """
+        if attempt is self._last_lookup_id:
+            return self._last_lookup
         live = self.workflows.get(attempt.workflow)
         task = live.tasks.get(attempt.task) if live is not None else None
         if live is None or task is None:
@@ -108,19 +112,19 @@ class IndexedState(EligibilitySource):
         number, items = attempt.item, task.items
         if not 0 <= number < len(items):
             return None
-        self._asked, self._found = attempt, (live, task, task.own_item(number))
-        return self._found
+        self._last_lookup_id, self._last_lookup = attempt, (live, task, task.own_item(number))
+        return self._last_lookup
 
-    def _found_other(self) -> None:
-        """Whoever was found may be gone, or another."""
-        self._asked = self._found = None
+    def _clear_lookup_cache(self) -> None:
+        """Discard the cached result of `find`, because its objects may have been removed or replaced."""
+        self._last_lookup_id = self._last_lookup = None
 
     def current(self, attempt: AttemptId) -> Current | None:
-        """The same, only if `attempt` is its item's live attempt (S11)."""
-        found = self.find(attempt)
-        if found is None:
+        """Return the workflow, task, item and attempt, or None unless `attempt` is the item's active attempt (S11)."""
+        reservation = self.find(attempt)
+        if reservation is None:
             return None
-        live, task, item = found
+        live, task, item = reservation
         if item.number != attempt.attempt:
             return None
         running = item.live
@@ -131,12 +135,15 @@ class IndexedState(EligibilitySource):
 
     @property
     def reserved_count(self) -> int:
-        """Attempts that hold a reservation."""
+        """The number of attempts that hold resources."""
         return len(self.holders)
 
     def is_eligible(self, entry: Entry, lane: Lane) -> bool:
-        """Is this entry of a lane still true: item ready and nowhere else in the queue, workflow neither suspended nor
-        doomed, priority as it is now?"""
+        """Return whether a ready queue entry is still valid.
+
+        The item must be ready and belong in this lane. Its workflow must not be suspended or aborted, and the entry
+        must have the workflow's current priority.
+        """
         live = self.workflows.get(entry[ENTRY_WORKFLOW])
         if live is None or live.row.state != "running" or not live.tenant.is_open:
             return False
@@ -145,20 +152,20 @@ class IndexedState(EligibilitySource):
         items = live.tasks[name].items
         if number >= len(items) or items[number].state != "ready" or live.is_doomed(name):
             return False
-        if items[number].number != entry[ENTRY_ATTEMPT]:  # it was admitted since, and is back with an entry of its own
+        if items[number].number != entry[ENTRY_ATTEMPT]:  # the item has run since then and has a newer entry
             return False
         if self.is_fair and live.row.priority != -entry[ENTRY_RANK]:
             return False
         if self.moved and item_key(entry) in self.moved:
             return self.moved[item_key(entry)] is lane
         is_elastic = lane.kind.shape.gang.min_replicas
-        return not is_elastic or self._is_small(live.row.id, order, number) == lane.kind.shape.is_small
+        return not is_elastic or self._accepts_smaller_gang(live.row.id, order, number) == lane.kind.shape.is_small
 
-    def _is_small(self, workflow: int, order: int, number: int) -> bool:
+    def _accepts_smaller_gang(self, workflow: int, order: int, number: int) -> bool:
         return (workflow, order, number) in self.lanes.small
 
     def wants_cycle(self) -> bool:
-        """Is there anything ready that the scheduler has not seen against the space there is now?"""
+        """Return whether a scheduling cycle is needed because the queue or capacity changed or a start is overdue."""
         lanes = self.lanes
         if not lanes.lanes:
             return False
@@ -172,20 +179,24 @@ class IndexedState(EligibilitySource):
 
     @property
     def reservations_most_count(self) -> int:
-        """How many reservations there may be now."""
-        own = self.policy.project_reservations_count if len(self.lanes.projects) <= 1 else 0
-        return max(self.policy.reservations_count, own) if self.policy.reservations_count else 0
+        """The current limit on the number of backfill reservations."""
+        project_limit = self.policy.project_reservations_count if len(self.lanes.projects) <= 1 else 0
+        return max(self.policy.reservations_count, project_limit) if self.policy.reservations_count else 0
 
     def _is_overdue(self) -> bool:
-        """Should a gang have started by forecast, and has not? What was kept for it may be for others meanwhile, or it
-        may be due to it that others stop."""
+        """Return whether a pending gang has missed its estimated start time.
+
+        If so, other gangs may be able to use its reserved capacity for now, or it may be entitled to preempt.
+        """
         now_ms = self.now_ms
         if any(until_ms <= now_ms for until_ms in self.lanes.patient.values()):
             return True
-        return any(found.start_at_ms <= now_ms and not found.victims for found in self.reservations.values())
+        return any(
+            reservation.start_at_ms <= now_ms and not reservation.victims for reservation in self.reservations.values()
+        )
 
     def reserved(self) -> Iterator[tuple[AttemptId, Attempt, LiveWorkflow]]:
-        """All attempts that hold a reservation, oldest admission first (after a restart: in the order of workflows)."""
+        """Yield all attempts that hold resources, in admission order (or in workflow order after a restart)."""
         for attempt, live in self.holders.items():
             running = live.tasks[attempt.task].items[attempt.item].live
             if running is not None:
@@ -193,14 +204,14 @@ class IndexedState(EligibilitySource):
 
     # --------------------------------------------------------------------------------------------------- indexes
 
-    def _enter(self, row: Workflow, tasks: dict[str, LiveTask] | None = None) -> LiveWorkflow:
+    def _add_workflow(self, row: Workflow, tasks: dict[str, LiveTask] | None = None) -> LiveWorkflow:
         tenancy = self.tenancy
         if len(tenancy.nodes) + tenancy.new_count(row.project) > self.limits.tenants_count:
             tenancy.drop_idle()
-            self.lanes.rebuild()  # none may hang where nobody is any more
-        dag, draft = dag_of(row.mended) if row.mended else self.dags[row.spec], self.draft
-        if draft is not None and draft.dag is dag:
-            tasks = draft.tasks
+            self.lanes.rebuild()  # the queue must not refer to the dropped tenants
+        dag, prebuilt = dag_of(row.mended) if row.mended else self.dags[row.spec], self.draft
+        if prebuilt is not None and prebuilt.dag is dag:
+            tasks = prebuilt.tasks
         live = LiveWorkflow(row, dag, tenancy.tenant(row.project), tasks)
         if row.state not in TERMINAL:
             tenancy.charge(live.tenant, ONE_WORKFLOW)
@@ -210,8 +221,8 @@ class IndexedState(EligibilitySource):
         self.item_count += len(live.tasks)
         return live
 
-    def _settle(self, live: LiveWorkflow, task: LiveTask) -> None:
-        """Count a settled task: for its workflow, and for each child whose need it meets."""
+    def _count_ended_task(self, live: LiveWorkflow, task: LiveTask) -> None:
+        """Update the workflow's task counters and the downstream dependency counters after a task has ended."""
         vertex, end = task.vertex, task.end
         if vertex.is_final:
             live.finally_left -= 1
@@ -224,14 +235,14 @@ class IndexedState(EligibilitySource):
                 child.unmet -= 1
 
     @staticmethod
-    def _count_ended(task: LiveTask, state: str, by: int = 1) -> None:
+    def _count_ended_item(task: LiveTask, state: str, by: int = 1) -> None:
         task.left -= by
         if state == "failed":
             task.failed += by
         elif state == "cancelled":
             task.cancelled += by
 
-    def _remember(self, sequence: int, scope: str, payload_digest: str, workflow: int) -> None:
+    def _add_idempotency_key(self, sequence: int, scope: str, payload_digest: str, workflow: int) -> None:
         slot = sequence % self.limits.idempotency_keys_count
         self.keys.pop(self.key_ring.pop(slot, ""), None)
         self.key_ring[slot] = scope
@@ -239,7 +250,7 @@ class IndexedState(EligibilitySource):
         self.key_count = max(self.key_count, sequence + 1)
 
     def ask_of(self, attempt: AttemptId, live: LiveWorkflow) -> Resources:
-        """What a replica of this attempt holds."""
+        """Return the attempt's resource request per replica, including any override from a dry run."""
         if self.moved:
             lane = self.moved.get((attempt.workflow, live.dag.vertices[attempt.task].order, attempt.item))
             if lane is not None:
@@ -248,72 +259,82 @@ class IndexedState(EligibilitySource):
 
     def _set_nodes(self, nodes: tuple[Node, ...]) -> None:
         self.nodes = nodes
-        fresh = self.space.replace(nodes)
+        changed = self.space.replace(nodes)
         self.tenancy.set_nodes(nodes)
-        self._take_again(fresh)
+        self._reapply_allocations(changed)
 
     def _update_nodes(self, nodes: tuple[Node, ...], removed: tuple[str, ...]) -> None:
         version, known = self.space.inventory_version, self.space.nodes
-        gone = [known[name].node for name in (*removed, *(node.name for node in nodes)) if name in known]
-        fresh = self.space.update(nodes, removed)
-        self.nodes = tuple([one.node for one in self.space.order])
-        if self.space.inventory_version != version:  # else others use another part of the same machines
-            self.tenancy.update_nodes(gone, nodes)
-        self._take_again(fresh)
+        old_nodes = [known[name].node for name in (*removed, *(node.name for node in nodes)) if name in known]
+        changed = self.space.update(nodes, removed)
+        self.nodes = tuple([entry.node for entry in self.space.order])
+        if self.space.inventory_version != version:  # otherwise only the usage outside ffd has changed
+            self.tenancy.update_nodes(old_nodes, nodes)
+        self._reapply_allocations(changed)
 
-    def _take_again(self, fresh: frozenset[str]) -> None:
-        """What is reserved on nodes that are new or otherwise."""
+    def _reapply_allocations(self, changed: frozenset[str]) -> None:
+        """Subtract existing allocations from the capacity of new or changed nodes."""
         self.lanes.renew()
-        for attempt_id, attempt, live in self.reserved() if fresh else ():
-            there = tuple(place for place in attempt.places if place.node in fresh)
-            self.space.take(there, live.dag.tasks[attempt_id.task].resources)
+        for attempt_id, attempt, live in self.reserved() if changed else ():
+            places = tuple(place for place in attempt.places if place.node in changed)
+            self.space.take(places, live.dag.tasks[attempt_id.task].resources)
 
-    def _close_or_open(self, node: str) -> None:
-        """The books on free space know which nodes take no work. A gang that was promised a place there needs another,
-        and others need not wait for it any more: a cycle finds out."""
-        why = closed_text(self.health.mark(node))
-        if why:
+    def _sync_node_health(self, node: str) -> None:
+        """Mark a node as schedulable or unschedulable in the capacity index, according to its health.
+
+        When a node becomes unschedulable, the next scheduling cycle replans the reservations on it. This may also
+        unblock gangs that those reservations held back.
+        """
+        reason = closed_text(self.health.mark(node))
+        if reason:
             if node not in self.space.closed:
                 self.lanes.leave()
-            self.space.close(node, why)
+            self.space.close(node, reason)
         else:
             self.space.open(node)
             self.lanes.renew()
 
     def models_of(self, places: tuple[Place, ...], ask: Resources) -> tuple[str, ...]:
-        """GPU models of a placement as model.Attempt keeps them."""
+        """Return the GPU model of each replica, or a single entry if all replicas use the same model."""
         if not ask.gpu_count:
             return ()
         models = tuple(self.space.nodes[place.node].node.gpu_type for place in places)
         return models[:1] if models.count(models[0]) == len(models) else models
 
     def models_after_move(self, attempt: Attempt, rank: int, place: Place, ask: Resources) -> tuple[str, ...]:
-        """The same, once one replica is elsewhere. What is on a node that is not in the inventory keeps its model."""
-        there = self.space.nodes.get(place.node)
-        if not ask.gpu_count or there is None:
+        """Return the attempt's GPU models after moving one replica to `place`.
+
+        The replica keeps its previous model if the new node is not in the inventory.
+        """
+        target = self.space.nodes.get(place.node)
+        if not ask.gpu_count or target is None:
             return attempt.models
         models = list(attempt.models if len(attempt.models) > 1 else attempt.models * len(attempt.places))
-        models[rank] = there.node.gpu_type
+        models[rank] = target.node.gpu_type
         return tuple(models[:1] if models.count(models[0]) == len(models) else models)
 
-    # ---------------------------------------------------------------------------- the ready queue, max_parallel
+    # ------------------------------------------------------------------------------------- ready queue and max_parallel
 
     def lane_of(self, live: LiveWorkflow, name: str, is_small: bool = False) -> Lane:
-        """The lane of a task's items."""
+        """Return the ready queue lane for the items of the named task."""
         return self.lane_for(live, live.dag.tasks[name], is_small)
 
     def lane_for(self, live: LiveWorkflow, task: TaskSpec, is_small: bool) -> Lane:
-        """The lane of items of such a task. A gang that follows another task's domain has a shape of its own."""
+        """Return the ready queue lane for items with the given task definition.
+
+        A gang that must share another task's topology domain is not grouped with gangs of other workflows.
+        """
         policy = self.policy
         duration_ms = 0
-        if policy.backfill and policy.reservations_count:  # whoever goes ahead must have ended: a time-out is a promise
+        # Backfilled work must end on time, so prefer the enforced timeout to an estimate.
+        if policy.backfill and policy.reservations_count:
             duration_ms = task.timeouts.run_ms or self.forecast.plans(live.series).get(task.name, 0)
         follows = live.row.id if task.gang.topology_with else 0
         project = live.row.project if self.is_fair else ""
         return self.lanes.lane(task.resources, task.gang, follows, is_small, duration_ms, project)
 
     def rank(self, live: LiveWorkflow, name: str) -> int:
-        """What orders items of one project first."""
+        """Return the task's primary sort key in its project's queue. Lower values are scheduled first."""
         if self.policy.order == "sjf":
             declared_ms = live.dag.tasks[name].timeouts.run_ms
             mean = self.forecast.plans(live.series).get(name_of(name, declared_ms), 0)
@@ -321,53 +342,56 @@ class IndexedState(EligibilitySource):
         return -live.row.priority if self.is_fair else 0
 
     def tail_ms(self, live: LiveWorkflow, order: int) -> int:
-        """How long the workflow goes on at least once this task has begun."""
+        """Return the estimated length of the critical path from the start of a task to the end of its workflow."""
         if not live.tails:
-            learnt = self.forecast.plans(live.series)
-            live.tails = live.dag.tails_by(learnt) if learnt else live.dag.tails()
+            estimates = self.forecast.plans(live.series)
+            live.tails = live.dag.tails_by(estimates) if estimates else live.dag.tails()
         return live.tails[order]
 
     def _queue(self, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> None:
-        """These items became ready (ascending): they enter the queue, unless a result of theirs may be known."""
+        """Enqueue newly ready items, or defer them for a cache lookup if the task uses the cache.
+
+        `numbers` holds the item indices in ascending order.
+        """
         if live.tasks[name].vertex.spec.cache is None or live.row.no_cache:
             self.enter_queue(live, name, numbers)
         elif numbers:
             self.put_off(live).recall.append((name, numbers))
 
     def enter_queue(self, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> None:
-        """These ready items are to run, as soon as `max_parallel` lets them."""
-        self._move_up(live, live.ask_places(name, numbers))
+        """Add ready items to the queue as soon as `max_parallel` allows."""
+        self._enqueue_granted(live, live.ask_places(name, numbers))
 
-    def _to_run(self, live: LiveWorkflow, name: str) -> list[int]:
-        """All ready items of a task, but those of which a result may be known."""
+    def _runnable_items(self, live: LiveWorkflow, name: str) -> list[int]:
+        """Return the indices of a task's ready items, except those that are waiting for a cache lookup."""
         ready = [number for number, item in enumerate(live.tasks[name].items) if item.state == "ready"]
-        left = self.unfinished.get(live.row.id)
-        recalled = left.recalled(name) if left is not None and left.recall else ()
-        return [number for number in ready if number not in recalled] if recalled else ready
+        deferred = self.unfinished.get(live.row.id)
+        awaiting_lookup = deferred.recalled(name) if deferred is not None and deferred.recall else ()
+        return [number for number in ready if number not in awaiting_lookup] if awaiting_lookup else ready
 
-    def _push_first(self, live: LiveWorkflow, placed: Placed) -> None:
-        """What one step has room for enters the queue."""
-        room = self.limits.portion_count
+    def _push_batch(self, live: LiveWorkflow, placed: Placed) -> None:
+        """Enqueue the first batch of each task's items, and defer the rest to later steps."""
+        batch_size = self.limits.portion_count
         for name, numbers in placed:
-            if len(numbers) > room:
-                self.put_off(live).queue.append((name, numbers[room:]))
-            self._push(live, [(name, numbers[:room])])
+            if len(numbers) > batch_size:
+                self.put_off(live).queue.append((name, numbers[batch_size:]))
+            self._push(live, [(name, numbers[:batch_size])])
 
     def put_off(self, live: LiveWorkflow) -> DeferredWork:
-        """What a later step is to do of this workflow."""
-        left = self.unfinished.get(live.row.id)
-        if left is None:
-            left = self.unfinished[live.row.id] = DeferredWork()
-        return left
+        """Return the workflow's record of deferred work, creating it if necessary."""
+        deferred = self.unfinished.get(live.row.id)
+        if deferred is None:
+            deferred = self.unfinished[live.row.id] = DeferredWork()
+        return deferred
 
     def end_turn(self, workflow: int) -> None:
-        """Others are first now."""
-        left = self.unfinished.pop(workflow, None)
-        if left:
-            self.unfinished[workflow] = left
+        """Move a workflow's deferred work to the end of the round-robin order, or drop it if none is left."""
+        deferred = self.unfinished.pop(workflow, None)
+        if deferred:
+            self.unfinished[workflow] = deferred
 
     def queue_more(self, live: LiveWorkflow) -> int:
-        """The next ready items that are not in the queue yet enter it. Returns how many were looked at."""
+        """Enqueue the workflow's next batch of deferred items. Return the number of items examined."""
         name, numbers = self.unfinished[live.row.id].queue.popleft()
         items, count = live.tasks[name].items, self.limits.portion_count
         self._push(live, [(name, [number for number in numbers[:count] if items[number].state == "ready"])])
@@ -375,35 +399,39 @@ class IndexedState(EligibilitySource):
             self.unfinished[live.row.id].queue.appendleft((name, numbers[count:]))
         return min(len(numbers), count)
 
-    def _leave(self, live: LiveWorkflow, name: str, number: int) -> None:
-        """This item needs its place under `max_parallel` no more, if it held one: others move up."""
+    def _release_slot(self, live: LiveWorkflow, name: str, number: int) -> None:
+        """Release the item's `max_parallel` slot, if it has one, and enqueue the items that get a slot next."""
         if live.placed:
-            self._move_up(live, live.give_place(name, number))
+            self._enqueue_granted(live, live.give_place(name, number))
 
-    def _move_up(self, live: LiveWorkflow, placed: Placed) -> None:
-        """These items enter the queue; the turn of those under a `max_parallel` came just now."""
+    def _enqueue_granted(self, live: LiveWorkflow, placed: Placed) -> None:
+        """Enqueue items that `max_parallel` now allows, and record those whose queue timers must start."""
         for name, numbers in placed if live.dag.has_bounds else ():
             if live.is_bounded(name) and has_queue_clock(live.dag.tasks[name]):
                 self.turns.append((live.row.id, name, numbers))
-        self._push_first(live, placed)
+        self._push_batch(live, placed)
 
     def set_hopeless(self, live: LiveWorkflow, name: str, *, is_hopeless: bool) -> None:
-        """Nothing of this task can run here, as the cluster and the quotas are; or it can again, and waits its turn."""
+        """Mark a task as infeasible under the current nodes and quotas, or as feasible again.
+
+        Infeasible items give up their `max_parallel` slots. Once feasible, they wait for slots again.
+        """
         if is_hopeless:
-            self._move_up(live, live.despair(name))
-            if has_queue_clock(live.dag.tasks[name]):  # it is not `max_parallel` that holds them back
+            self._enqueue_granted(live, live.despair(name))
+            # `max_parallel` no longer delays the items, so start their timers
+            if has_queue_clock(live.dag.tasks[name]):
                 items = enumerate(live.tasks[name].items)
-                late = [number for number, item in items if item.state == "ready" and item.queued_at_ms < 0]
-                self.turns.append((live.row.id, name, late))
+                without_timer = [number for number, item in items if item.state == "ready" and item.queued_at_ms < 0]
+                self.turns.append((live.row.id, name, without_timer))
             return
         key = live.row.id, live.dag.vertices[name].order
         for lane in live.lanes:
             lane.keep(lambda entry: (entry[ENTRY_WORKFLOW], entry[ENTRY_TASK]) != key)
         self.lanes.leave()
-        left = self.unfinished.get(live.row.id)
-        if left is not None:
-            left.queue = deque(waiting for waiting in left.queue if waiting[0] != name)
-        self._move_up(live, live.hope(name, self._to_run(live, name)))
+        deferred = self.unfinished.get(live.row.id)
+        if deferred is not None:
+            deferred.queue = deque(waiting for waiting in deferred.queue if waiting[0] != name)
+        self._enqueue_granted(live, live.hope(name, self._runnable_items(live, name)))
 
     def _push(self, live: LiveWorkflow, placed: Placed) -> None:
         for name, numbers in placed:
@@ -411,9 +439,11 @@ class IndexedState(EligibilitySource):
             if vertex.spec.gang.min_replicas:
                 if not vertex.spec.gang.wait_ms:
                     self.lanes.small.update((live.row.id, vertex.order, number) for number in numbers)
-                is_small = [number for number in numbers if self._is_small(live.row.id, vertex.order, number)]
-                self._push_to(live, name, is_small, self.lane_for(live, vertex.spec, True))
-                numbers = [number for number in numbers if number not in is_small]
+                reduced = [
+                    number for number in numbers if self._accepts_smaller_gang(live.row.id, vertex.order, number)
+                ]
+                self._push_to(live, name, reduced, self.lane_for(live, vertex.spec, True))
+                numbers = [number for number in numbers if number not in reduced]
             self._push_to(live, name, numbers, self.lane_for(live, vertex.spec, False))
 
     def _push_to(self, live: LiveWorkflow, name: str, numbers: Sequence[int], lane: Lane) -> None:
@@ -421,79 +451,86 @@ class IndexedState(EligibilitySource):
             task = live.tasks[name]
             order = task.vertex.order
             rank, tail_ms = self.rank(live, name), self.tail_ms(live, order)
-            born = self.lanes.admitted.get(lane.project, 0)
+            admissions = self.lanes.admitted.get(lane.project, 0)
             items = task.items
             self._enter_lane(
                 live,
                 lane,
-                [(rank, live.row.id, -tail_ms, order, number, born, items[number].number) for number in numbers],
+                [(rank, live.row.id, -tail_ms, order, number, admissions, items[number].number) for number in numbers],
             )
 
     def _enter_lane(self, live: LiveWorkflow, lane: Lane, entries: list[Entry]) -> None:
         self.lanes.push(lane, entries, self)
         if lane not in live.lanes:
-            if len(live.lanes) >= FEW_COUNT and len(live.lanes).bit_count() == 1:  # each time it doubled
+            if len(live.lanes) >= FEW_COUNT and len(live.lanes).bit_count() == 1:  # prune at each power of two
                 live.lanes = {other: None for other in live.lanes if other.count}
             live.lanes[lane] = None
 
-    def _sort_anew(self, like: LiveWorkflow, task: str) -> None:
-        """How long this task takes is known better now: what waits of such workflows changes to the lanes, and to the
-        order, in which it would come today. What waiting earned it stays."""
-        found: dict[tuple[int, int], LiveWorkflow] = {}
-        for workflow, live in self.series[like.series].items():
-            same, orders = live.tasks.get(task), list[int]()
-            if same is not None and same.left > (live is like):
-                orders.append(same.vertex.order)
-            if live.are_tails_old():
-                before, live.tails = live.tails, []
-                orders += [order for order, tail_ms in enumerate(before) if tail_ms != self.tail_ms(live, order)]
-            if orders and live.is_waiting():
-                found.update(((workflow, order), live) for order in orders)
-        for lane in dict.fromkeys(lane for live in found.values() for lane in live.lanes):
-            for (workflow, order), entries in lane.take(found).items():
-                live = found[workflow, order]
-                name = live.dag.names[order]
-                head = self.rank(live, name), workflow, -self.tail_ms(live, order)
-                fresh: list[Entry] = [(*head, *entry[3:]) for entry in entries]
-                self._enter_lane(live, self.lane_of(live, name, lane.kind.shape.is_small), fresh)
+    def _reorder_queue(self, source: LiveWorkflow, task: str) -> None:
+        """Requeue pending items after a task's duration estimate has changed.
 
-    def _forecast_anew(self, like: LiveWorkflow, task: str, *, is_first: bool) -> None:
-        """The same of what runs: it will end at another time than was thought, and who waits for it will start then.
-        `is_first`: nothing was learnt of this task before."""
-        alike = {
-            who for _, who, live in self.holders.of(like.tenant.path) if who.task == task and live.series == like.series
+        This affects all workflows with the same project and name as `source`. Their items move to the lanes and
+        positions that match the new estimate, but keep the priority that they gained by aging.
+        """
+        affected: dict[tuple[int, int], LiveWorkflow] = {}
+        for workflow, live in self.series[source.series].items():
+            live_task, orders = live.tasks.get(task), list[int]()
+            if live_task is not None and live_task.left > (live is source):
+                orders.append(live_task.vertex.order)
+            if live.are_tails_old():
+                old_tails, live.tails = live.tails, []
+                orders += [order for order, tail_ms in enumerate(old_tails) if tail_ms != self.tail_ms(live, order)]
+            if orders and live.is_waiting():
+                affected.update(((workflow, order), live) for order in orders)
+        for lane in dict.fromkeys(lane for live in affected.values() for lane in live.lanes):
+            for (workflow, order), entries in lane.take(affected).items():
+                live = affected[workflow, order]
+                name = live.dag.names[order]
+                sort_key = self.rank(live, name), workflow, -self.tail_ms(live, order)
+                updated: list[Entry] = [(*sort_key, *entry[3:]) for entry in entries]
+                self._enter_lane(live, self.lane_of(live, name, lane.kind.shape.is_small), updated)
+
+    def _invalidate_end_times(self, source: LiveWorkflow, task: str, *, is_first: bool) -> None:
+        """Invalidate the end times and reservations that depend on a task's changed duration estimate.
+
+        `is_first` means that the task had no estimate before.
+        """
+        attempts = {
+            attempt
+            for _, attempt, live in self.holders.of(source.tenant.path)
+            if attempt.task == task and live.series == source.series
         }
-        if not alike:
+        if not attempts:
             return
         self.holders.ends.forget()
         self.holders.gpu_ends.forget()
-        for shape, found in list(self.reservations.items()):
-            if found.victims or alike.isdisjoint(found.counts_on):
+        for shape, reservation in list(self.reservations.items()):
+            if reservation.victims or attempts.isdisjoint(reservation.counts_on):
                 continue
-            if is_first:  # it rests on nothing: a cycle makes another
+            if is_first:  # the reservation was made without an estimate, so the next cycle replaces it
                 del self.reservations[shape]
                 self.lanes.leave()
             else:
-                self.reservations[shape] = found._replace(start_at_ms=self.now_ms)  # over: a cycle looks at it again
+                # Make the reservation overdue so that the next cycle rechecks it.
+                self.reservations[shape] = reservation._replace(start_at_ms=self.now_ms)
 
     def accept_less(self, live: LiveWorkflow, name: str, number: int) -> None:
-        """This elastic gang waited for its full size as long as it wanted: fewer replicas will do from now on."""
-        if self._is_small(live.row.id, live.dag.vertices[name].order, number):
+        """Allow an elastic gang to start with fewer replicas, because its `gang.wait` period has ended."""
+        if self._accepts_smaller_gang(live.row.id, live.dag.vertices[name].order, number):
             return
         self.lanes.small.add((live.row.id, live.dag.vertices[name].order, number))
         self.lanes.leave()
-        left = self.unfinished.get(live.row.id)
-        if live.holds_place(name, number) and (left is None or left.is_queued(name, number)):
+        deferred = self.unfinished.get(live.row.id)
+        if live.holds_place(name, number) and (deferred is None or deferred.is_queued(name, number)):
             self._push_to(live, name, [number], self.lane_of(live, name, is_small=True))
 
-    def _insist(self, live: LiveWorkflow, name: str, number: int) -> None:
-        """The item waits no more; when it does again, it wants its full size first."""
+    def _require_full_gang(self, live: LiveWorkflow, name: str, number: int) -> None:
+        """Reset an elastic gang that leaves the queue, so that its next attempt first waits for the full size."""
         if self.lanes.small:
             self.lanes.small.discard((live.row.id, live.dag.vertices[name].order, number))
 
     def _requeue(self, live: LiveWorkflow) -> None:
-        """Put what may be scheduled of this workflow into the queue afresh: entries of it were dropped while it was
-        suspended, or have another priority. None stays twice."""
+        """Rebuild a workflow's queue entries after a suspension or a priority change, without creating duplicates."""
         opened = [name for name, task in live.tasks.items() if task.row.state == "open"]
         for lane in live.lanes:
             self.lanes.discard(live.row.id, lane)
@@ -502,7 +539,7 @@ class IndexedState(EligibilitySource):
             self.unfinished[live.row.id].queue.clear()
         self.lanes.leave()
         for name in opened:
-            ready = self._to_run(live, name)
+            ready = self._runnable_items(live, name)
             if live.is_bounded(name):
                 ready = [number for number in ready if live.holds_place(name, number)]
-            self._push_first(live, [(name, ready)])
+            self._push_batch(live, [(name, ready)])

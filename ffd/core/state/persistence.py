@@ -1,7 +1,7 @@
-"""Memory as the store knows it: what changed is given out as rows, and rows become memory again.
+"""Convert between the in-memory state and stored rows.
 
-Rows (model.py) are what the store keeps; everything else is rebuilt from them by `load`. Called at the end of each
-step, at a restart, and for workflows that had left memory. Never here: what an event changes (state).
+After each step, `take_rows` encodes the rows that changed. After a restart, or when a finished workflow is needed
+again, `load` decodes the rows and rebuilds all indexes from them. The row types are defined in `core.model`.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ _decode_spec = msgspec.msgpack.Decoder(Spec).decode
 _decode_nodes = msgspec.msgpack.Decoder(tuple[Node, ...] | int).decode
 _decode_node = msgspec.msgpack.Decoder(Node).decode
 _decode_mark = msgspec.msgpack.Decoder(NodeMark).decode
-_decode_learnt = msgspec.msgpack.Decoder(Learnt).decode
-_decode_tenant = msgspec.msgpack.Decoder(TenantRow | None).decode  # None: it was removed
-_decode_past = msgspec.msgpack.Decoder(tuple[int, dict[str, dict[str, int]]]).decode
+_decode_estimate = msgspec.msgpack.Decoder(Learnt).decode
+_decode_tenant = msgspec.msgpack.Decoder(TenantRow | None).decode  # None marks a removed tenant
+_decode_past_usage = msgspec.msgpack.Decoder(tuple[int, dict[str, dict[str, int]]]).decode
 _decode_key = msgspec.msgpack.Decoder(tuple[int, str, str, int]).decode
 
 
 class PersistentState(IndexedState):
-    """Memory that notes which of its rows changed."""
+    """State that can be loaded from stored rows and tracks which rows have changed."""
 
     def __init__(self, limits: Limits | None = None, policy: Policy | None = None) -> None:
         super().__init__(limits, policy)
@@ -45,10 +45,10 @@ class PersistentState(IndexedState):
         self._dirty_specs: dict[str, bytes] = {}
         self._dirty_meta: dict[str, bytes] = {}
 
-    # ------------------------------------------------------------------------------------------------------ giving out
+    # ----------------------------------------------------------------------------------------------------------- saving
 
     def take_rows(self) -> tuple[Rows, list[Listing]]:
-        """What changed since the last call, encoded; and the listing of each workflow whose row changed."""
+        """Return the encoded rows that changed since the last call, and a listing for each changed workflow row."""
         rows = Rows(
             workflows={key: _encode(live.row) for key, live in self._dirty_workflows.items()},
             tasks={key: _encode(row) for key, row in self._dirty_tasks.items()},
@@ -61,7 +61,7 @@ class PersistentState(IndexedState):
         return rows, listings
 
     def drop_rows(self) -> tuple[Rows, list[Listing]]:
-        """As `take_rows`, for who stores nothing: none."""
+        """Reset change tracking and return no rows. Callers that store nothing use this instead of `take_rows`."""
         self._dirty_workflows, self._dirty_tasks, self._dirty_items = {}, {}, {}
         self._dirty_specs, self._dirty_meta = {}, {}
         self.turns = []
@@ -69,7 +69,7 @@ class PersistentState(IndexedState):
         return Rows(), []
 
     def rows_of(self, workflow: int) -> Rows:
-        """All rows of one workflow as the store should hold them (untouched tasks and items have none)."""
+        """Return all rows of a workflow as they should be stored, omitting tasks and items in their initial state."""
         live = self.workflows[workflow]
         rows = Rows(workflows={workflow: _encode(live.row)})
         for name, task in live.tasks.items():
@@ -86,7 +86,7 @@ class PersistentState(IndexedState):
 
     @classmethod
     def load(cls, rows: Rows, limits: Limits | None = None, policy: Policy | None = None) -> Self:
-        """The state that these rows describe. Raises msgspec.DecodeError on a row that is not ours."""
+        """Build a state from stored rows. Raise `msgspec.DecodeError` if a row is invalid."""
         state = cls(limits, policy)
         for name, blob in rows.meta.items():
             state._load_meta(name, blob)
@@ -94,23 +94,25 @@ class PersistentState(IndexedState):
             inventory = [name for name in sorted(rows.meta) if name.startswith("inventory/") and rows.meta[name]]
             state.nodes = tuple(_decode_node(rows.meta[name]) for name in inventory)
         for key in sorted(_decode_key(blob) for name, blob in rows.meta.items() if name.startswith("key/")):
-            state._remember(*key)
-        for learnt in sorted(_decode_learnt(blob) for name, blob in rows.meta.items() if name.startswith("learnt/")):
-            state.forecast.keep(learnt)
+            state._add_idempotency_key(*key)
+        for estimate in sorted(
+            _decode_estimate(blob) for name, blob in rows.meta.items() if name.startswith("learnt/")
+        ):
+            state.forecast.keep(estimate)
         results = {name: blob for name, blob in rows.meta.items() if blob and name.startswith("result/")}
         state.results.load({name.removeprefix("result/"): blob for name, blob in results.items()})
         state.adopt(rows)
-        state._find_reserved()
+        state._restore_allocations()
         state._set_nodes(state.nodes)
         for attempt_id, attempt, live in state.reserved():
-            ask = live.dag.tasks[attempt_id.task].resources
-            state.space.mix.observe(ask, len(attempt.places))
-            state.tenancy.charge(live.tenant, amounts_on(ask, len(attempt.places), attempt.models))
+            request = live.dag.tasks[attempt_id.task].resources
+            state.space.mix.observe(request, len(attempt.places))
+            state.tenancy.charge(live.tenant, amounts_on(request, len(attempt.places), attempt.models))
         tenants = [name for name in sorted(rows.meta) if name.startswith("tenant/")]
         declared = {name.removeprefix("tenant/"): _decode_tenant(rows.meta[name]) for name in tenants}
         state.tenancy.declare({path: row for path, row in declared.items() if row is not None})
         if "past" in rows.meta:
-            state.tenancy.set_past(*_decode_past(rows.meta["past"]))
+            state.tenancy.set_past(*_decode_past_usage(rows.meta["past"]))
         state.lanes.rebuild()
         return state
 
@@ -123,35 +125,35 @@ class PersistentState(IndexedState):
         elif kind == "number":
             self.numbers[rest] = msgspec.msgpack.decode(blob, type=int)
         elif kind == "nodes":
-            found = _decode_nodes(blob)
-            if isinstance(found, int):
-                self.updated_count = found
+            decoded = _decode_nodes(blob)
+            if isinstance(decoded, int):
+                self.updated_count = decoded
             else:
-                self.nodes, self.has_node_rows = found, False
+                self.nodes, self.has_node_rows = decoded, False
         elif kind == "node":
             self.health.set(rest, _decode_mark(blob))
-            self._close_or_open(rest)
+            self._sync_node_health(rest)
 
     def adopt(self, rows: Rows) -> None:
-        """Bring stored workflows into memory (recovery, and a user's retry of an ended one)."""
+        """Load stored workflows into memory, during recovery or to retry a finished workflow."""
         self.adopt_tasks(rows)
         self.adopt_items(rows.items)
         for workflow in sorted(rows.workflows):
             live = self.workflows[workflow]
             self._recount(live)
             if live.row.state not in TERMINAL:
-                self._find_unfinished(live)
+                self._restore_deferred_work(live)
 
     def adopt_tasks(self, rows: Rows) -> None:
-        """All but their items."""
+        """Load the spec, workflow and task rows, but not the item rows."""
         for digest, blob in rows.specs.items():
             if digest not in self.dags:
                 self.dags[digest] = Dag(_decode_spec(blob))
         for workflow in sorted(rows.workflows):
-            self._enter(_decode_workflow(rows.workflows[workflow]))
+            self._add_workflow(_decode_workflow(rows.workflows[workflow]))
         for (workflow, name), blob in rows.tasks.items():
             if name not in self.workflows[workflow].tasks:
-                continue  # a mended document has it no more
+                continue  # an updated workflow file removed this task
             task = self.workflows[workflow].tasks[name]
             task.row = _decode_task(blob)
             task.make_items(task.row.item_count)
@@ -162,30 +164,30 @@ class PersistentState(IndexedState):
             if name not in self.workflows[workflow].tasks:
                 continue
             task, item = self.workflows[workflow].tasks[name], _decode_item(blob)
-            is_void = item.number < task.row.attempts_before or item.round < task.row.since_round
-            if number < len(task.items) and not is_void:
+            is_obsolete = item.number < task.row.attempts_before or item.round < task.row.since_round
+            if number < len(task.items) and not is_obsolete:
                 task.set_item(number, item)
 
     def take_over(self, workflow: int, loaded: PersistentState) -> LiveWorkflow:
-        """An ended workflow that another memory loaded comes into this one (`core.state.reload`)."""
+        """Move a finished workflow from the separate state `loaded` into this state (see `core.state.reload`)."""
         other = loaded.workflows.pop(workflow)
         row, tasks = other.row, other.tasks
         dag = self.dags.setdefault(row.spec, loaded.dags[row.spec])
-        if not row.mended and dag is not other.dag:  # others have the same document
+        if not row.mended and dag is not other.dag:  # share the DAG that is already in memory
             for name, task in tasks.items():
                 task.vertex = dag.vertices[name]
         self.item_count += loaded.item_count - len(tasks)
-        live = self._enter(row, tasks)
-        self._count_needs(live)
+        live = self._add_workflow(row, tasks)
+        self._recount_dependencies(live)
         return live
 
     def let_go(self, workflow: int) -> None:
-        """An ended workflow leaves memory."""
-        self._found_other()
+        """Remove a finished workflow from memory."""
+        self._clear_lookup_cache()
         live = self.workflows.pop(workflow)
-        alike = self.series[live.series]
-        del alike[workflow]
-        if not alike:
+        series = self.series[live.series]
+        del series[workflow]
+        if not series:
             del self.series[live.series]
         self.unfinished.pop(workflow, None)
         for task in live.tasks.values():
@@ -202,21 +204,21 @@ class PersistentState(IndexedState):
             self.leaving.add(tuple(dag.tasks.values()))
 
     def _recount(self, live: LiveWorkflow) -> None:
-        """Rebuild every counter and queue entry of one workflow from its rows; it has none in the queue."""
-        self._count_needs(live)
+        """Rebuild a workflow's counters and queue entries from its rows. The workflow must not be queued yet."""
+        self._recount_dependencies(live)
         for name, task in live.tasks.items():
             self.count_items(live, name, task)
         ready = {
             name: [n for n, item in enumerate(task.items) if item.state == "ready"] for name, task in live.tasks.items()
         }
         if live.dag.has_bounds:
-            ready = {name: self._without_turns(live, name, numbers) for name, numbers in ready.items()}
+            ready = {name: self._restore_slots(live, name, numbers) for name, numbers in ready.items()}
         for name, numbers in ready.items():
             if numbers:
                 self._queue(live, name, numbers)
 
-    def _count_needs(self, live: LiveWorkflow) -> None:
-        """What is left to do, and what each task waits for. Nobody holds a place under `max_parallel` yet."""
+    def _recount_dependencies(self, live: LiveWorkflow) -> None:
+        """Recount the workflow's unfinished tasks and their dependencies, and clear its `max_parallel` slots."""
         live.main_left, live.finally_left = len(live.dag.main_names), len(live.dag.finally_names)
         live.forget_places()
         live.deeds = None
@@ -224,49 +226,52 @@ class PersistentState(IndexedState):
             task.unheard = task.unmet = len(task.vertex.spec.needs)
         for task in live.tasks.values():
             if task.row.state in TERMINAL:
-                self._settle(live, task)
+                self._count_ended_task(live, task)
 
     def count_items(self, live: LiveWorkflow, name: str, task: LiveTask) -> None:
         task.left, task.failed, task.cancelled = len(task.items), 0, 0
         for number, item in enumerate(task.items):
             if item.state in TERMINAL:
                 if not task.is_due(item):
-                    self._count_ended(task, item.state)
+                    self._count_ended_item(task, item.state)
             elif item.live is not None:
                 live.take_place(name, number)
 
-    def _without_turns(self, live: LiveWorkflow, name: str, numbers: list[int]) -> list[int]:
-        """Those whose turn under a `max_parallel` had come have it again, before others; returns the rest."""
-        left = []
+    def _restore_slots(self, live: LiveWorkflow, name: str, numbers: list[int]) -> list[int]:
+        """Give `max_parallel` slots back to the items that held them before loading. Return the remaining items."""
+        remaining = []
         for number in numbers:
             if live.tasks[name].items[number].queued_at_ms >= 0 and live.has_room_for(name):
                 live.take_place(name, number)
                 self._push(live, [(name, [number])])
             else:
-                left.append(number)
-        return left
+                remaining.append(number)
+        return remaining
 
-    def _find_unfinished(self, live: LiveWorkflow) -> None:
-        """What the last memory had not come to: tasks that wait although it is decided what becomes of them, and, of a
-        doomed workflow, all that is not settled."""
+    def _restore_deferred_work(self, live: LiveWorkflow) -> None:
+        """Reconstruct the deferred work that was outstanding when the workflow was stored.
+
+        This covers items that a retry has not reached yet, waiting tasks whose dependencies are resolved, and the
+        unfinished tasks of an aborted workflow.
+        """
         tasks = live.tasks
-        decided: dict[str, None] = {}
+        resolved: dict[str, None] = {}
         for name, task in tasks.items():
             if task.row.state == "open" and task.row.again_round == live.row.round:
                 self.put_off(live).again.append((name, 0))
             if task.row.state in TERMINAL:
-                decided.update((child, None) for child, ends in task.vertex.children if task.end not in ends)
+                resolved.update((child, None) for child, ends in task.vertex.children if task.end not in ends)
             elif not task.unmet:
-                decided[name] = None
-        waiting = [name for name in decided if tasks[name].row.state == "waiting" and not live.is_doomed(name)]
-        judge = [name for name in waiting if live.row.finalizing or not live.is_finally(name)]
-        if judge:
-            self.put_off(live).judge.extend(judge)
+                resolved[name] = None
+        waiting = [name for name in resolved if tasks[name].row.state == "waiting" and not live.is_doomed(name)]
+        to_evaluate = [name for name in waiting if live.row.finalizing or not live.is_finally(name)]
+        if to_evaluate:
+            self.put_off(live).judge.extend(to_evaluate)
         if any(live.is_doomed(name) and task.row.state not in TERMINAL for name, task in tasks.items()):
             self.put_off(live).settle = (0, 0)
 
-    def _find_reserved(self) -> None:
-        """After loading: who holds a reservation, from the rows."""
+    def _restore_allocations(self) -> None:
+        """Rebuild the allocation index from the loaded item rows."""
         for workflow, live in self.workflows.items():
             for name, task in live.tasks.items():
                 for number, item in enumerate(task.items):
@@ -278,7 +283,7 @@ class PersistentState(IndexedState):
 
 
 def listing(live: LiveWorkflow) -> Listing:
-    """The searchable columns of a workflow."""
+    """Return the searchable columns of a workflow."""
     row, spec = live.row, live.dag.spec
     ended = row.state in TERMINAL
     keep_ms = spec.ttl_success_ms if row.state == "succeeded" else spec.ttl_failure_ms

@@ -1,8 +1,7 @@
-"""An ended workflow comes back into memory, as a state of its own: to be looked at, or for a retry, whose step then
-takes it over.
+"""Load a finished workflow into a separate state, to display it or to retry it.
 
-The shell does so in a thread when it is large. So this goes in small pieces, between which others have the interpreter,
-and is never compiled: compiled loops do not let go of it. Never here: what runs again (`again`).
+The daemon loads large workflows in a thread. The work is split into small batches so that other threads can acquire the
+GIL in between. Do not compile this module with mypyc, because compiled loops do not release the GIL.
 """
 
 from __future__ import annotations
@@ -20,19 +19,21 @@ from ffd.core.state.apply import State
 from ffd.core.workflow.dag import Dag
 
 T = TypeVar("T")
-PIECE_COUNT: Final = 1_000  # rows
-LARGE_BYTES: Final = 1 << 20  # of a document: to decode a larger one at once would keep others waiting
+PIECE_COUNT: Final = 1_000  # item rows per batch
+LARGE_BYTES: Final = 1 << 20  # larger specs are decoded task by task to avoid blocking other threads
 
 _decode_task = msgspec.msgpack.Decoder(Task).decode
 
 
 def load_ended(rows: Rows, limits: Limits) -> State:
-    """The state that has only these workflows. Takes the rows of their items away: to free a million at once takes a
-    while, too."""
+    """Build a state that contains only the finished workflows in `rows`.
+
+    This empties `rows.items` in batches, because freeing a million rows at once would block other threads.
+    """
     state = State(limits)
     for digest, blob in rows.specs.items():
         if len(blob) > LARGE_BYTES:
-            state.dags[digest] = Dag(_spec_in_pieces(blob))
+            state.dags[digest] = Dag(_decode_spec_incrementally(blob))
     state.adopt_tasks(rows)
     while rows.items:
         state.adopt_items(dict(rows.items.popitem() for _ in range(min(PIECE_COUNT, len(rows.items)))))
@@ -42,21 +43,21 @@ def load_ended(rows: Rows, limits: Limits) -> State:
     return state
 
 
-def _spec_in_pieces(blob: bytes) -> Spec:
-    """As a decoder of Spec gives it, task by task."""
+def _decode_spec_incrementally(blob: bytes) -> Spec:
+    """Decode a spec one task at a time. The result is the same as decoding it in one call."""
     fields = msgspec.msgpack.decode(blob, type=dict[str, msgspec.Raw])
-    tasks, finals = (
+    tasks, finally_tasks = (
         tuple(
             [_decode_task(task) for task in msgspec.msgpack.decode(fields.pop(name, b"\x90"), type=list[msgspec.Raw])]
         )
         for name in ("tasks", "finally_tasks")
     )
     rest = msgspec.msgpack.decode(msgspec.msgpack.encode({**fields, "tasks": ()}), type=Spec)
-    return replace(rest, tasks=tasks, finally_tasks=finals)
+    return replace(rest, tasks=tasks, finally_tasks=finally_tasks)
 
 
 def look_once(view: Callable[[State], T], state: State) -> T:
-    """`view` of a state that nobody needs any more: it is freed here."""
+    """Return `view(state)` and then free the state in batches. The state cannot be used afterward."""
     try:
         return view(state)
     finally:

@@ -1,6 +1,6 @@
-"""Indexes over one Spec, made once per document and shared by all its workflows. Read-only.
+"""The dependency graph (DAG) of a workflow definition, with critical paths and other derived data.
 
-Used by state, the stages and views. Never here: anything about a particular workflow.
+All workflows with the same spec share one read-only `Dag`, so it must not hold the state of any particular run.
 """
 
 from __future__ import annotations
@@ -20,10 +20,18 @@ Edges = tuple[tuple[str, frozenset[str]], ...]
 
 
 class Vertex:
-    """A task and its place in the graph. `order`: in the document, finally tasks (`is_final`) last. `children`: who
-    needs it, with the ends that are asked for; finally tasks have some only among themselves. `is_timed`: it may have a
-    timer while it waits or runs; `has_expressions`: it is launched with some. `hears_all`: it is skipped only when all
-    that it needs has ended, because somebody behind it asks whether a failure led to that (`not-failed`)."""
+    """A task and its position in the dependency graph.
+
+    Attributes:
+        order: The task's index in the workflow file, with `finally` tasks last.
+        children: The tasks that depend directly on this task, each with the outcomes that satisfy the dependency. Edges
+            never connect main tasks and `finally` tasks.
+        is_final: Whether this is a `finally` task.
+        is_timed: Whether the task can have a timer while it is queued or running.
+        has_expressions: Whether launching the task requires evaluating expressions.
+        awaits_all_needs: Whether the task can be skipped only after all its dependencies have ended. A downstream
+            `not-failed` dependency requires this, because it must know whether a failure caused the skip.
+    """
 
     __slots__ = (
         "_held",
@@ -46,37 +54,43 @@ class Vertex:
         self.is_timed = is_timed(spec)
         self.has_expressions = not is_literal(spec)
         self.hears_all = False
-        self._held: Amounts | None = None  # by a gang placed like the last one
+        self._held: Amounts | None = None  # cached result of the last `held` call
         self._replicas = 0
         self._models: tuple[str, ...] = ()
 
     def held(self, replicas: int, models: tuple[str, ...]) -> Amounts:
-        """What a placed gang of this task holds (`amounts.amounts_on`). Read-only."""
+        """Return the total resources of this task's gang on the given GPU models. Do not modify the result."""
         held = self._held
         if held is None or replicas != self._replicas or models != self._models:
-            held = self._held = _held_by(self.spec.resources, replicas, models)
+            held = self._held = _cached_amounts(self.spec.resources, replicas, models)
             self._replicas, self._models = replicas, models
         return held
 
 
 @lru_cache(PARTS_COUNT)
-def _held_by(ask: Resources, replicas: int, models: tuple[str, ...]) -> Amounts:
-    """One object for all tasks alike."""
-    return amounts_on(ask, replicas, models)
+def _cached_amounts(request: Resources, replicas: int, models: tuple[str, ...]) -> Amounts:
+    """Return a gang's total resources, cached so that tasks with the same request share one object."""
+    return amounts_on(request, replicas, models)
 
 
 class Dag:
-    """`tasks` maps every task (main and finally) by name, `vertices` likewise. `followers[name]`: whose gangs go where
-    this one's are (`with`). `has_bounds`: there is a `max_parallel` somewhere."""
+    """The dependency graph of a workflow definition.
+
+    Attributes:
+        tasks: The definitions of all main and `finally` tasks, keyed by name.
+        vertices: The graph vertex of each task, keyed by name.
+        followers: For each task, the tasks that must be placed in the same topology domain (`with`).
+        has_bounds: Whether the workflow or any of its tasks sets `max_parallel`.
+    """
 
     __slots__ = (
         "_after_failure",
+        "_critical_paths",
         "_first_after_failure",
         "_programs",
         "_requests",
+        "_reverse_order",
         "_scope",
-        "_tails",
-        "_upwards",
         "finally_names",
         "followers",
         "has_bounds",
@@ -104,28 +118,31 @@ class Dag:
         self._first_after_failure: dict[str, int] = {}
         self._requests: dict[tuple[Resources, Gang], list[Task]] = {}
         self._scope: Scope | None = None
-        self._tails: list[int] | None = None
-        self._upwards: list[tuple[int, str, int, tuple[int, ...]]] | None = None
+        self._critical_paths: list[int] | None = None
+        self._reverse_order: list[tuple[int, str, int, tuple[int, ...]]] | None = None
         self._programs: dict[tuple[str, str, bool, Expect], Program] = {}
 
     def program(self, task: Task, source: str, *, once: bool, expect: Expect) -> Program:
-        """The compiled expression, kept for as long as the document is. `once`: as `when` and `foreach` are seen."""
+        """Compile an expression, and cache the result for the lifetime of the DAG.
+
+        Set `once` for expressions that are evaluated once per task and cannot refer to an item (`when` and `foreach`).
+        """
         key = (task.name, source, once, expect)
-        found = self._programs.get(key)
-        if found is None:
+        program = self._programs.get(key)
+        if program is None:
             self._scope = self._scope or Scope.of_spec(self.spec)
             is_final = self.vertices[task.name].is_final
             base = self._scope
             scope = base.for_task_once(is_final=is_final) if once else base.for_task(task, is_final=is_final)
-            found = self._programs[key] = compile_expr(source, scope, expect=expect)
-        return found
+            program = self._programs[key] = compile_expr(source, scope, expect=expect)
+        return program
 
     def requests(self) -> Iterator[tuple[Resources, Gang, list[Task]]]:
-        """What tasks ask for, each request once, with the tasks that do; in document order."""
+        """Yield each distinct pair of resource request and gang settings with the tasks that use it, in file order."""
         if not self._requests:
             for task in self.tasks.values():
                 self._requests.setdefault((task.resources, task.gang), []).append(task)
-        return ((ask, gang, tasks) for (ask, gang), tasks in self._requests.items())
+        return ((request, gang, tasks) for (request, gang), tasks in self._requests.items())
 
     def _vertices(self) -> dict[str, Vertex]:
         edges: dict[str, list[tuple[str, frozenset[str]]]] = {}
@@ -137,98 +154,106 @@ class Dag:
             name: Vertex(task, order, tuple(edges.get(name, ())), order >= main_count)
             for order, (name, task) in enumerate(self.tasks.items())
         }
-        walk = [need.task for task in self.tasks.values() for need in task.needs if need.outcome == "not-failed"]
-        while walk:
-            vertex = vertices[walk.pop()]
+        stack = [need.task for task in self.tasks.values() for need in task.needs if need.outcome == "not-failed"]
+        while stack:
+            vertex = vertices[stack.pop()]
             if not vertex.hears_all:
                 vertex.hears_all = True
-                walk.extend(need.task for need in vertex.spec.needs)
+                stack.extend(need.task for need in vertex.spec.needs)
         return vertices
 
     def tails(self) -> list[int]:
-        """The longest path from each task to an end, itself included, by declared durations (`tails_by`)."""
-        if self._tails is None:
-            self._tails = self.tails_by({})
-        return self._tails
+        """Return the critical path length from each task in milliseconds, based only on declared timeouts."""
+        if self._critical_paths is None:
+            self._critical_paths = self.tails_by({})
+        return self._critical_paths
 
     def tails_by(self, learnt: dict[str, int]) -> list[int]:
-        """The longest path from each task to an end, itself included, in milliseconds, by `Vertex.order`: "highest
-        level first" (Hu, Oper. Res. 1961). By what is `learnt` (`Forecast.plans`) and declared; a task of unknown
-        duration counts for 1 ms, so that then the number of steps decides."""
-        if self._upwards is None:
-            self._upwards = list(self._walk_upwards())
+        """Return the critical path length from each task in milliseconds, indexed by `Vertex.order`.
+
+        A path includes the task itself. The queue uses the lengths for "highest level first" scheduling (Hu, Oper. Res.
+        1961). Durations come from the timeouts and the averages in `learnt` (see `DurationEstimates.queue_means`). A
+        task with an unknown duration counts as 1 ms, so without estimates the path with the most tasks is longest.
+        """
+        if self._reverse_order is None:
+            self._reverse_order = list(self._reverse_topological())
         tails = [0] * len(self.names)
-        for order, name, declared_ms, children in self._upwards:
-            behind_ms = 0
+        for order, name, declared_ms, children in self._reverse_order:
+            downstream_ms = 0
             for child in children:
-                behind_ms = max(behind_ms, tails[child])
+                downstream_ms = max(downstream_ms, tails[child])
             mean = learnt.get(name_of(name, declared_ms), 0) if learnt else 0
-            tails[order] = behind_ms + (length_ms(declared_ms, mean) or 1)
+            tails[order] = downstream_ms + (length_ms(declared_ms, mean) or 1)
         return tails
 
-    def _walk_upwards(self) -> Iterator[tuple[int, str, int, tuple[int, ...]]]:
-        """(order, task, declared duration, its children), children before their parents."""
+    def _reverse_topological(self) -> Iterator[tuple[int, str, int, tuple[int, ...]]]:
+        """Yield (index, name, run timeout, child indices) for each task, in reverse topological order."""
         vertices = self.vertices
-        left = {name: len(vertex.children) for name, vertex in vertices.items()}
-        walk = [name for name in self.names if not left[name]]
-        while walk:
-            vertex = vertices[walk.pop()]
+        unvisited = {name: len(vertex.children) for name, vertex in vertices.items()}
+        stack = [name for name in self.names if not unvisited[name]]
+        while stack:
+            vertex = vertices[stack.pop()]
             task = vertex.spec
             yield vertex.order, task.name, task.timeouts.run_ms, tuple(vertices[c].order for c, _ in vertex.children)
             for need in task.needs:
-                left[need.task] -= 1
-                if not left[need.task]:
-                    walk.append(need.task)
+                unvisited[need.task] -= 1
+                if not unvisited[need.task]:
+                    stack.append(need.task)
 
     def is_excused(self, name: str) -> bool:
-        """May this task fail, and the workflow succeed? A document that was accepted under the first rules keeps them:
-        there a `failed` or `done` need excused the failure of the task that it names."""
+        """Return whether the workflow can succeed even if this task fails.
+
+        Specs accepted with `rules` version 1 keep their original behavior: a failure is allowed if another task has a
+        `failed` or `done` dependency on the task.
+        """
         if self.spec.rules == 1:
             return any("failed" in ends for _, ends in self.vertices[name].children)
         return self.tasks[name].allow_failure
 
     def after_failure(self, name: str) -> frozenset[str]:
-        """What still runs when a failure of this task stops all others: what needs it as `failed` or `done`, and what
-        follows from that."""
+        """Return the tasks that still run when a failure of this task aborts the workflow.
+
+        These are the tasks with a `failed` or `done` dependency on it, and their downstream tasks.
+        """
         if name not in self._after_failure:
-            walk = [child for child, ends in self.vertices[name].children if "failed" in ends]
-            found = dict.fromkeys(walk)
-            while walk:
-                children = [child for child, _ in self.vertices[walk.pop()].children if child not in found]
-                found.update(dict.fromkeys(children))
-                walk.extend(children)
-            self._after_failure[name] = frozenset(found)
+            stack = [child for child, ends in self.vertices[name].children if "failed" in ends]
+            reached = dict.fromkeys(stack)
+            while stack:
+                children = [child for child, _ in self.vertices[stack.pop()].children if child not in reached]
+                reached.update(dict.fromkeys(children))
+                stack.extend(children)
+            self._after_failure[name] = frozenset(reached)
         return self._after_failure[name]
 
     def first_after_failure(self, name: str) -> int:
-        """The place of the first of those; there must be one."""
+        """Return the lowest task index in `after_failure(name)`, which must not be empty."""
         if name not in self._first_after_failure:
-            self._first_after_failure[name] = min(self.vertices[found].order for found in self.after_failure(name))
+            self._first_after_failure[name] = min(self.vertices[task].order for task in self.after_failure(name))
         return self._first_after_failure[name]
 
     def roots(self, names: tuple[str, ...]) -> list[str]:
-        """Those of `names` that need nothing, in document order."""
+        """Return the tasks in `names` that have no dependencies, in the same order."""
         return [name for name in names if not self.tasks[name].needs]
 
 
 def dag_of(spec: bytes) -> Dag:
-    """Of an encoded Spec."""
+    """Decode an encoded `Spec` and build its dependency graph."""
     return Dag(msgspec.msgpack.decode(spec, type=Spec))
 
 
 def is_timed(task: Task) -> bool:
-    """May it have a timer while it waits or runs (one for its backoff does not count)?"""
-    limits = task.timeouts
-    return bool(limits.run_ms or limits.queue_ms or limits.start_ms or limits.idle_ms or task.gang.min_replicas)
+    """Return whether the task can have a timer while it is queued or running, not counting retry backoff."""
+    timeouts = task.timeouts
+    return bool(timeouts.run_ms or timeouts.queue_ms or timeouts.start_ms or timeouts.idle_ms or task.gang.min_replicas)
 
 
 def has_queue_clock(task: Task) -> bool:
-    """Does anything happen when it waited for room long enough?"""
+    """Return whether the task needs a timer while it is queued, for `timeout.queue` or an elastic `gang.wait`."""
     return bool(task.timeouts.queue_ms or task.gang.min_replicas)
 
 
 def is_literal(task: Task) -> bool:
-    """Is there no expression in what this task is launched with?"""
+    """Return whether the task can be launched without evaluating any expression."""
     if (
         task.bindings
         or task.with_
@@ -243,5 +268,5 @@ def is_literal(task: Task) -> bool:
 
 
 def is_met(need: Need, end: str) -> bool:
-    """Does a task that ended so (`failure.end_of`) satisfy the need?"""
+    """Return whether the upstream outcome `end` satisfies the dependency (see `outcomes.task_outcome`)."""
     return end in MEETS[need.outcome]

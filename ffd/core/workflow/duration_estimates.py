@@ -1,14 +1,14 @@
-"""How long tasks take, as far as is known: by what they declare, and by what was learnt from attempts before.
+"""Estimate task durations from declared timeouts and earlier attempts.
 
-    timeout.run   expected                                          at most
-    none          the mean of earlier attempts; 0 = nobody knows    the same: nobody promised anything
-    24h           the part of it that earlier attempts needed       24h: then it is stopped
+For a task without `timeout.run`, the estimate is the moving average of its earlier run times, or 0 if unknown. The task
+may run longer than this estimate.
 
-Of a time-out the part is learnt, not a mean, because jobs of one name may differ and say so: whoever declares 1h for
-one and 10h for the next, and needs all of both, is believed.
+For a task with `timeout.run`, ffd averages the fraction of the timeout that earlier attempts used. For example, if
+attempts with a 1h timeout took 30m, an attempt with a 10h timeout is expected to take 5h. This handles tasks that share
+a name but declare different sizes. The timeout remains a hard upper bound.
 
-An index of State, kept in rows: each name keeps its count and a mean that forgets slowly. Bounded: the name that was
-learnt first makes room. Never here: deciding anything; a forecast only ever moves who may go ahead of whom.
+Each estimate is stored as a row with its sample count and average. When the table is full, the oldest estimate is
+evicted. Estimates only influence which tasks may start ahead of others.
 """
 
 from __future__ import annotations
@@ -19,48 +19,58 @@ from typing import Final, Literal
 from ffd.core.model import Learnt
 from ffd.core.spec import Task
 
-LEARN_FROM_MS: Final = 1_000  # shorter attempts teach nothing that matters, and would cost a row each
-SLOW_COUNT: Final = 10  # samples after which a new one counts for a tenth
-WHOLE: Final = 1_000_000_000  # all of a time-out
-OF_TIMEOUT: Final = "%"  # ends the names of those of which such a part is learnt
-MOVED_PART: Final = 4  # a mean that moved by a quarter is news
+LEARN_FROM_MS: Final = 1_000  # shorter attempts hardly affect scheduling and are not worth a row write
+SLOW_COUNT: Final = 10  # after this many samples, each new sample has a fixed weight of 1/10
+WHOLE: Final = 1_000_000_000  # the fixed-point value for 100% of a timeout
+OF_TIMEOUT: Final = "%"  # marks the names of estimates that are fractions of a timeout
+MOVED_PART: Final = 4  # reorder the queue when an average changes by more than 1/4
 
 UNKNOWN: Final[dict[str, Learnt]] = {}
 NO_PLANS: Final[dict[str, int]] = {}
 
 
 def name_of(task: str, declared_ms: int) -> str:
-    """Under which name it is learnt how long such a task takes."""
+    """Return the key of a task's duration estimate. Tasks with a timeout (`declared_ms`) use a separate key."""
     return task + OF_TIMEOUT if declared_ms else task
 
 
 def length_ms(declared_ms: int, mean: int) -> int:
-    """How long such a task takes, by the mean that was learnt (0 = none was); 0 = nobody knows."""
+    """Estimate a task's duration from its timeout and its recorded average. Return 0 if both are 0 (unknown).
+
+    If the task has a timeout (`declared_ms`), `mean` is a fraction of that timeout. Otherwise it is in milliseconds.
+    """
     return max(1, declared_ms * mean // WHOLE) if declared_ms and mean else declared_ms or mean
 
 
 class Forecast:
-    """What was learnt by series (`project/workflow name`) and task; its names are `project/workflow name/task`. Slots
-    name the rows. `_plans`: the means by which the queue is sorted; they follow in larger steps."""
+    """A fixed-size table of duration estimates, keyed by series and task.
 
-    __slots__ = ("_bound_count", "_found", "_plans", "_slots", "next_sequence")
+    A series is the `project/name` that all runs of a workflow share. Each estimate is named `project/name/task` and
+    occupies a numbered slot, which identifies its stored row. The queue is sorted by a separate copy of the averages,
+    which is updated only after significant changes.
+    """
+
+    __slots__ = ("_estimates", "_max_entries", "_queue_means", "_slots", "next_sequence")
 
     def __init__(self, bound_count: int) -> None:
-        self._bound_count = bound_count
-        self._slots: dict[int, tuple[str, str]] = {}  # -> series, task
-        self._found: dict[str, dict[str, Learnt]] = {}
-        self._plans: dict[str, dict[str, int]] = {}
+        self._max_entries = bound_count
+        self._slots: dict[int, tuple[str, str]] = {}  # slot -> (series, task)
+        self._estimates: dict[str, dict[str, Learnt]] = {}
+        self._queue_means: dict[str, dict[str, int]] = {}
         self.next_sequence = 0
 
     def copied(self) -> Forecast:
-        """What is known now; whatever is learnt later changes only the original."""
-        found = Forecast(self._bound_count)
-        for learnt in self:
-            found.keep(learnt)
-        return found
+        """Return an independent copy of the current estimates."""
+        copy = Forecast(self._max_entries)
+        for estimate in self:
+            copy.keep(estimate)
+        return copy
 
     def observe(self, series: str, task: Task, ran_ms: int) -> tuple[int, Learnt] | None:
-        """One more attempt succeeded. Returns the slot and what its row holds now; None when it teaches nothing."""
+        """Record the run time of a successful attempt.
+
+        Return the storage slot and the updated estimate, or None if the attempt was too short to record.
+        """
         declared_ms = task.timeouts.run_ms
         if ran_ms < LEARN_FROM_MS and (not declared_ms or self.duration_ms(series, task) < LEARN_FROM_MS):
             return None
@@ -68,85 +78,91 @@ class Forecast:
         return self.learn(series, name_of(task.name, declared_ms), sample)
 
     def learn(self, series: str, task: str, sample: int) -> tuple[int, Learnt]:
-        """The same under its name: milliseconds, or a part of the time-out."""
-        known = self.learnt(series, task)
-        if known is None:
-            learnt = (self.next_sequence, f"{series}/{task}", 1, sample)
-            return self._take(series, task, learnt), learnt
-        sequence, name, count, mean = known
+        """Add a sample to an estimate, and return the storage slot and the updated estimate.
+
+        `task` is a key from `estimate_key`. `sample` is in milliseconds, or a fraction of the timeout if there is one.
+        """
+        existing = self.learnt(series, task)
+        if existing is None:
+            estimate = (self.next_sequence, f"{series}/{task}", 1, sample)
+            return self._insert(series, task, estimate), estimate
+        sequence, name, count, mean = existing
         count += 1
-        learnt = (sequence, name, count, mean + (sample - mean) // min(count, SLOW_COUNT))
-        self._found[series][task] = learnt
-        return sequence % self._bound_count, learnt
+        estimate = (sequence, name, count, mean + (sample - mean) // min(count, SLOW_COUNT))
+        self._estimates[series][task] = estimate
+        return sequence % self._max_entries, estimate
 
     def keep(self, learnt: Learnt) -> None:
-        """Take in a row as stored; the name that had its slot is forgotten."""
+        """Load a stored estimate, evicting any estimate that occupies the same slot."""
         _sequence, name, _count, _mean = learnt
         series, _, task = name.rpartition("/")
-        self._take(series, task, learnt)
-        self.is_news(series, task)  # nothing waits yet that was sorted otherwise
+        self._insert(series, task, learnt)
+        self.is_news(series, task)  # nothing is queued yet, so no reordering is needed
 
-    def _take(self, series: str, task: str, learnt: Learnt) -> int:
-        sequence = learnt[0]
-        slot = sequence % self._bound_count
+    def _insert(self, series: str, task: str, estimate: Learnt) -> int:
+        sequence = estimate[0]
+        slot = sequence % self._max_entries
         old = self._slots.get(slot)
         if old is not None:
-            self._forget(*old, slot)
+            self._evict(*old, slot)
         self._slots[slot] = (series, task)
-        self._found.setdefault(series, {})[task] = learnt
+        self._estimates.setdefault(series, {})[task] = estimate
         self.next_sequence = max(self.next_sequence, sequence + 1)
         return slot
 
-    def _forget(self, series: str, task: str, slot: int) -> None:
-        """Unless it has another slot by now (rows may be of a time when there were more)."""
-        known = self.learnt(series, task)
-        if known is not None and known[0] % self._bound_count == slot:
-            for known_of in (self._found, self._plans):
-                tasks = known_of.get(series, {})
+    def _evict(self, series: str, task: str, slot: int) -> None:
+        """Remove an estimate if it still occupies `slot`.
+
+        The estimate may have a different slot if its rows were stored when the table was larger.
+        """
+        existing = self.learnt(series, task)
+        if existing is not None and existing[0] % self._max_entries == slot:
+            for index in (self._estimates, self._queue_means):
+                tasks = index.get(series, {})
                 tasks.pop(task, None)
                 if not tasks:
-                    known_of.pop(series, None)
+                    index.pop(series, None)
 
     def of(self, series: str) -> dict[str, Learnt]:
-        """What is learnt of its tasks. Read-only."""
-        return self._found.get(series, UNKNOWN)
+        """Return the task estimates of a workflow series (`project/name`). Do not modify the result."""
+        return self._estimates.get(series, UNKNOWN)
 
     def learnt(self, series: str, task: str) -> Learnt | None:
         return self.of(series).get(task)
 
     def duration_ms(self, series: str, task: Task) -> int:
-        """How long an attempt of this task takes, about; 0 = nobody knows."""
+        """Return the estimated duration of one attempt of the task, or 0 if unknown."""
         declared_ms = task.timeouts.run_ms
-        found = self.learnt(series, name_of(task.name, declared_ms))
-        if found is None:
+        estimate = self.learnt(series, name_of(task.name, declared_ms))
+        if estimate is None:
             return length_ms(declared_ms, 0)
-        _sequence, _name, _count, mean = found
+        _sequence, _name, _count, mean = estimate
         return length_ms(declared_ms, mean)
 
     def basis(self, series: str, task: Task) -> Literal["", "declared", "learnt"]:
-        """Where that comes from; "" = nobody knows."""
+        """Return the estimate's source: earlier attempts ("learnt"), its timeout ("declared") or none ("")."""
         declared_ms = task.timeouts.run_ms
         if self.learnt(series, name_of(task.name, declared_ms)) is not None:
             return "learnt"
         return "declared" if declared_ms else ""
 
-    # ------------------------------------------------------------------------------------------------ for the queue
+    # ------------------------------------------------------------------------------------------------------ queue order
 
     def plans(self, series: str) -> dict[str, int]:
-        """The means by which what waits of a series is sorted, by the names of `name_of`. Read-only."""
-        return self._plans.get(series, NO_PLANS)
+        """Return the average durations used to sort the queue, keyed by `estimate_key`. Do not modify the result."""
+        return self._queue_means.get(series, NO_PLANS)
 
     def is_news(self, series: str, name: str) -> bool:
-        """Did what was learnt under this name move so far that the queue should be sorted by it? It is, from now on."""
-        _sequence, _name, _count, mean = self._found[series][name]
-        unlearnt = WHOLE if name.endswith(OF_TIMEOUT) else 0
-        plan = self.plans(series).get(name, unlearnt)
-        if abs(mean - plan) * MOVED_PART <= plan:
+        """Update the average used to sort the queue if the estimate changed by more than 25%. Return whether it did."""
+        _sequence, _name, _count, mean = self._estimates[series][name]
+        default = WHOLE if name.endswith(OF_TIMEOUT) else 0
+        previous = self.plans(series).get(name, default)
+        if abs(mean - previous) * MOVED_PART <= previous:
             return False
-        self._plans.setdefault(series, {})[name] = mean
+        self._queue_means.setdefault(series, {})[name] = mean
         return True
 
     def __iter__(self) -> Iterator[Learnt]:
-        """All that is learnt."""
-        for tasks in self._found.values():
+        """Iterate over all estimates."""
+        for tasks in self._estimates.values():
             yield from tasks.values()

@@ -1,5 +1,7 @@
-"""Fan-out: how many items a task has and what each is bound to. Order: `foreach` outermost, then the matrix keys in
-document order, the last key fastest. Nothing is materialised per item. Called by `core.workflow.expr_context`.
+"""Fan-out: compute a task's number of items and each item's `foreach` and `matrix` values.
+
+Items are ordered like nested loops, with `foreach` outermost and the matrix keys inside it in file order. The values
+are computed from the item's index, so nothing is stored per item.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ from ffd.core.spec import Task
 
 
 def item_count(task: Task, foreach: Sequence[Any] | None) -> int:
-    """Product of the list's length and the sizes of the matrix; 1 for a plain task."""
+    """Return the number of combinations of `foreach` and `matrix` values, or 1 for a plain task."""
     count = 1 if foreach is None else len(foreach)
     for values in task.matrix.values():
         count *= len(values)
@@ -19,14 +21,14 @@ def item_count(task: Task, foreach: Sequence[Any] | None) -> int:
 
 
 def binding(task: Task, foreach: Sequence[Any] | None, index: int) -> dict[str, Any]:
-    """`{"item": ..., "matrix": {...}}` of item `index`, with the keys that the task has."""
-    bound: dict[str, Any] = {}
+    """Return an item's fan-out values as `{"item": ..., "matrix": {...}}`, omitting keys that the task does not use."""
+    values: dict[str, Any] = {}
     if task.matrix:
         picked: dict[str, Any] = {}
         for key in reversed(task.matrix):
-            index, at = divmod(index, len(task.matrix[key]))
-            picked[key] = task.matrix[key][at]
-        bound["matrix"] = {key: picked[key] for key in task.matrix}
+            index, position = divmod(index, len(task.matrix[key]))
+            picked[key] = task.matrix[key][position]
+        values["matrix"] = {key: picked[key] for key in task.matrix}
     if foreach is not None:
-        bound["item"] = foreach[index]
-    return bound
+        values["item"] = foreach[index]
+    return values

@@ -1,7 +1,6 @@
-"""A workflow in memory: its rows, the counters derived from them, and who holds a place under `max_parallel`.
+"""The in-memory form of a workflow: its rows, the counters derived from them, and its `max_parallel` slots.
 
-Written by `Memory` and `State` only, read by the stages. Never here: what is stored (model), what an event changes
-(state), or the queue of all workflows (ready).
+`core.state` updates these objects, and the handlers read them.
 """
 
 from __future__ import annotations
@@ -18,20 +17,26 @@ from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.workflow.dag import Dag, Vertex
 from ffd.core.workflow.outcomes import end_of
 
-WRONG: Final = frozenset({"failed", "cancelled"})  # states of items that a retry runs again
-WAITING: Final = Task()  # the row of every task to which nothing has happened: never changed in place
-SUSPENSIONS_COUNT: Final = 16  # that are told apart
-NEWS_PART: Final = 8
+WRONG: Final = frozenset({"failed", "cancelled"})  # a manual retry reruns items in these states
+WAITING: Final = Task()  # shared by all tasks in their initial state; never modified in place
+SUSPENSIONS_COUNT: Final = 16  # beyond this number, the oldest suspensions are merged
+NEWS_PART: Final = 8  # recompute critical paths after one estimate change per this many tasks
 STATE: Final = attrgetter("state")
 NOBODY: Final[frozenset[str]] = frozenset()
-Placed = list[tuple[str, Sequence[int]]]  # (task, numbers of its items, ascending)
+Placed = list[tuple[str, Sequence[int]]]  # (task name, item indices in ascending order)
 
 
 class LiveTask:
-    """A task row, its place in the graph, its counters. `unheard`: needs whose task has not ended. `unmet`: needs not
-    yet settled as asked. `left`: items not settled. `active`: items that hold a place, `backlog`: ready ones that wait
-    for one; both only where there is a `max_parallel`. `shared`: stands in `items` for each of many to which nothing
-    happened yet."""
+    """A task in memory, with its row, graph vertex, items and counters.
+
+    Attributes:
+        unfinished_needs: The number of dependencies that have not ended.
+        unmet: The number of dependencies that are not satisfied.
+        left: The number of items that have not ended.
+        active: The number of items that hold a `max_parallel` slot. Used only if such a limit applies.
+        backlog: The ready items that are waiting for a `max_parallel` slot.
+        shared: A placeholder that represents all unmodified items of a fan-out in `items`.
+    """
 
     __slots__ = (
         "active",
@@ -62,36 +67,41 @@ class LiveTask:
 
     @property
     def end(self) -> str:
-        """How it ended, as those see it that need it."""
+        """The task's outcome, which downstream dependencies are checked against."""
         return end_of(self.vertex.spec, self.row)
 
     @property
     def lacks_approval(self) -> bool:
-        """Does it wait for a person, or did it end while it waited? What items it has are those of an earlier round."""
+        """Whether the task is waiting for approval, or ended while waiting for it.
+
+        Any items that such a task has are from before the latest retry.
+        """
         return self.row.asked_at_ms >= 0 and self.row.approval is None
 
     @property
     def used_count(self) -> int:
-        """The highest attempt number that any of its items ever had."""
+        """The highest attempt number that any item of the task has used."""
         return max(self.row.attempts_before, max((item.number for item in self.items), default=0))
 
     def untouched(self) -> Item:
-        """What an item is before anything happened to it; such a one needs no row in the store."""
+        """Create an item in its initial state. Such an item needs no row in the store."""
         return Item(number=self.row.attempts_before, round=self.row.since_round)
 
     def is_due(self, item: Item) -> bool:
-        """Did it fail, or was it cancelled, before a retry that has not come to it yet? It counts as not settled
-        (decision 2 has an example)."""
+        """Return whether a failed or cancelled item is still waiting to be reset by a batched retry.
+
+        Such an item counts as unfinished. Decision record 2 in docs/decisions has an example.
+        """
         return item.round < self.row.again_round and item.state in WRONG
 
     def make_items(self, count: int) -> None:
-        """Nothing has happened to any of them. Many share one object until something does (`own_item`)."""
+        """Create `count` items in their initial state. They share one object until `mutable_item` is called."""
         item = self.untouched()
         self.items = [item] * count if count > 1 else (item,) * count
         self.shared = item if count > 1 else None
 
     def own_item(self, number: int) -> Item:
-        """An item that may be changed."""
+        """Return an item that is safe to modify, replacing the shared placeholder if necessary (copy on write)."""
         item = self.items[number]
         if item is self.shared:
             item = self.untouched()
@@ -105,15 +115,19 @@ class LiveTask:
             cast("list[Item]", self.items)[number] = item
 
     def counts(self) -> dict[str, int]:
-        """Items by state; a task that never opened counts as one in its own state. Walks only those of an open task."""
+        """Count the items in each state. A task without items counts as one item in the task's state.
+
+        The items are scanned only while some of them are unfinished.
+        """
         if not self.items:
             return {self.row.state: 1}
         if self.left:
             touched = [item for item in self.items if item is not self.shared]
-            found = dict(Counter(map(STATE, touched)))
-            found["failed"], found["cancelled"] = self.failed, self.cancelled  # a retry has yet to come to others
-            found["ready"] = found.get("ready", 0) + len(self.items) - sum(found.values())
-            return {state: count for state, count in found.items() if count}
+            counts = dict(Counter(map(STATE, touched)))
+            # Items that a batched retry has not reset yet count as ready.
+            counts["failed"], counts["cancelled"] = self.failed, self.cancelled
+            counts["ready"] = counts.get("ready", 0) + len(self.items) - sum(counts.values())
+            return {state: count for state, count in counts.items() if count}
         succeeded = len(self.items) - self.failed - self.cancelled
         if self.row.state == "unapproved":
             return {"succeeded": succeeded, "unapproved": len(self.items) - succeeded}
@@ -122,18 +136,25 @@ class LiveTask:
 
 
 def new_tasks(dag: Dag) -> dict[str, LiveTask]:
-    """All that wait, of a new workflow."""
+    """Create the tasks of a new workflow, all in the `waiting` state."""
     return {name: LiveTask(WAITING, vertex, len(vertex.spec.needs)) for name, vertex in dag.vertices.items()}
 
 
 class LiveWorkflow:
-    """A workflow row with its tasks. `main_left`, `finally_left`: tasks not settled.
+    """A workflow in memory, with its row, tasks and `max_parallel` slots.
 
-    An item under a `max_parallel` (its task's or the workflow's) holds a place from when it may be scheduled until its
-    attempt ended; in backoff it holds none. `placed` names those that do, as (order of the task, item); `behind` is a
-    heap of tasks that have a backlog and are not at their own bound. Places are derived: after a restart others of the
-    same rank may hold them. `tenant`: whom its project's path names, and who is charged. `series`: `project/name`: they
-    are numbered together, and learnt from together."""
+    If a task or workflow sets `max_parallel`, each item needs a slot. An item holds its slot from the time it is queued
+    until its attempt ends, so it holds none during retry backoff. Slots are not stored, so after a restart they may go
+    to other items with the same precedence.
+
+    Attributes:
+        main_left: The number of unfinished main tasks.
+        finally_left: The number of unfinished `finally` tasks.
+        slot_holders: The items that hold a slot, as (task index, item index).
+        backlogged: A heap of the indices of tasks that have items waiting for a slot and are below their own limit.
+        tenant: The tenant of the workflow's project, which is charged for its usage.
+        series: `project/name`. Workflows in the same series share run numbers and duration estimates.
+    """
 
     __slots__ = (
         "behind",
@@ -162,60 +183,65 @@ class LiveWorkflow:
         self.tasks = new_tasks(dag) if tasks is None else tasks
         self.main_left = len(dag.main_names)
         self.finally_left = len(dag.finally_names)
-        self.placed: set[tuple[int, int]] = set()  # only asked, never walked
+        self.placed: set[tuple[int, int]] = set()  # for membership tests only; the order is not deterministic
         self.behind: list[int] = []
-        self.hopeless: set[int] = set()  # orders of tasks that can never run here: they wait beside `max_parallel`
-        self.lanes: dict[Lane, None] = {}  # where its items were queued; those learn durations and change, items do not
-        self.tails: list[int] = []  # longest paths from its tasks, ms, by their order; filled when first asked
-        self.news_count = 0  # how often more was learnt of a task since then
-        self.deeds: dict[str, Any] | None = None  # of tasks with `cache` and many items: what these share (`deed`)
+        self.hopeless: set[int] = set()  # indices of tasks that cannot run on this cluster and need no slots
+        # The lanes in which items were queued. A task's current lane can differ once its duration estimate changes.
+        self.lanes: dict[Lane, None] = {}
+        self.tails: list[int] = []  # lengths in milliseconds, by task index; computed on first use
+        self.news_count = 0  # estimate changes since the critical paths were computed
+        self.deeds: dict[str, Any] | None = None  # task name -> `TaskFingerprint`, for fan-outs with `cache`
 
     def summary(self) -> Summary:
-        """As it is now."""
+        """Summarize the workflow's current task count and item states."""
         counts: dict[str, int] = {}
         for task in self.tasks.values():
             if len(task.items) > 1:
                 for state, count in task.counts().items():
                     counts[state] = counts.get(state, 0) + count
             else:
-                one: str = task.row.state
+                item_state: str = task.row.state
                 if task.items and not task.lacks_approval:
-                    one = "ready" if task.row.again_round and task.is_due(task.items[0]) else task.items[0].state
-                counts[one] = counts.get(one, 0) + 1
+                    item_state = "ready" if task.row.again_round and task.is_due(task.items[0]) else task.items[0].state
+                counts[item_state] = counts.get(item_state, 0) + 1
         return Summary(self.dag.spec.description, len(self.tasks), dict(sorted(counts.items())))
 
     def is_finally(self, task: str) -> bool:
         return bool(self.dag.finally_names) and self.dag.vertices[task].is_final
 
     def is_doomed(self, task: str) -> bool:
-        """Will nothing of this task start any more? After a verdict finally tasks still do, unless `skip_finally`, and
-        what runs because of the failure that led to it."""
+        """Return whether the task can no longer start because the workflow was aborted.
+
+        Tasks that handle the failure can still start. So can `finally` tasks, unless `skip_finally` is set.
+        """
         if not self.row.verdict or task in self.spared:
             return False
         return self.row.skip_finally or not self.is_finally(task)
 
     @property
     def spared(self) -> frozenset[str]:
-        """What goes on although a failure stopped the workflow, because it runs after that failure."""
+        """The tasks that still run after a failure has aborted the workflow, because they handle that failure."""
         row = self.row
         if row.verdict != "failed" or self.dag.spec.rules == 1 or row.cause is None or not row.cause.task:
             return NOBODY
         return self.dag.after_failure(row.cause.task)
 
     def runs_from(self) -> int:
-        """After a verdict: the place of the first task of which anything may still start. NOWHERE: of none."""
+        """Return the index of the first task that can still start in an aborted workflow, or `NOWHERE` if none can."""
         dag, row = self.dag, self.row
         first = len(dag.main_names) if dag.finally_names and not row.skip_finally else NOWHERE
         return min(first, dag.first_after_failure(row.cause.task)) if row.cause and self.spared else first
 
     def is_waiting(self) -> bool:
-        """Is anything of it ready?"""
+        """Return whether any item of the workflow is in the `ready` state."""
         opened = (task for task in self.tasks.values() if task.row.state == "open")
         return any(item.state == "ready" for task in opened for item in task.items)
 
     def are_tails_old(self) -> bool:
-        """More was learnt of one of its tasks. Its paths are worked out anew when that happened for a part of them: to
-        walk a large graph after each of its tasks would cost the square of it."""
+        """Count a change to a duration estimate, and return whether the critical paths should be recomputed.
+
+        Changes are batched in proportion to the number of tasks. Recomputing after each task would take quadratic time.
+        """
         self.news_count += 1
         if self.news_count * NEWS_PART < len(self.dag.names) or len(self.dag.names) == 1:
             return False
@@ -223,18 +249,20 @@ class LiveWorkflow:
         return True
 
     def waits_since_ms(self, name: str, number: int) -> int | None:
-        """From when a `timeout.queue` or `gang.wait` of this ready item counts: since then it has waited for room, but
-        for the time in which the workflow was suspended. None: it waits for its user now, by a suspension or because
-        its turn under `max_parallel` did not come."""
+        """Return the start time for a ready item's `timeout.queue` and `gang.wait` timers.
+
+        The time is shifted forward to exclude periods of suspension. Return None if the timers are not running, because
+        the workflow is suspended or the item has no `max_parallel` slot.
+        """
         task = self.tasks[name]
         item = task.items[number]
         if self.row.state == "suspended" or not self.holds_place(name, number):
             return None
         since_ms = item.queued_at_ms if item.queued_at_ms >= 0 else item.since_at_ms or task.row.opened_at_ms
-        stops = self.row.suspensions
+        suspensions = self.row.suspensions
         return since_ms + sum(
-            resumed_ms - max(stopped_ms, since_ms)
-            for stopped_ms, resumed_ms in zip(stops[::2], stops[1::2], strict=False)
+            resumed_ms - max(suspended_ms, since_ms)
+            for suspended_ms, resumed_ms in zip(suspensions[::2], suspensions[1::2], strict=False)
             if resumed_ms > since_ms
         )
 
@@ -247,16 +275,16 @@ class LiveWorkflow:
         return not self.hopeless or dag.vertices[name].order not in self.hopeless
 
     def holds_place(self, name: str, number: int) -> bool:
-        """May this item be scheduled, as far as `max_parallel` is concerned?"""
+        """Return whether `max_parallel` allows the item to be scheduled."""
         return not self.is_bounded(name) or (self.dag.vertices[name].order, number) in self.placed
 
     def is_full(self, name: str) -> bool:
-        """Is the task at its own bound?"""
-        own = self.dag.tasks[name].max_parallel
-        return bool(own) and self.tasks[name].active >= own
+        """Return whether the task has reached its own `max_parallel` limit."""
+        limit = self.dag.tasks[name].max_parallel
+        return bool(limit) and self.tasks[name].active >= limit
 
     def ask_places(self, name: str, numbers: Sequence[int]) -> Placed:
-        """These items became ready. Returns what may be scheduled now."""
+        """Request `max_parallel` slots for newly ready items. Return the items that can be scheduled now."""
         if not self.is_bounded(name):
             return [(name, numbers)]
         task = self.tasks[name]
@@ -264,29 +292,32 @@ class LiveWorkflow:
             task.backlog = deque()
             heappush(self.behind, self.dag.vertices[name].order)
         task.backlog.extend(numbers)
-        return self._move_up()
+        return self._grant_slots()
 
     def take_place(self, name: str, number: int) -> None:
-        """This item has a reservation: it holds a place, whatever the bound is now."""
+        """Assign a `max_parallel` slot without checking the limit, e.g. for an item that is already running."""
         if self.is_bounded(name):
             self.placed.add((self.dag.vertices[name].order, number))
             self.tasks[name].active += 1
 
     def give_place(self, name: str, number: int) -> Placed:
-        """This item needs its place no more, if it held one. Returns who moves up and may be scheduled now."""
-        place = (self.dag.vertices[name].order, number)
-        if place not in self.placed:
+        """Release the item's `max_parallel` slot, if it has one. Return the items that get a slot as a result."""
+        slot = (self.dag.vertices[name].order, number)
+        if slot not in self.placed:
             return []
-        self.placed.remove(place)
+        self.placed.remove(slot)
         task = self.tasks[name]
         task.active -= 1
         if task.backlog:
-            heappush(self.behind, place[0])
-        return self._move_up()
+            heappush(self.behind, slot[0])
+        return self._grant_slots()
 
     def despair(self, name: str) -> Placed:
-        """Nothing of this task can run here: what is ready of it gives its places to others. Returns who may be
-        scheduled now; those of the task may as well, so that it is seen why they wait."""
+        """Mark a task as unable to run on this cluster, and release the `max_parallel` slots of its ready items.
+
+        Return the items to enqueue. They include this task's backlog, so that users can see why those items are
+        pending.
+        """
         task, order = self.tasks[name], self.dag.vertices[name].order
         held = {(order, number) for number, item in enumerate(task.items) if item.state == "ready"} & self.placed
         self.placed -= held
@@ -294,15 +325,15 @@ class LiveWorkflow:
         waiting = sorted(number for number in task.backlog or () if task.items[number].state == "ready")
         task.backlog = None
         self.hopeless.add(order)
-        return [(name, waiting), *self._move_up()]
+        return [(name, waiting), *self._grant_slots()]
 
     def hope(self, name: str, ready: Sequence[int]) -> Placed:
-        """The task can run here after all: what is ready of it asks for places."""
+        """Mark a task as able to run again, and request `max_parallel` slots for its ready items."""
         self.hopeless.remove(self.dag.vertices[name].order)
         return self.ask_places(name, ready)
 
     def drop_backlogs(self, names: Iterable[str]) -> None:
-        """Nothing of these tasks starts any more: a place that becomes free is for others."""
+        """Stop the items of these aborted tasks from waiting for `max_parallel` slots."""
         for name in names:
             self.tasks[name].backlog = None
 
@@ -311,41 +342,44 @@ class LiveWorkflow:
         for task in self.tasks.values():
             task.active, task.backlog = 0, None
 
-    def _move_up(self) -> Placed:
-        """Free places go to tasks in document order; within a task to who became ready first."""
-        moved: Placed = []
-        while self.behind and not self._is_at_bound():
+    def _grant_slots(self) -> Placed:
+        """Assign free `max_parallel` slots to tasks in file order, and to each task's items in FIFO order."""
+        granted: Placed = []
+        while self.behind and not self._is_at_limit():
             order = heappop(self.behind)
             name = self.dag.names[order]
             task = self.tasks[name]
             numbers = []
-            while task.backlog and not self.is_full(name) and not self._is_at_bound():
+            while task.backlog and not self.is_full(name) and not self._is_at_limit():
                 number = task.backlog.popleft()
-                if task.items[number].state == "ready":  # else it ended in the backlog
+                if task.items[number].state == "ready":  # skip items that ended while waiting for a slot
                     self.placed.add((order, number))
                     task.active += 1
                     numbers.append(number)
             if task.backlog and not self.is_full(name):
                 heappush(self.behind, order)
             if numbers:
-                moved.append((name, sorted(numbers)))
-        return moved
+                granted.append((name, sorted(numbers)))
+        return granted
 
-    def _is_at_bound(self) -> bool:
-        bound = self.dag.spec.max_parallel
-        return bool(bound) and len(self.placed) >= bound
+    def _is_at_limit(self) -> bool:
+        limit = self.dag.spec.max_parallel
+        return bool(limit) and len(self.placed) >= limit
 
     def has_room_for(self, name: str) -> bool:
-        """Is there a place left for one more item of this task?"""
-        return not self.is_full(name) and not self._is_at_bound()
+        """Return whether a `max_parallel` slot is free for another item of the task."""
+        return not self.is_full(name) and not self._is_at_limit()
 
 
 def end_suspension(row: Workflow, at_ms: int) -> None:
-    """Clocks that stood still go on. Of many suspensions the first two become one as long as both."""
-    stops = row.suspensions
-    if len(stops) % 2 == 0:
-        return  # it was suspended by a release that let clocks run on
-    stops = (*stops, at_ms)
-    if len(stops) > 2 * SUSPENSIONS_COUNT:
-        stops = (stops[0] + stops[2] - stops[1], *stops[3:])
-    row.suspensions = stops
+    """Record the end of a suspension, so that the workflow's queue timers continue.
+
+    If too many suspensions are recorded, merge the oldest two into one with the same total length.
+    """
+    suspensions = row.suspensions
+    if len(suspensions) % 2 == 0:
+        return  # the workflow was suspended by an older release that did not pause timers
+    suspensions = (*suspensions, at_ms)
+    if len(suspensions) > 2 * SUSPENSIONS_COUNT:
+        suspensions = (suspensions[0] + suspensions[2] - suspensions[1], *suspensions[3:])
+    row.suspensions = suspensions

@@ -1,18 +1,17 @@
-"""What the end of a task means to the tasks that need it, and what its failure means to the workflow.
+"""Task outcomes, the dependency conditions that they satisfy, and their effect on the workflow.
 
-| a task ended as                            | success | not-failed | failed | done | fails the workflow |
-|--------------------------------------------|---------|------------|--------|------|--------------------|
-| `succeeded`                                | met     | met        |        | met  |                    |
-| `allowed`: failed, with `allow_failure`    | met     | met        | met    | met  |                    |
-| `failed`                                   |         |            | met    | met  | yes                |
-| `skipped`                                  |         | met        |        | met  |                    |
-| `blocked`: skipped, a failure was behind it |         |            |        | met  |                    |
-| `cancelled`                                |         |            |        | met  |                    |
+| Outcome of the upstream task            | success | not-failed | failed | done | Fails the workflow |
+|-----------------------------------------|---------|------------|--------|------|--------------------|
+| `succeeded`                             | yes     | yes        |        | yes  |                    |
+| `allowed`: failed with `allow_failure`  | yes     | yes        | yes    | yes  |                    |
+| `failed`                                |         |            | yes    | yes  | yes                |
+| `skipped`                               |         | yes        |        | yes  |                    |
+| `blocked`: skipped because of a failure |         |            |        | yes  |                    |
+| `cancelled`                             |         |            |        | yes  |                    |
 
-Only the task itself can excuse its failure: who needs it as `failed` or `done` runs because of it, and excuses nothing.
-When `fail_fast` stops a workflow, what such a need leads to still runs (`Dag.after_failure`).
-
-Read by the graph (dag), the stages and the checks. Never here: what happens next (finish).
+Only a task's own `allow_failure` keeps its failure from failing the workflow. A task with a `failed` or `done`
+dependency runs after the failure, but the workflow still fails. Such tasks and their downstream tasks run even when
+`fail_fast` aborts the workflow (see `Dag.after_failure`).
 """
 
 from __future__ import annotations
@@ -22,17 +21,18 @@ from typing import Final
 from ffd.core.model import Task as Row
 from ffd.core.spec import NeedOutcome, Task
 
-MEETS: Final[dict[NeedOutcome, frozenset[str]]] = {  # what a need asks for -> ends of the task that meet it
+MEETS: Final[dict[NeedOutcome, frozenset[str]]] = {  # keyed by dependency condition
     "success": frozenset({"succeeded", "allowed"}),
     "not-failed": frozenset({"succeeded", "allowed", "skipped"}),
     "failed": frozenset({"failed", "allowed"}),
     "done": frozenset({"succeeded", "allowed", "failed", "skipped", "blocked", "cancelled"}),
 }
-BLOCKS: Final[frozenset[str]] = frozenset({"failed", "blocked", "cancelled"})  # a skip behind one of these is `blocked`
+# A task that is skipped after one of these upstream outcomes has the outcome `blocked`.
+BLOCKS: Final[frozenset[str]] = frozenset({"failed", "blocked", "cancelled"})
 
 
 def end_of(task: Task, row: Row) -> str:
-    """How a task ended, as those see it that need it; its state while it has not."""
+    """Return the outcome that downstream dependencies are checked against, or the task's state if it has not ended."""
     if row.state == "failed" and task.allow_failure:
         return "allowed"
     return "blocked" if row.blocked else row.state

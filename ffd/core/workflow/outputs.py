@@ -1,17 +1,16 @@
-"""Outputs: what a task gave, read by the types that its document declares, and bounded. Used by `observe`.
+"""Parse task outputs, and check them against their declared types and the size limits.
 
-Values come as JSON (SDK) or as raw text (`name=value` lines in $FFD_OUTPUT); text is read by the declared type.
+Values arrive as JSON from the SDK, or as `name=value` lines in $FFD_OUTPUT. Text is parsed as the declared type.
 
-When they are read the work is done, so a wrong word costs no more than the word. A task that declares `loss: float` and
-`steps: int` and writes
+An invalid output produces a warning instead of failing a task that has already done its work. For example, suppose that
+a task declares `loss: float` and `steps: int`, and writes:
 
     loss=nan
     steps=500
     lss=0.31
 
-has succeeded with `{steps: 500, lss: "0.31"}` and two warnings: "output loss is not kept: JSON has no NaN and no
-infinity, got 'nan'" and "output lss is not declared". An expression that reads `loss` fails its own task, with that
-warning as the reason.
+The task succeeds with `{steps: 500, lss: "0.31"}` and two warnings: `loss` was discarded because JSON does not support
+NaN, and `lss` is not declared. A downstream task that reads `loss` fails, with that warning as the reason.
 """
 
 from __future__ import annotations
@@ -25,18 +24,23 @@ import msgspec
 from ffd.core.limits import Limits
 from ffd.core.spec import OutputType, Task
 
-SHOWN_CHARS = 200  # of a value that does not fit its declaration: the warning is all that is kept of it
-ENDLESS = ("nan", "inf", "infinity")  # as Python and C print them: what a diverged training gives
-BESIDE_BYTES = 4  # quotes, colon and comma beside a name and its value
-ROOM_LEVELS = 32  # lists and maps, and calls of ours, that a value may stand in when it is encoded again
-MOST_LEVELS = 900  # of a value itself: what one Python stores every other can read
+SHOWN_CHARS = 200  # length of an invalid value quoted in a warning, which is the only record of the value
+ENDLESS = ("nan", "inf", "infinity")  # as printed by Python and C, e.g. when training diverges
+BESIDE_BYTES = 4  # the quotes, colon and comma around a JSON name and value
+ROOM_LEVELS = 32  # recursion depth reserved for enclosing containers and calls when a value is re-encoded
+MOST_LEVELS = 900  # every supported Python version can decode values of this depth
 _json_bytes = msgspec.json.Encoder().encode
 _row_bytes = msgspec.msgpack.Encoder().encode
 
 
 class OutputFault(Exception):
-    """What is odd about an output, in words for the user; `field` names the output or the limit. `is_slip`: only a word
-    is wrong, so it fails nobody; a caller who gave any other is told."""
+    """A problem with a task output, with a message for the user.
+
+    Attributes:
+        field: The name of the output, or of the exceeded limit.
+        is_warning: Whether the output only has a wrong name or type. Other problems are returned as errors to the SDK
+            caller. The constructor takes this value as `is_slip`.
+    """
 
     def __init__(self, message: str, field: str, code: str = "output", *, is_slip: bool = False) -> None:
         super().__init__(message)
@@ -48,36 +52,42 @@ class OutputFault(Exception):
 def read_outputs(
     task: Task, pairs: Iterable[tuple[str, Any]], before: Mapping[str, Any], limits: Limits, *, is_text: bool = False
 ) -> tuple[dict[str, Any], dict[str, OutputFault]]:
-    """(values to commit, faults by output). Later pairs replace earlier ones. What is not declared is kept as it came;
-    what does not fit its declaration, or a limit, is not. `before`: what the attempt already committed (counts for the
-    limit). `is_text`: string values are raw text, to be read by the declared type."""
-    given: dict[str, Any] = {}
-    faults: dict[str, OutputFault] = {}
+    """Validate outputs, and return the values to commit and the problems, both keyed by output name.
+
+    Undeclared outputs are kept unchanged. Values that have the wrong type or exceed a limit are discarded.
+
+    Args:
+        pairs: The (name, value) pairs. Later pairs replace earlier ones with the same name.
+        before: The outputs that the attempt has already committed, which count toward the total size limit.
+        is_text: Whether string values are raw text that must be parsed as the declared type.
+    """
+    values: dict[str, Any] = {}
+    problems: dict[str, OutputFault] = {}
     total = len(_json_bytes(before))
     for name, value in dict(pairs).items():
         declared = task.outputs.get(name)
         try:
-            typed = value if declared is None else _typed(name, value, declared, is_text)
-            more = _bounded_size(name, typed, limits) + len(name.encode()) + BESIDE_BYTES
-            if total + more > limits.output_bytes:
+            typed = value if declared is None else _convert(name, value, declared, is_text)
+            size = _bounded_size(name, typed, limits) + len(name.encode()) + BESIDE_BYTES
+            if total + size > limits.output_bytes:
                 raise _too_large(
-                    f"with output {name} the attempt has", total + more, "output_bytes", limits.output_bytes
+                    f"output {name} brings the attempt's outputs to", total + size, "output_bytes", limits.output_bytes
                 )
-        except OutputFault as fault:
-            faults[name] = fault
+        except OutputFault as error:
+            problems[name] = error
             continue
-        given[name] = typed
-        total += more
+        values[name] = typed
+        total += size
         if declared is None:
-            said = f"output {name} is not declared: it is kept, but no expression can read it"
-            faults[name] = OutputFault(said, name, is_slip=True)
-    return given, faults
+            message = f"output {name} is not declared: the value is stored, but expressions cannot read it"
+            problems[name] = OutputFault(message, name, is_slip=True)
+    return values, problems
 
 
 def never_set(task: Task, given: Mapping[str, Any]) -> dict[str, str]:
-    """A warning for each declared output that a successful attempt lacks."""
-    words = {False: "output {} is declared, but was not set", True: "artifact {} was not registered"}
-    return {name: words[task.is_artifact(name)].format(name) for name in task.outputs if name not in given}
+    """Return a warning for each declared output that is missing from `given`, keyed by output name."""
+    templates = {False: "output {} is declared, but was not set", True: "artifact {} was not registered"}
+    return {name: templates[task.is_artifact(name)].format(name) for name in task.outputs if name not in given}
 
 
 def _bounded_size(name: str, value: Any, limits: Limits) -> int:
@@ -86,33 +96,33 @@ def _bounded_size(name: str, value: Any, limits: Limits) -> int:
     except ValueError as error:
         raise OutputFault(f"output {name} {error}", name) from None
     if size > limits.output_value_bytes:
-        raise _too_large(f"output {name} has", size, "output_value_bytes", limits.output_value_bytes)
+        raise _too_large(f"output {name} is", size, "output_value_bytes", limits.output_value_bytes)
     return size
 
 
-def _too_large(what: str, have: int, limit: str, most: int) -> OutputFault:
-    return OutputFault(f"{what} {have:,} bytes, more than limits.{limit} ({most:,})", f"limits.{limit}", "limit")
+def _too_large(prefix: str, size: int, limit: str, maximum: int) -> OutputFault:
+    return OutputFault(f"{prefix} {size:,} bytes, more than limits.{limit} ({maximum:,})", f"limits.{limit}", "limit")
 
 
 def size_bytes(value: Any) -> int:
-    """Of the value as JSON. ValueError says why no row, and no answer, could hold it."""
-    held = value
+    """Return the size of the value as JSON. Raise `ValueError` if it cannot be stored or sent in a response."""
+    wrapped = value
     for _ in range(ROOM_LEVELS):
-        held = [held]
+        wrapped = [wrapped]
     try:
-        _row_bytes(held)
+        _row_bytes(wrapped)
         text = _json_bytes(value)
         if text.count(b"[") + text.count(b"{") > MOST_LEVELS and _is_deeper(value, MOST_LEVELS):
             raise RecursionError
         return len(text)
     except OverflowError:
-        raise ValueError("holds a whole number beyond 64 bits: write it as text") from None
+        raise ValueError("contains an integer that does not fit in 64 bits: use a string instead") from None
     except RecursionError:
         raise ValueError("is nested too deeply") from None
 
 
 def _is_deeper(value: Any, levels: int) -> bool:
-    """Do more lists and maps stand in each other?"""
+    """Return whether the value's lists and dicts are nested more than `levels` deep."""
     inner = [value]
     for _ in range(levels):
         children = (child for outer in inner for child in (outer.values() if isinstance(outer, dict) else outer))
@@ -122,17 +132,17 @@ def _is_deeper(value: Any, levels: int) -> bool:
     return True
 
 
-def _typed(name: str, value: Any, declared: OutputType, is_text: bool) -> Any:
-    read = _READ_TEXT[declared] if is_text and isinstance(value, str) else _CHECK[declared]
+def _convert(name: str, value: Any, declared: OutputType, is_text: bool) -> Any:
+    parse = _READ_TEXT[declared] if is_text and isinstance(value, str) else _CHECK[declared]
     try:
-        return read(value)
+        return parse(value)
     except (ValueError, msgspec.DecodeError, RecursionError):
-        words = repr(value)
-        got = words if len(words) <= SHOWN_CHARS else words[: SHOWN_CHARS - 3] + "..."
-        said = f"output {name} is declared {declared}"
+        text = repr(value)
+        excerpt = text if len(text) <= SHOWN_CHARS else text[: SHOWN_CHARS - 3] + "..."
+        message = f"output {name} is declared as {declared}"
         if declared == "float" and str(value).strip().lower().lstrip("+-") in ENDLESS:
-            said = f"output {name} is not kept: JSON has no NaN and no infinity"
-        raise OutputFault(f"{said}, got {got}", name, is_slip=True) from None
+            message = f"output {name} was discarded: JSON does not support NaN or infinity"
+        raise OutputFault(f"{message}, got {excerpt}", name, is_slip=True) from None
 
 
 def _string(value: Any) -> str:
@@ -163,15 +173,15 @@ def _json(value: Any) -> Any:
     return value
 
 
-def _plain(text: str) -> str:
-    """Python reads `1_000` and other scripts' digits as numbers; nothing else does."""
+def _check_number_syntax(text: str) -> str:
+    """Reject number syntax that only Python accepts, such as `1_000` and non-ASCII digits."""
     if "_" in text or not text.isascii():
         raise ValueError
     return text
 
 
-def _bool_text(text: str) -> bool:
-    """As documents have them, and as Python prints them."""
+def _parse_bool(text: str) -> bool:
+    """Parse a boolean in YAML spelling (`true`) or Python spelling (`True`)."""
     if text not in ("true", "True", "false", "False"):
         raise ValueError
     return text in ("true", "True")
@@ -187,9 +197,9 @@ _CHECK: dict[OutputType, Callable[[Any], Any]] = {
 }
 _READ_TEXT: dict[OutputType, Callable[[str], Any]] = {
     "string": _string,
-    "int": lambda text: _int(int(_plain(text))),
-    "float": lambda text: _float(float(_plain(text))),
-    "bool": _bool_text,
+    "int": lambda text: _int(int(_check_number_syntax(text))),
+    "float": lambda text: _float(float(_check_number_syntax(text))),
+    "bool": _parse_bool,
     "json": msgspec.json.decode,
     "uri": _string,
 }

@@ -1,6 +1,7 @@
-"""What takes long to make of a large document, made before the step that accepts it: in a thread, by the shell.
+"""Precompute the DAG and tasks of a large workflow, so that its submission does not block a step.
 
-Travels in `commands.Submit`; `State` takes it when the workflow enters. Without one the step makes the same itself.
+The daemon does this work in a thread and passes the result in `commands.Submit`. If a submission has no precomputed
+data, the step builds the same objects itself.
 """
 
 from __future__ import annotations
@@ -11,7 +12,12 @@ from ffd.core.workflow.live import LiveTask, new_tasks
 
 
 class Draft:
-    """`row` is the encoded `spec`. `tasks` are for one workflow."""
+    """The precomputed data for one workflow submission.
+
+    Attributes:
+        row: The encoded spec.
+        tasks: The initial task objects. They are mutable, so only one workflow may use them.
+    """
 
     __slots__ = ("dag", "row", "tasks")
 

@@ -1,15 +1,15 @@
-"""What runs again when a user retries an ended workflow. The rest is kept.
+"""Plan a manual retry: decide which tasks of a finished workflow run again and which keep their results.
 
-    what went wrong                              what runs again
-    -------------------------------------------  -------------------------------------------------------
-    main tasks failed or were cancelled          they, every task behind them, all finally tasks
-    else finally tasks failed or were cancelled  they, and the finally tasks behind them
-    else failures that `allow_failure` allows    as above; they are kept when anything else went wrong
-    else the workflow, cancelled as it ended     all finally tasks
+The first matching case applies:
 
-So no task keeps what it made of one that ran again, whether it had succeeded or not. Of a fan-out that failed in part
-only the items that did not succeed run again, unless something before it does. With a mended document (`mended`) the
-tasks that it changes count like those that failed. Called by `control`, and by `views` for a preview.
+1. If main tasks failed or were cancelled, rerun them, their downstream tasks and all `finally` tasks.
+2. If `finally` tasks failed or were cancelled, rerun them and their downstream `finally` tasks.
+3. If only tasks with `allow_failure` failed, treat them as in cases 1 and 2. Otherwise such failures do not count.
+4. If the workflow was cancelled just as it ended, rerun all `finally` tasks.
+
+A task therefore never keeps a result if an upstream task runs again. A partly failed fan-out reruns only its
+unsuccessful items, unless an upstream task runs again. Tasks that are changed by an updated workflow file are treated
+like failed tasks (see `spec_diff`).
 """
 
 from __future__ import annotations
@@ -25,98 +25,110 @@ from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.spec_diff import SpecDiff
 from ffd.errors import Refusal
 
-WANTED: Final = ("input", "expression")  # causes of a task that failed because a value was missing
+WANTED: Final = ("input", "expression")  # failure causes that can result from a missing upstream output
 
 
 class RetryPlan(msgspec.Struct, frozen=True):
-    """`waiting`: tasks that start over, or are new. `partly`: tasks that keep what succeeded of them, and how many
-    of their items run again. `lost`: tasks that succeeded, or of whose items some did, which counts no more only for a
-    change of the document."""
+    """The tasks that a manual retry runs again.
+
+    Attributes:
+        waiting: The tasks that start over, and new tasks.
+        partly: The tasks that keep their successful items, each with the number of items to rerun.
+        lost: The tasks whose successful results are discarded only because the workflow file changed.
+    """
 
     waiting: tuple[str, ...] = ()
     partly: tuple[tuple[str, int], ...] = ()
     lost: tuple[str, ...] = ()
 
     def names(self) -> dict[str, None]:
-        """In an order that is always the same."""
+        """Return the names of all tasks to rerun, in a deterministic order."""
         return dict.fromkeys((*self.waiting, *(name for name, _ in self.partly)))
 
 
 def plan_retry(live: LiveWorkflow, mended: SpecDiff | None = None) -> RetryPlan:
-    """Of an ended workflow. Refusal (conflict) when all went well, and the document changes nothing."""
-    found = _again(live, mended.dag, mended.changed) if mended else _again(live, live.dag, frozenset())
-    if live.row.state == "succeeded" and not found.names():
+    """Plan the retry of a finished workflow. `mended` describes the changes in an updated workflow file.
+
+    Raise `Refusal` with the code `conflict` if the workflow succeeded and no task needs to run again.
+    """
+    plan = _build_plan(live, mended.dag, mended.changed) if mended else _build_plan(live, live.dag, frozenset())
+    if live.row.state == "succeeded" and not plan.names():
         message = f"{live.row.handle} succeeded: there is nothing to retry"
-        raise Refusal(message, code="conflict", hint="to run all of it again, submit it again")
+        raise Refusal(message, code="conflict", hint="to rerun the whole workflow, submit it again")
     if mended is None:
-        return found
-    anyway = _again(live, live.dag, frozenset()).waiting
-    dropped = (name for name in (*found.waiting, *mended.gone) if name in live.tasks and name not in anyway)
-    lost = tuple(name for name in dropped if _has_made_something(live.tasks[name]))
-    return RetryPlan(found.waiting, found.partly, lost)
+        return plan
+    reset_anyway = _build_plan(live, live.dag, frozenset()).waiting
+    dropped = (name for name in (*plan.waiting, *mended.gone) if name in live.tasks and name not in reset_anyway)
+    lost = tuple(name for name in dropped if _has_results(live.tasks[name]))
+    return RetryPlan(plan.waiting, plan.partly, lost)
 
 
-def _has_made_something(task: LiveTask) -> bool:
+def _has_results(task: LiveTask) -> bool:
     return task.row.state == "succeeded" or any(item.state == "succeeded" for item in task.items)
 
 
-def _again(live: LiveWorkflow, dag: Dag, changed: frozenset[str]) -> RetryPlan:
-    """By the graph of `dag`. Tasks that are `changed` start over; new ones are among them."""
+def _build_plan(live: LiveWorkflow, dag: Dag, changed: frozenset[str]) -> RetryPlan:
+    """Select the tasks of `dag` to rerun. Tasks in `changed`, which includes new tasks, always start over."""
     states = {name: "changed" if name in changed else live.tasks[name].row.state for name in dag.names}
-    wrong = [name for name, state in states.items() if state in ("failed", "cancelled", "changed")]
-    counted = [name for name in wrong if states[name] != "failed" or not dag.is_excused(name)]
-    first = counted or wrong
-    if not first:
+    candidates = [name for name, state in states.items() if state in ("failed", "cancelled", "changed")]
+    required = [name for name in candidates if states[name] != "failed" or not dag.is_excused(name)]
+    roots = required or candidates
+    if not roots:
         return RetryPlan() if live.row.state == "succeeded" else RetryPlan(dag.finally_names)
-    main = [name for name in first if not dag.vertices[name].is_final]
-    again = dict.fromkeys(main or first)
-    for name in tuple(again):
+    main = [name for name in roots if not dag.vertices[name].is_final]
+    rerun = dict.fromkeys(main or roots)
+    for name in tuple(rerun):
         if states[name] == "failed":
-            again.update(dict.fromkeys(_wanted(live, dag, name)))
-    _add_all_behind(dag, again)
+            rerun.update(dict.fromkeys(_failed_producers(live, dag, name)))
+    _add_downstream(dag, rerun)
     if main:
-        again.update(dict.fromkeys(dag.finally_names))
+        rerun.update(dict.fromkeys(dag.finally_names))
     waiting: list[str] = []
     partly: list[tuple[str, int]] = []
-    for name in filter(again.__contains__, dag.names):
-        is_behind = any(need.task in again for need in dag.tasks[name].needs) or (main and dag.vertices[name].is_final)
-        found = () if is_behind or name in changed else live.tasks[name].items
-        if found and live.tasks[name].failed + live.tasks[name].cancelled:
+    for name in filter(rerun.__contains__, dag.names):
+        is_downstream = any(need.task in rerun for need in dag.tasks[name].needs) or (
+            main and dag.vertices[name].is_final
+        )
+        items = () if is_downstream or name in changed else live.tasks[name].items
+        if items and live.tasks[name].failed + live.tasks[name].cancelled:
             partly.append((name, live.tasks[name].failed + live.tasks[name].cancelled))
         else:
             waiting.append(name)
     return RetryPlan(tuple(waiting), tuple(partly))
 
 
-def _wanted(live: LiveWorkflow, dag: Dag, name: str) -> Iterable[str]:
-    """The allowed failures for want of whose outputs this task failed: without them it could never succeed."""
+def _failed_producers(live: LiveWorkflow, dag: Dag, name: str) -> Iterable[str]:
+    """Return the failed dependencies whose missing outputs may have caused this task to fail.
+
+    These dependencies must run again despite `allow_failure`, or the task could never succeed.
+    """
     cause = live.tasks[name].row.cause
     if cause is None or cause.kind not in WANTED:
         return ()
     return [need.task for need in dag.tasks[name].needs if live.tasks[need.task].row.state == "failed"]
 
 
-def _add_all_behind(dag: Dag, again: dict[str, None]) -> None:
-    walk = list(again)
-    while walk:
-        behind = [child for child, _ in dag.vertices[walk.pop()].children if child not in again]
-        again.update(dict.fromkeys(behind))
-        walk.extend(behind)
+def _add_downstream(dag: Dag, rerun: dict[str, None]) -> None:
+    stack = list(rerun)
+    while stack:
+        children = [child for child, _ in dag.vertices[stack.pop()].children if child not in rerun]
+        rerun.update(dict.fromkeys(children))
+        stack.extend(children)
 
 
-# ------------------------------------------------------------------------------------------------------------ refusals
+# --------------------------------------------------------------------------------------------------------------- errors
 
 
 def not_ended(row: Workflow) -> Refusal:
-    return Refusal(f"{row.handle} is {row.state}: only an ended workflow can be retried", code="conflict")
+    return Refusal(f"{row.handle} is {row.state}: only a finished workflow can be retried", code="conflict")
 
 
 def discarded_results_error(row: Workflow, lost: Sequence[str]) -> Refusal:
-    """The document changes what had succeeded."""
+    """Build the error for a retry whose updated workflow file would discard successful results."""
     more = f" and {len(lost) - 10} more" if len(lost) > 10 else ""
     return Refusal(
-        f"{row.handle}: what {', '.join(lost[:10])}{more} had made would be lost, because the document was changed",
+        f"{row.handle}: the updated workflow file would discard the results of {', '.join(lost[:10])}{more}",
         code="conflict",
         field="may_lose",
-        hint="agree to that (`ffd retry --yes`), or leave these tasks as they were",
+        hint="confirm with `ffd retry --yes`, or leave these tasks unchanged",
     )

@@ -1,7 +1,7 @@
-"""A mended document for a workflow that has ended: which of its tasks it changes, and with which params it goes on.
+"""Compare an updated workflow file with a finished workflow, to find the changed tasks and params for a retry.
 
-A task keeps what it made when it does what it did, and the params that its expressions name have the values that they
-had. How it is run may change: see HOW. Called by `again`; never here: what runs again for that.
+A task keeps its results if its definition and the params that it uses are unchanged. Changes to `EXECUTION_FIELDS` are
+ignored. `retry_plan` uses the comparison to decide which tasks run again.
 """
 
 from __future__ import annotations
@@ -17,57 +17,61 @@ from ffd.core.spec import Param, Spec, Task
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.live import LiveWorkflow
 
-# What a task may change.
+# These fields affect only how a task is run, so changing them does not discard its results.
 HOW: Final = (
     "line", "resources", "retry", "timeouts", "max_parallel", "allow_failure", "template", "secrets", "cache",
     "approve",
 )  # fmt: skip
-_PARAM = re.compile(rb"\bparams\W+(\w+)")  # in an encoded task; what only looks like one does no harm
+_PARAM = re.compile(rb"\bparams\W+(\w+)")  # finds param references in an encoded task; false matches are harmless
 
 
 class SpecDiff(msgspec.Struct, frozen=True):
-    """`changed`: tasks of `dag` that are new, or do something else. `gone`: those that the document has no more."""
+    """The differences between a workflow and its updated workflow file."""
 
     dag: Dag
     params: dict[str, Any]
-    changed: frozenset[str]  # only asked, never walked
-    gone: tuple[str, ...]
+    changed: frozenset[str]  # new or modified tasks; for membership tests only, since the order is not deterministic
+    gone: tuple[str, ...]  # tasks that the updated file removes
 
 
 def diff_spec(live: LiveWorkflow, spec: Spec, given: Mapping[str, Any]) -> SpecDiff:
-    """Raises Refusal when a param has no value that fits."""
+    """Compare a workflow with an updated `spec` and the param values in `given`.
+
+    Raise `Refusal` if a param is missing or invalid.
+    """
     old, new = live.dag, Dag(spec)
-    params = _params(old.spec, live.row.params, spec, given)
-    other = {name.encode() for name, value in params.items() if live.row.params.get(name, _NONE) != value}
+    params = _merge_params(old.spec, live.row.params, spec, given)
+    changed_params = {name.encode() for name, value in params.items() if live.row.params.get(name, _MISSING) != value}
     changed = [
         name
         for name, task in new.tasks.items()
         if name not in old.tasks
         or old.vertices[name].is_final != new.vertices[name].is_final
-        or _deed(task) != _deed(old.tasks[name])
-        or (other and not other.isdisjoint(_PARAM.findall(msgspec.json.encode(task))))
+        or _comparable(task) != _comparable(old.tasks[name])
+        or (changed_params and not changed_params.isdisjoint(_PARAM.findall(msgspec.json.encode(task))))
         or (live.tasks[name].row.state == "failed" and task.allow_failure != old.tasks[name].allow_failure)
     ]
     return SpecDiff(new, params, frozenset(changed), tuple(name for name in old.names if name not in new.tasks))
 
 
-_NONE = object()
+_MISSING = object()
 
 
-def _deed(task: Task) -> Task:
-    """What it does, without how."""
-    return msgspec.structs.replace(task, **{name: getattr(_PLAIN, name) for name in HOW})
+def _comparable(task: Task) -> Task:
+    """Return the task with its execution settings reset to their defaults, so that comparisons ignore them."""
+    return msgspec.structs.replace(task, **{name: getattr(_DEFAULT_TASK, name) for name in HOW})
 
 
-_PLAIN = Task("plain", "run")
+_DEFAULT_TASK = Task("plain", "run")
 
 
-def _params(old: Spec, had: Mapping[str, Any], new: Spec, given: Mapping[str, Any]) -> dict[str, Any]:
-    """What is given now; else what was given then; else the default, which may be another one now."""
+def _merge_params(old: Spec, previous: Mapping[str, Any], new: Spec, overrides: Mapping[str, Any]) -> dict[str, Any]:
+    """Resolve the params for a retry. Prefer new values, then previously supplied values, then the new defaults."""
     declared: dict[str, Param] = {param.name: param for param in old.params}
     kept = {
-        param.name: had[param.name]
+        param.name: previous[param.name]
         for param in new.params
-        if param.name in had and (declared[param.name].required or had[param.name] != declared[param.name].default)
+        if param.name in previous
+        and (declared[param.name].required or previous[param.name] != declared[param.name].default)
     }
-    return resolve_params(new, {**kept, **given})
+    return resolve_params(new, {**kept, **overrides})
