@@ -1,12 +1,16 @@
-"""Simulate: the scheduler of the daemon on a virtual clock, and what comes out of it. Nothing runs, nothing is stored.
+"""Discrete-event simulation of the daemon's scheduler, used by `ffd simulate` and the benchmarks.
 
-Read: `scenario` (one simulation, put together) -> `inventory` or `live` (the cluster: given, or that of a daemon) ->
-`trace`, `jsonl`, `synthetic` -> `workload` (what is submitted when) -> `engine` (a world around `core.step`) ->
-`record`, `measure` (what is gathered while it goes on) -> `result` (the figures) -> `page`, `charts` (how they look).
+The simulator runs the real core on a virtual clock. It starts no tasks and stores nothing. Suggested reading order:
 
-Imports core, errors, settings, the reader of documents (`api.source`) and the two pure modules beside the plugins
-(`pretend`, `behaviour`). Called by `ffd simulate` and the benches. Never here: event loops, threads, a second
-scheduler. Only `files` reads what a user gives.
+* `scenario` assembles one simulation.
+* `inventory` and `live` provide the cluster, from a description or from a daemon's snapshot.
+* `trace`, `jsonl` and `synthetic` build a `workload`, which is a timed list of submissions.
+* `engine` advances the clock and calls `core.step`.
+* `record` and `measure` collect statistics, and `result` summarizes them.
+* `html_report` and `charts` render the result.
+
+This package must not use event loops or threads, and must not duplicate scheduling logic. Only `files` reads the user's
+input files.
 """
 
 from ffd import moved

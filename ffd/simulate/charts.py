@@ -1,7 +1,8 @@
-"""The charts of the page as inline SVG: stacked use, waiting lines, a Gantt of gangs. No script: tooltips are <title>.
+"""Inline SVG charts for the HTML report: stacked resource usage, queue length, and a Gantt chart of gangs.
 
-Every text that came from data goes through `escape`. Colours are classes (`t0`, `t1`, ...), so that the page's style
-makes them legible in light and dark. Called by `page`.
+The charts need no scripts, because tooltips are <title> elements. Every string from the input must pass through
+`escape`. Colors are CSS classes (`t0`, `t1`, ...), so the report's style sheet can keep them legible in light and dark
+mode.
 """
 
 from __future__ import annotations
@@ -19,13 +20,13 @@ from ffd.simulate.result import Line, Plot, Result
 WIDTH, LEFT, RIGHT, TOP, BOTTOM = 960, 56, 12, 10, 24
 INNER = WIDTH - LEFT - RIGHT
 HEIGHT = 220
-LANE, GAP = 12, 2  # of the Gantt
-CHAR = 6.2  # of a label in a bar, about
+LANE, GAP = 12, 2  # height and spacing of the rows in the Gantt chart
+CHAR = 6.2  # approximate width of one character in a bar's label
 _STEPS_S = (1, 5, 15, 60, 300, 900, 3_600, 10_800, 21_600, 43_200, 86_400, 2 * 86_400, 7 * 86_400, 30 * 86_400)
 
 
 class Scale(NamedTuple):
-    """The axes of all results, so that they compare at a glance."""
+    """The axis ranges that all results in a report share, so that their charts are comparable."""
 
     length_s: float
     used: float
@@ -42,13 +43,13 @@ def scale_of(results: Sequence[Result]) -> Scale:
 
 
 def used_chart(result: Result, colours: Mapping[str, int], scale: Scale) -> str:
-    """What each tenant held, stacked, below what there was."""
+    """Draw each tenant's resource usage as a stacked area, with the cluster's capacity as a line."""
     plot = result.plot
     frame = _Frame(scale.length_s, scale.used, HEIGHT)
     parts = []
     below = [0.0] * len(plot.capacity)
     for line in plot.lines:
-        above = [low + own for low, own in zip(below, line.used, strict=True)]
+        above = [low + used for low, used in zip(below, line.used, strict=True)]
         mean = sum(line.used) / max(1, len(line.used))
         title = f"{line.tenant}: {mean:.1f} {result.unit}s on average"
         parts.append(
@@ -57,27 +58,27 @@ def used_chart(result: Result, colours: Mapping[str, int], scale: Scale) -> str:
         )
         below = above
     parts.append(
-        f'<path class="capacity" d="{frame.steps(plot.capacity, plot.bin_s)}"><title>all there is</title></path>'
+        f'<path class="capacity" d="{frame.steps(plot.capacity, plot.bin_s)}"><title>cluster capacity</title></path>'
     )
     return frame.svg(parts, f"{result.unit}s in use, by project")
 
 
 def waiting_chart(result: Result, colours: Mapping[str, int], scale: Scale) -> str:
-    """Gangs that were ready and not admitted, one line per tenant."""
+    """Draw the number of pending gangs over time, with one line per tenant."""
     plot = result.plot
     frame = _Frame(scale.length_s, scale.waiting, HEIGHT)
     parts = []
     for line in plot.lines:
-        title = f"{line.tenant}: at most {max(line.waiting, default=0):.1f} gangs waited"
+        title = f"{line.tenant}: at most {max(line.waiting, default=0):.1f} pending gangs"
         parts.append(
             f'<path class="t{colours[line.tenant]} line" d="{frame.steps(line.waiting, plot.bin_s)}">'
             f"<title>{escape(title)}</title></path>"
         )
-    return frame.svg(parts, "gangs that wait, by project")
+    return frame.svg(parts, "pending gangs, by project")
 
 
 def gantt(result: Result, colours: Mapping[str, int], scale: Scale) -> str:
-    """The attempts that held most for longest, packed into lanes."""
+    """Draw a Gantt chart of the attempts that used the most GPU time (or slot time)."""
     lanes = _lanes(result.gantt)
     height = TOP + BOTTOM + max(1, len(lanes)) * (LANE + GAP)
     frame = _Frame(scale.length_s, 0, height)
@@ -86,7 +87,7 @@ def gantt(result: Result, colours: Mapping[str, int], scale: Scale) -> str:
         y = TOP + row * (LANE + GAP)
         for bar in bars:
             x = frame.x((bar.begin_ms - result.begin_ms) / 1_000)
-            wide = max(1.0, frame.x((bar.end_ms - result.begin_ms) / 1_000) - x)
+            width = max(1.0, frame.x((bar.end_ms - result.begin_ms) / 1_000) - x)
             where = f" on {bar.nodes}" if bar.nodes else ""
             title = (
                 f"{bar.name} of {bar.tenant}: {bar.amount / 1_000:g} {result.unit}s in {bar.replicas} replicas{where}, "
@@ -94,22 +95,22 @@ def gantt(result: Result, colours: Mapping[str, int], scale: Scale) -> str:
             )
             kind = f"t{colours.get(bar.tenant, len(colours))} bar {escape(bar.outcome)}"
             parts.append(
-                f'<g><title>{escape(title)}</title><rect class="{kind}" x="{x:.1f}" y="{y}" width="{wide:.1f}" '
-                f'height="{LANE}" rx="2"/>{_label(bar, x, y, wide)}</g>'
+                f'<g><title>{escape(title)}</title><rect class="{kind}" x="{x:.1f}" y="{y}" width="{width:.1f}" '
+                f'height="{LANE}" rx="2"/>{_label(bar, x, y, width)}</g>'
             )
     return frame.svg(parts, "gangs over time")
 
 
-def _label(bar: Bar, x: float, y: int, wide: float) -> str:
-    shown = int((wide - 6) / CHAR)
-    if shown < 4:
+def _label(bar: Bar, x: float, y: int, width: float) -> str:
+    max_chars = int((width - 6) / CHAR)
+    if max_chars < 4:
         return ""
-    text = bar.name if len(bar.name) <= shown else bar.name[: shown - 1] + "…"
+    text = bar.name if len(bar.name) <= max_chars else bar.name[: max_chars - 1] + "…"
     return f'<text class="inbar" x="{x + 3:.1f}" y="{y + LANE - 3}">{escape(text)}</text>'
 
 
 def _lanes(bars: Sequence[Bar]) -> list[list[Bar]]:
-    """Each bar into the first lane that is free when it begins."""
+    """Pack the bars into rows, putting each bar in the first row that is free at its start time."""
     lanes: list[list[Bar]] = []
     for bar in sorted(bars, key=lambda bar: (bar.begin_ms, -bar.amount, bar.name)):
         lane = next((lane for lane in lanes if lane[-1].end_ms <= bar.begin_ms), None)
@@ -125,7 +126,7 @@ def _sums(plot: Plot) -> list[float]:
 
 
 def tenants_of(results: Sequence[Result]) -> dict[str, int]:
-    """A colour number for each tenant that has a line in a plot, the same in all results."""
+    """Assign a color index to each plotted tenant. A tenant has the same color in all results."""
     lines: list[Line] = [line for result in results for line in result.plot.lines]
     return {name: number for number, name in enumerate(dict.fromkeys(line.tenant for line in lines))}
 
@@ -136,21 +137,24 @@ def span_text(seconds: float) -> str:
 
 
 class _Frame:
-    """Axes: time from left to right, in seconds; a level from 0 up to `most` (0: no axis)."""
+    """The coordinate system of a chart.
 
-    def __init__(self, length_s: float, most: float, height: int) -> None:
+    The x axis shows time in seconds. The y axis runs from 0 to `y_max`, and is omitted if `y_max` is 0.
+    """
+
+    def __init__(self, length_s: float, y_max: float, height: int) -> None:
         self.length_s = max(length_s, 1e-3)
-        self.most = _round_up(most) if most else 0.0
+        self.y_max = _round_up(y_max) if y_max else 0.0
         self.height = height
 
     def x(self, at_s: float) -> float:
         return LEFT + INNER * min(1.0, max(0.0, at_s / self.length_s))
 
     def y(self, level: float) -> float:
-        return TOP + (self.height - TOP - BOTTOM) * (1 - level / self.most)
+        return TOP + (self.height - TOP - BOTTOM) * (1 - level / self.y_max)
 
     def steps(self, levels: Sequence[float], bin_s: float) -> str:
-        """A step function as a path."""
+        """Return the SVG path of a step function."""
         if not levels:
             return ""
         parts = [f"M{LEFT:.1f} {self.y(levels[0]):.1f}"]
@@ -162,7 +166,7 @@ class _Frame:
         return "".join([*parts, f"H{self.x(len(levels) * bin_s):.1f}"])
 
     def band(self, below: Sequence[float], above: Sequence[float], bin_s: float) -> str:
-        """The area between two step functions."""
+        """Return the SVG path of the area between two step functions."""
         if not above:
             return ""
         back = [f"V{self.y(below[-1]):.1f}"]
@@ -179,11 +183,11 @@ class _Frame:
             x = self.x(at_s)
             lines.append(f'<path class="grid" d="M{x:.1f} {TOP}V{bottom}"/>')
             lines.append(f'<text class="tick" x="{x:.1f}" y="{bottom + 15}" text-anchor="middle">{_tick(at_s)}</text>')
-        for share in (0, 0.5, 1) if self.most else ():
-            y = self.y(self.most * share)
+        for share in (0, 0.5, 1) if self.y_max else ():
+            y = self.y(self.y_max * share)
             lines.append(f'<path class="grid" d="M{LEFT} {y:.1f}H{WIDTH - RIGHT}"/>')
             lines.append(
-                f'<text class="tick" x="{LEFT - 6}" y="{y + 4:.1f}" text-anchor="end">{self.most * share:g}</text>'
+                f'<text class="tick" x="{LEFT - 6}" y="{y + 4:.1f}" text-anchor="end">{self.y_max * share:g}</text>'
             )
         inner = "".join([*lines, *parts])
         return (
@@ -197,7 +201,7 @@ def _tick(at_s: float) -> str:
 
 
 def _round_up(level: float) -> float:
-    """The next number of which the half is a short one, too: a whole one, for whoever counts gangs."""
+    """Round an axis maximum up to a value whose half is a whole number, so that the middle tick is readable."""
     power = 10.0 ** math.floor(math.log10(level))
-    tops = (1, 1.2, 1.6, 2, 3, 4, 5, 6, 8, 10) if power >= 10 else (2, 4, 6, 8, 10)
-    return next(power * times for times in tops if power * times >= level)
+    factors = (1, 1.2, 1.6, 2, 3, 4, 5, 6, 8, 10) if power >= 10 else (2, 4, 6, 8, 10)
+    return next(power * factor for factor in factors if power * factor >= level)

@@ -1,6 +1,7 @@
-"""Faults of what a simulation reads: all at once, each with its place, a caret and a hint, like those of documents.
+"""Collect the errors in a simulation's input file and report them together.
 
-Used by everything here that reads a text. Bounded: the first are listed, some more are counted, then reading stops.
+As with workflow files, each error shows its position, a caret and a hint. The first `MAX_LISTED_ERRORS` errors are
+listed and later ones are only counted. Reading stops after `MAX_COUNTED_ERRORS` errors.
 """
 
 from __future__ import annotations
@@ -16,47 +17,52 @@ COUNTED_COUNT = 1_000
 
 
 class InputFaults(Refusal):
-    """A file that cannot be simulated. `faults` are what is wrong; `texts` the same as a terminal shows it."""
+    """An error raised when an input file of a simulation is invalid.
+
+    Attributes:
+        faults: The validation errors.
+        texts: The same errors, formatted for a terminal.
+    """
 
     def __init__(self, filename: str, faults: Iterable[Fault], texts: list[str], more: str = "") -> None:
         self.faults = tuple(faults)
         self.texts = texts
         count = len(self.faults)
-        told = f"{count} fault{'' if count == 1 else 's'}"
-        super().__init__(f"{clean(filename)}: {told}{more}; nothing was simulated")
+        summary = f"{count} error{'' if count == 1 else 's'}"
+        super().__init__(f"{clean(filename)}: {summary}{more}; nothing was simulated")
 
 
 class TooMany(Exception):
-    """So many faults that reading on is pointless. Caught where reading started."""
+    """Raised to stop reading a file that has too many errors. The function that started reading catches it."""
 
 
 class FaultList:
-    """Collects the faults of one file with the lines they stand in."""
+    """The errors found in one file, each with the text of its source line."""
 
     def __init__(self, filename: str) -> None:
         self.filename = filename
         self.count = 0
-        self._found: list[tuple[Fault, str]] = []
+        self._errors: list[tuple[Fault, str]] = []
 
     def add(self, fault: Fault, line_text: str = "") -> None:
         self.count += 1
-        if len(self._found) < LISTED_COUNT:
-            self._found.append((fault, line_text))
+        if len(self._errors) < LISTED_COUNT:
+            self._errors.append((fault, line_text))
         if self.count >= COUNTED_COUNT:
             raise TooMany
 
     def refuse(self) -> None:
-        """Raise InputFaults if there are any."""
+        """Raise `InvalidInput` if any errors were added."""
         if not self.count:
             return
-        texts = [render(fault, _OneLine(fault.line, text), self.filename) for fault, text in self._found]
-        rest = self.count - len(self._found)
-        more = f" and at least {rest} more" if rest else ""
-        raise InputFaults(self.filename, (fault for fault, _ in self._found), texts, more)
+        texts = [render(fault, _OneLine(fault.line, text), self.filename) for fault, text in self._errors]
+        unlisted_count = self.count - len(self._errors)
+        more = f" and at least {unlisted_count} more" if unlisted_count else ""
+        raise InputFaults(self.filename, (fault for fault, _ in self._errors), texts, more)
 
 
 class _OneLine(list[str]):
-    """The lines of a file of which only one is known."""
+    """A stand-in for a file's list of lines that stores only the line with the error."""
 
     def __init__(self, number: int, text: str) -> None:
         super().__init__([text] if text else [])
@@ -70,6 +76,6 @@ class _OneLine(list[str]):
 
 
 def did_you_mean(word: str, known: Iterable[str]) -> str:
-    """A hint: the nearest of what is known, else all of it."""
+    """Return a hint that suggests the closest known name, or lists all known names if none is close."""
     names = list(known)
     return text.did_you_mean(word, names, template="`{}`") or f"known: {', '.join(names)}"

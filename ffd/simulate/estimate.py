@@ -1,9 +1,14 @@
-"""How long tasks take whose duration nobody gave: what is known of them, best first; and what that rests on, for the
-reader of the result.
+"""Estimate the duration of tasks that come from a snapshot or a submitted workflow file instead of a trace.
 
-1. the document's own VIRTUAL_DURATION, 2. what was learnt from earlier attempts of its name, 3. `timeout.run`, 4. an
-assumption. An attempt that has already run longer than that is taken to run as long again as it has so far. Called by
-`scenario`, for what a snapshot or a submitted document holds.
+The first available source is used:
+
+1. The task's `VIRTUAL_DURATION` environment variable.
+2. The duration learned from earlier attempts with the same name.
+3. The task's `timeout.run`.
+4. A default duration.
+
+An attempt that has already outlasted its estimate is assumed to be half done. The result's notes list the sources that
+were used.
 """
 
 from __future__ import annotations
@@ -18,62 +23,65 @@ from ffd.core.workflow.live import LiveWorkflow
 from ffd.plugins.simulated_task import NOOP, Behaviour, told_by_environment
 
 ASSUMED_MS = 3_600_000
-TOLD = "as their documents tell (VIRTUAL_DURATION)"
-LEARNT = "by earlier attempts"
-TIMEOUT = "by their timeout.run"
+TOLD = "taken from VIRTUAL_DURATION"
+LEARNT = "estimated from earlier attempts"
+TIMEOUT = "estimated from timeout.run"
 NAMES_COUNT = 5
 
 
 class Estimates:
-    """Of one world. `assumed_ms`: how long a task takes of which nothing is known."""
+    """The duration estimates of one simulation. `assumed_ms` is the default for tasks with no other estimate."""
 
     def __init__(self, state: State, assumed_ms: int = ASSUMED_MS) -> None:
         self.state = state
-        self.forecast = state.forecast.copied()  # what the world goes on to learn are these very estimates
+        self.forecast = state.forecast.copied()  # a copy, so that simulated durations do not feed back into estimates
         self.assumed_ms = assumed_ms
         self.bases: Counter[str] = Counter()
-        self.unknown: dict[str, None] = {}  # names of tasks whose duration was assumed; in order, bounded
+        self.unknown: dict[str, None] = {}  # the first few tasks that got the default duration (an ordered set)
 
     def behave(self, order: Launch, now_ms: int) -> Behaviour:
-        """How long this attempt takes, from its start; it succeeds, if its document does not tell otherwise."""
-        found = self.state.current(order.attempt)
-        assert found is not None
-        live, _, _, attempt = found
+        """Return the simulated behavior of an attempt, with its duration measured from the attempt's start.
+
+        The attempt succeeds unless the task's environment configures a failure.
+        """
+        current = self.state.current(order.attempt)
+        assert current is not None
+        live, _, _, attempt = current
         task = live.dag.tasks[order.attempt.task]
-        told = told_by_environment(_with_environment(order, task), 0)
-        if told is not NOOP:
+        configured = told_by_environment(_with_environment(order, task), 0)
+        if configured is not NOOP:
             self.bases[TOLD] += 1
-            return told
-        length_ms = self._length_ms(live, task)
+            return configured
+        length_ms = self._duration_ms(live, task)
         ran_ms = now_ms - (attempt.running_at_ms or now_ms)
         return Behaviour(length_ms if ran_ms < length_ms else 2 * ran_ms)
 
-    def _length_ms(self, live: LiveWorkflow, task: Task) -> int:
+    def _duration_ms(self, live: LiveWorkflow, task: Task) -> int:
         basis = self.forecast.basis(live.series, task)
         if basis:
             self.bases[LEARNT if basis == "learnt" else TIMEOUT] += 1
             return self.forecast.duration_ms(live.series, task)
-        self.bases[f"assumed {duration_text(self.assumed_ms)}"] += 1
+        self.bases[f"assumed to be {duration_text(self.assumed_ms)}"] += 1
         if len(self.unknown) <= NAMES_COUNT:
             self.unknown[f"{live.row.name}/{task.name}"] = None
         return self.assumed_ms
 
     def notes(self) -> list[str]:
-        """What the durations rest on."""
+        """Return notes that tell the user where the estimated durations came from."""
         if not self.bases:
             return []
         parts = ", ".join(f"{count} {basis}" for basis, count in sorted(self.bases.items()))
-        found = [f"durations of attempts: {parts}"]
+        notes = [f"attempt durations: {parts}"]
         if self.unknown:
             names = list(self.unknown)
             more = " and others" if len(names) > NAMES_COUNT else ""
-            found.append(f"nothing is known of the duration of {', '.join(names[:NAMES_COUNT])}{more}")
-        return found
+            notes.append(f"no duration estimate is available for {', '.join(names[:NAMES_COUNT])}{more}")
+        return notes
 
 
-def _with_environment(order: Launch, task: Task) -> Launch:
-    """An order to report what runs has no environment: what the document says plainly stands in."""
-    if not order.report_only:
-        return order
+def _with_environment(request: Launch, task: Task) -> Launch:
+    """Add the task's literal environment variables to a report-only launch request, which has no environment."""
+    if not request.report_only:
+        return request
     env = {name: text for name, text in task.env.items() if isinstance(text, str)}
-    return Launch(order.attempt, order.handle, order.project, order.places, env=env)
+    return Launch(request.attempt, request.handle, request.project, request.places, env=env)

@@ -1,10 +1,12 @@
-"""The heap of a process that does nothing but simulate: gigabytes of small objects, most of which live long.
+"""Tune garbage collection and request transparent huge pages for a process that only runs simulations.
+
+A large simulation holds gigabytes of small, long-lived objects. Usage:
 
     with Heap() as heap:
         while world.run(steps_count=10_000):
             heap.follow()
 
-Called by `ffd simulate` and the benches. Never here: what is simulated; a daemon, which must not pause.
+Do not use this module in a daemon, because it can pause the process.
 """
 
 from __future__ import annotations
@@ -19,19 +21,21 @@ from pathlib import Path
 from types import TracebackType
 
 GC_THRESHOLD = (1_000_000, 50, 1_000)
-GROWN_BYTES = 64 << 20  # more than this is worth a look at the whole heap
-COLLAPSE = 25  # MADV_COLLAPSE of Linux 6.1: now, where it stands, whatever the policy for large pages is
+GROWN_BYTES = 64 << 20  # rescan the heap once it has grown by this much
+COLLAPSE = 25  # MADV_COLLAPSE (Linux 6.1): convert to huge pages now, regardless of the system's policy
 _ANONYMOUS = re.compile(r"([0-9a-f]+)-([0-9a-f]+) rw-p 0+ 00:00 0 *(\[heap\])?$")
 
 
 class Heap:
-    """As a context. Circles are looked for seldom: little of what a simulation makes lives long, and then most of it is
-    gone already. And it lies on large pages, where the system lets it: less time goes into finding out where each page
-    is."""
+    """A context manager that tunes memory management for a simulation.
+
+    The cyclic garbage collector runs less often, so most temporary objects are freed before it would scan them. Where
+    the system allows it, `follow` moves the heap to huge pages, which reduces TLB misses.
+    """
 
     def __init__(self) -> None:
         self._threshold = gc.get_threshold()
-        self._resident_bytes = 0  # at the start, or when it was last moved
+        self._resident_bytes = 0  # resident size on entry, or at the last move to huge pages
 
     def __enter__(self) -> Heap:
         self._resident_bytes = _resident_bytes()
@@ -42,13 +46,13 @@ class Heap:
         gc.set_threshold(*self._threshold)
 
     def follow(self) -> None:
-        """To be called now and then: what came since goes to large pages, too. Costs next to nothing unless it grew."""
+        """Move newly allocated memory to huge pages. Call this periodically; it is cheap unless the heap has grown."""
         resident_bytes = _resident_bytes()
-        self._resident_bytes = min(self._resident_bytes, resident_bytes)  # what was given back may come again
-        if _page_bytes() and resident_bytes - self._resident_bytes >= GROWN_BYTES:
+        self._resident_bytes = min(self._resident_bytes, resident_bytes)  # freed memory may be allocated again
+        if _huge_page_bytes() and resident_bytes - self._resident_bytes >= GROWN_BYTES:
             self._resident_bytes = resident_bytes
-            for start, end in _areas(_page_bytes()):
-                _libc().madvise(start, end - start, COLLAPSE)  # what it refuses stays as it is
+            for start, end in _anonymous_ranges(_huge_page_bytes()):
+                _libc().madvise(start, end - start, COLLAPSE)  # on failure, the range keeps its normal pages
 
 
 def _resident_bytes() -> int:
@@ -59,8 +63,8 @@ def _resident_bytes() -> int:
 
 
 @cache
-def _page_bytes() -> int:
-    """Of a large page; 0 where there are none."""
+def _huge_page_bytes() -> int:
+    """Return the size of a huge page, or 0 if the system does not support huge pages."""
     try:
         return int(Path("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size").read_text())
     except OSError:
@@ -74,11 +78,11 @@ def _libc() -> ctypes.CDLL:
     return libc
 
 
-def _areas(page_bytes: int) -> Iterator[tuple[int, int]]:
-    """(start, end) of private memory that no file is behind, in whole large pages."""
+def _anonymous_ranges(page_bytes: int) -> Iterator[tuple[int, int]]:
+    """Yield the (start, end) addresses of private anonymous mappings, trimmed to whole huge pages."""
     for line in Path("/proc/self/maps").read_text().splitlines():
-        found = _ANONYMOUS.fullmatch(line)
-        if found is not None:
-            start, end = -(-int(found[1], 16) // page_bytes) * page_bytes, int(found[2], 16) // page_bytes * page_bytes
+        match = _ANONYMOUS.fullmatch(line)
+        if match is not None:
+            start, end = -(-int(match[1], 16) // page_bytes) * page_bytes, int(match[2], 16) // page_bytes * page_bytes
             if start < end:
                 yield start, end

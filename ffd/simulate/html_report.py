@@ -1,7 +1,7 @@
-"""The result of a simulation as one HTML file: figures and charts, nothing from outside, no script, light and dark.
+"""Render simulation results as a self-contained HTML report, for `ffd simulate --html`.
 
-`page(results)` -> text. Everything that came from data is escaped; the page forbids itself all loading (a content
-security policy), so it may be served from anywhere. Called by `ffd simulate --html`.
+The report has tables and charts, supports light and dark mode, and contains no scripts. All input data is escaped, and
+a content security policy blocks external resources, so the file is safe to serve from any site.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any
 from ffd.simulate.charts import Scale, gantt, scale_of, span_text, tenants_of, used_chart, waiting_chart
 from ffd.simulate.result import PLOTTED_COUNT, Result, Share, SizeWaits
 
-# Twelve colours that are told apart on light and on dark ground, and a grey for the rest.
+# Twelve colors that are distinguishable on light and dark backgrounds, and a gray for all other tenants.
 COLOURS = (
     "#4477cc", "#dd8833", "#33997a", "#bb4466", "#8866cc", "#aa9922",
     "#2299bb", "#cc6644", "#669933", "#cc66aa", "#777799", "#996644",
@@ -52,16 +52,16 @@ svg .bar.failed + .inbar, svg .bar.preempted + .inbar, svg .bar.cancelled + .inb
 
 
 def page(results: Sequence[Result]) -> str:
-    """The whole file."""
-    colours = tenants_of(results)
-    others = len(colours)
+    """Return the complete HTML report for the results."""
+    colors = tenants_of(results)
+    others = len(colors)
     style = STYLE + "".join(
-        f".t{number} {{ fill: {colour}; }} .t{number}.line {{ fill: none; stroke: {colour}; }}\n"
-        for number, colour in enumerate(_colour(number) for number in range(others + 1))
+        f".t{number} {{ fill: {color}; }} .t{number}.line {{ fill: none; stroke: {color}; }}\n"
+        for number, color in enumerate(_color(number) for number in range(others + 1))
     )
     title = "ffd simulate: " + ", ".join(result.label for result in results if result.label)
     scale = scale_of(results)
-    sections = "".join(_section(result, colours, scale, len(results) > 1) for result in results)
+    sections = "".join(_section(result, colors, scale, len(results) > 1) for result in results)
     policy = "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'"
     return (
         "<!DOCTYPE html>\n"
@@ -73,30 +73,33 @@ def page(results: Sequence[Result]) -> str:
     )
 
 
-def _colour(number: int) -> str:
+def _color(number: int) -> str:
     return COLOURS[number] if number < min(PLOTTED_COUNT, len(COLOURS)) else OTHERS_COLOUR
 
 
-def _section(result: Result, colours: dict[str, int], scale: Scale, is_one_of_many: bool) -> str:
-    told = (
+def _section(result: Result, colors: dict[str, int], scale: Scale, show_heading: bool) -> str:
+    summary = (
         f"{span_text((result.end_ms - result.begin_ms) / 1_000)} simulated on {result.capacity:g} {result.unit}s, "
         f"makespan {span_text(result.makespan_s)}, {100 * result.total.utilisation:.1f} % used"
     )
-    parts = [f"<h2>{escape(result.label)}</h2>" if is_one_of_many else "", f"<p>{escape(told)}</p>"]
+    parts = [f"<h2>{escape(result.label)}</h2>" if show_heading else "", f"<p>{escape(summary)}</p>"]
     if result.notes:
         parts.append("<ul>" + "".join(f"<li>{escape(note)}</li>" for note in result.notes) + "</ul>")
-    parts += [_shares(result), _sizes(result), _legend(result, colours)]
-    parts += [f"<h3>{escape(result.unit)}s in use</h3>", used_chart(result, colours, scale)]
-    parts += ["<h3>Gangs that wait</h3>", waiting_chart(result, colours, scale)]
+    parts += [_project_table(result), _size_table(result), _legend(result, colors)]
+    parts += [f"<h3>{escape(result.unit)}s in use</h3>", used_chart(result, colors, scale)]
+    parts += ["<h3>Pending gangs</h3>", waiting_chart(result, colors, scale)]
     if result.gantt:
-        held = f"the {len(result.gantt)} attempts that held most for longest; dashed: failed, preempted or cancelled"
-        parts += [f'<h3>Gangs over time</h3><p class="soft">{held}</p>', gantt(result, colours, scale)]
+        caption = (
+            f"The {len(result.gantt)} attempts that used the most {escape(result.unit)} time. "
+            "Dashed attempts failed or were preempted or cancelled."
+        )
+        parts += [f'<h3>Gangs over time</h3><p class="soft">{caption}</p>', gantt(result, colors, scale)]
     return "\n".join(parts) + "\n"
 
 
-def _legend(result: Result, colours: dict[str, int]) -> str:
+def _legend(result: Result, colors: dict[str, int]) -> str:
     entries = [
-        f'<li><svg viewBox="0 0 10 10"><rect class="t{colours[line.tenant]}" width="10" height="10" rx="2"/></svg>'
+        f'<li><svg viewBox="0 0 10 10"><rect class="t{colors[line.tenant]}" width="10" height="10" rx="2"/></svg>'
         f"{escape(line.tenant)}</li>"
         for line in result.plot.lines
     ]
@@ -117,45 +120,45 @@ def _cells(row: Any, cells: Cells) -> str:
     return "".join(f"<td>{escape(text(row))}</td>" for _, text in cells)
 
 
-def _shares(result: Result) -> str:
-    def of(share: Share) -> str:
+def _project_table(result: Result) -> str:
+    def project_name(share: Share) -> str:
         return share.tenant or "(all)"
 
     cells: Cells = (
-        ("project", of),
-        ("gangs", lambda one: f"{one.gangs:,}"),
-        ("started", lambda one: f"{one.started:,}"),
-        ("failed", lambda one: f"{one.failed:,}"),
-        ("waiting", lambda one: f"{one.waiting:,}"),
-        *_waits("mean", "p50", "p99", "max"),
-        (f"{result.unit}-hours", lambda one: f"{one.used_hours:,.1f}"),
-        ("used", lambda one: f"{100 * one.utilisation:.1f} %"),
-        ("preempted", lambda one: f"{one.preemptions:,}"),
-        ("lost hours", lambda one: f"{one.lost_hours:,.1f}"),
+        ("project", project_name),
+        ("gangs", lambda row: f"{row.gangs:,}"),
+        ("started", lambda row: f"{row.started:,}"),
+        ("failed", lambda row: f"{row.failed:,}"),
+        ("waiting", lambda row: f"{row.waiting:,}"),
+        *_wait_columns("mean", "p50", "p99", "max"),
+        (f"{result.unit}-hours", lambda row: f"{row.used_hours:,.1f}"),
+        ("used", lambda row: f"{100 * row.utilisation:.1f} %"),
+        ("preempted", lambda row: f"{row.preemptions:,}"),
+        ("lost hours", lambda row: f"{row.lost_hours:,.1f}"),
     )
     return _table(result.tenants, cells, result.total)
 
 
-def _waits(*names: str) -> Cells:
-    """They are those of settled gangs: where there is none, no wait is told, not one of nothing."""
+def _wait_columns(*names: str) -> Cells:
+    """Return table columns with wait time statistics. A row with no finished gangs shows `-` instead of zero."""
 
-    def told(name: str) -> Callable[[Any], str]:
-        return lambda one: span_text(getattr(one.wait, f"{name}_s")) if one.wait.count else "-"
+    def formatter(name: str) -> Callable[[Any], str]:
+        return lambda row: span_text(getattr(row.wait, f"{name}_s")) if row.wait.count else "-"
 
-    return [("mean wait" if name == "mean" else name, told(name)) for name in names]
+    return [("mean wait" if name == "mean" else name, formatter(name)) for name in names]
 
 
-def _sizes(result: Result) -> str:
+def _size_table(result: Result) -> str:
     cells: Cells = (
         (f"gang {result.unit}s", size_text),
-        ("settled", lambda one: f"{one.wait.count:,}"),
-        *_waits("mean", "p50", "p90", "p99", "max"),
+        ("finished", lambda row: f"{row.wait.count:,}"),
+        *_wait_columns("mean", "p50", "p90", "p99", "max"),
     )
-    return f"<h3>Waits by size</h3>{_table(result.sizes, cells)}"
+    return f"<h3>Wait time by gang size</h3>{_table(result.sizes, cells)}"
 
 
 def size_text(size: SizeWaits) -> str:
-    """`1`, `5-8`, `257+`: what gangs of a class hold."""
+    """Format the range of a gang size class, e.g. `1`, `5-8` or `257+`."""
     if size.least == size.most:
         return f"{size.least}"
     return f"{size.least}-{size.most}" if size.most else f"{size.least}+"

@@ -1,12 +1,11 @@
-"""The cluster of a simulation: `80x8:H100` as the pretend nodes of the daemon, or a file that lists groups of nodes:
+"""Parse the nodes of a simulated cluster, from a shorthand such as `80x8:H100` or from a file of node groups.
 
     nodes:
       - {name: h100, count: 64, gpus: H100:8, gpu_memory: 80Gi, cpus: 128, memory: 1Ti, rdma: true,
-         labels: {zone: a}, domains: {rack: 8, block: 32}}        # 8 nodes to a rack, 32 to a block
+         labels: {zone: a}, domains: {rack: 8, block: 32}}        # 8 nodes per rack, 32 per block
       - {name: cpu, count: 16, cpus: 64, memory: 256Gi}
 
-Nodes are called `NAME-0000` and so on; domains are counted within their group: `NAME-rack-000`. Called by
-`ffd simulate` and `live`.
+Nodes and topology domains are numbered within their group, e.g. `h100-0000` and `h100-rack-000`.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ Name = Annotated[str, Meta(description="a name")]
 
 
 class RawGroup(Raw, frozen=True, gc=False):
-    """Nodes that are all alike."""
+    """A group of identical nodes."""
 
     name: Name
     count: Positive | UnsetType = UNSET
@@ -54,20 +53,26 @@ class RawInventory(Raw, frozen=True, gc=False):
 
 
 def read_nodes(text: str) -> tuple[Node, ...]:
-    """Nodes of `--nodes`: a file, or the pretend form. Raises InputFaults, or a Refusal that says what is expected."""
+    """Parse the value of `--nodes`, which is a file name or a shorthand such as `16x8:H100`.
+
+    Raises `InvalidInput` if the file is invalid, and `Refusal` if the value is neither a file nor a shorthand.
+    """
     if text != STDIN and not Path(text).exists():
         try:
             return parse_pretend(text)
         except Refusal:
-            hint = "for example 16x8:H100; or the name of a YAML file with `nodes:`"
-            message = f"--nodes is `{text}`: neither NODESxGPUS:MODEL nor a file"
+            hint = "pass a value such as 16x8:H100, or the path of a YAML file with a `nodes:` list"
+            message = f"--nodes must be NODESxGPUS:MODEL or an existing file, got `{text}`"
             raise Refusal(message, field="--nodes", hint=hint) from None
-    found: tuple[Node, ...] = read_mapping(text, RawInventory, _nodes)
-    return found
+    nodes: tuple[Node, ...] = read_mapping(text, RawInventory, _nodes)
+    return nodes
 
 
 def more_nodes(text: str, there: tuple[Node, ...]) -> tuple[Node, ...]:
-    """Nodes of `--add-nodes`, under names (and in domains) that are not there yet."""
+    """Parse the value of `--add-nodes`.
+
+    The new nodes' names and topology domains get a prefix that distinguishes them from the existing nodes in `there`.
+    """
     taken = {node.name for node in there}
     added = read_nodes(text)
     prefixes = ("added", *(f"added{k}" for k in range(2, NODES_MOST)))
@@ -82,29 +87,29 @@ def more_nodes(text: str, there: tuple[Node, ...]) -> tuple[Node, ...]:
     )
 
 
-def _nodes(raw: RawInventory, faults: Faults, parsed: Parsed) -> tuple[Node, ...]:
-    found: list[Node] = []
+def _nodes(raw: RawInventory, errors: Faults, parsed: Parsed) -> tuple[Node, ...]:
+    nodes: list[Node] = []
     names: set[str] = set()
     for index, group in enumerate(raw.nodes):
         if group.name in names:
-            faults.add(("nodes", index, "name"), f"two groups are called `{group.name}`")
+            errors.add(("nodes", index, "name"), f"duplicate node group name `{group.name}`")
         names.add(group.name)
         count = 1 if group.count is UNSET else group.count
-        if len(found) + count > NODES_MOST:
-            faults.add(("nodes", index), f"more than {NODES_MOST} nodes in all (limit NODES_MOST)", code="limit")
+        if len(nodes) + count > NODES_MOST:
+            errors.add(("nodes", index), f"the cluster exceeds the limit of {NODES_MOST} nodes", code="limit")
             return ()
-        found += _group(group, count, index, faults)
-    if not found:
-        faults.add(("nodes",), "no nodes")
-    return tuple(sorted(found, key=lambda node: node.name))
+        nodes += _group(group, count, index, errors)
+    if not nodes:
+        errors.add(("nodes",), "the cluster must have at least one node")
+    return tuple(sorted(nodes, key=lambda node: node.name))
 
 
-def _group(group: RawGroup, count: int, index: int, faults: Faults) -> list[Node]:
-    read = _Fields(group, index, faults)
+def _group(group: RawGroup, count: int, index: int, errors: Faults) -> list[Node]:
+    read = _FieldParser(group, index, errors)
     gpu_count, model = read("gpus", gpus, (0, ""))
     labels = {} if group.labels is UNSET else group.labels
     domains = {} if group.domains is UNSET else group.domains
-    like = Node(
+    template = Node(
         group.name,
         gpu_type=model or ("GPU" if gpu_count else ""),
         gpu_count=gpu_count,
@@ -117,18 +122,18 @@ def _group(group: RawGroup, count: int, index: int, faults: Faults) -> list[Node
         mig={} if group.mig is UNSET else group.mig,
         taints=() if group.taints is UNSET else tuple(sorted(group.taints)),
     )
-    found = []
+    nodes = []
     for number in range(count):
-        own = {level: f"{group.name}-{level}-{number // size:03}" for level, size in domains.items()}
-        found.append(replace(like, name=f"{group.name}-{number:04}", labels={**labels, **own}))
-    return found
+        domain_labels = {level: f"{group.name}-{level}-{number // size:03}" for level, size in domains.items()}
+        nodes.append(replace(template, name=f"{group.name}-{number:04}", labels={**labels, **domain_labels}))
+    return nodes
 
 
-class _Fields:
-    """Reads the fields of one group that have a grammar of their own."""
+class _FieldParser:
+    """A parser for the fields of a node group that have their own syntax, such as `H100:8` or `80Gi`."""
 
-    def __init__(self, group: RawGroup, index: int, faults: Faults) -> None:
-        self._group, self._index, self._faults = group, index, faults
+    def __init__(self, group: RawGroup, index: int, errors: Faults) -> None:
+        self._group, self._index, self._errors = group, index, errors
 
     def __call__(self, field: str, parse: Callable[[object], T], missing: T) -> T:
         value = getattr(self._group, field)
@@ -136,6 +141,6 @@ class _Fields:
             return missing
         try:
             return parse(value)
-        except InvalidScalar as wrong:
-            self._faults.add(("nodes", self._index, field), wrong.message, hint=wrong.hint)
+        except InvalidScalar as error:
+            self._errors.add(("nodes", self._index, field), error.message, hint=error.hint)
             return missing

@@ -1,15 +1,18 @@
-"""Traces as JSON lines: one workflow per line, for graphs and whatever else a document can say. The format: a document
-with two more kinds of fields.
+"""Read JSON Lines traces, which have one workflow per line and can therefore describe DAGs.
 
     {"at_s": 12.5, "name": "nightly", "project": "research/llm", "tasks": {
         "prep":  {"duration_s": 60, "resources": {"cpus": 4}},
         "train": {"duration_s": 7200, "needs": ["prep"], "resources": {"gpus": "H100:8"}, "gang": 4},
         "eval":  {"duration_s": [30, 45], "needs": ["train"], "foreach": [0, 1], "exit_code": 0}}}
 
-`at_s`: seconds from whatever the trace counts from. `duration_s` of a task: seconds, or a list with those of each item;
-`exit_code`: what it exits with (0). A task needs no `run`; one without `duration_s` says in its environment how long it
-takes (VIRTUAL_DURATION). Everything else is as in any document, and checked by the same validator. All faults are told,
-each with line and column. Called by `scenario`.
+Each line is validated like a workflow file, except that `run` is optional and these fields are added:
+
+* `at_s`: The submission time in seconds, from any fixed starting point.
+* `duration_s`: A task's duration in seconds, or a list with one duration per item. The default is the task's
+  `VIRTUAL_DURATION` environment variable.
+* `exit_code`: A task's exit code. The default is 0.
+
+All errors are reported together, each with its line and column.
 """
 
 from __future__ import annotations
@@ -38,20 +41,23 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def read_jsonl(lines: Iterable[str], filename: str, *, knows: bool = False) -> Workload:
-    """The workload of a trace; arguments and errors as those of `trace.read_csv`."""
+    """Read a JSON Lines trace, and raise `InvalidInput` if it is invalid.
+
+    If `knows` is true, the scheduler knows each task's duration in advance.
+    """
     reader = _Reader(filename, knows)
     try:
         for number, line in enumerate(lines, 1):
             if line.lstrip().startswith("[") and not len(reader.workload) and not reader.faults.count:
-                hint = "`jq -c '.[]' FILE` writes it so"
+                hint = "convert the file with `jq -c '.[]' FILE`"
                 reader.faults.add(
-                    Fault("a list: each line must be one workflow", line=number, column=1, hint=hint), line
+                    Fault("expected one workflow per line, got a JSON list", line=number, column=1, hint=hint), line
                 )
                 break
             if line.strip():
                 reader.read(line, number)
         if not len(reader.workload) and not reader.faults.count:
-            reader.faults.add(Fault("the file holds no workflow", line=1, column=1))
+            reader.faults.add(Fault("the file contains no workflows", line=1, column=1))
     except TooMany:
         pass
     reader.faults.refuse()
@@ -62,120 +68,123 @@ class _Reader:
     def __init__(self, filename: str, knows: bool) -> None:
         self.faults = FaultList(filename)
         self.workload = Workload(begins_with_first=True)
-        self._knows = knows
-        self._first_ms = -1  # instant of the first workflow
-        self._shapes: dict[bytes, tuple[int, dict[str, tuple[int, int]]]] = {}
+        self._declare_durations = knows
+        self._first_ms = -1  # submission time of the first workflow
+        self._templates: dict[bytes, tuple[int, dict[str, tuple[int, int]]]] = {}
 
     def read(self, line: str, number: int) -> None:
-        """One workflow. What is wrong with a line is found by reading it again with positions."""
+        """Read one workflow. If the line is invalid, parse it again with source positions to locate the errors."""
         try:
             value = _decode(line)
         except (msgspec.DecodeError, UnicodeError, RecursionError):
-            self._explain(line, number)
+            self._report_errors(line, number)
             return
-        found = self._take(value, Nowhere())
-        if found:
-            self._explain(line, number)
+        errors = self._add_workflow(value, Nowhere())
+        if errors:
+            self._report_errors(line, number)
 
-    def _explain(self, line: str, number: int) -> None:
+    def _report_errors(self, line: str, number: int) -> None:
         parsed: Parsed = parse_source(line.rstrip("\r\n").encode(errors="replace"), format="json")
-        faults = list(parsed.faults)
+        errors = list(parsed.faults)
         if parsed.is_readable:
-            faults += self._take(parsed.mapping, parsed.locate)
-        for fault in sorted(faults, key=lambda fault: fault.column):
-            self.faults.add(replace(fault, line=number), line)
+            errors += self._add_workflow(parsed.mapping, parsed.locate)
+        for error in sorted(errors, key=lambda error: error.column):
+            self.faults.add(replace(error, line=number), line)
 
-    def _take(self, value: Any, locate: Locate) -> list[Fault]:
-        """Add the workflow, unless there are faults."""
+    def _add_workflow(self, value: Any, locate: Locate) -> list[Fault]:
+        """Validate a workflow and add it to the workload if it is valid. Return the validation errors."""
         if not isinstance(value, dict):
             return [Fault("expected a workflow: a map with `at_s` and `tasks`", line=1, column=1)]
         document = dict(value)
-        faults: list[Fault] = []
-        own = _Own(faults, locate)
-        at_ms = own.seconds_ms(("at_s",), document.pop("at_s", None), "the instant of its submit", LATEST_S)
-        # A record may call them anything.
-        called, whose = (document.pop(field, "") if isinstance(value.get(field), str) else "" for field in WHOSE)
+        errors: list[Fault] = []
+        trace_fields = _TraceFields(errors, locate)
+        at_ms = trace_fields.seconds_ms(("at_s",), document.pop("at_s", None), "the submission time", LATEST_S)
+        # Names and projects in a trace can be arbitrary strings, so they bypass validation.
+        workflow_name, project = (
+            document.pop(field, "") if isinstance(value.get(field), str) else "" for field in WHOSE
+        )
         tasks = document.get("tasks")
         lengths: dict[str, list[int]] = {}
         codes: dict[str, int] = {}
         if isinstance(tasks, dict):
-            document["tasks"] = {name: own.task(name, task, lengths, codes) for name, task in tasks.items()}
-        key = _encode((called, whose, document, {name: len(found) for name, found in lengths.items()}))
-        if self._knows:
+            document["tasks"] = {name: trace_fields.task(name, task, lengths, codes) for name, task in tasks.items()}
+        key = _encode((workflow_name, project, document, {name: len(durations) for name, durations in lengths.items()}))
+        if self._declare_durations:
             key += _encode(lengths)
-        known = self._shapes.get(key)
-        if known is None:
+        template = self._templates.get(key)
+        if template is None:
             compiled = compile_document(document, locate=locate, default_name="workflow")
-            faults += [_with_ours(fault) for fault in compiled.faults]
-            if faults or compiled.spec is None:
-                return faults
+            errors += [_suggest_trace_field(error) for error in compiled.faults]
+            if errors or compiled.spec is None:
+                return errors
             spec = replace(
                 compiled.spec,
-                name=one_line(called) or compiled.spec.name,
-                project=one_line(whose).strip("/") or DEFAULT_PROJECT,
+                name=one_line(workflow_name) or compiled.spec.name,
+                project=one_line(project).strip("/") or DEFAULT_PROJECT,
             )
-            known = self._shapes[key] = self._shape(spec, lengths)
+            template = self._templates[key] = self._add_template(spec, lengths)
         if self._first_ms < 0:
             self._first_ms = at_ms
         if abs(at_ms - self._first_ms) > LONGEST_MS:
-            faults.append(Fault("more than ten years from the first line", "at_s", *locate(("at_s",))))
-        if not faults:
-            flat = array("q", (length for found in lengths.values() for length in found))
-            self.workload.add(at_ms, known[0], Lengths(known[1], flat, codes))
-        return faults
+            message = "the submission time is more than ten years away from that of the first workflow"
+            errors.append(Fault(message, "at_s", *locate(("at_s",))))
+        if not errors:
+            flat = array("q", (length for durations in lengths.values() for length in durations))
+            self.workload.add(at_ms, template[0], Lengths(template[1], flat, codes))
+        return errors
 
-    def _shape(self, spec: Spec, lengths: dict[str, list[int]]) -> tuple[int, dict[str, tuple[int, int]]]:
+    def _add_template(self, spec: Spec, lengths: dict[str, list[int]]) -> tuple[int, dict[str, tuple[int, int]]]:
         slots: dict[str, tuple[int, int]] = {}
         first = 0
-        for name, found in lengths.items():
-            slots[name] = (first, len(found))
-            first += len(found)
+        for name, durations in lengths.items():
+            slots[name] = (first, len(durations))
+            first += len(durations)
 
-        def known(task: Task) -> int | None:
+        def longest_ms(task: Task) -> int | None:
             return max(lengths[task.name]) if task.name in lengths else None
 
-        if self._knows:
-            spec = declare(spec, known)
+        if self._declare_durations:
+            spec = declare(spec, longest_ms)
         return self.workload.shape(spec, spec.project), slots
 
 
-class _Own:
-    """Reads the fields that a document does not have."""
+class _TraceFields:
+    """A parser for the fields that traces add to the workflow file format."""
 
-    def __init__(self, faults: list[Fault], locate: Locate) -> None:
-        self._faults = faults
+    def __init__(self, errors: list[Fault], locate: Locate) -> None:
+        self._errors = errors
         self._locate = locate
 
     def _add(self, path: Path, message: str) -> None:
         line, column = self._locate(path)
-        self._faults.append(Fault(message, show_path(path), line, column))
+        self._errors.append(Fault(message, show_path(path), line, column))
 
-    def seconds_ms(self, path: Path, value: Any, what: str, most: float = LONGEST_S) -> int:
+    def seconds_ms(self, path: Path, value: Any, description: str, maximum: float = LONGEST_S) -> int:
         if value is None:
-            self._add(path, f"`{path[-1]}` is needed: {what}, in seconds")
+            self._add(path, f"`{path[-1]}` is required: set it to {description} in seconds")
         elif isinstance(value, bool) or not isinstance(value, int | float):
             self._add(path, f"expected a number of seconds, got {msgspec.json.encode(value).decode()[:40]}")
-        elif not (math.isfinite(value) and 0 <= value <= most):
-            self._add(path, f"expected seconds from 0 to {most:.0f}, got {value}")
+        elif not (math.isfinite(value) and 0 <= value <= maximum):
+            self._add(path, f"expected a number of seconds from 0 to {maximum:.0f}, got {value}")
         else:
             return round(value * 1_000)
         return 0
 
     def task(self, name: str, task: Any, lengths: dict[str, list[int]], codes: dict[str, int]) -> Any:
-        """The task as a document has it; its lengths and its exit code go to where they are kept."""
+        """Return the task without its trace fields. Store its durations in `lengths` and its exit code in `codes`."""
         if not isinstance(task, dict):
             return task
         rest = dict(task)
         path = ("tasks", name, "duration_s")
         length, code = rest.pop("duration_s", None), rest.pop("exit_code", 0)
         if isinstance(length, list) and length:
-            lengths[name] = [self.seconds_ms((*path, k), one, "how long it takes") for k, one in enumerate(length)]
+            lengths[name] = [self.seconds_ms((*path, k), seconds, "the duration") for k, seconds in enumerate(length)]
         elif length is not None:
-            lengths[name] = [self.seconds_ms(path, length, "how long it takes")]
+            lengths[name] = [self.seconds_ms(path, length, "the duration")]
         if isinstance(code, float) and code.is_integer():
             code = int(code)
         if isinstance(code, bool) or not isinstance(code, int) or not 0 <= code <= 255:
-            self._add(("tasks", name, "exit_code"), "expected an exit code, 0 to 255")
+            self._add(("tasks", name, "exit_code"), "expected an exit code from 0 to 255")
         elif code:
             codes[name] = code
         if not {"run", "command", "call"} & rest.keys():
@@ -183,10 +192,10 @@ class _Own:
         return rest
 
 
-def _with_ours(fault: Fault) -> Fault:
-    """An unknown field may be one of ours that is misspelt."""
-    field = fault.path.rpartition(".")[2]
+def _suggest_trace_field(error: Fault) -> Fault:
+    """Add a spelling suggestion to an unknown-field error if the field resembles a trace field."""
+    field = error.path.rpartition(".")[2]
     hint = did_you_mean(field, OWN)
-    if fault.code == "unknown_field" and fault.hint.startswith("known") and hint.startswith("did you mean"):
-        return replace(fault, hint=hint)
-    return fault
+    if error.code == "unknown_field" and error.hint.startswith("known") and hint.startswith("did you mean"):
+        return replace(error, hint=hint)
+    return error

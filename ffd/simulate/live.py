@@ -1,8 +1,7 @@
-"""A simulation that begins with the state of a live daemon, and what is changed in it: `ffd simulate --live`.
+"""Start a simulation from a snapshot of a running daemon and apply what-if changes (`ffd simulate --live`).
 
-A snapshot is the daemon's own rows: `State.load` makes of them what the daemon would after a restart, and the world
-goes on from there, through the same recovery. Changes are ordinary commands and reports at the first instant. The
-daemon knows nothing of it. Called by `scenario` and `ffd simulate`. Never here: fetching the snapshot.
+A snapshot contains the daemon's stored rows. The simulator loads them and runs the same recovery as a restarted daemon.
+It then applies the changes as ordinary commands and reports in the first step. The real daemon is not affected.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ _LABEL = re.compile(r"([^=]+)=(.+)")
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """The live state of a daemon as of one commit, and how it schedules."""
+    """A daemon's active state as of commit `number`, with its limits and scheduling policy."""
 
     number: int
     at_ms: int
@@ -44,8 +43,14 @@ class Snapshot(msgspec.Struct, frozen=True):
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
-    """What is changed at the start, as typed: `add_nodes` 8x8:H100 or a file; `quotas` research/llm:gpus=+64, =128 or
-    research/llm:gpus.borrow=any; `drains` names of nodes, or LABEL=VALUE; `submits` documents that are ready to go."""
+    """The what-if changes to apply at the start of a simulation, as given on the command line.
+
+    Attributes:
+        add_nodes: Nodes to add, each entry a file name or a shorthand such as `8x8:H100`.
+        quotas: Quota changes, e.g. `research:gpus=+64`, `research:gpus=128` or `research:gpus.borrow=any`.
+        drains: Nodes to drain, selected by name or by `LABEL=VALUE`.
+        submits: Compiled workflows to submit.
+    """
 
     add_nodes: tuple[str, ...] = ()
     quotas: tuple[str, ...] = ()
@@ -58,7 +63,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def snapshot_of(number: int, at_ms: int, policy: bytes, limits: bytes, rows: Rows) -> Snapshot:
-    """A snapshot as it travels. Refusal: it comes from a daemon of another make."""
+    """Decode a snapshot from its wire format. Raise `Refusal` if it comes from an incompatible daemon version."""
     try:
         return Snapshot(
             number,
@@ -72,53 +77,61 @@ def snapshot_of(number: int, at_ms: int, policy: bytes, limits: bytes, rows: Row
 
 
 def nodes_of(snapshot: Snapshot) -> tuple[Node, ...]:
-    """The nodes that the daemon has."""
+    """Return the nodes in the snapshot."""
     return loaded(replace(snapshot, rows=Rows(meta=snapshot.rows.meta)), snapshot.limits, Policy())[0].nodes
 
 
 def loaded(snapshot: Snapshot, limits: Limits, policy: Policy) -> tuple[State, Recovered]:
-    """The daemon's state, and the report with which the world takes over what runs. Refusal: it cannot be read."""
+    """Load the snapshot's state, and return it with the recovery report that lists the running replicas.
+
+    Raises `Refusal` if the rows cannot be decoded.
+    """
     try:
         state = State.load(snapshot.rows, limits, policy)
     except msgspec.DecodeError as error:
         raise Refusal(f"the snapshot cannot be read: {error}", code="unsupported") from None
-    living = [(name, rank) for name, attempt, _ in state.reserved() for rank in range(len(attempt.places))]
-    return state, Recovered(tuple(sorted(living)))
+    running = [(name, rank) for name, attempt, _ in state.reserved() for rank in range(len(attempt.places))]
+    return state, Recovered(tuple(sorted(running)))
 
 
 def changes_of(
     state: State, nodes: tuple[Node, ...], change: Change
 ) -> tuple[tuple[Node, ...], list[AnyCommand | AnyReport]]:
-    """The nodes after the change, and the rest of it as inputs of the core: quotas, drains, submits. What waits for an
-    approval has it."""
+    """Return the node list after `change`, and the commands for its quota changes, drains and submissions.
+
+    The commands also approve every task that is waiting for approval.
+    """
     for text in change.add_nodes:
         nodes = tuple(sorted((*nodes, *more_nodes(text, nodes)), key=lambda node: node.name))
-    found: list[AnyCommand | AnyReport] = [*quotas_of(state, change.quotas)]
-    found += [drain_of(nodes, text) for text in change.drains]
-    found += [
+    commands: list[AnyCommand | AnyReport] = [*quotas_of(state, change.quotas)]
+    commands += [drain_of(nodes, text) for text in change.drains]
+    commands += [
         approve(workflow, name)
         for workflow, live in state.workflows.items()
         for name, task in live.tasks.items()
         if task.row.state == "unapproved"
     ]
-    return nodes, [*found, *change.submits]
+    return nodes, [*commands, *change.submits]
 
 
 def quotas_of(state: State, texts: Sequence[str]) -> list[SetQuota]:
-    """`TENANT:RESOURCE[.FIELD]=AMOUNT`, as `ffd quota set` has it; `=+AMOUNT` and `=-AMOUNT` change what there is. One
-    command for each tenant."""
-    asked: dict[str, list[tuple[str, str]]] = {}
+    """Parse `--quota` values into one command per tenant.
+
+    The syntax is `TENANT:RESOURCE[.FIELD]=AMOUNT`, with the same fields as `ffd quota set`. An amount that starts with
+    `+` or `-` is relative to the current quota.
+    """
+    by_tenant: dict[str, list[tuple[str, str]]] = {}
     for text in texts:
         match = _QUOTA.fullmatch(text)
         if match is None:
             hint = "for example research/llm:gpus=+64, research:memory=2Ti or research:gpus.borrow=any"
-            raise Refusal(f"--quota is `{text}`, expected TENANT:RESOURCE=AMOUNT", field="--quota", hint=hint)
-        word, value = match[2], match[3]
-        if value[0] in "+-" and word.rpartition(".")[2] not in FIELDS:
-            word += ".nominal"  # what it may borrow and lend stays
-        asked.setdefault(match[1].strip("/ "), []).append((word, value))
-    found = []
-    for tenant, pairs in asked.items():
+            raise Refusal(f"--quota must be TENANT:RESOURCE=AMOUNT, got `{text}`", field="--quota", hint=hint)
+        key, value = match[2], match[3]
+        if value[0] in "+-" and key.rpartition(".")[2] not in FIELDS:
+            key += ".nominal"  # leave the borrowing and lending limits unchanged
+        by_tenant.setdefault(match[1].strip("/ "), []).append((key, value))
+    commands = []
+    for tenant, pairs in by_tenant.items():
         node = state.tenancy.nodes.get(tenant)
         quotas = node.row.quotas if node else {}
 
@@ -128,26 +141,26 @@ def quotas_of(state: State, texts: Sequence[str]) -> list[SetQuota]:
             before = getattr(quotas.get(resource), field, None)
             if before is None:
                 raise Refusal(
-                    f"--quota {tenant}:{resource}={value}: {tenant or '/'} has no quota of {resource} to change",
+                    f"--quota {tenant}:{resource}={value}: {tenant or '/'} has no {resource} quota to change",
                     field="--quota",
-                    hint="without a quota there is no bound of its own; =AMOUNT sets one",
+                    hint="the tenant has no limit of its own; use =AMOUNT without a sign to set one",
                 )
             change = amount_of(resource, value[1:])
             return int(max(0, before + (change if value[0] == "+" else -change)))
 
         command = SetQuota(tenant=tenant, changes=quota_changes(pairs, amount), by="simulate")
-        quotas_after(quotas, command)  # refused now: nobody looks for it below a table of figures
-        found.append(command)
-    return found
+        quotas_after(quotas, command)  # validate now, because a rejection noted below the results is easy to miss
+        commands.append(command)
+    return commands
 
 
 def drain_of(nodes: Sequence[Node], text: str) -> Drain:
-    """A node by its name, or all that have a label: `rack=rack-007`."""
+    """Parse a `--drain` value, which is a node name or a label selector such as `rack=rack-007`."""
     label = _LABEL.fullmatch(text)
     if label is not None:
         if not any(node.labels.get(label[1]) == label[2] for node in nodes):
             known = sorted({f"{label[1]}={node.labels[label[1]]}" for node in nodes if label[1] in node.labels})
-            hint = did_you_mean(text, known[:1_000]) if known else f"no node has a label {label[1]}"
+            hint = did_you_mean(text, known[:1_000]) if known else f"no node has the label {label[1]}"
             raise Refusal(f"--drain {text}: no node has this label", field="--drain", hint=hint)
         return Drain(labels={label[1]: label[2]}, by="simulate")
     names = [node.name for node in nodes]

@@ -1,21 +1,21 @@
-"""Numbers that are gathered while a simulation goes on, in bounded memory: distributions, and step functions of time.
-
-Used by `record`. Never here: what is measured, or how it is shown.
-"""
+"""Distributions and time series that collect a simulation's statistics in bounded memory."""
 
 from __future__ import annotations
 
 from array import array
 from collections import Counter
 
-EXACT_COUNT = 200_000  # values that are kept as they are; beyond them quantiles are within 0.8 %
-BITS = 7  # of a value that are told apart in the histogram
-BINS_COUNT = 256  # at most so many bins of a series; then two become one
+EXACT_COUNT = 200_000  # quantiles are exact below this many values, and within 1.6% from then on
+BITS = 7  # significant bits of a value that the histogram preserves
+BINS_COUNT = 256  # maximum bins per time series; beyond this, adjacent bins are merged
 
 
 class Distribution:
-    """Values of 0 or more (ms). Count, sum and maximum are exact; quantiles too, up to `EXACT_COUNT` values, then they
-    come from a histogram of bins that grow with the value (as HdrHistogram has them: a value's top `BITS` bits)."""
+    """A distribution of non-negative durations in milliseconds.
+
+    The count, sum and maximum are always exact. Quantiles are exact until there are `EXACT_COUNT` values. After that
+    they come from a histogram that, like HdrHistogram, keeps only the top `BITS` bits of each value.
+    """
 
     __slots__ = ("_bins", "_is_sorted", "_values", "count", "max", "sum")
 
@@ -23,7 +23,7 @@ class Distribution:
         self.count = self.sum = self.max = 0
         self._values = array("q")
         self._is_sorted = True
-        self._bins: Counter[int] = Counter()  # smallest value of the bin -> how many
+        self._bins: Counter[int] = Counter()  # lower bound of the bin -> number of values
 
     def add(self, value: int) -> None:
         self.count += 1
@@ -44,7 +44,7 @@ class Distribution:
         return self.sum / self.count if self.count else 0.0
 
     def quantile(self, share: float) -> int:
-        """The smallest value that at least this share of all values does not exceed (nearest rank); 0 of nothing."""
+        """Return the nearest-rank quantile for `share` (from 0 to 1), or 0 if the distribution is empty."""
         rank = max(1, -int(-self.count * share // 1))
         if self._bins:
             for low in sorted(self._bins):
@@ -63,8 +63,11 @@ def _bin(value: int) -> int:
 
 
 class Series:
-    """A step function of time (an amount in use, a number that wait), its exact integral, and its integral over each of
-    at most `BINS_COUNT` bins of equal width: when time outgrows them, each two become one."""
+    """A time series of a value that changes in steps, such as GPUs in use or the number of pending gangs.
+
+    The series tracks its exact integral, in total and in up to `BINS_COUNT` bins of equal width. When it needs more
+    bins, it merges adjacent pairs and doubles the width.
+    """
 
     __slots__ = ("_at_ms", "begin_ms", "bins", "integral", "level", "peak", "width_ms")
 
@@ -73,17 +76,17 @@ class Series:
         self.width_ms = width_ms
         self.bins: list[int] = []
         self.level = self.peak = 0
-        self.integral = 0  # level x ms, until the last change
+        self.integral = 0  # level x milliseconds, up to the last update
 
     def add(self, at_ms: int, change: int) -> None:
-        """The level changes now."""
+        """Add `change` to the series' value at time `at_ms`."""
         self.advance(at_ms)
         self.level += change
         if self.level > self.peak:
             self.peak = self.level
 
     def advance(self, at_ms: int) -> None:
-        """Time went on."""
+        """Extend the series to `at_ms` at its current value."""
         if at_ms <= self._at_ms:
             return
         if self.level:
@@ -93,8 +96,8 @@ class Series:
 
     def _fill(self, start_ms: int, end_ms: int) -> None:
         while end_ms > self.width_ms * BINS_COUNT:
-            odd = [*self.bins, 0]
-            self.bins = [odd[k] + odd[k + 1] for k in range(0, len(self.bins), 2)]
+            padded = [*self.bins, 0]
+            self.bins = [padded[k] + padded[k + 1] for k in range(0, len(self.bins), 2)]
             self.width_ms *= 2
         width, level, bins = self.width_ms, self.level, self.bins
         last = (end_ms - 1) // width
@@ -110,11 +113,14 @@ class Series:
         bins[last] += level * (end_ms - last * width)
 
     def means(self, width_ms: int, end_ms: int) -> list[float]:
-        """Mean level over each bin of `width_ms` (its own times a power of two) from the start to `end_ms`."""
-        times = width_ms // self.width_ms
+        """Return the mean value in each interval of `width_ms`, from the start of the series to `end_ms`.
+
+        `width_ms` must be the series' bin width multiplied by a power of two.
+        """
+        factor = width_ms // self.width_ms
         length_ms = end_ms - self.begin_ms
-        found = []
+        means = []
         for k in range(-(-length_ms // width_ms)):
             covered_ms = min(width_ms, length_ms - k * width_ms)
-            found.append(sum(self.bins[k * times : (k + 1) * times]) / covered_ms)
-        return found
+            means.append(sum(self.bins[k * factor : (k + 1) * factor]) / covered_ms)
+        return means

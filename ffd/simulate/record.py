@@ -1,13 +1,12 @@
-"""The recorder: hears the events of a world and gathers what is told of a run, while it goes on and in bounded memory.
-
-A *gang* is one item with all its attempts. Its wait is all the time in which it was ready and not admitted, over all
-its attempts, so that a preemption never hides one. Memory goes with what is live, not with what has been.
+"""Collect statistics from the events of a running simulation.
 
     recorder = Recorder(world)
     world.run()
     result = result_of(recorder)
 
-Never here: the figures that are made of it (`result`), how they are shown (`page`), or how the world works (`engine`).
+In this module, a *gang* is one item together with all of its attempts. Its wait time is the total time that it was
+pending, including any time after a preemption. Memory use depends on the number of active gangs, not on the length of
+the simulation.
 """
 
 from __future__ import annotations
@@ -24,29 +23,31 @@ from ffd.core.workflow.live import LiveWorkflow
 from ffd.simulate.engine import World
 from ffd.simulate.measure import Distribution, Series
 
-STARTS_COUNT = 200  # first starts of what was there at the start
-BARS_COUNT = 400  # attempts that are drawn: those that held most for longest
+STARTS_COUNT = 200  # maximum start times recorded for workflows that existed when the simulation began
+BARS_COUNT = 400  # the Gantt chart shows this many attempts, chosen by the GPU time that they used
 NODES_SHOWN_COUNT = 4
-SIZES = (0, 1, 4, 8, 16, 64, 256)  # classes of gangs, by the most GPUs (or replicas) they hold
+SIZES = (0, 1, 4, 8, 16, 64, 256)  # upper bounds of the gang size classes, in GPUs (or replicas)
 
 
 class Flow(msgspec.Struct, gc=False):
-    """A live workflow and whose it is."""
+    """An active workflow and the statistics of its project."""
 
     live: LiveWorkflow
     tenant: Tenant
 
 
 class Gang(msgspec.Struct, gc=False):
-    """One item that was admitted at least once and is not settled. Instants in ms; `amount`: thousandths of GPUs (of
-    replicas, where the cluster has no GPUs) that it holds while it runs."""
+    """An unfinished item that has been admitted at least once.
+
+    `amount` is the size of its allocation in thousandths of a GPU, or of a replica if the cluster has no GPUs.
+    """
 
     flow: Flow
     attempt: AttemptId
     ready_at_ms: int
-    began_at_ms: int = 0  # its first admission
-    is_old: bool = False  # that was before the recorder began: its wait is not known
-    admitted_at_ms: int = 0  # its last one
+    began_at_ms: int = 0  # time of the first admission
+    is_old: bool = False  # first admitted before recording began, so the wait time is unknown
+    admitted_at_ms: int = 0  # time of the latest admission
     stopping_at_ms: int = -1
     waited_ms: int = 0
     preemption_count: int = 0
@@ -54,11 +55,11 @@ class Gang(msgspec.Struct, gc=False):
     places: tuple[Place, ...] = ()
     ended_at_ms: int = 0
     outcome: Outcome | None = None
-    state: str = "ready"  # ready | running | over: between attempts, or for good
+    state: str = "ready"  # ready, running, or over (the latest attempt has ended)
 
 
 class Bar(msgspec.Struct, frozen=True, gc=False):
-    """One attempt as the Gantt chart shows it."""
+    """A bar in the Gantt chart, which represents one attempt."""
 
     name: str
     tenant: str
@@ -71,17 +72,20 @@ class Bar(msgspec.Struct, frozen=True, gc=False):
 
 
 class Start(msgspec.Struct, frozen=True, gc=False):
-    """When something that was there at the start starts; `in_s` -1: not while the simulation lasted."""
+    """The predicted start of an item whose workflow existed when the simulation began.
+
+    `in_s` is the number of seconds until the item starts, or -1 if it did not start during the simulation.
+    """
 
     name: str
     tenant: str
     in_s: float
-    waited_s: float  # in all, also before the start
+    waited_s: float  # total wait time, including time before the simulation began
     nodes: str = ""
 
 
 class Tenant:
-    """What is gathered of one project (or of a size class, or of all)."""
+    """The statistics of one project, or the totals of all projects."""
 
     __slots__ = (
         "cancelled_count",
@@ -104,12 +108,12 @@ class Tenant:
         self.gang_count = self.started_count = 0
         self.succeeded_count = self.failed_count = self.cancelled_count = 0
         self.preemption_count = 0
-        self.lost = 0  # amount x ms of attempts that failed, less what a checkpoint saved
+        self.lost = 0  # work lost by failed attempts (amount x ms), excluding checkpointed work
         self.wait = Distribution()
-        self.turnaround = Distribution()  # of workflows: from submit to end
-        self.workflow_count = 0  # that ended
+        self.turnaround = Distribution()  # time from a workflow's submission to its end
+        self.workflow_count = 0  # finished workflows
         self.used = Series(begin_ms)
-        self.waiting = Series(begin_ms)  # gangs that are ready and not admitted
+        self.waiting = Series(begin_ms)  # pending gangs
 
 
 Key = tuple[int, str, int]
@@ -117,23 +121,25 @@ OnGang = Callable[[Gang, Outcome, int], None]
 
 
 class Recorder:
-    """Of one world; to be made before it runs. `on_gang(gang, outcome, ended_at_ms)` hears of each settled gang that
-    was ever admitted."""
+    """A collector of statistics for one simulation. Create it before the simulation runs.
+
+    `on_gang(gang, outcome, ended_at_ms)` is called when a gang finishes, unless the gang was never admitted.
+    """
 
     def __init__(self, world: World, on_gang: OnGang | None = None) -> None:
         self.world = world
         self.begin_ms = world.now_ms
-        self.end_ms = world.now_ms  # of the last thing that happened
+        self.end_ms = world.now_ms  # the last time that an attempt or item ended
         self.tenants: dict[str, Tenant] = {}
         self.total = Tenant("", self.begin_ms)
         self.sizes: dict[int, Distribution] = {}
         self.capacity = Series(self.begin_ms)
-        self.unit = ""  # GPU, or slot where the cluster has none
+        self.unit = ""  # "GPU", or "slot" if the cluster has no GPUs
         self.bars: list[tuple[int, int, Bar]] = []
         self.starts: list[Start] = []
-        self.running: dict[Key, Gang] = {}  # gangs admitted at least once and not settled
+        self.running: dict[Key, Gang] = {}  # unfinished gangs that were admitted at least once
         self._on_gang = on_gang
-        self._flows: dict[int, Flow] = {}
+        self._workflows: dict[int, Flow] = {}
         self._bar_count = 0
         self._set_capacity(self.begin_ms, world.state.nodes)
         self._adopt()
@@ -153,9 +159,9 @@ class Recorder:
             world.on(kind, hook)
 
     def _adopt(self) -> None:
-        """What is there already: a snapshot."""
+        """Start tracking the pending and running items that were loaded from a snapshot."""
         for live in self.world.state.workflows.values():
-            flow = self._flow(live)
+            flow = self._track_workflow(live)
             for name, task in live.tasks.items():
                 for number, item in enumerate(task.items):
                     since_ms = item.since_at_ms or task.row.opened_at_ms
@@ -174,7 +180,7 @@ class Recorder:
         self.running[attempt.workflow, attempt.task, attempt.item] = gang
         flow.tenant.gang_count += 1
         self.total.gang_count += 1
-        self._begin(gang, task, running.places, self.begin_ms)
+        self._record_start(gang, task, running.places, self.begin_ms)
         gang.admitted_at_ms = running.admitted_at_ms
 
     @property
@@ -199,21 +205,21 @@ class Recorder:
 
     # ------------------------------------------------------------------------------------------------- workflows
 
-    def _flow(self, live: LiveWorkflow) -> Flow:
+    def _track_workflow(self, live: LiveWorkflow) -> Flow:
         project = live.row.project
         tenant = self.tenants.get(project)
         if tenant is None:
             tenant = self.tenants[project] = Tenant(project, self.begin_ms)
-        flow = self._flows[live.row.id] = Flow(live, tenant)
+        flow = self._workflows[live.row.id] = Flow(live, tenant)
         return flow
 
     def _accepted(self, at_ms: int, event: ev.WorkflowAccepted) -> None:
         live = self.world.state.workflows.get(event.workflow)
-        if live is not None:  # else it ended at once: nothing of it waited or ran
-            self._flow(live)
+        if live is not None:  # otherwise the workflow finished in the same step, without running anything
+            self._track_workflow(live)
 
     def _workflow_ended(self, at_ms: int, event: ev.WorkflowEnded) -> None:
-        flow = self._flows.get(event.workflow)
+        flow = self._workflows.get(event.workflow)
         if flow is None:
             return
         for tenant in (flow.tenant, self.total):
@@ -221,7 +227,7 @@ class Recorder:
             tenant.turnaround.add(at_ms - flow.live.row.accepted_at_ms)
 
     def _forgotten(self, at_ms: int, event: ev.WorkflowForgotten) -> None:
-        self._flows.pop(event.workflow, None)
+        self._workflows.pop(event.workflow, None)
 
     # ----------------------------------------------------------------------------------------------------- gangs
 
@@ -233,7 +239,7 @@ class Recorder:
         self.total.waiting.add(at_ms, change)
 
     def _opened(self, at_ms: int, event: ev.TaskOpened) -> None:
-        flow = self._flows.get(event.workflow)
+        flow = self._workflows.get(event.workflow)
         if flow is not None and event.item_count:
             self._count_waiting(flow.tenant, at_ms, event.item_count)
 
@@ -242,7 +248,7 @@ class Recorder:
         key = (attempt.workflow, attempt.task, attempt.item)
         gang = self.running.get(key)
         if gang is None:
-            flow = self._flows.get(attempt.workflow)
+            flow = self._workflows.get(attempt.workflow)
             if flow is None:
                 return
             ready_at_ms = flow.live.tasks[attempt.task].row.opened_at_ms
@@ -258,9 +264,9 @@ class Recorder:
         tenant = gang.flow.tenant
         tenant.waiting.add(at_ms, -1)
         self.total.waiting.add(at_ms, -1)
-        self._begin(gang, gang.flow.live.dag.tasks[attempt.task], event.places, at_ms)
+        self._record_start(gang, gang.flow.live.dag.tasks[attempt.task], event.places, at_ms)
 
-    def _begin(self, gang: Gang, task: Task, places: tuple[Place, ...], at_ms: int) -> None:
+    def _record_start(self, gang: Gang, task: Task, places: tuple[Place, ...], at_ms: int) -> None:
         tenant, amount = gang.flow.tenant, self._amount(task, len(places))
         gang.admitted_at_ms, gang.places, gang.amount, gang.stopping_at_ms = at_ms, places, amount, -1
         gang.state = "running"
@@ -286,11 +292,14 @@ class Recorder:
         kind: str = event.outcome
         if event.outcome == "failed":
             kind = "preempted" if cause is not None and cause.kind == "preempted" else "failed"
-            self._lose(gang, at_ms, kind)
-        self._draw(gang, at_ms, kind)
+            self._record_lost_work(gang, at_ms, kind)
+        self._record_bar(gang, at_ms, kind)
 
-    def _lose(self, gang: Gang, at_ms: int, kind: str) -> None:
-        """Work that is to be done again: all of it, or what came after the checkpoint that the notice asked for."""
+    def _record_lost_work(self, gang: Gang, at_ms: int, kind: str) -> None:
+        """Count the work that a failed or preempted attempt lost.
+
+        If the attempt saved a checkpoint when it was asked to stop, only the time since that request is lost.
+        """
         task = gang.flow.live.dag.tasks[gang.attempt.task]
         is_saved = task.checkpoint is not None and gang.stopping_at_ms >= 0
         lost = gang.amount * (at_ms - (gang.stopping_at_ms if is_saved else gang.admitted_at_ms))
@@ -310,11 +319,11 @@ class Recorder:
     def _ended(self, at_ms: int, event: ev.ItemEnded) -> None:
         attempt = event.attempt
         gang = self.running.pop((attempt.workflow, attempt.task, attempt.item), None)
-        flow = gang.flow if gang is not None else self._flows.get(attempt.workflow)
+        flow = gang.flow if gang is not None else self._workflows.get(attempt.workflow)
         if flow is None:
             return
         self.end_ms = at_ms
-        if gang is None or gang.state == "ready":  # it ended in the queue
+        if gang is None or gang.state == "ready":  # the item ended while it was pending
             flow.tenant.waiting.add(at_ms, -1)
             self.total.waiting.add(at_ms, -1)
         for tenant in (flow.tenant, self.total):
@@ -325,27 +334,27 @@ class Recorder:
             else:
                 tenant.cancelled_count += 1
         if gang is not None:
-            self._settle(gang)
+            self._record_wait(gang)
             if self._on_gang is not None:
                 self._on_gang(gang, event.state, at_ms)
 
-    def _settle(self, gang: Gang) -> None:
+    def _record_wait(self, gang: Gang) -> None:
         if gang.is_old:
             return
         waited_ms = gang.waited_ms
         gang.flow.tenant.wait.add(waited_ms)
         self.total.wait.add(waited_ms)
-        size = -(-gang.amount // 1_000)  # a part of a GPU is in the class of one
-        most = next((most for most in SIZES if size <= most), 0x7FFFFFFF)
-        found = self.sizes.get(most)
-        if found is None:
-            found = self.sizes[most] = Distribution()
-        found.add(waited_ms)
+        size = -(-gang.amount // 1_000)  # a fractional GPU counts as one GPU
+        upper_bound = next((upper_bound for upper_bound in SIZES if size <= upper_bound), 0x7FFFFFFF)
+        waits = self.sizes.get(upper_bound)
+        if waits is None:
+            waits = self.sizes[upper_bound] = Distribution()
+        waits.add(waited_ms)
 
     # ------------------------------------------------------------------------------------------------------ bars
 
-    def _draw(self, gang: Gang, at_ms: int, outcome: str) -> None:
-        """Keep it if it held more for longer than the least of those that are kept."""
+    def _record_bar(self, gang: Gang, at_ms: int, outcome: str) -> None:
+        """Keep the attempt for the Gantt chart if it is among the `MAX_BARS` largest by resources times duration."""
         area = gang.amount * (at_ms - gang.admitted_at_ms)
         if len(self.bars) >= BARS_COUNT and area <= self.bars[0][0]:
             return
@@ -357,20 +366,20 @@ class Recorder:
             heapreplace(self.bars, entry)
 
     def bar(self, gang: Gang, at_ms: int, outcome: str) -> Bar:
-        """The last attempt of a gang, drawn until `at_ms`."""
+        """Return a Gantt chart bar for the gang's latest attempt, ending at `at_ms`."""
         name, tenant = name_of(gang.flow.live, gang.attempt), gang.flow.tenant.name
         begin_ms, nodes = max(gang.admitted_at_ms, self.begin_ms), nodes_text(gang.places)
         return Bar(name, tenant, begin_ms, at_ms, gang.amount, len(gang.places), nodes, outcome)
 
 
 def name_of(live: LiveWorkflow, attempt: AttemptId) -> str:
-    """`llm.42/train`, `llm.42/roll[17]`: an item as people name it."""
+    """Return an item's display name, e.g. `llm.42/train` or `llm.42/roll[17]`."""
     is_fanout = live.tasks[attempt.task].row.item_count > 1
     return f"{live.row.handle}/{attempt.task}" + (f"[{attempt.item}]" if is_fanout else "")
 
 
 def nodes_text(places: tuple[Place, ...]) -> str:
-    """The first few nodes of a gang."""
+    """Format the names of a gang's first few nodes, followed by the number of remaining nodes."""
     nodes = list(dict.fromkeys(place.node for place in places))
     more = f" and {len(nodes) - NODES_SHOWN_COUNT} more" if len(nodes) > NODES_SHOWN_COUNT else ""
     return ", ".join(nodes[:NODES_SHOWN_COUNT]) + more

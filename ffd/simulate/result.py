@@ -1,7 +1,8 @@
-"""What a simulation found, as frozen structs: what `-o json` prints and the table and the page are made from.
+"""The result of a simulation, which is the source of the JSON output, the tables and the HTML report.
 
-`result_of(recorder)` may be taken at any moment; what runs then is counted up to it, what waits is told apart. Units
-end the names: `_s` seconds, `_hours` GPU-hours (slot-hours where the cluster has no GPUs: see `unit`).
+`result_of` can be called at any time. It counts running gangs up to that time and reports pending gangs separately.
+Fields that end in `_s` are seconds. Fields that end in `_hours` are GPU-hours, or slot-hours if the cluster has no GPUs
+(see `Result.unit`).
 """
 
 from __future__ import annotations
@@ -14,13 +15,13 @@ from ffd.core.model import AttemptId
 from ffd.simulate.measure import Distribution, Series
 from ffd.simulate.record import BARS_COUNT, SIZES, STARTS_COUNT, Bar, Recorder, Start, Tenant, name_of
 
-PLOTTED_COUNT = 12  # tenants with a line of their own in the plots; the rest is drawn together
+PLOTTED_COUNT = 12  # tenants that are plotted individually; the others are combined into one line
 OTHERS = "(others)"
-_HOUR = 1_000 * 3_600_000  # thousandths x ms
+_HOUR = 1_000 * 3_600_000  # one GPU-hour, in thousandths of a GPU x milliseconds
 
 
 class Waits(msgspec.Struct, frozen=True):
-    """Of gangs that started and are settled."""
+    """Wait time statistics for gangs that have started and finished."""
 
     count: int
     mean_s: float
@@ -31,9 +32,16 @@ class Waits(msgspec.Struct, frozen=True):
 
 
 class Share(msgspec.Struct, frozen=True, kw_only=True):
-    """What one project (`tenant`; "" of the total) got. `gangs` became ready; `waiting` and `running` are not settled.
-    `utilisation`: what it held of what there was. `lost_hours`: held by attempts that failed or were preempted, less
-    what a checkpoint saved."""
+    """The simulation statistics for one project, or for the whole cluster.
+
+    Attributes:
+        tenant: The project, or "" for the whole cluster.
+        gangs: The number of gangs that became ready to run.
+        waiting: The number of gangs that are still pending.
+        running: The number of gangs that are still running.
+        utilisation: The fraction of the cluster's capacity that the project used.
+        lost_hours: The usage of failed and preempted attempts, excluding checkpointed work.
+    """
 
     tenant: str
     gangs: int
@@ -53,7 +61,10 @@ class Share(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SizeWaits(msgspec.Struct, frozen=True):
-    """Waits of gangs that hold `least` to `most` GPUs (slots) in all; `most` 0 = no upper end, unless `least` is 0."""
+    """Wait time statistics for gangs that use between `least` and `most` GPUs (or slots) in total.
+
+    If `most` is 0 and `least` is not, the range has no upper bound.
+    """
 
     least: int
     most: int
@@ -61,7 +72,7 @@ class SizeWaits(msgspec.Struct, frozen=True):
 
 
 class Line(msgspec.Struct, frozen=True):
-    """One tenant in the plots: mean level over each bin."""
+    """One tenant's plotted time series, with the mean value for each time bin."""
 
     tenant: str
     used: list[float]  # GPUs (slots)
@@ -75,8 +86,14 @@ class Plot(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """`label` names the policy. `makespan_s`: from the start to the last end of a gang. `notes`: assumptions that were
-    made, and what could not be said. `refused`: submits that the scheduler refused."""
+    """The statistics and chart data of one simulation.
+
+    Attributes:
+        label: The name of the scheduling policy.
+        makespan_s: The time from the start of the simulation until the last gang ended.
+        refused: The number of submissions and other commands that were rejected.
+        notes: Assumptions and caveats to show to the user.
+    """
 
     label: str
     begin_ms: int
@@ -96,9 +113,9 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def result_of(recorder: Recorder, label: str = "", notes: list[str] | None = None) -> Result:
-    """The figures up to now: everything that the recorder heard."""
+    """Compute the result from the events recorded so far."""
     begin_ms, end_ms = recorder.begin_ms, max(recorder.end_ms, recorder.begin_ms)
-    if recorder.running or recorder.total.waiting.level:  # cut off: it goes on, so the last end says little
+    if recorder.running or recorder.total.waiting.level:  # work remains, so measure up to the current time
         end_ms = max(end_ms, recorder.world.now_ms)
     tenants = [recorder.tenants[name] for name in sorted(recorder.tenants)]
     for series in (recorder.capacity, *(s for t in (recorder.total, *tenants) for s in (t.used, t.waiting))):
@@ -107,7 +124,7 @@ def result_of(recorder: Recorder, label: str = "", notes: list[str] | None = Non
     for gang in recorder.running.values():
         if gang.state == "running":
             running[gang.flow.tenant.name] = running.get(gang.flow.tenant.name, 0) + 1
-    there = recorder.capacity.integral
+    capacity_integral = recorder.capacity.integral
     return Result(
         label=label,
         begin_ms=begin_ms,
@@ -115,8 +132,8 @@ def result_of(recorder: Recorder, label: str = "", notes: list[str] | None = Non
         makespan_s=(recorder.end_ms - begin_ms) / 1_000,
         unit=recorder.unit or "slot",
         capacity=recorder.capacity.peak / 1_000,
-        total=_share(recorder.total, sum(running.values()), there),
-        tenants=[_share(tenant, running.get(tenant.name, 0), there) for tenant in tenants],
+        total=_share(recorder.total, sum(running.values()), capacity_integral),
+        tenants=[_share(tenant, running.get(tenant.name, 0), capacity_integral) for tenant in tenants],
         sizes=[_size(most, recorder.sizes[most]) for most in sorted(recorder.sizes)],
         steps=recorder.world.step_count,
         refused=recorder.world.refused_count,
@@ -128,7 +145,7 @@ def result_of(recorder: Recorder, label: str = "", notes: list[str] | None = Non
 
 
 def _bars(recorder: Recorder, end_ms: int) -> list[Bar]:
-    """Those that were kept, and what runs now."""
+    """Return Gantt chart bars for the largest finished and running attempts, sorted by start time."""
     bars = [bar for _, _, bar in recorder.bars]
     bars += [recorder.bar(gang, end_ms, "running") for gang in recorder.running.values() if gang.state == "running"]
     largest = nlargest(BARS_COUNT, bars, key=lambda bar: (bar.amount * (bar.end_ms - bar.begin_ms), bar.name))
@@ -136,28 +153,31 @@ def _bars(recorder: Recorder, end_ms: int) -> list[Bar]:
 
 
 def _starts(recorder: Recorder, end_ms: int) -> list[Start]:
-    """Of what was there at the start: those that started, in their order, and those that still wait at the end."""
-    found = list(recorder.starts)
+    """Return the predicted starts of items whose workflows existed when the simulation began.
+
+    Started items come first, in start order, followed by the items that are still pending.
+    """
+    starts = list(recorder.starts)
     for live in recorder.world.state.workflows.values():
         if live.row.accepted_at_ms > recorder.begin_ms:
             continue
         for name, task in live.tasks.items():
             for number, item in enumerate(task.items):
-                if len(found) >= 2 * STARTS_COUNT:
-                    return found
+                if len(starts) >= 2 * STARTS_COUNT:
+                    return starts
                 if item.state == "ready" and not item.number:
                     attempt = AttemptId(live.row.id, name, number, 0)
                     waited_s = (end_ms - task.row.opened_at_ms) / 1_000
-                    found.append(Start(name_of(live, attempt), live.row.project, -1.0, waited_s))
-    return found
+                    starts.append(Start(name_of(live, attempt), live.row.project, -1.0, waited_s))
+    return starts
 
 
-def _waits(found: Distribution) -> Waits:
-    p50, p90, p99 = (found.quantile(share) / 1_000 for share in (0.5, 0.9, 0.99))
-    return Waits(found.count, found.mean / 1_000, p50, p90, p99, found.max / 1_000)
+def _waits(distribution: Distribution) -> Waits:
+    p50, p90, p99 = (distribution.quantile(share) / 1_000 for share in (0.5, 0.9, 0.99))
+    return Waits(distribution.count, distribution.mean / 1_000, p50, p90, p99, distribution.max / 1_000)
 
 
-def _share(tenant: Tenant, running: int, there: int) -> Share:
+def _share(tenant: Tenant, running: int, capacity_integral: int) -> Share:
     return Share(
         tenant=tenant.name,
         gangs=tenant.gang_count,
@@ -169,7 +189,7 @@ def _share(tenant: Tenant, running: int, there: int) -> Share:
         running=running,
         wait=_waits(tenant.wait),
         used_hours=tenant.used.integral / _HOUR,
-        utilisation=tenant.used.integral / there if there else 0.0,
+        utilisation=tenant.used.integral / capacity_integral if capacity_integral else 0.0,
         preemptions=tenant.preemption_count,
         lost_hours=tenant.lost / _HOUR,
         workflows=tenant.workflow_count,
@@ -177,27 +197,27 @@ def _share(tenant: Tenant, running: int, there: int) -> Share:
     )
 
 
-def _size(most: int, found: Distribution) -> SizeWaits:
-    below = [bound for bound in SIZES if bound < most]
-    return SizeWaits(below[-1] + 1 if below else 0, most if most in SIZES else 0, _waits(found))
+def _size(upper_bound: int, distribution: Distribution) -> SizeWaits:
+    below = [bound for bound in SIZES if bound < upper_bound]
+    return SizeWaits(below[-1] + 1 if below else 0, upper_bound if upper_bound in SIZES else 0, _waits(distribution))
 
 
 def _plot(recorder: Recorder, tenants: list[Tenant], end_ms: int) -> Plot:
-    """The largest tenants have a line of their own; all lines have the same bins."""
+    """Build time series with common bins: one for each of the largest tenants, and one for all others combined."""
     ranked = sorted(tenants, key=lambda tenant: (-tenant.used.integral, tenant.name))
     shown = sorted(ranked[:PLOTTED_COUNT], key=lambda tenant: tenant.name)
     series = [recorder.capacity, recorder.total.used, recorder.total.waiting]
-    series += [one for tenant in shown for one in (tenant.used, tenant.waiting)]
-    width_ms = max(one.width_ms for one in series)
+    series += [entry for tenant in shown for entry in (tenant.used, tenant.waiting)]
+    width_ms = max(entry.width_ms for entry in series)
 
-    def line(found: Series, scale: int) -> list[float]:
-        return [round(mean / scale, 3) for mean in found.means(width_ms, end_ms)]
+    def line(source: Series, scale: int) -> list[float]:
+        return [round(mean / scale, 3) for mean in source.means(width_ms, end_ms)]
 
     lines = [Line(tenant.name, line(tenant.used, 1_000), line(tenant.waiting, 1)) for tenant in shown]
     if len(ranked) > len(shown):
         used, waiting = line(recorder.total.used, 1_000), line(recorder.total.waiting, 1)
-        for one in lines:
-            used = [round(max(0.0, all_ - own), 3) for all_, own in zip(used, one.used, strict=True)]
-            waiting = [round(max(0.0, all_ - own), 3) for all_, own in zip(waiting, one.waiting, strict=True)]
+        for entry in lines:
+            used = [round(max(0.0, total - part), 3) for total, part in zip(used, entry.used, strict=True)]
+            waiting = [round(max(0.0, total - part), 3) for total, part in zip(waiting, entry.waiting, strict=True)]
         lines.append(Line(OTHERS, used, waiting))
     return Plot(width_ms / 1_000, line(recorder.capacity, 1_000), lines)

@@ -1,10 +1,10 @@
-"""One simulation put together: cluster, workload, policy -> a World that is ready to run, with its Recorder.
+"""Assemble a simulation from a cluster, a workload and a scheduling policy.
 
     run = start(Scenario(nodes=read_nodes("80x8:H100"), workload=read_workload("trace.csv.gz", node_gpus=8)))
     while run.world.run(run.until_ms, steps_count=2_000): ...
     result = result_of(run.recorder, notes=run.remarks())
 
-Called by `ffd simulate` and by tests. Never here: the clock of the terminal, output.
+The caller is responsible for progress display and output.
 """
 
 from __future__ import annotations
@@ -48,13 +48,20 @@ FORMATS = {
     "yaml": (".yaml", ".yml", ".json"),
 }
 SWF_LINE = re.compile(r"\s*(?:-?[0-9.]+\s+){17}-?[0-9.]+\s*", re.ASCII)
-STUCK_COUNT = 3  # gangs that can never start, of which the reason is told
+STUCK_COUNT = 3  # the notes explain at most this many gangs that can never start
 
 
 class Scenario(msgspec.Struct, kw_only=True):
-    """What is simulated. It begins with an empty cluster of `nodes`, or with a `snapshot` (then its nodes count), and
-    what is changed in that. `workload`: its instants count from the start. `for_ms`: how long to go on, if not to the
-    end of the last gang. `assumed_ms`: how long tasks take of which nothing is known."""
+    """The inputs of one simulation.
+
+    Attributes:
+        nodes: The nodes of an initially idle cluster. Ignored if there is a snapshot.
+        workload: The submissions, with times relative to the start of the simulation.
+        snapshot: A daemon's state to start from.
+        change: What-if changes to apply at the start.
+        for_ms: How much time to simulate, or None to run until the last gang ends.
+        assumed_ms: The duration of tasks that have no estimate.
+    """
 
     policy: Policy = Policy()
     limits: Limits = UNBOUNDED
@@ -68,12 +75,12 @@ class Scenario(msgspec.Struct, kw_only=True):
 
     @property
     def begin_ms(self) -> int:
-        """The instant of the workload at which the simulation begins."""
+        """The workload timestamp that corresponds to the start of the simulation."""
         return self.workload.begin_ms(comes_on_top=self.snapshot is not None)
 
 
 class Run(msgspec.Struct):
-    """A scenario under way. `until_ms`: for `World.run`."""
+    """A simulation in progress. Pass `until_ms` to `World.run`."""
 
     scenario: Scenario
     world: World
@@ -82,55 +89,56 @@ class Run(msgspec.Struct):
     until_ms: int | None
 
     def remarks(self) -> list[str]:
-        """What the reader of the result must know: assumptions, refusals, and what waits for ever."""
+        """Return notes for the user about assumptions, rejected inputs and gangs that can never start."""
         world, total = self.world, self.recorder.total
-        found = [*self._begin(), *self.scenario.workload.notes, *self.estimates.notes()]
+        notes = [*self._start_time_note(), *self.scenario.workload.notes, *self.estimates.notes()]
         if world.refused_count:
-            found.append(f"{world.refused_count} of the inputs were refused, first: {world.refusals[0][1].message}")
+            first_error = world.refusals[0][1].message
+            notes.append(f"the scheduler rejected {world.refused_count} of the inputs; first error: {first_error}")
         count = total.waiting.level
         if count and not self.recorder.running_count and self.until_ms is None:
-            found.append(f"{count} gang{'' if count == 1 else 's'} can never start")
-            found += _why_never(world.state)
-        return found
+            notes.append(f"{count} gang{'' if count == 1 else 's'} can never start")
+            notes += _pending_reasons(world.state)
+        return notes
 
-    def _begin(self) -> list[str]:
-        """Where the time of the workload begins, if not at 0."""
+    def _start_time_note(self) -> list[str]:
+        """Return a note that gives the workload's start time, unless the workload starts at 0."""
         begin_ms = self.scenario.begin_ms
         if not begin_ms:
             return []
         when = f"{begin_ms / 1_000:,.0f} s"
         if begin_ms > LONGEST_MS:
             when = f"{datetime.fromtimestamp(begin_ms // 1_000, UTC):%Y-%m-%d %H:%M}"
-        return [f"time is counted from the first submit of the trace, {when}"]
+        return [f"times are relative to the trace's first submission, at {when}"]
 
 
 def start(scenario: Scenario) -> Run:
-    """A world at its start. Refusal: a change names what is not there."""
+    """Set up a simulation. Raise `Refusal` if a what-if change refers to a node or quota that does not exist."""
     snapshot, workload = scenario.snapshot, scenario.workload
-    first: list[AnyCommand | AnyReport] = []
+    initial_inputs: list[AnyCommand | AnyReport] = []
     if snapshot is None:
         state, begin_ms, nodes = State(scenario.limits, scenario.policy), 0, scenario.nodes
     else:
         state, recovered = loaded(snapshot, scenario.limits, scenario.policy)
         begin_ms, nodes = snapshot.at_ms, state.nodes
-        first.append(recovered)
+        initial_inputs.append(recovered)
     estimates = Estimates(state, scenario.assumed_ms)
 
-    def behave(order: Launch, tag: Any) -> Behaviour:
-        return estimates.behave(order, world.now_ms) if tag is None else workload.behave(order, tag)
+    def behave(request: Launch, tag: Any) -> Behaviour:
+        return estimates.behave(request, world.now_ms) if tag is None else workload.behave(request, tag)
 
     world = World(state, behave, now_ms=begin_ms, check_every_count=scenario.check_every_count)
     recorder = Recorder(world)
     nodes, changes = changes_of(state, nodes, scenario.change)
     if nodes != state.nodes:
-        first.append(InventoryReported(nodes))
-    world.send(*first, *workload.setup, *changes)
+        initial_inputs.append(InventoryReported(nodes))
+    world.send(*initial_inputs, *workload.setup, *changes)
     world.feed(workload.feed(begin_ms, scenario.begin_ms))
     return Run(scenario, world, recorder, estimates, None if scenario.for_ms is None else begin_ms + scenario.for_ms)
 
 
-def _why_never(state: State) -> list[str]:
-    """What the first few that wait are told by `ffd why`."""
+def _pending_reasons(state: State) -> list[str]:
+    """Return the `ffd why` explanations for the first few pending items."""
     waiting = (
         (live, name, number)
         for live in state.workflows.values()
@@ -138,73 +146,82 @@ def _why_never(state: State) -> list[str]:
         for number, item in enumerate(task.items)
         if item.state == "ready" and live.holds_place(name, number)
     )
-    found = []
+    reasons = []
     for live, name, number in islice(waiting, STUCK_COUNT):
-        sight = Visibility(state, None, live.row.project)
-        seen = examine(state, subject_of(state, live, name, number), sight, state.now_ms)
-        check = seen.check(seen.reason)
+        visibility = Visibility(state, None, live.row.project)
+        explanation = examine(state, subject_of(state, live, name, number), visibility, state.now_ms)
+        check = explanation.check(explanation.reason)
         if check is not None:
-            found.append(f"{label(live, name, number)}: {check.detail}")
-    return found
+            reasons.append(f"{label(live, name, number)}: {check.detail}")
+    return reasons
 
 
 def read_workload(
     path: str, *, form: str = "", node_gpus: int = 8, knows: bool = False, nodes: tuple[Node, ...] = ()
 ) -> Workload:
-    """A trace or a synthetic workload: what its first lines say that it is, unless `form` does. `nodes` of the
-    simulated cluster, or `node_gpus` of the largest of them."""
+    """Read a trace or a synthetic workload from a file.
+
+    Args:
+        form: The file format. By default, it is detected from the file.
+        node_gpus: The number of GPUs on the largest node. Used only if `nodes` is empty.
+        knows: Whether the scheduler knows each task's duration in advance.
+        nodes: The nodes of the simulated cluster.
+    """
     chosen = form or form_of_file(path)
     if chosen == "yaml":
         return read_synthetic(path, knows=knows)
     if chosen == "jsonl":
         return read_jsonl(text_lines(path), path, knows=knows)
-    # `csv` is any table: which, its header says
+    # `csv` covers all tabular formats. The reader detects the specific format from the header.
     table = None if chosen == "csv" else FORMS[chosen]
     return read_table(text_lines(path), path, cluster=Cluster(nodes, node_gpus), form=table, knows=knows)
 
 
 def form_of_file(path: str) -> str:
-    """What a file is: by its first lines, and where these say nothing by its name. Refusal: neither tells."""
+    """Detect a file's format from its first lines, falling back to its extension. Raise `Refusal` if both fail."""
     lines = [line for line in beginning(path) if line.strip()]
     start = lines[0].lstrip() if lines else ""
-    plain = path.lower().removesuffix(".gz")
-    named = next((form for form, endings in FORMATS.items() if plain.endswith(endings)), "")
+    filename = path.lower().removesuffix(".gz")
+    by_extension = next((form for form, extensions in FORMATS.items() if filename.endswith(extensions)), "")
     if start.startswith("["):
         return "jsonl"
     if start.startswith("{"):
-        return named if named in ("jsonl", "yaml") else "jsonl" if '"tasks"' in start else "yaml"
-    if named != "yaml" and header_in(lines, KNOWN):
+        return by_extension if by_extension in ("jsonl", "yaml") else "jsonl" if '"tasks"' in start else "yaml"
+    if by_extension != "yaml" and header_in(lines, KNOWN):
         return "csv"
     if start.startswith("JobID "):
-        return "sacct"  # without --parsable2: its reader says what to type
-    if named != "yaml" and (SWF_LINE.fullmatch(start) or (start.startswith(";") and not named)):
+        return "sacct"  # written without --parsable2; the reader's error suggests the right command
+    if by_extension != "yaml" and (SWF_LINE.fullmatch(start) or (start.startswith(";") and not by_extension)):
         return "swf"
-    if not named:
+    if not by_extension:
         raise Refusal(
-            f"{path}: what is it? It does not begin like any trace that is known",
+            f"{path}: cannot detect the trace format from the file's name or first lines",
             field=path,
-            hint=f"say what: --format {', '.join(dict.fromkeys([*FORMATS, *FORMS]))}",
+            hint=f"pass --format with one of: {', '.join(dict.fromkeys([*FORMATS, *FORMS]))}",
         )
-    return named
+    return by_extension
 
 
 def limits_of(limits: Limits) -> Limits:
-    """The limits of a simulated daemon: its own, but it holds whatever the workload asks for."""
-    given = {name: getattr(limits, name) for name in Limits.__struct_fields__}
-    bounds = {name: getattr(UNBOUNDED, name) for name in given if getattr(UNBOUNDED, name) == 1 << 60}
-    return Limits(**{**given, **bounds})
+    """Return a copy of `limits` that allows any number of active workflows, tasks and fan-out items."""
+    values = {name: getattr(limits, name) for name in Limits.__struct_fields__}
+    bounds = {name: getattr(UNBOUNDED, name) for name in values if getattr(UNBOUNDED, name) == 1 << 60}
+    return Limits(**{**values, **bounds})
 
 
 def policy_of(scheduling: Scheduling, preset: Mapping[str, Any], pairs: Iterable[str]) -> Scheduling:
-    """The policy of a configuration, with a named preset and `scheduling.KEY=VALUE` pairs over it. Raises Refusal."""
-    given: dict[str, Any] = {**msgspec.structs.asdict(scheduling), **preset}
+    """Apply a preset and then `scheduling.KEY=VALUE` overrides to the scheduling settings.
+
+    Raises `Refusal` if an override is invalid.
+    """
+    values: dict[str, Any] = {**msgspec.structs.asdict(scheduling), **preset}
     for pair in pairs:
         name, equals, text = pair.partition("=")
         group, _, key = name.rpartition(".")
         if not equals or not key or group not in ("", "scheduling"):
             raise Refusal(f"--set {pair}: expected scheduling.KEY=VALUE", field="--set")
         try:
-            given[key] = msgspec.json.decode(text)
+            values[key] = msgspec.json.decode(text)
         except msgspec.DecodeError:
-            given[key] = text
-    return build({"scheduling": given}, "--set").scheduling
+            values[key] = text
+    return build({"scheduling": values}, "--set").scheduling

@@ -1,23 +1,24 @@
-"""Synthetic workloads: what is drawn, from which distributions, with which seed. The same file gives the same jobs.
+"""Generate a synthetic workload from random distributions. The same file always produces the same jobs.
 
     seed: 42
-    for: 24h                                        # submits come in this time
-    arrivals: {process: poisson, per_hour: 120}     # or uniform: evenly spaced
-    tenants:                                        # `share`: part of the submits
+    for: 24h                                        # the period during which jobs are submitted
+    arrivals: {process: poisson, per_hour: 120}     # or `uniform` for evenly spaced arrivals
+    tenants:                                        # `share` is the relative number of submissions
       research/llm: {share: 3, weight: 2, quota: {gpus: 256}}
       research/vision: {share: 1, quota: {gpus.nominal: 64, gpus.borrow: any}}
-      research: {share: 0, quota: {gpus: 384}}      # a level above, that submits nothing
-    jobs:                                           # each a task as in documents, without `run`
+      research: {share: 0, quota: {gpus: 384}}      # a parent tenant that submits nothing
+    jobs:                                           # `task` is as in a workflow file, but needs no `run`
       - {share: 6, duration: {lognormal: {median: 20m, sigma: 1.2}}, task: {resources: {gpus: 1}}}
       - {share: 1, duration: 4h, priority: 700, task: {resources: {gpus: "H100:8"}, gang: 4, checkpoint: true}}
-      - name: tune                                  # or several, each with its own duration
+      - name: tune                                  # a job with several tasks, each with its own duration
         tasks:
           prepare: {duration: 5m, task: {resources: {cpus: 8}}}
           train: {duration: {exponential: {mean: 2h}}, task: {needs: [prepare], resources: {gpus: 8}}}
-    failures: {rate: 0.02}                          # of attempts, after a part of their duration
+    failures: {rate: 0.02}                          # the fraction of attempts that fail partway through
 
-A duration is fixed (`4h`), or `exponential: {mean}`, `lognormal: {median, sigma}`, `choices: [...]`. Each item of a
-fan-out in `tasks` has one of its own. Called by `scenario`, and by the live cluster of `ffd demo`.
+A duration is a fixed value such as `4h`, or one of the distributions `exponential: {mean}`, `lognormal: {median,
+sigma}` and `choices: [...]`. For a fan-out under `tasks`, each item's duration is sampled separately. `ffd demo` also
+uses this module.
 """
 
 from __future__ import annotations
@@ -75,7 +76,7 @@ class RawLognormal(Raw, frozen=True, gc=False):
 
 
 class RawDurations(Raw, frozen=True, gc=False):
-    """Exactly one of them."""
+    """A distribution of durations. Exactly one field must be set."""
 
     exponential: RawExponential | UnsetType = UNSET
     lognormal: RawLognormal | UnsetType = UNSET
@@ -88,7 +89,7 @@ class RawTimed(Raw, frozen=True, gc=False):
 
 
 class RawJob(Raw, frozen=True, gc=False):
-    """One task with its `duration`, or `tasks`."""
+    """A job type, which has either a single `task` with a `duration`, or several `tasks`."""
 
     duration: Duration | RawDurations | UnsetType = UNSET
     task: dict[str, Any] | UnsetType = UNSET
@@ -114,61 +115,71 @@ class RawSynthetic(Raw, frozen=True, gc=False, rename={"for_": "for"}):
 def read_synthetic(
     path: str, *, knows: bool = False, change: Callable[[RawSynthetic], RawSynthetic] = lambda raw: raw
 ) -> Workload:
-    """The workload that a file describes; `knows` as in `trace.read_csv`; `change` may ask for another seed, or
-    for more of the same. Raises InputFaults."""
+    """Generate the workload that a file describes. Raise `InvalidInput` if the file is invalid.
 
-    def finish(raw: RawSynthetic, faults: Faults, parsed: Parsed) -> Workload:
-        return _Maker(change(raw), faults, parsed.locate).make(knows)
+    Args:
+        knows: Whether the scheduler knows each task's duration in advance.
+        change: Modifies the parsed file before jobs are generated, e.g. to change the seed or the number of jobs.
+    """
 
-    found: Workload = read_mapping(path, RawSynthetic, finish)
-    return found
+    def finish(raw: RawSynthetic, errors: Faults, parsed: Parsed) -> Workload:
+        return _Generator(change(raw), errors, parsed.locate).make(knows)
+
+    workload: Workload = read_mapping(path, RawSynthetic, finish)
+    return workload
 
 
-def _lasting(spec: Spec, length: int | Lengths) -> Spec:
+def _with_declared_durations(spec: Spec, length: int | Lengths) -> Spec:
     return declare(spec, lambda task: length if isinstance(length, int) else length.longest_ms(task.name))
 
 
-class _Maker:
-    def __init__(self, raw: RawSynthetic, faults: Faults, locate: Locate) -> None:
-        self._raw, self._faults, self._locate = raw, faults, locate
+class _Generator:
+    def __init__(self, raw: RawSynthetic, errors: Faults, locate: Locate) -> None:
+        self._raw, self._errors, self._locate = raw, errors, locate
         self._seed = 0 if raw.seed is UNSET else raw.seed
         rate = 0.0 if raw.failures is UNSET else raw.failures.rate
         self.workload = Workload(Failures(rate, self._seed))
 
     def make(self, knows: bool) -> Workload:
-        """Jobs are drawn one after the other: gap, tenant, kind of job, length."""
-        raw, faults = self._raw, self._faults
-        for_ms = self._ms(("for",), raw.for_)
+        """Generate the jobs. For each job, sample the arrival time, tenant, job type and duration, in that order."""
+        raw, errors = self._raw, self._errors
+        for_ms = self._parse_duration(("for",), raw.for_)
         if raw.arrivals.per_hour * for_ms / 3_600_000 > ROWS_COUNT:
-            faults.add(("arrivals", "per_hour"), f"more than {ROWS_COUNT} jobs in all (limit ROWS_COUNT)", code="limit")
+            errors.add(
+                ("arrivals", "per_hour"), f"the workload would exceed the limit of {ROWS_COUNT} jobs", code="limit"
+            )
         tenants = list(raw.tenants) if raw.tenants is not UNSET and raw.tenants else [DEFAULT_PROJECT]
-        parts = [] if raw.tenants is UNSET else [one.share for one in raw.tenants.values()]
-        whose = _Choice([1.0 if part is UNSET else part for part in parts] or [1.0], ("tenants",), faults)
-        what = _Choice([1.0 if job.share is UNSET else job.share for job in raw.jobs], ("jobs",), faults)
+        shares = [] if raw.tenants is UNSET else [tenant.share for tenant in raw.tenants.values()]
+        tenant_choice = _WeightedChoice(
+            [1.0 if share is UNSET else share for share in shares] or [1.0], ("tenants",), errors
+        )
+        job_choice = _WeightedChoice([1.0 if job.share is UNSET else job.share for job in raw.jobs], ("jobs",), errors)
         specs = [self._spec(job, k) for k, job in enumerate(raw.jobs)]
-        draws = [self._lengths(job, k, spec) for k, (job, spec) in enumerate(zip(raw.jobs, specs, strict=True))]
-        self._tenants()
-        if len(faults):
+        samplers = [self._job_sampler(job, k, spec) for k, (job, spec) in enumerate(zip(raw.jobs, specs, strict=True))]
+        self._configure_tenants()
+        if len(errors):
             return self.workload
-        chance, at_ms = random.Random(self._seed), 0.0
-        shapes: dict[tuple[int, int, bytes], int] = {}
+        rng, at_ms = random.Random(self._seed), 0.0
+        templates: dict[tuple[int, int, bytes], int] = {}
         while True:
-            at_ms += self._gap_ms(chance)
+            at_ms += self._gap_ms(rng)
             if at_ms >= for_ms:
                 return self.workload
-            who, which = whose.draw(chance), what.draw(chance)
-            length = draws[which](chance)
-            key = (who, which, _encode(length) if knows else b"")
-            if key not in shapes:
-                spec = specs[which]
+            tenant_index, job_index = tenant_choice.draw(rng), job_choice.draw(rng)
+            length = samplers[job_index](rng)
+            key = (tenant_index, job_index, _encode(length) if knows else b"")
+            if key not in templates:
+                spec = specs[job_index]
                 assert spec is not None
-                known = _lasting(spec, length) if knows else spec
-                priority = raw.jobs[which].priority
-                shapes[key] = self.workload.shape(known, tenants[who], None if priority is UNSET else priority)
-            self.workload.add(round(at_ms), shapes[key], length)
+                job_spec = _with_declared_durations(spec, length) if knows else spec
+                priority = raw.jobs[job_index].priority
+                templates[key] = self.workload.shape(
+                    job_spec, tenants[tenant_index], None if priority is UNSET else priority
+                )
+            self.workload.add(round(at_ms), templates[key], length)
 
-    def _tenants(self) -> None:
-        """What is decided of tenants, as commands that come before all submits."""
+    def _configure_tenants(self) -> None:
+        """Add the commands that set tenant weights and quotas before the first submission."""
         for path, tenant in {} if self._raw.tenants is UNSET else self._raw.tenants.items():
             if tenant.weight is not UNSET:
                 weight = SetTenant(tenant=path, weight_millis=round(tenant.weight * 1_000), by="simulate")
@@ -176,29 +187,29 @@ class _Maker:
             quota = {} if tenant.quota is UNSET else tenant.quota
             for word, amount in quota.items():
                 self._quota(("tenants", path, "quota", word), path, {word: amount})
-            if quota and not len(self._faults):
+            if quota and not len(self._errors):
                 self.workload.setup += self._quota(("tenants", path, "quota"), path, quota)
 
-    def _quota(self, place: Path, tenant: str, quota: dict[str, Any]) -> list[SetQuota]:
+    def _quota(self, location: Path, tenant: str, quota: dict[str, Any]) -> list[SetQuota]:
         try:
             changes = quota_changes(quota.items(), lambda resource, field, value: amount_of(resource, value))
             command = SetQuota(tenant=tenant, changes=changes, by="simulate")
-            if len(place) == 3:  # all of it
+            if len(location) == 3:  # this is the tenant's complete quota, so check that its fields are consistent
                 quotas_after({}, command)
         except Refusal as refusal:
-            self._faults.add(place, refusal.message, hint=refusal.hint)
+            self._errors.add(location, refusal.message, hint=refusal.hint)
             return []
         return [command]
 
-    def _gap_ms(self, chance: random.Random) -> float:
+    def _gap_ms(self, rng: random.Random) -> float:
         mean_ms = 3_600_000 / self._raw.arrivals.per_hour
         if self._raw.arrivals.process == "uniform":
             return mean_ms
-        return -math.log(1.0 - chance.random()) * mean_ms
+        return -math.log(1.0 - rng.random()) * mean_ms
 
     def _spec(self, job: RawJob, index: int) -> Spec | None:
-        """The document of this kind of job; None when it has faults."""
-        parts: dict[str, tuple[Path, dict[str, Any]]] = {}  # by name of the task: where it stands, what it says
+        """Compile the workflow for a job type. Return None if it is invalid."""
+        parts: dict[str, tuple[Path, dict[str, Any]]] = {}  # task name -> (path in the file, definition)
         if job.tasks is UNSET:
             parts[NAME] = (("jobs", index, "task"), {} if job.task is UNSET else job.task)
         else:
@@ -210,76 +221,79 @@ class _Maker:
         }
         name = f"job-{index + 1}" if job.name is UNSET else job.name
         compiled = compile_document({"name": name, "tasks": tasks})
-        for fault in compiled.faults:
-            head, _, rest = fault.path.removeprefix("tasks.").partition(".")
-            place, task = parts.get(
-                head, (("jobs", index, *([fault.path] if fault.path in ("name", "tasks") else [])), {})
+        for error in compiled.faults:
+            head, _, rest = error.path.removeprefix("tasks.").partition(".")
+            location, task = parts.get(
+                head, (("jobs", index, *([error.path] if error.path in ("name", "tasks") else [])), {})
             )
-            self._faults.add((*place, *_steps(rest, task)), fault.message, hint=fault.hint, code=fault.code)
+            self._errors.add((*location, *_parse_path(rest, task)), error.message, hint=error.hint, code=error.code)
         return compiled.spec
 
-    def _lengths(self, job: RawJob, index: int, spec: Spec | None) -> Callable[[random.Random], int | Lengths]:
-        """Draws how long the tasks of one job take."""
-        place: Path = ("jobs", index)
+    def _job_sampler(self, job: RawJob, index: int, spec: Spec | None) -> Callable[[random.Random], int | Lengths]:
+        """Return a function that samples the task durations for one job."""
+        location: Path = ("jobs", index)
         if job.tasks is UNSET:
             if job.duration is not UNSET:
-                return self._draw((*place, "duration"), job.duration)
-            self._faults.add(place, "`duration` is needed, or `tasks` with theirs")
+                return self._duration_sampler((*location, "duration"), job.duration)
+            self._errors.add(location, "a job needs either `duration`, or `tasks` with a duration for each task")
         elif job.duration is not UNSET or job.task is not UNSET:
-            self._faults.add((*place, "tasks"), "either `tasks`, or `duration` and `task`")
+            self._errors.add((*location, "tasks"), "`tasks` cannot be combined with `duration` or `task`")
         slots: dict[str, tuple[int, int]] = {}
         draws: list[Draw] = []
         for name, timed in {} if job.tasks is UNSET else job.tasks.items():
             task = next((task for task in spec.tasks if task.name == name), None) if spec else None
             count = item_count(task, task.foreach if isinstance(task.foreach, tuple) else None) if task else 1
             slots[name] = (len(draws), max(1, count))
-            draws += [self._draw((*place, "tasks", name, "duration"), timed.duration)] * max(1, count)
-        return lambda chance: Lengths(slots, array("q", [draw(chance) for draw in draws]))
+            draws += [self._duration_sampler((*location, "tasks", name, "duration"), timed.duration)] * max(1, count)
+        return lambda rng: Lengths(slots, array("q", [draw(rng) for draw in draws]))
 
-    def _ms(self, path: Path, text: str) -> int:
+    def _parse_duration(self, path: Path, text: str) -> int:
         try:
             return duration_ms(text)
-        except InvalidScalar as wrong:
-            self._faults.add(path, wrong.message, hint=wrong.hint)
+        except InvalidScalar as error:
+            self._errors.add(path, error.message, hint=error.hint)
             return 0
 
-    def _draw(self, path: Path, raw: str | RawDurations) -> Draw:
+    def _duration_sampler(self, path: Path, raw: str | RawDurations) -> Draw:
         if isinstance(raw, str):
-            fixed_ms = self._ms(path, raw)
-            return lambda chance: fixed_ms
-        given = [name for name in raw.__struct_fields__ if getattr(raw, name) is not UNSET]
-        if len(given) != 1:
-            self._faults.add(path, "expected one of exponential, lognormal and choices")
+            fixed_ms = self._parse_duration(path, raw)
+            return lambda rng: fixed_ms
+        distributions = [name for name in raw.__struct_fields__ if getattr(raw, name) is not UNSET]
+        if len(distributions) != 1:
+            self._errors.add(path, "expected exactly one of `exponential`, `lognormal` or `choices`")
         if raw.exponential is not UNSET:
-            mean_ms = self._ms((*path, "exponential", "mean"), raw.exponential.mean)
-            return lambda chance: round(min(-math.log(1.0 - chance.random()) * mean_ms, LONGEST_MS))
+            mean_ms = self._parse_duration((*path, "exponential", "mean"), raw.exponential.mean)
+            return lambda rng: round(min(-math.log(1.0 - rng.random()) * mean_ms, LONGEST_MS))
         if raw.lognormal is not UNSET:
-            median_ms, sigma = self._ms((*path, "lognormal", "median"), raw.lognormal.median), raw.lognormal.sigma
-            return lambda chance: round(min(median_ms * math.exp(sigma * chance.gauss(0.0, 1.0)), LONGEST_MS))
+            median_ms, sigma = (
+                self._parse_duration((*path, "lognormal", "median"), raw.lognormal.median),
+                raw.lognormal.sigma,
+            )
+            return lambda rng: round(min(median_ms * math.exp(sigma * rng.gauss(0.0, 1.0)), LONGEST_MS))
         choices = [] if raw.choices is UNSET else raw.choices
-        lengths_ms = [self._ms((*path, "choices", k), text) for k, text in enumerate(choices)]
-        if given == ["choices"] and not lengths_ms:
-            self._faults.add((*path, "choices"), "the list is empty")
-        return lambda chance: lengths_ms[int(chance.random() * len(lengths_ms))]
+        lengths_ms = [self._parse_duration((*path, "choices", k), text) for k, text in enumerate(choices)]
+        if distributions == ["choices"] and not lengths_ms:
+            self._errors.add((*path, "choices"), "the list must not be empty")
+        return lambda rng: lengths_ms[int(rng.random() * len(lengths_ms))]
 
 
-class _Choice:
-    """Draws an index by parts."""
+class _WeightedChoice:
+    """A weighted random choice of a list index."""
 
-    def __init__(self, parts: list[float], path: Path, faults: Faults) -> None:
-        self._ends = list(accumulate(parts))
-        if not parts or self._ends[-1] <= 0:
-            faults.add(path, "nothing to draw from: all shares are 0" if parts else "the list is empty")
+    def __init__(self, parts: list[float], path: Path, errors: Faults) -> None:
+        self._cumulative = list(accumulate(parts))
+        if not parts or self._cumulative[-1] <= 0:
+            errors.add(path, "at least one `share` must be greater than 0" if parts else "the list must not be empty")
 
-    def draw(self, chance: random.Random) -> int:
-        return min(bisect_right(self._ends, chance.random() * self._ends[-1]), len(self._ends) - 1)
+    def draw(self, rng: random.Random) -> int:
+        return min(bisect_right(self._cumulative, rng.random() * self._cumulative[-1]), len(self._cumulative) - 1)
 
 
-def _steps(shown: str, value: Any) -> Path:
-    """The path that a fault shows as `resources.gpus` or `needs[0]`, as far as it leads in `value`."""
+def _parse_path(path_text: str, value: Any) -> Path:
+    """Split an error path such as `resources.gpus` or `needs[0]` into keys and indexes into `value`."""
     steps: list[str | int] = []
-    for word in shown.replace("[", ".").replace("]", "").split("."):
+    for word in path_text.replace("[", ".").replace("]", "").split("."):
         step: str | int = int(word) if isinstance(value, list) and word.isdecimal() else word
         steps.append(step)
         value = value.get(step) if isinstance(value, Mapping) else None
-    return tuple(steps) if shown else ()
+    return tuple(steps) if path_text else ()

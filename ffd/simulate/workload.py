@@ -1,7 +1,7 @@
-"""What is submitted when, and how long it takes: the common form of traces, synthetic workloads and documents.
+"""The in-memory form of traces and synthetic workloads: submissions with their times and task durations.
 
-A workload is read once and kept in arrays, so that ten million jobs take a few hundred megabytes; each different
-document is compiled once, by the validator that everybody uses. Made by `trace`, `jsonl` and `synthetic`.
+A workload is stored in arrays, so ten million jobs take only a few hundred megabytes. Each distinct workflow is
+compiled once, by the regular workflow compiler. The `trace`, `jsonl` and `synthetic` modules build workloads.
 """
 
 from __future__ import annotations
@@ -20,13 +20,18 @@ from ffd.core.spec import Spec, Task
 from ffd.plugins.simulated_task import Behaviour, told_by_environment
 from ffd.simulate.engine import Fed
 
-LONGEST_MS = 10 * 365 * 86_400_000  # of a duration; an instant beyond it is a date, in ms since 1970
-_TRIES = 1 << 32
+LONGEST_MS = 10 * 365 * 86_400_000  # maximum duration; a larger timestamp is interpreted as Unix time
+_HASH_RANGE = 1 << 32
 
 
 class Lengths(msgspec.Struct, gc=False):
-    """How long the items of one workflow take: `slots[task]` = (index of its first length, how many there are); further
-    items take as long as the last. `exit_codes`: of tasks that do not exit with 0."""
+    """The durations and exit codes of the items in one workflow.
+
+    Attributes:
+        slots: The (start index, count) of each task's entries in `lengths_ms`. Extra items reuse the last entry.
+        lengths_ms: The item durations of all tasks, concatenated.
+        exit_codes: The exit code of each task that does not exit with 0.
+    """
 
     slots: Mapping[str, tuple[int, int]]
     lengths_ms: array[int]
@@ -42,14 +47,16 @@ class Lengths(msgspec.Struct, gc=False):
         return Behaviour(length_ms, self.exit_codes.get(attempt.task, 0))
 
     def longest_ms(self, task: str) -> int | None:
-        """Of its items; None when it says itself how long it takes."""
+        """Return the duration of the task's longest item, or None if the task's environment sets the duration."""
         first, count = self.slots.get(task, (0, 0))
         return max(self.lengths_ms[first : first + count], default=None)
 
 
 class Failures(msgspec.Struct, frozen=True, gc=False):
-    """Attempts fail with this probability, after a part of their length. Chance is a hash of `seed` and the attempt's
-    name: the same in every run, whatever else happens."""
+    """Random failure injection, in which each attempt fails partway through with probability `rate`.
+
+    The outcome depends only on a hash of `seed` and the attempt's name, so it is the same in every run.
+    """
 
     rate: float
     seed: int = 0
@@ -57,81 +64,103 @@ class Failures(msgspec.Struct, frozen=True, gc=False):
     def strike(self, order: Launch, behaviour: Behaviour) -> Behaviour:
         name = f"{self.seed}/{order.attempt.label()}"
         digest = hashlib.blake2b(name.encode(), digest_size=8).digest()
-        if int.from_bytes(digest[:4], "big") >= self.rate * _TRIES:
+        if int.from_bytes(digest[:4], "big") >= self.rate * _HASH_RANGE:
             return behaviour
-        part = int.from_bytes(digest[4:], "big") / _TRIES
-        return replace(behaviour, duration_ms=behaviour.duration_ms * part, exit_code=1)
+        fraction = int.from_bytes(digest[4:], "big") / _HASH_RANGE
+        return replace(behaviour, duration_ms=behaviour.duration_ms * fraction, exit_code=1)
 
 
 class Workload:
-    """Submits in the order of their instants (of one instant: in the order of the source).
+    """A list of submissions, replayed in time order. Simultaneous submissions keep their original order.
 
-    `setup`: commands that come before the first submit (tenants and quotas of a synthetic workload). `notes`: what was
-    assumed on the way, for the reader of the result. `begins_with_first`: it is a record, cut out of a longer one
-    perhaps: its time begins with its first submit."""
+    If `begins_with_first` is true, the simulation starts at the first submission instead of at time 0. Traces use this
+    because they may be excerpts of a longer history.
+
+    Attributes:
+        setup: Commands to run before the first submission, such as the quota settings of a synthetic workload.
+        notes: Assumptions made while reading the workload, to show to the user.
+    """
 
     def __init__(self, failures: Failures | None = None, *, begins_with_first: bool = False) -> None:
         self.setup: list[AnyCommand] = []
         self._begins_with_first = begins_with_first
         self.notes: list[str] = []
         self.failures = failures if failures is not None and failures.rate > 0 else None
-        self._submits: list[Submit] = []
+        self._templates: list[Submit] = []
         self._at_ms = array("q")
-        self._which = array("l")
-        self._length_ms = array("q")  # of single tasks; -1: see `_tags`
+        self._template_indexes = array("l")
+        self._durations_ms = array("q")  # the duration of a single-task job, or -1 if the job is in `_tags`
         self._tags: dict[int, Lengths | Behaviour | None] = {}
 
     def __len__(self) -> int:
         return len(self._at_ms)
 
     def shape(self, spec: Spec, project: str, priority: int | None = None) -> int:
-        """A document that will be submitted, perhaps many times. Returns its number."""
+        """Register a workflow that can be submitted many times, and return the index to pass to `add`."""
         digest = hashlib.sha256(msgspec.msgpack.encode(spec)).hexdigest()
-        self._submits.append(Submit(spec=spec, spec_digest=digest, project=project, priority=priority, by="simulate"))
-        return len(self._submits) - 1
+        self._templates.append(Submit(spec=spec, spec_digest=digest, project=project, priority=priority, by="simulate"))
+        return len(self._templates) - 1
 
     def add(self, at_ms: int, shape: int, tag: int | Behaviour | Lengths | None) -> None:
-        """One submit. A plain number is the length of its only task in ms; None: its environment says how long."""
+        """Add a submission of the registered workflow with index `shape`.
+
+        `tag` describes how the tasks behave. An integer is the duration of the only task in milliseconds. With None,
+        each task's environment sets its duration.
+        """
         if not isinstance(tag, int):
             self._tags[len(self._at_ms)] = tag
             tag = -1
         self._at_ms.append(at_ms)
-        self._which.append(shape)
-        self._length_ms.append(tag)
+        self._template_indexes.append(shape)
+        self._durations_ms.append(tag)
 
     def begin_ms(self, *, comes_on_top: bool = False) -> int:
-        """The instant of the workload at which the simulation begins. `comes_on_top` of what a daemon has now: a record
-        may say that its first job comes in an hour; but not when it has dates."""
+        """Return the workload timestamp that corresponds to the start of the simulation.
+
+        Set `comes_on_top` if the workload is added to a daemon's snapshot. A trace with relative times then keeps the
+        delay before its first job. A trace with dates always starts at its first job.
+        """
         first_ms = min(self._at_ms, default=0) if self._begins_with_first else 0
         return 0 if comes_on_top and first_ms <= LONGEST_MS else first_ms
 
     def feed(self, from_ms: int = 0, begin_ms: int = 0) -> Iterator[Fed]:
-        """For `World.feed`; the instant `begin_ms` of the workload is `from_ms` there."""
-        at_ms, which, lengths, tags, submits = self._at_ms, self._which, self._length_ms, self._tags, self._submits
+        """Yield the submissions for `World.feed`, shifting workload time `begin_ms` to simulation time `from_ms`."""
+        at_ms, indexes, lengths, tags, submits = (
+            self._at_ms,
+            self._template_indexes,
+            self._durations_ms,
+            self._tags,
+            self._templates,
+        )
         from_ms -= begin_ms
         for row in sorted(range(len(at_ms)), key=at_ms.__getitem__):
             length_ms = lengths[row]
-            yield from_ms + at_ms[row], submits[which[row]], tags.get(row) if length_ms < 0 else length_ms
+            yield from_ms + at_ms[row], submits[indexes[row]], tags.get(row) if length_ms < 0 else length_ms
 
     def behave(self, order: Launch, tag: Any) -> Behaviour:
-        """For the `World`."""
+        """Return the simulated behavior of a launched attempt, including any injected failure."""
         if type(tag) is int:
-            found = Behaviour(tag)
+            behavior = Behaviour(tag)
         elif tag is None:
-            found = told_by_environment(order, 0)
+            behavior = told_by_environment(order, 0)
         else:
-            found = tag if type(tag) is Behaviour else tag.behaviour(order)
-        return found if self.failures is None else self.failures.strike(order, found)
+            behavior = tag if type(tag) is Behaviour else tag.behaviour(order)
+        return behavior if self.failures is None else self.failures.strike(order, behavior)
 
 
 def declare(spec: Spec, length_ms: Callable[[Task], int | None]) -> Spec:
-    """The same document with `timeout.run` of each task as long as the task will take: the scheduler then knows. (An
-    exit at the very instant of its time-out comes first.) None leaves the task as it is."""
+    """Return `spec` with each task's `timeout.run` set to its duration, which the scheduler then uses for planning.
 
-    def known(task: Task) -> Task:
-        found = length_ms(task)
-        if found is None:
+    The tasks do not time out, because an exit is processed before a timer with the same timestamp. A task is left
+    unchanged if `length_ms` returns None for it.
+    """
+
+    def with_timeout(task: Task) -> Task:
+        duration_ms = length_ms(task)
+        if duration_ms is None:
             return task
-        return replace(task, timeouts=replace(task.timeouts, run_ms=max(1, found)))
+        return replace(task, timeouts=replace(task.timeouts, run_ms=max(1, duration_ms)))
 
-    return replace(spec, tasks=tuple(map(known, spec.tasks)), finally_tasks=tuple(map(known, spec.finally_tasks)))
+    return replace(
+        spec, tasks=tuple(map(with_timeout, spec.tasks)), finally_tasks=tuple(map(with_timeout, spec.finally_tasks))
+    )

@@ -1,10 +1,11 @@
-"""Traces that are tables: one job a row. Our own columns, and the job records of other schedulers as they write them.
+"""Read tabular job traces, with one job per row: ffd's own CSV format, Slurm `sacct` output, SWF and Alibaba.
 
-Read: `form` (what a form of table says of itself) -> `ours`, `sacct`, `swf`, `alibaba` (each a table: column ->
-meaning) -> `table` (rows, whoever saved them) -> `reader` (rows -> jobs). A new form is one more module, and its name
-in `forms`.
+* `trace_format` defines how a format is described.
+* `native`, `sacct`, `swf` and `alibaba` each describe the columns of one format.
+* `table` splits a file into rows and cells, and `cells` parses the values.
+* `reader` turns the rows into a workload.
 
-Called by `scenario`. Traces as JSON lines are in `ffd.simulate.jsonl`.
+To add a format, write a module for it and register it in `formats`. `ffd.simulate.jsonl` reads JSON Lines traces.
 """
 
 from ffd.simulate.trace.cells import LONGEST_S

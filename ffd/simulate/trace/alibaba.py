@@ -1,4 +1,4 @@
-"""Alibaba's GPU trace of 2023 (`openb_pod_list_default.csv` and its like): one pod a row, many with a part of a GPU.
+"""Alibaba's 2023 GPU trace, e.g. `openb_pod_list_default.csv`. Each row is a pod, and many pods use fractional GPUs.
 
 name,cpu_milli,memory_mib,num_gpu,gpu_milli,gpu_spec,qos,pod_phase,creation_time,deletion_time,scheduled_time
 openb-pod-0022,4000,15258,1,220,,BE,Running,9679175,9973826,9679175
@@ -13,11 +13,11 @@ COLUMNS = {
     "name": "name",
     "cpu_milli": "cpus",
     "num_gpu": "gpus_per_replica",
-    "gpu_milli": "gpus_per_replica",  # of each GPU: 220 is 0.22 of one
-    "gpu_spec": "gpu_type",  # models, joined by |
+    "gpu_milli": "gpus_per_replica",  # thousandths of each GPU: 220 means 0.22
+    "gpu_spec": "gpu_type",  # GPU models, separated by |
     "pod_phase": "exit_code",
     "creation_time": "submit_s",
-    "scheduled_time": "duration_s",  # from here to its deletion; empty: it never ran
+    "scheduled_time": "duration_s",  # the pod ran from this time until its deletion; empty if it never ran
     "deletion_time": "duration_s",
 }
 

@@ -1,4 +1,4 @@
-"""What stands in a cell: instants, durations, whole numbers. Text in, number out, or why not (`Cell`)."""
+"""Parse the timestamps, durations and integers in a trace's cells. Invalid values raise `CellError`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import unicodedata
 from datetime import UTC, datetime
 
 LONGEST_S = 10 * 365 * 86_400.0
-LATEST_S = 1e11  # of an instant: the year 5138. Beyond that it counts milliseconds
+LATEST_S = 1e11  # the latest valid timestamp (year 5138); larger values are probably milliseconds
 EARLIEST_MS = 1_000_000_000_000  # 2001
 _DATE = re.compile(r"[0-9][-/.][0-9]+[-/.][0-9]|[a-z]{3}", re.ASCII | re.IGNORECASE)
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f]")
@@ -17,7 +17,7 @@ _CLOCK = re.compile(r"(?:(\d{1,5})-)?(?:(\d{1,5}):)?(\d{1,5}):(\d{1,2}(?:\.\d+)?
 
 
 class Cell(Exception):
-    """A cell that cannot be read. `column` as the table calls it, or as we do."""
+    """An invalid cell in a trace. `column` is the column's name in the trace, or its native equivalent."""
 
     def __init__(self, column: str, message: str, hint: str = "") -> None:
         super().__init__(message)
@@ -25,19 +25,19 @@ class Cell(Exception):
 
 
 def instant_ms(column: str, text: str) -> int:
-    """Seconds from whatever the table counts from, or a date: `2026-03-02T08:00:00`."""
+    """Parse a timestamp, given in seconds or as a date such as `2026-03-02T08:00:00`, into milliseconds."""
     try:
         seconds = float(text)
     except ValueError:
         seconds = _date_s(column, text)
     if 0 <= seconds <= LATEST_S:
         return round(seconds * 1_000)
-    hint = "in seconds: divide milliseconds by 1000" if LATEST_S < seconds < math.inf else ""
-    raise Cell(column, f"expected seconds from 0 to {LATEST_S:.0f}, got {text[:40]}", hint)
+    hint = "if the values are milliseconds, divide them by 1000" if LATEST_S < seconds < math.inf else ""
+    raise Cell(column, f"expected a number of seconds from 0 to {LATEST_S:.0f}, got {text[:40]}", hint)
 
 
 def _date_s(column: str, text: str) -> float:
-    """A date without a zone is taken as if it were UTC: only differences count."""
+    """Parse an ISO 8601 date into Unix seconds. The default time zone is UTC, since only differences matter."""
     try:
         date = datetime.fromisoformat(text.strip())
     except ValueError:
@@ -47,12 +47,15 @@ def _date_s(column: str, text: str) -> float:
 
 
 def date_ms(column: str, text: str) -> int:
-    """Of a table that always has dates. Excel saves some of them as days since 1900, which would pass for seconds."""
-    found_ms = instant_ms(column, text)
-    if found_ms < EARLIEST_MS:
-        hint = "write dates as 2026-03-02T08:00:00; in a spreadsheet, make the column one of text before it is opened"
+    """Parse a timestamp that must be a calendar date into Unix milliseconds.
+
+    Small numbers are rejected, because Excel saves some dates as days since 1900 and these would pass for seconds.
+    """
+    at_ms = instant_ms(column, text)
+    if at_ms < EARLIEST_MS:
+        hint = "write dates as 2026-03-02T08:00:00; in a spreadsheet, import the column as text"
         raise Cell(column, f"expected a date, got `{text[:40]}`", hint)
-    return found_ms
+    return at_ms
 
 
 def seconds_ms(column: str, text: str) -> int:
@@ -61,12 +64,12 @@ def seconds_ms(column: str, text: str) -> int:
     except ValueError:
         raise Cell(column, f"expected a number of seconds, got `{text[:40]}`") from None
     if not (math.isfinite(seconds) and 0 <= seconds <= LONGEST_S):
-        raise Cell(column, f"expected seconds from 0 to {LONGEST_S:.0f}, got {text[:40]}")
+        raise Cell(column, f"expected a number of seconds from 0 to {LONGEST_S:.0f}, got {text[:40]}")
     return round(seconds * 1_000)
 
 
 def clock_s(column: str, text: str) -> float:
-    """`1-02:03:04` (days first), `02:03:04` or `03:04` -> seconds."""
+    """Parse a duration such as `1-02:03:04` (days first), `02:03:04` or `03:04` into seconds."""
     match = _CLOCK.fullmatch(text.strip())
     if match is None:
         raise Cell(column, f"expected a time such as 1-12:00:00, got `{text[:40]}`")
@@ -75,14 +78,17 @@ def clock_s(column: str, text: str) -> float:
 
 
 def whole(column: str, text: str, most: int) -> int:
-    """Also 8.0, which pandas makes of 8 beside an empty cell, and 8E+00."""
+    """Parse an integer from 0 to `most`.
+
+    Also accepts `8E+00` and `8.0`. Pandas writes integers as floats if their column has empty cells.
+    """
     text = text.strip()
-    found = float(text) if _NUMBER.fullmatch(text) else 0.5
-    if not found.is_integer() or found > most:
+    value = float(text) if _NUMBER.fullmatch(text) else 0.5
+    if not value.is_integer() or value > most:
         raise Cell(column, f"expected a whole number from 0 to {most}, got `{text[:40]}`")
-    return int(found)
+    return int(value)
 
 
 def one_line(text: str) -> str:
-    """A name in one spelling, on one line."""
+    """Normalize a name: collapse whitespace, remove control characters and convert to Unicode NFC."""
     return unicodedata.normalize("NFC", _CONTROLS.sub("", " ".join(text.split())))

@@ -1,4 +1,4 @@
-"""All forms of tables, and which of them a header belongs to."""
+"""The registry of tabular trace formats, and format detection from a header row."""
 
 from __future__ import annotations
 
@@ -15,6 +15,6 @@ FORMS = {form.name: form for form in (OURS, SACCT, ALIBABA, SWF)}
 
 
 def form_of(header: Iterable[str]) -> Form | None:
-    """The form whose marks are all in this header."""
+    """Return the format whose identifying columns all appear in the header, or None if there is no such format."""
     names = {column_name(name) for name in header}
     return next((form for form in FORMS.values() if form.marks and form.marks <= names), None)

@@ -1,19 +1,22 @@
-"""Our own columns, and the document that a row of them is. The form:
+"""ffd's native CSV trace format, and the conversion of a row to a task definition.
 
-| column | meaning |
+| Column | Meaning |
 |---|---|
-| `submit_s`, `duration_s` | when it came (seconds, or a date), and for how many seconds it ran; needed |
-| `gpus` | GPUs in all, or a part of one; without `replicas`: split into equal replicas that fit the largest node |
-| `replicas`, `gpus_per_replica` | the gang, as it is to be |
-| `gpu_type` | models by preference, joined by `\\|` |
-| `cpus`, `memory`, `gpu_memory` | of each replica: 4 or 500m; 64Gi |
-| `topology`, `min_replicas`, `wait` | of the gang: any, same-node, nvlink, same-rack or a level; elastic floor; 10m |
-| `project` (or `tenant`), `name`, `priority` | whose it is, what it is called, 0 to 1000 |
-| `timeout` | its `timeout.run`: it is stopped then, and the scheduler plans with it |
-| `retries`, `checkpoint` | tries after a failure; true or false |
-| `exit_code` | 0 when empty |
+| `submit_s` | The submission time, in seconds or as a date. Required. |
+| `duration_s` | The run time in seconds. Required. |
+| `gpus` | Total GPUs, or a fraction of one. By default, split into equal replicas that fit the largest node. |
+| `replicas`, `gpus_per_replica` | The explicit size of the gang. |
+| `gpu_type` | GPU models in order of preference, separated by vertical bars. |
+| `cpus`, `memory`, `gpu_memory` | Resources per replica, e.g. 4 or 500m CPUs and 64Gi of memory. |
+| `topology` | The gang's topology constraint: any, same-node, nvlink, same-rack or the name of a level. |
+| `min_replicas`, `wait` | An elastic gang's minimum size, and how long it waits for its full size, e.g. 10m. |
+| `project` (or `tenant`), `name`, `priority` | The job's project, name and priority (0 to 1000). |
+| `timeout` | The task's `timeout.run`, which the scheduler also uses for planning. |
+| `retries` | The number of retries after a failure. |
+| `checkpoint` | Whether the task saves checkpoints: true or false. |
+| `exit_code` | The job's exit code. The default is 0. |
 
-An empty cell is the default. The records of other schedulers become these columns, too.
+An empty cell selects the default. Traces from other schedulers are converted to these columns.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ from ffd.simulate.trace.trace_format import Cluster, Form, Row, each_of
 NAME = "job"
 PER_ROW = ("submit_s", "duration_s", "exit_code")
 ALIASES = {"tenant": "project"}
-# The other columns describe the document; each says where in it its value stands.
+# The columns that define the task, each with the path of the field that it sets.
 PLACES: dict[str, tuple[str, ...]] = {
     "gpus": ("resources", "gpus"),
     "gpus_per_replica": ("resources", "gpus"),
@@ -47,10 +50,10 @@ PLACES: dict[str, tuple[str, ...]] = {
 WHOSE = ("project", "name", "priority")
 COLUMNS = (*PER_ROW, *PLACES, *WHOSE)
 NUMBERS = frozenset(COLUMNS) - {"gpu_type", "topology", "checkpoint", "project", "name"}
-TOPOLOGIES = ("any", "same-node", "nvlink", "same-rack")  # other words are names of levels
-_WHOLE = {"replicas": 1_000_000, "min_replicas": 1_000_000, "retries": 1_000_000, "priority": 1_000}  # and the most
+TOPOLOGIES = ("any", "same-node", "nvlink", "same-rack")  # any other value names a topology level
+_INTEGER_LIMITS = {"replicas": 1_000_000, "min_replicas": 1_000_000, "retries": 1_000_000, "priority": 1_000}
 _FLAGS = {"true": True, "yes": True, "1": True, "1.0": True, "false": False, "no": False, "0": False, "0.0": False}
-_PART = re.compile(r"0?\.[0-9]{1,6}", re.ASCII)
+_FRACTION = re.compile(r"0?\.[0-9]{1,6}", re.ASCII)
 
 OURS = Form(
     "csv",
@@ -62,7 +65,7 @@ OURS = Form(
 
 
 def task_of(cells: Row, cluster: Cluster, report: Callable[[Cell], None]) -> dict[str, Any]:
-    """The task of a row as a document has it. What is wrong with its cells is reported."""
+    """Convert a row to a task definition in the workflow file format. Call `report` for each invalid cell."""
     task: dict[str, Any] = {}
     for column, (*groups, field) in PLACES.items():
         if text := cells.get(column, "").strip():
@@ -71,21 +74,21 @@ def task_of(cells: Row, cluster: Cluster, report: Callable[[Cell], None]) -> dic
                 inner = inner.setdefault(group, {})
             try:
                 inner[field] = value_of(column, text)
-            except Cell as fault:
-                report(fault)
+            except Cell as error:
+                report(error)
                 inner[field] = None
     try:
-        _split(cells, task, cluster.gpus)
-    except Cell as fault:
-        if task["resources"]["gpus"] is not None:  # else it is reported already
-            report(fault)
+        _split_gpus(cells, task, cluster.gpus)
+    except Cell as error:
+        if task["resources"]["gpus"] is not None:  # otherwise the error was already reported above
+            report(error)
     return task
 
 
 def value_of(column: str, text: str) -> Any:
-    """A cell as a document has it."""
-    if column in _WHOLE:
-        return whole(column, text, _WHOLE[column])
+    """Convert a cell to the value of the corresponding workflow file field."""
+    if column in _INTEGER_LIMITS:
+        return whole(column, text, _INTEGER_LIMITS[column])
     if column in ("gpus", "gpus_per_replica"):
         return _gpus(column, text)
     if column == "checkpoint":
@@ -103,30 +106,37 @@ def value_of(column: str, text: str) -> Any:
 
 
 def _gpus(column: str, text: str) -> int | float:
-    """8, or a part of one GPU: 0.25."""
+    """Parse a whole number of GPUs, or a fraction of one GPU such as 0.25."""
     text = text.strip()
-    return float(text) if _PART.fullmatch(text) and float(text) else whole(column, text, 1_000_000)
+    return float(text) if _FRACTION.fullmatch(text) and float(text) else whole(column, text, 1_000_000)
 
 
-def _split(cells: Row, task: dict[str, Any], largest: int) -> None:
-    """`gpus` are those of the whole gang: into replicas, all alike, that fit one node."""
+def _split_gpus(cells: Row, task: dict[str, Any], largest: int) -> None:
+    """Divide the row's total `gpus` into equal replicas, and update `task`.
+
+    Unless the row specifies the replicas, they are sized to fit a node with `largest` GPUs.
+    """
     gpus = _gpus("gpus", cells["gpus"]) if cells.get("gpus", "").strip() else None
-    each = cells.get("gpus_per_replica", "").strip()
+    per_replica_text = cells.get("gpus_per_replica", "").strip()
     replicas = task.get("gang", {}).get("replicas")
-    if gpus is None or (each and replicas is None and gpus == 0):
+    if gpus is None or (per_replica_text and replicas is None and gpus == 0):
         return
-    if each:
-        per = _gpus("gpus_per_replica", each)
-        replicas = replicas or max(1, int(gpus // (per or 1)))
-        if abs(per * replicas - gpus) > 1e-6:
-            raise Cell("gpus", f"{gpus} GPUs are not {replicas} replicas of {per}")
+    if per_replica_text:
+        per_replica = _gpus("gpus_per_replica", per_replica_text)
+        replicas = replicas or max(1, int(gpus // (per_replica or 1)))
+        if abs(per_replica * replicas - gpus) > 1e-6:
+            raise Cell(
+                "gpus", f"the total of {gpus} GPUs does not match {replicas} replicas with {per_replica} GPUs each"
+            )
     elif replicas:
-        per = gpus / replicas
+        per_replica = gpus / replicas
         if gpus >= 1 and gpus % replicas:
             raise Cell("gpus", f"{gpus} GPUs cannot be split into {replicas} equal replicas")
     else:
-        per = each_of(gpus, largest)
-        replicas = round(gpus / per) if per else 1
-    task.setdefault("resources", {})["gpus"] = int(per) if per >= 1 or not per else round(per, 3)
+        per_replica = each_of(gpus, largest)
+        replicas = round(gpus / per_replica) if per_replica else 1
+    task.setdefault("resources", {})["gpus"] = (
+        int(per_replica) if per_replica >= 1 or not per_replica else round(per_replica, 3)
+    )
     if replicas > 1 or "gang" in task:
         task.setdefault("gang", {})["replicas"] = replicas

@@ -1,5 +1,7 @@
-"""A table of jobs -> a `Workload`. Each row becomes a row of our columns, that a document, and each different document
-is compiled once. All faults are reported, each with line and column.
+"""Convert a tabular job trace to a `Workload`.
+
+Each row is converted to the native columns and then to a workflow. Each distinct workflow is compiled once. All errors
+are reported together, each with its line and column.
 """
 
 from __future__ import annotations
@@ -23,22 +25,30 @@ from ffd.simulate.trace.table import Table, column_name
 from ffd.simulate.trace.trace_format import Cluster, Form, LeftOut, Row
 from ffd.simulate.workload import Workload, declare
 
-NAMES_COUNT = 10_000  # different names that are kept; jobs with further ones are called by the first
+NAMES_COUNT = 10_000  # maximum distinct job names; jobs with further names get the default name
 ROWS_COUNT = 20_000_000
 DEFAULT_PROJECT = "default"
 KNOWN = frozenset(name for form in FORMS.values() for name in form.columns)
 
 
 def read_csv(lines: Iterable[str], filename: str, *, node_gpus: int = 8, knows: bool = False) -> Workload:
-    """The workload of a trace. `node_gpus`: GPUs of the largest node; `knows`: the scheduler is told how long each job
-    will take. Raises InputFaults."""
+    """Read a CSV trace. Raise `InvalidInput` if it is invalid.
+
+    Args:
+        node_gpus: The number of GPUs on the largest node.
+        knows: Whether the scheduler knows each job's duration in advance.
+    """
     return read_table(lines, filename, cluster=Cluster(gpus=node_gpus), knows=knows)
 
 
 def read_table(
     lines: Iterable[str], filename: str, *, cluster: Cluster, form: Form | None = None, knows: bool = False
 ) -> Workload:
-    """The same of any form of table: by its header, unless `form` is given."""
+    """Read a trace in any tabular format. Raise `InvalidInput` if it is invalid.
+
+    The format is detected from the header unless `form` is given. If `knows` is true, the scheduler knows each job's
+    duration in advance.
+    """
     reader = _Reader(lines, filename, cluster, form, knows)
     with suppress(TooMany):
         reader.read()
@@ -51,20 +61,20 @@ class _Reader:
         self.faults = FaultList(filename)
         self.workload = Workload(begins_with_first=True)
         self._cluster = cluster
-        self._knows = knows
-        self._form = form or OURS
-        self._is_given = form is not None
-        self._table = Table(lines, KNOWN, has_header=not self._form.header)
-        self._header: list[str] = list(self._form.header)
-        self._first_ms = -1  # instant of the first row
-        self._shapes: dict[tuple[Any, ...], int] = {}
+        self._declare_durations = knows
+        self._format = form or OURS
+        self._has_explicit_format = form is not None
+        self._table = Table(lines, KNOWN, has_header=not self._format.header)
+        self._header: list[str] = list(self._format.header)
+        self._first_ms = -1  # submission time of the first row
+        self._templates: dict[tuple[Any, ...], int] = {}
         self._specs: dict[tuple[Any, ...], Spec] = {}
         self._names: set[str] = set()
 
     # ---------------------------------------------------------------------------------------------------- rows
 
     def read(self) -> None:
-        left_out: Counter[str] = Counter()
+        skipped: Counter[str] = Counter()
         rows = iter(self._table)
         try:
             if not self._header:
@@ -73,69 +83,70 @@ class _Reader:
                 return
             for row in rows:
                 try:
-                    self._take(self._row(row))
+                    self._add_job(self._convert_row(row))
                 except LeftOut as reason:
-                    left_out[str(reason)] += 1
-                except Cell as fault:
-                    self._report(fault)
+                    skipped[str(reason)] += 1
+                except Cell as cell_error:
+                    self._report(cell_error)
         except csv.Error as error:
-            self._report(Cell("", f"not CSV: {error}"))
-        if not (len(self.workload) or left_out or self.faults.count):
-            self.faults.add(Fault("the trace holds no job", line=1, column=1))
-        if left_out:
-            told = ", ".join(f"{what} ({count:,})" for what, count in left_out.most_common())
-            self.workload.notes.append(f"left out of the trace: {told}")
+            self._report(Cell("", f"invalid CSV: {error}"))
+        if not (len(self.workload) or skipped or self.faults.count):
+            self.faults.add(Fault("the trace contains no jobs", line=1, column=1))
+        if skipped:
+            summary = ", ".join(f"{category} ({count:,})" for category, count in skipped.most_common())
+            self.workload.notes.append(f"skipped rows in the trace: {summary}")
         if self._cluster.missing:
             names = ", ".join(sorted(self._cluster.missing)[:5])
-            self.workload.notes.append(f"the cluster has no GPUs of a model that jobs had ({names}): they take any")
+            self.workload.notes.append(f"ignored requests for GPU models that the cluster does not have: {names}")
 
     def _read_header(self, names: list[str] | None) -> None:
         if names is None:
-            hint = f"the first line names the columns: {', '.join(COLUMNS[:4])}, ..."
+            hint = f"the first line must name the columns: {', '.join(COLUMNS[:4])}, ..."
             self._report(Cell("", "the file is empty", hint))
             return
-        if not self._is_given:
-            self._form = form_of(names) or OURS
+        if not self._has_explicit_format:
+            self._format = form_of(names) or OURS
         self._header = [column_name(name) for name in names]
-        if self._form is OURS:
+        if self._format is OURS:
             self._header = [ALIASES.get(name, name) for name in self._header]
-            self._check_ours(names)
-        missing = [group for group in self._form.needs if not set(group) & set(self._header)]
-        if missing and self._form.hint:
-            self._report(Cell("", f"no column {', '.join(' or '.join(group) for group in missing)}", self._form.hint))
+            self._check_native_header(names)
+        missing = [group for group in self._format.needs if not set(group) & set(self._header)]
+        if missing and self._format.hint:
+            columns = ", ".join(" or ".join(group) for group in missing)
+            self._report(Cell("", f"missing required columns: {columns}", self._format.hint))
             return
         for group in missing:
             hint = did_you_mean(group[0], [name for name in names if name.strip()])
-            self._report(Cell("", f"no column `{group[0]}`", hint))
+            self._report(Cell("", f"missing required column `{group[0]}`", hint))
 
-    def _check_ours(self, names: list[str]) -> None:
-        """A column that is nearly one of ours is a mistake; others are not for us."""
-        others = []
-        for at, (name, known_as) in enumerate(zip(names, self._header, strict=True)):
-            if known_as in COLUMNS and known_as in self._header[:at]:
-                self._report(Cell(known_as, f"the column `{known_as}` stands twice"), at)
-            elif known_as and known_as not in COLUMNS:
-                hint = did_you_mean(known_as, (*COLUMNS, *ALIASES))
+    def _check_native_header(self, names: list[str]) -> None:
+        """Report duplicate and apparently misspelled columns. Other unknown columns are ignored with a note."""
+        ignored = []
+        for at, (name, normalized) in enumerate(zip(names, self._header, strict=True)):
+            if normalized in COLUMNS and normalized in self._header[:at]:
+                self._report(Cell(normalized, f"the column `{normalized}` appears twice"), at)
+            elif normalized and normalized not in COLUMNS:
+                hint = did_you_mean(normalized, (*COLUMNS, *ALIASES))
                 if hint.startswith("did you mean"):
                     self._report(
-                        Cell(known_as, f"unknown column `{name.strip()}`", f"{hint} If not, remove the column"), at
+                        Cell(normalized, f"unknown column `{name.strip()}`", f"{hint} If not, remove the column"), at
                     )
-                others.append(name.strip())
-        if others:
-            self.workload.notes.append(f"columns of the trace that say nothing here: {', '.join(others)}"[:200])
+                ignored.append(name.strip())
+        if ignored:
+            self.workload.notes.append(f"ignored unknown columns in the trace: {', '.join(ignored)}"[:200])
 
-    def _row(self, row: list[str]) -> Row:
-        """The row in our columns."""
+    def _convert_row(self, row: list[str]) -> Row:
+        """Convert a row of the trace to ffd's native columns."""
         surplus = len(row) - len(self._header)
-        if surplus > 0 and self._table.separator == "|" and "jobname" in self._header:  # the name itself has some `|`
+        if surplus > 0 and self._table.separator == "|" and "jobname" in self._header:  # the job name contains `|`
             at = self._header.index("jobname")
             row[at : at + surplus + 1] = ["|".join(row[at : at + surplus + 1])]
         elif surplus > 0 and not any(map(str.strip, row[len(self._header) :])):
             del row[len(self._header) :]
         if len(row) != len(self._header):
-            raise Cell("", f"{len(row)} cells, the header names {len(self._header)} columns")
-        if self._form is not OURS:
-            return self._form.cells(dict(zip(self._header, map(str.strip, row), strict=True)), self._cluster)
+            raise Cell("", f"expected {len(self._header)} cells in this row, got {len(row)}")
+        if self._format is not OURS:
+            return self._format.cells(dict(zip(self._header, map(str.strip, row), strict=True)), self._cluster)
         cells = dict(zip(self._header, row, strict=True))
         return {
             name: self._table.number(name, cell) if name in NUMBERS else cell
@@ -143,37 +154,37 @@ class _Reader:
             if name in COLUMNS
         }
 
-    def _take(self, cells: Row) -> None:
-        """Add the job."""
+    def _add_job(self, cells: Row) -> None:
+        """Add a row's job to the workload, or report the row's errors."""
         try:
-            at_ms = self._instant(cells["submit_s"])
+            at_ms = self._submit_time_ms(cells["submit_s"])
             length_ms = seconds_ms("duration_s", cells["duration_s"])
             code = whole("exit_code", cells["exit_code"], 255) if cells.get("exit_code") else 0
-        except Cell as fault:
-            self._report(fault)
-            self._report_others(cells, fault.column)
+        except Cell as error:
+            self._report(error)
+            self._report_remaining(cells, error.column)
             return
         key: tuple[Any, ...] = tuple(cell for name, cell in cells.items() if name not in PER_ROW)
-        if self._knows:
+        if self._declare_durations:
             key += (length_ms,)
-        shape = self._shapes.get(key)
-        if shape is None:
-            shape = self._shapes[key] = self._shape(cells, length_ms)
-        if shape >= 0:
-            self.workload.add(at_ms, shape, Behaviour(length_ms, code) if code else length_ms)
+        template = self._templates.get(key)
+        if template is None:
+            template = self._templates[key] = self._add_template(cells, length_ms)
+        if template >= 0:
+            self.workload.add(at_ms, template, Behaviour(length_ms, code) if code else length_ms)
         if len(self.workload) > ROWS_COUNT:
-            raise Cell("", f"more than {ROWS_COUNT} rows (limit ROWS_COUNT)")
+            raise Cell("", f"the trace exceeds the limit of {ROWS_COUNT} rows")
 
-    def _instant(self, text: str) -> int:
+    def _submit_time_ms(self, text: str) -> int:
         at_ms = instant_ms("submit_s", text)
         if self._first_ms < 0:
             self._first_ms = at_ms
         if abs(at_ms - self._first_ms) > LONGEST_S * 1_000:
-            raise Cell("submit_s", f"{text[:40]} is more than ten years from the first row")
+            raise Cell("submit_s", f"{text[:40]} is more than ten years away from the first row's submission time")
         return at_ms
 
-    def _report_others(self, cells: Row, reported: str) -> None:
-        """The other faults of a row of which the first is reported."""
+    def _report_remaining(self, cells: Row, reported: str) -> None:
+        """Report a row's remaining errors, after an error in the column `reported`."""
         for column in PER_ROW[PER_ROW.index(reported) + 1 :]:
             with suppress(KeyError):
                 try:
@@ -181,52 +192,57 @@ class _Reader:
                         seconds_ms(column, cells[column])
                     elif cells[column]:
                         whole(column, cells[column], 255)
-                except Cell as fault:
-                    self._report(fault)
-        self._shape(cells, 0)
+                except Cell as error:
+                    self._report(error)
+        self._add_template(cells, 0)
 
-    def _report(self, fault: Cell, at: int = -1) -> None:
-        """Points at a cell, by its number or its column; or at the start of the row."""
-        column = fault.column if fault.column in self._header else self._form.source_of(fault.column, self._header)
+    def _report(self, error: Cell, at: int = -1) -> None:
+        """Record an error at cell index `at`. Without an index, use the error's column or the start of the row."""
+        column = error.column if error.column in self._header else self._format.source_of(error.column, self._header)
         if at < 0 and column in self._header:
             at = self._header.index(column)
-        line, place, text = self._table.place(at)
-        self.faults.add(Fault(fault.message, column, line, place, fault.hint), text)
+        line, position, text = self._table.place(at)
+        self.faults.add(Fault(error.message, column, line, position, error.hint), text)
 
-    # -------------------------------------------------------------------------------------------------- shapes
+    # -------------------------------------------------------------------------------------------------- templates
 
-    def _shape(self, cells: Row, length_ms: int) -> int:
-        """The number of this row's document; -1 when it has faults, which are then reported once."""
+    def _add_template(self, cells: Row, length_ms: int) -> int:
+        """Register the row's workflow and return its index. If the row is invalid, report the errors and return -1.
+
+        The caller caches the result, so identical rows are reported only once.
+        """
         before = self.faults.count
         task = task_of(cells, self._cluster, self._report)
         priority = None
         if cells.get("priority", "").strip():
             try:
                 priority = value_of("priority", cells["priority"])
-            except Cell as fault:
-                self._report(fault)
+            except Cell as error:
+                self._report(error)
         if self.faults.count > before:
             return -1
         key = tuple(cells.get(column, "") for column in PLACES)
         spec = self._specs.get(key)
         if spec is None:
             compiled = compile_document({"name": NAME, "tasks": {NAME: {"run": "true", **task}}})
-            for found in compiled.faults:
-                self._report(Cell(_column_of(found.path, cells), found.message, found.hint))
+            for compile_error in compiled.faults:
+                self._report(Cell(_column_of(compile_error.path, cells), compile_error.message, compile_error.hint))
             if compiled.spec is None:
                 return -1
             spec = self._specs[key] = compiled.spec
         spec = replace(spec, name=self._name(cells.get("name", "")))
-        if self._knows:
+        if self._declare_durations:
             spec = declare(spec, lambda task: length_ms)
         project = one_line(cells.get("project", "")).strip("/")
         return self.workload.shape(spec, project or DEFAULT_PROJECT, priority)
 
     def _name(self, text: str) -> str:
-        """What the trace calls its job, in one spelling. Learnt durations belong to a name."""
+        """Normalize a job's name. Names matter because the scheduler learns durations per name."""
         name = one_line(text) or NAME
         if name not in self._names and len(self._names) >= NAMES_COUNT:
-            note = f"the trace has more than {NAMES_COUNT} names: jobs with further ones are called `{NAME}`"
+            note = (
+                f"the trace has more than {NAMES_COUNT} distinct job names; additional names were replaced by `{NAME}`"
+            )
             if note not in self.workload.notes:
                 self.workload.notes.append(note)
             return NAME
@@ -235,8 +251,8 @@ class _Reader:
 
 
 def _column_of(path: str, cells: Row) -> str:
-    """The column of ours that says what stands at this path of the document."""
-    for column, place in PLACES.items():
-        if cells.get(column, "").strip() and path.startswith(".".join(("tasks", NAME, *place))):
+    """Return the native column that sets the workflow field at `path`, or "" if there is none."""
+    for column, field_path in PLACES.items():
+        if cells.get(column, "").strip() and path.startswith(".".join(("tasks", NAME, *field_path))):
             return column
     return ""

@@ -1,18 +1,18 @@
-"""Slurm's records as `sacct --parsable2` prints them: a line for each job, and one for each of its steps.
+"""Slurm accounting records from `sacct --parsable2`, which has one line per job and one per job step.
 
     JobID|JobName|Account|Submit|Start|End|Elapsed|Timelimit|AllocTRES|State|ExitCode
-    4101|pretrain|llm|2026-03-02T08:00:00|2026-03-02T08:00:10|2026-03-02T10:00:10|02:00:00|04:00:00|gres/gpu=16,node=2|COMPLETED|0:0
-    4101.batch|batch|llm|...                                a step of 4101: left out
-    4102_[3-9%2]|sweep|llm|...|Unknown|Unknown|...          a part of an array that never started: left out
+    4101|pretrain|llm|2026-03-02T08:00:00|...|02:00:00|04:00:00|gres/gpu=16,node=2|COMPLETED|0:0
+    4101.batch|batch|llm|...                                skipped: a step of job 4101
+    4102_[3-9%2]|sweep|llm|...|Unknown|Unknown|...          skipped: array tasks that never started
 
-| column | meaning |
+| Column | Meaning |
 |---|---|
-| `Submit` | when it came |
-| `Elapsed`, `ElapsedRaw`, or `Start` and `End` | how long it ran; a job that still runs: so far |
-| `AllocTRES`, or `ReqTRES` | what it held: `gres/gpu=16`, beside which `gres/gpu:h100=16` names the model |
-| `Timelimit`, `TimelimitRaw` | its `timeout.run`; a job that ran longer gets the whole minutes it took |
-| `JobName`, `Account` | name and project |
-| `State`, `ExitCode` | how it ended: `0:9` is 137; FAILED, TIMEOUT and their like with `0:0` are 1, CANCELLED is 0 |
+| `Submit` | The submission time. |
+| `Elapsed`, `ElapsedRaw`, or `Start` and `End` | The run time. For a running job, the time elapsed so far. |
+| `AllocTRES` or `ReqTRES` | The resources, e.g. `gres/gpu=16`. An entry like `gres/gpu:h100=16` names the model. |
+| `Timelimit`, `TimelimitRaw` | The `timeout.run`. If the job ran longer, its run time rounded up to minutes. |
+| `JobName`, `Account` | The workflow name and the project. |
+| `State`, `ExitCode` | The exit code. `0:9` becomes 137, a failed job with `0:0` gets 1, and CANCELLED gets 0. |
 """
 
 from __future__ import annotations
@@ -30,23 +30,25 @@ COLUMNS = {
     "timelimit": "timeout", "timelimitraw": "timeout",
     "state": "exit_code", "exitcode": "exit_code",
 }  # fmt: skip
-NEVER = ("", "Unknown", "None")  # instead of a date
-ENDLESS = ("", "UNLIMITED", "Partition_Limit", "INVALID")  # instead of a limit
+NEVER = ("", "Unknown", "None")  # values that mean "no date"
+ENDLESS = ("", "UNLIMITED", "Partition_Limit", "INVALID")  # values that mean "no time limit"
 FAILED = ("BOOT_FAIL", "DEADLINE", "FAILED", "NODE_FAIL", "OUT_OF_MEMORY", "PREEMPTED", "TIMEOUT")
 
 
 def cells(row: Row, cluster: Cluster) -> Row:
-    number = row.get("jobid") or row.get("jobidraw", "")
-    if "." in number:
-        raise LeftOut("steps of jobs")
+    job_id = row.get("jobid") or row.get("jobidraw", "")
+    if "." in job_id:
+        raise LeftOut("job steps")
     date_ms("submit", row["submit"])
-    state = row.get("state", "").partition(" ")[0]  # of `CANCELLED by 1000`
+    state = row.get("state", "").partition(" ")[0]  # the first word of e.g. `CANCELLED by 1000`
     duration_s = _duration_s(row)
     if row.get("start", "?") in NEVER or state == "PENDING" or (state == "CANCELLED" and not duration_s):
         raise LeftOut("jobs that never started")
-    held = _held(row)
-    gpus = held.get("gres/gpu", 0) or sum(count for what, count in held.items() if what.startswith("gres/gpu:"))
-    models = [what.removeprefix("gres/gpu:") for what in held if what.startswith("gres/gpu:")]
+    resources = _parse_tres(row)
+    gpus = resources.get("gres/gpu", 0) or sum(
+        count for name, count in resources.items() if name.startswith("gres/gpu:")
+    )
+    models = [name.removeprefix("gres/gpu:") for name in resources if name.startswith("gres/gpu:")]
     return {
         "submit_s": row["submit"],
         "duration_s": str(duration_s),
@@ -55,7 +57,7 @@ def cells(row: Row, cluster: Cluster) -> Row:
         "name": row.get("jobname", ""),
         "timeout": limit_of(_limit_s(row), duration_s),
         "gpu_type": cluster.models(models) if gpus else "",
-        **cluster.held(gpus, held.get("cpu", 0), held.get("node", 0)),
+        **cluster.held(gpus, resources.get("cpu", 0), resources.get("node", 0)),
     }
 
 
@@ -68,18 +70,18 @@ def _duration_s(row: Row) -> float:
     if start in NEVER:
         return 0.0
     if end in NEVER:
-        raise LeftOut("jobs that still ran, for how long only a column Elapsed says")
+        raise LeftOut("running jobs without an Elapsed value")
     return max(0, date_ms("end", end) - date_ms("start", start)) / 1_000
 
 
-def _held(row: Row) -> dict[str, int]:
-    """`billing=16,cpu=64,gres/gpu=8,mem=512G,node=1` -> what is counted here."""
+def _parse_tres(row: Row) -> dict[str, int]:
+    """Extract the CPU, GPU and node counts from a TRES list such as `cpu=64,gres/gpu=8,mem=512G,node=1`."""
     column = "alloctres" if row.get("alloctres") else "reqtres"
     parts = [part.partition("=") for part in row.get(column, "").split(",")]
     return {
-        what: whole(column, count, 999_999_999)
-        for what, _, count in parts
-        if what in ("cpu", "node") or (what.startswith("gres/gpu") and what[8:9] in ("", ":"))
+        name: whole(column, count, 999_999_999)
+        for name, _, count in parts
+        if name in ("cpu", "node") or (name.startswith("gres/gpu") and name[8:9] in ("", ":"))
     }
 
 
@@ -91,15 +93,15 @@ def _limit_s(row: Row) -> float:
 
 
 def _exit_code(row: Row, state: str) -> str:
-    if state == "CANCELLED":  # so ends each notebook
+    if state == "CANCELLED":  # not a failure: interactive jobs such as notebooks normally end this way
         return "0"
     text = row.get("exitcode") or "0:0"
     code, _, signal = text.partition(":")
     try:
-        found = int(code) or (128 + int(signal or 0) if int(signal or 0) else 0)
+        exit_code = int(code) or (128 + int(signal or 0) if int(signal or 0) else 0)
     except ValueError:
         raise Cell("exitcode", f"expected an exit code such as 0:0, got `{text[:40]}`") from None
-    return str(min(found, 255) or int(state in FAILED))
+    return str(min(exit_code, 255) or int(state in FAILED))
 
 
 SACCT = Form(

@@ -1,10 +1,11 @@
-"""The Standard Workload Format of the Parallel Workloads Archive: eighteen numbers a line, -1 where nothing is known;
-lines that begin with `;` are comments.
+"""The Standard Workload Format (SWF) of the Parallel Workloads Archive.
+
+Each line has 18 numbers, with -1 for unknown values. Lines that start with `;` are comments.
 
     ; Version: 2.2
       1   0  10  7200  16 -1 -1  16 14400 -1  1  7  3  5  1 -1 -1 -1
 
-What it counts is processors. They are taken as what the simulated cluster counts: GPUs, or CPUs where it has none.
+SWF measures jobs in processors. Each processor is simulated as a GPU, or as a CPU if the cluster has no GPUs.
 """
 
 from __future__ import annotations
@@ -17,13 +18,13 @@ COLUMNS = {
     "submit": "submit_s",
     "wait": "",
     "run_time": "duration_s",
-    "processors": "gpus_per_replica",  # that it got
+    "processors": "gpus_per_replica",  # allocated processors
     "cpu_time": "",
     "used_memory": "",
-    "requested_processors": "gpus_per_replica",  # where it is not known how many it got
+    "requested_processors": "gpus_per_replica",  # used if the allocation is unknown
     "requested_time": "timeout",
     "requested_memory": "",
-    "status": "exit_code",  # 1 completed, 0 failed, 5 cancelled; 2 to 4 are parts of a job that has a line of its own
+    "status": "exit_code",  # 1 completed, 0 failed, 5 cancelled; 2 to 4 are partial runs of a job listed separately
     "user": "name",
     "group": "project",
     "application": "name",
@@ -39,13 +40,13 @@ PARTS = ("2", "3", "4")
 def cells(row: Row, cluster: Cluster) -> Row:
     known = {name: cell for name, cell in row.items() if cell != UNKNOWN}
     if known.get("status") in PARTS:
-        raise LeftOut("parts of jobs")
+        raise LeftOut("partial job runs")
     duration_s = seconds_ms("run_time", known.get("run_time", "0")) / 1_000
     column = "processors" if known.get("processors", "0") != "0" else "requested_processors"
     processors = whole(column, known.get(column, "0"), 999_999_999)
     if not (duration_s and processors):
         raise LeftOut("jobs that never started")
-    names = [f"{what}-{known[what]}" for what in ("user", "application") if what in known]
+    names = [f"{field}-{known[field]}" for field in ("user", "application") if field in known]
     return {
         "submit_s": row["submit"],
         "duration_s": str(duration_s),
