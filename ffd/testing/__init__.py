@@ -1,8 +1,11 @@
-"""Shipped for tests, and for whoever writes a plugin.
+"""Test support for ffd and for plugin authors. Product logic does not belong in this package.
 
-`builders` make documents and nodes. `cluster` plays the core alone. `simloop`, `simulation` and `histories` play real
-daemons in virtual time, with faults. `ledger` holds both to the invariants of histories. `conformance` has one suite
-per kind of plugin. Never here: product code paths.
+* `builders` creates workflow specs, commands and nodes.
+* `cluster` runs the core on a scripted cluster, and `mixes` runs random preemption scenarios.
+* `simloop`, `simulation` and `histories` run real daemons in virtual time and inject failures.
+* `ledger` checks the invariants that apply to a sequence of events.
+* `conformance` has one test suite per plugin type.
+* `postgres` and `proxy` provide a temporary database server and an unreliable network connection.
 """
 
 from ffd import moved

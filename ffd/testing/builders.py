@@ -1,8 +1,8 @@
-"""Short ways to make specs, commands and nodes for tests. Everything has a default; what a test says is what it means.
+"""Test data builders for workflow specs, commands and nodes. Tests set only the fields that matter to them.
 
     spec(task("a"), task("b", needs="a"), task("c", needs={"a": "failed"}), fail_fast=False)
 
-Specs made here are not validated: see `from_yaml` for a document as users write it. Never here: running anything.
+These specs are not validated. Use `from_yaml` to compile and validate a real workflow file.
 """
 
 from __future__ import annotations
@@ -23,8 +23,14 @@ Needs = str | Iterable[str] | Mapping[str, NeedOutcome]
 
 
 def task(name: str, needs: Needs = (), *, replicas: int = 1, retries: int = 0, **fields: Any) -> Task:
-    """A task that runs a script. `needs`: "a b", ["a", "b"] or {"a": "failed"}. `replicas`, `retries`: short forms of
-    `gang` and `retry`; `fields` are those of `spec.Task`."""
+    """Build a task that runs a script.
+
+    Args:
+        needs: The dependencies, written as "a b", ["a", "b"] or {"a": "failed"}.
+        replicas: Shorthand for the size of `gang`.
+        retries: Shorthand for the maximum count of `retry`.
+        fields: Other fields of `Task`.
+    """
     edges: Mapping[str, NeedOutcome]
     if isinstance(needs, Mapping):
         edges = needs
@@ -37,42 +43,44 @@ def task(name: str, needs: Needs = (), *, replicas: int = 1, retries: int = 0, *
 
 
 def spec(*tasks: Task, name: str = "demo", finally_tasks: Iterable[Task] = (), **fields: Any) -> Spec:
-    """A document of these tasks; `fields` are those of `spec.Spec`."""
+    """Build a workflow spec from tasks. Extra keyword arguments are passed to `Spec`."""
     return Spec(name, tasks, tuple(finally_tasks), **{"rules": RULES, **fields})
 
 
 def from_yaml(text: str, name: str = "demo") -> Spec:
-    """A document as users write it. Raises ValueError with all its faults."""
+    """Compile the text of a workflow file. If it is invalid, raise a `ValueError` that lists all errors."""
     data = text.encode()
     compiled = compile_source(data, filename=f"{name}.yaml")
     if compiled.spec is None:
-        raise ValueError("\n".join(render(fault, source_lines(data), name) for fault in compiled.faults))
+        raise ValueError("\n".join(render(error, source_lines(data), name) for error in compiled.faults))
     return compiled.spec
 
 
 def submit(document: Spec, params: Mapping[str, Any] | None = None, **fields: Any) -> Submit:
-    """The command that starts a workflow of this document; `fields` are those of `commands.Submit`."""
+    """Build the command that submits a workflow. Extra keyword arguments are passed to `Submit`."""
     digest = sha256(msgspec.msgpack.encode(document)).hexdigest()
     return Submit(spec=document, spec_digest=digest, params=resolve_params(document, params or {}), **fields)
 
 
 def nodes(count: int = 1, **fields: Any) -> tuple[Node, ...]:
-    """Nodes n1, n2, ... sorted by name. The default has room for whatever asks for no more than slots; `fields` are
-    those of `model.Node`."""
+    """Build nodes named n1, n2, ..., sorted by name. Extra keyword arguments are passed to `Node`.
+
+    By default, the nodes fit only tasks that request no resources other than a slot.
+    """
     width = len(str(count))
     return tuple(Node(f"n{number:0{width}}", **fields) for number in range(1, count + 1))
 
 
 def rack(name: str, names: Iterable[str], **fields: Any) -> tuple[Node, ...]:
-    """Nodes that share the label `rack`."""
+    """Build nodes whose `rack` label is `name`."""
     return tuple(Node(node, labels={"rack": name}, **fields) for node in names)
 
 
 def gpus(count: int, *types: str, **fields: Any) -> Resources:
-    """What one replica asks for: whole GPUs of any of these models."""
+    """Build one replica's request for `count` whole GPUs of any of the given models."""
     return Resources(gpu_count=count, gpu_types=types, **fields)
 
 
 def attempt(name: str, number: int = 1, item: int = 0, workflow: int = 1) -> AttemptId:
-    """Names attempt `number` of an item."""
+    """Build the ID of an attempt of the task `name`."""
     return AttemptId(workflow, name, item, number)

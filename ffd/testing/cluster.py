@@ -1,12 +1,12 @@
-"""A toy cluster on a virtual clock: turns the effects of the core into reports, as scripted. Pure and deterministic.
-
-For tests of the core alone: no event loop, no store but a `Ledger`, no time but `now_ms`. Every step is checked
-(`core.invariants`, the ledger) and written to the story. Never here: the shell; see the simulation for that.
+"""A deterministic fake cluster for testing the core. It answers the core's effects with scripted reports.
 
     cluster = Cluster(nodes(2), {"a": Behaviour(exit_code=1), "b#2": Behaviour(run_ms=50)})
     cluster.send(submit(spec(task("a"), task("b", "a"))))
     cluster.run()
     assert cluster.states() == {...}
+
+The cluster needs no event loop. Its clock is `now_ms`, and its store is a `Ledger`. After every step it checks the
+invariants and appends the events to `event_log`. To test the whole daemon, use `ffd.testing.simulation`.
 """
 
 from __future__ import annotations
@@ -34,12 +34,17 @@ from ffd.core.step import step
 from ffd.errors import FfdError
 from ffd.testing.ledger import Ledger
 
-STEPS_COUNT = 100_000  # of one `run`: more means that it never ends
+STEPS_COUNT = 100_000  # a `run` call that needs more steps is assumed to be in an infinite loop
 
 
 class Behaviour(msgspec.Struct, frozen=True, kw_only=True):
-    """What one replica does. `refuse`: it cannot be started, for this cause. `stop_ms`: how long it takes to die when
-    told to; without a `start_ms` it is never heard of until it exits (a lost report)."""
+    """The scripted behavior of one replica.
+
+    Attributes:
+        start_ms: The delay before the replica starts. None simulates a lost start report.
+        refuse: If set, the launch fails with this kind of cause.
+        stop_ms: The time that the replica takes to exit after a stop request.
+    """
 
     start_ms: int | None = 100
     run_ms: int = 1_000
@@ -50,7 +55,7 @@ class Behaviour(msgspec.Struct, frozen=True, kw_only=True):
     tail: str = ""
     outputs: Mapping[str, Any] = {}
     output_fault: str = ""
-    checkpoint: dict[str, Any] | None = None  # saved half-way
+    checkpoint: dict[str, Any] | None = None  # saved halfway through the run
     refuse: Any = ""
     stop_ms: int = 200
 
@@ -59,21 +64,25 @@ Script = Mapping[str, Behaviour] | Callable[[AttemptId, int], Behaviour]
 
 
 class Broken(AssertionError):
-    """An invariant does not hold, or a run never ends; carries the story so far."""
+    """Raised when an invariant is violated or a run does not terminate. `Cluster` adds its event log to the message."""
 
 
 class _Replica:
-    """One process. `ended` is its only exit, however often it is told."""
+    """A simulated process. `ended` stores its exit report, so that the same report can be sent again."""
 
-    def __init__(self, behaviour: Behaviour) -> None:
-        self.behaviour = behaviour
-        self.is_living = True
+    def __init__(self, behavior: Behaviour) -> None:
+        self.behaviour = behavior
+        self.is_alive = True
         self.ended: AnyReport | None = None
 
 
 class Cluster:
-    """A controller, a runtime and timers in one. `script` says how replicas behave, most telling name first:
-    `train[3]#2:5` (item, attempt, rank), each part may be left out; what it does not name runs 1 s and exits 0."""
+    """A fake controller, runtime and timer service for tests of the core.
+
+    `script` maps replica names to behaviors. For example, `train[3]#2:5` selects item 3, attempt 2 and rank 5 of the
+    task `train`. Item, attempt and rank are optional, and the most specific match wins. A replica with no match runs
+    for one second and exits with 0.
+    """
 
     def __init__(
         self,
@@ -91,12 +100,12 @@ class Cluster:
         self.ledger = Ledger(self.limits)
         self.now_ms = now_ms
         self.is_checked = is_checked
-        self.is_broken = False  # a step raised, or broke an invariant: nothing more can be said of this cluster
+        self.is_broken = False  # a step raised or violated an invariant, so the state is unreliable
         self.behaviours: Script = script or {}
         self.story: list[tuple[int, ev.AnyEvent]] = []
-        self.effects: list[ef.AnyEffect] = []  # all that were ordered, in order
+        self.effects: list[ef.AnyEffect] = []  # every effect emitted so far, in order
         self.orders: dict[AttemptId, ef.Launch] = {}
-        self.pages: dict[int, dict[str, str]] = {}  # how the tasks of ended workflows ended
+        self.pages: dict[int, dict[str, str]] = {}  # the final task states of each workflow
         self._replicas: dict[tuple[AttemptId, int], _Replica] = {}
         self._timers: dict[Timer, int] = {}
         self._agenda: list[tuple[int, int, Callable[[], None]]] = []
@@ -107,29 +116,29 @@ class Cluster:
     # -------------------------------------------------------------------------------------------------- the controller
 
     def send(self, *inputs: AnyCommand | AnyReport) -> list[Answer | FfdError | None]:
-        """One step over these inputs, made durable, its effects performed. Returns the answers, in order."""
-        given = [self._with_rows(one) for one in inputs]
-        self.is_broken = True  # unless it returns
-        decision = step(self.state, given, self.now_ms)
+        """Run one step with these inputs, record it and execute its effects. Return the responses in input order."""
+        messages = [self._with_rows(message) for message in inputs]
+        self.is_broken = True  # reset below if the step succeeds
+        decision = step(self.state, messages, self.now_ms)
         self.story += [(self.now_ms, event) for event in decision.events]
-        self._remember_ends(decision)
-        faults = self.ledger.record(decision, self.now_ms)
+        self._record_final_states(decision)
+        violations = self.ledger.record(decision, self.now_ms)
         if self.is_checked:
-            faults += check(self.state)
-        if faults:
-            raise Broken("\n".join([*faults, *self.lines()]))
+            violations += check(self.state)
+        if violations:
+            raise Broken("\n".join([*violations, *self.lines()]))
         self.is_broken = False
         self.effects += decision.effects
         for effect in decision.effects:
-            _PERFORM[type(effect)](self, effect)
+            _EFFECT_HANDLERS[type(effect)](self, effect)
         return [answer for _, answer in decision.answers]
 
-    def _with_rows(self, given: AnyCommand | AnyReport) -> AnyCommand | AnyReport:
-        if isinstance(given, Retry) and given.rows is None and given.workflow not in self.state.workflows:
-            return msgspec.structs.replace(given, rows=self.ledger.rows_of(given.workflow))
-        return given
+    def _with_rows(self, message: AnyCommand | AnyReport) -> AnyCommand | AnyReport:
+        if isinstance(message, Retry) and message.rows is None and message.workflow not in self.state.workflows:
+            return msgspec.structs.replace(message, rows=self.ledger.rows_of(message.workflow))
+        return message
 
-    def _remember_ends(self, decision: Decision) -> None:
+    def _record_final_states(self, decision: Decision) -> None:
         for event in decision.events:
             if isinstance(event, ev.WorkflowAccepted):
                 spec = self.state.dags.get(event.spec)
@@ -140,27 +149,27 @@ class Cluster:
                 self.pages[event.workflow][""] = event.state
 
     def restart(self) -> None:
-        """Kill the controller: a new one loads what is durable and meets what still lives. Timers are lost."""
-        faults = self.ledger.compare(self.state)
-        if faults:
-            raise Broken("\n".join([*faults, *self.lines()]))
+        """Simulate a controller crash: drop all timers, reload the stored state and recover the running replicas."""
+        violations = self.ledger.compare(self.state)
+        if violations:
+            raise Broken("\n".join([*violations, *self.lines()]))
         self.state = State.load(self.ledger.loadable(), self.limits, self.policy)
         self._timers.clear()
-        living = sorted(name for name, replica in self._replicas.items() if replica.is_living)
-        self.send(reports.Recovered(tuple(living)))
+        running = sorted(name for name, replica in self._replicas.items() if replica.is_alive)
+        self.send(reports.Recovered(tuple(running)))
 
     # -------------------------------------------------------------------------------------------------------- the time
 
     def at(self, at_ms: int, action: Callable[[], Any]) -> None:
-        """Do something at a moment of the virtual clock (counted from the start of the cluster)."""
-        self._do_at(self._began_at_ms + at_ms, action)
+        """Schedule `action` to run `at_ms` virtual milliseconds after the cluster was created."""
+        self._schedule(self._began_at_ms + at_ms, action)
 
-    def _do_at(self, at_ms: int, action: Callable[[], Any]) -> None:
+    def _schedule(self, at_ms: int, action: Callable[[], Any]) -> None:
         self._sequence += 1
         heappush(self._agenda, (max(at_ms, self.now_ms), self._sequence, action))
 
     def run(self, for_ms: int | None = None) -> None:
-        """Until nothing is left to happen, or for this long."""
+        """Advance the virtual clock by `for_ms` or, by default, until no timers or actions remain."""
         until_ms = None if for_ms is None else self.now_ms + for_ms
         for _ in range(STEPS_COUNT):
             timer = min(self._timers, key=lambda timer: (self._timers[timer], timer), default=None)
@@ -176,80 +185,80 @@ class Cluster:
             elif timer is not None:
                 del self._timers[timer]
                 self.send(reports.TimerFired(timer))
-        raise Broken("\n".join(["L6 the run never ends", *self.lines()[-50:]]))
+        raise Broken("\n".join([f"L6 the run did not finish within {STEPS_COUNT} steps", *self.lines()[-50:]]))
 
     # ----------------------------------------------------------------------------------------------------- the runtime
 
-    def _behaviour(self, attempt: AttemptId, rank: int) -> Behaviour:
+    def _behavior(self, attempt: AttemptId, rank: int) -> Behaviour:
         if callable(self.behaviours):
             return self.behaviours(attempt, rank)
         item, number, own_rank = f"[{attempt.item}]", f"#{attempt.attempt}", f":{rank}"
-        for whose in (own_rank, ""):
-            for which in (item + number, number, item, ""):
-                found = self.behaviours.get(attempt.task + which + whose)
-                if found is not None:
-                    return found
+        for rank_suffix in (own_rank, ""):
+            for suffix in (item + number, number, item, ""):
+                behavior = self.behaviours.get(attempt.task + suffix + rank_suffix)
+                if behavior is not None:
+                    return behavior
         return Behaviour()
 
-    def _launch(self, order: ef.Launch) -> None:
-        if not order.report_only:
-            self.orders[order.attempt] = order
-        for rank in range(len(order.places)):
-            known = self._replicas.get((order.attempt, rank))
-            if known is not None:
-                self._tell_again(order.attempt, rank, known)
-            elif order.report_only:
-                lost = reports.ReplicaExited(order.attempt, rank, kind="node-lost", message="left no trace")
-                self._do_at(self.now_ms, partial(self.send, lost))
+    def _launch(self, request: ef.Launch) -> None:
+        if not request.report_only:
+            self.orders[request.attempt] = request
+        for rank in range(len(request.places)):
+            existing = self._replicas.get((request.attempt, rank))
+            if existing is not None:
+                self._resend_status(request.attempt, rank, existing)
+            elif request.report_only:
+                lost = reports.ReplicaExited(request.attempt, rank, kind="node-lost", message="left no trace")
+                self._schedule(self.now_ms, partial(self.send, lost))
             else:
-                self._start(order.attempt, rank)
+                self._start(request.attempt, rank)
 
-    def _tell_again(self, attempt: AttemptId, rank: int, replica: _Replica) -> None:
-        told = replica.ended or reports.ReplicaStarted(attempt, rank)
-        self._do_at(self.now_ms, partial(self.send, told))
+    def _resend_status(self, attempt: AttemptId, rank: int, replica: _Replica) -> None:
+        report = replica.ended or reports.ReplicaStarted(attempt, rank)
+        self._schedule(self.now_ms, partial(self.send, report))
 
     def _start(self, attempt: AttemptId, rank: int) -> None:
-        behaviour = self._behaviour(attempt, rank)
-        replica = self._replicas[attempt, rank] = _Replica(behaviour)
-        begin_ms = self.now_ms + (behaviour.start_ms or 0)
-        if behaviour.refuse:
-            failed = reports.LaunchFailed(attempt, rank, behaviour.refuse, behaviour.message or "cannot be started")
-            self._do_at(begin_ms, partial(self._end, attempt, rank, failed))
+        behavior = self._behavior(attempt, rank)
+        replica = self._replicas[attempt, rank] = _Replica(behavior)
+        begin_ms = self.now_ms + (behavior.start_ms or 0)
+        if behavior.refuse:
+            failed = reports.LaunchFailed(attempt, rank, behavior.refuse, behavior.message or "cannot be started")
+            self._schedule(begin_ms, partial(self._end, attempt, rank, failed))
             return
-        if behaviour.start_ms is not None:
-            self._do_at(begin_ms, lambda: replica.is_living and self.send(reports.ReplicaStarted(attempt, rank)))
-        if behaviour.checkpoint is not None:
-            saved = reports.CheckpointReported(attempt, behaviour.checkpoint)
-            self._do_at(begin_ms + behaviour.run_ms // 2, lambda: replica.is_living and self.send(saved))
-        ended = _exit(attempt, rank, behaviour)
-        self._do_at(begin_ms + behaviour.run_ms, partial(self._end, attempt, rank, ended))
+        if behavior.start_ms is not None:
+            self._schedule(begin_ms, lambda: replica.is_alive and self.send(reports.ReplicaStarted(attempt, rank)))
+        if behavior.checkpoint is not None:
+            saved = reports.CheckpointReported(attempt, behavior.checkpoint)
+            self._schedule(begin_ms + behavior.run_ms // 2, lambda: replica.is_alive and self.send(saved))
+        ended = _exit_report(attempt, rank, behavior)
+        self._schedule(begin_ms + behavior.run_ms, partial(self._end, attempt, rank, ended))
 
     def _end(self, attempt: AttemptId, rank: int, report: AnyReport) -> None:
         replica = self._replicas[attempt, rank]
-        if replica.is_living:
-            replica.is_living, replica.ended = False, report
+        if replica.is_alive:
+            replica.is_alive, replica.ended = False, report
             self.send(report)
 
     def _stop(self, effect: ef.Stop) -> None:
         for rank in range(effect.ranks):
             replica = self._replicas.get((effect.attempt, rank))
             if replica is None:
-                gone = reports.ReplicaExited(effect.attempt, rank, message="never started")
+                exited = reports.ReplicaExited(effect.attempt, rank, message="never started")
                 self._replicas[effect.attempt, rank] = replica = _Replica(Behaviour())
-                replica.is_living, replica.ended = False, gone
-            if replica.is_living:
+                replica.is_alive, replica.ended = False, exited
+            if replica.is_alive:
                 killed = reports.ReplicaExited(effect.attempt, rank, signal=15, tail=replica.behaviour.tail)
                 at_ms = self.now_ms + min(replica.behaviour.stop_ms, effect.grace_ms)
-                self._do_at(at_ms, partial(self._end, effect.attempt, rank, killed))
+                self._schedule(at_ms, partial(self._end, effect.attempt, rank, killed))
             else:
-                self._tell_again(effect.attempt, rank, replica)
+                self._resend_status(effect.attempt, rank, replica)
 
     def lose(self, node: str) -> None:
-        """The node is gone, and what ran there with it: first the inventory says so, then each replica."""
-        self.send(reports.InventoryReported(tuple(one for one in self.state.nodes if one.name != node)))
+        """Simulate the loss of a node: report the new inventory, then report each replica on the node as lost."""
+        self.send(reports.InventoryReported(tuple(other for other in self.state.nodes if other.name != node)))
         for (attempt, rank), replica in sorted(self._replicas.items(), key=lambda pair: pair[0]):
-            order = self.orders.get(attempt)
-            if replica.is_living and order is not None and order.places[rank].node == node:
+            request = self.orders.get(attempt)
+            if replica.is_alive and request is not None and request.places[rank].node == node:
                 lost = reports.ReplicaExited(attempt, rank, kind="node-lost", message=f"{node} is gone")
                 self._end(attempt, rank, lost)
 
@@ -267,34 +276,35 @@ class Cluster:
             del self._timers[timer]
 
     def _settled(self, effect: ef.Settled) -> None:
-        """The toy keeps its replicas: a late question about them is answered."""
+        """Do nothing. The fake runtime keeps finished replicas, so that it can answer late requests about them."""
 
-    def _again(self, effect: ef.Again) -> None:
-        self._do_at(self.now_ms, partial(self.send, reports.Poke()))
+    def _request_step(self, effect: ef.Again) -> None:
+        self._schedule(self.now_ms, partial(self.send, reports.Poke()))
 
-    # ------------------------------------------------------------------------------------------------------- the story
+    # --------------------------------------------------------------------------------------------------- the event log
 
     def lines(self, *, workflow: int = 0) -> list[str]:
-        """The story as people read it: `  1.100  a[0]#1 running`, seconds since the start."""
+        """Format the event log as lines such as `1.100  a[0]#1 running`, with times in seconds since the start."""
         return [
             f"{(at_ms - self._began_at_ms) / 1000:9.3f}  {event_text(event)}"
             for at_ms, event in self.story
-            if not isinstance(event, _SILENT) and (not workflow or ev.subject_of(event).workflow in (0, workflow))
+            if not isinstance(event, _HIDDEN_EVENTS)
+            and (not workflow or ev.subject_of(event).workflow in (0, workflow))
         ]
 
     def of(self, kind: type[ev.AnyEvent]) -> Sequence[Any]:
-        """All events of one type so far."""
+        """Return all events of one type that have been emitted so far."""
         return [event for _, event in self.story if isinstance(event, kind)]
 
     def states(self, workflow: int = 1) -> dict[str, str]:
-        """How each task of a workflow stands, by name; "" is the workflow itself."""
+        """Return the state of each task in a workflow, by name. The key "" holds the workflow's own state."""
         live = self.state.workflows.get(workflow)
         if live is None:
             return self.pages[workflow]
         return {"": live.row.state, **{name: task.row.state for name, task in live.tasks.items()}}
 
 
-_SILENT = (
+_HIDDEN_EVENTS = (
     ev.SpecAdded,
     ev.KeyRemembered,
     ev.WorkflowForgotten,
@@ -303,27 +313,27 @@ _SILENT = (
     ev.ResultKept,
     ev.InputsRead,
 )
-_PERFORM: dict[type, Callable[[Cluster, Any], None]] = {
+_EFFECT_HANDLERS: dict[type, Callable[[Cluster, Any], None]] = {
     ef.Launch: Cluster._launch,
     ef.Stop: Cluster._stop,
     ef.Settled: Cluster._settled,
     ef.SetTimer: Cluster._set_timer,
     ef.ClearTimers: Cluster._clear_timers,
     ef.Forget: Cluster._forget,
-    ef.Again: Cluster._again,
+    ef.Again: Cluster._request_step,
 }
 
 
-def _exit(attempt: AttemptId, rank: int, behaviour: Behaviour) -> reports.ReplicaExited:
-    has_code = not behaviour.signal and behaviour.kind in ("", "oom")
+def _exit_report(attempt: AttemptId, rank: int, behavior: Behaviour) -> reports.ReplicaExited:
+    has_code = not behavior.signal and behavior.kind in ("", "oom")
     return reports.ReplicaExited(
         attempt,
         rank,
-        exit_code=behaviour.exit_code if has_code else -1,
-        signal=behaviour.signal,
-        kind=behaviour.kind,
-        message=behaviour.message,
-        outputs=tuple(behaviour.outputs.items()),
-        output_fault=behaviour.output_fault,
-        tail=behaviour.tail,
+        exit_code=behavior.exit_code if has_code else -1,
+        signal=behavior.signal,
+        kind=behavior.kind,
+        message=behavior.message,
+        outputs=tuple(behavior.outputs.items()),
+        output_fault=behavior.output_fault,
+        tail=behavior.tail,
     )

@@ -1,7 +1,8 @@
-"""Simulated histories: clients that submit random documents and meddle, faults that strike for a while, then quiet.
+"""Randomized scenarios for deterministic simulation testing of the daemon.
 
-`play(seed)` returns what was broken, in words; empty = nothing. Same seed, same history. Called by tests/sim and by
-whoever looks into a failing seed: `python -m ffd.testing.histories SEED...`.
+Clients submit random workflows and send random commands while failures are injected. The failures then stop, and all
+workflows must finish. `play(seed)` returns the invariant violations, and the same seed always gives the same run. To
+debug a failing seed, run `python -m ffd.testing.histories SEED...`.
 """
 
 from __future__ import annotations
@@ -43,8 +44,8 @@ from ffd.testing import builders
 from ffd.testing.simloop import simulate
 from ffd.testing.simulation import Process, World, crash_somewhere, settings, state_faults
 
-TROUBLE_S = 60.0  # for how long faults strike
-QUIET_S = 7_200.0  # within which all must have ended after that (L6)
+TROUBLE_S = 60.0  # how long failures are injected
+QUIET_S = 7_200.0  # all workflows must finish within this time after the failures stop (L6)
 WORKFLOWS = 12
 PROJECTS = ("default", "t/a", "t/b", "u")
 TENANTS = ("", "t", "t/a", "t/b", "u")
@@ -52,53 +53,55 @@ NODES = tuple(Node(f"n{k}", gpu_type="H100", gpu_count=8, cpu_millis=8_000, slot
 
 
 def play(seed: int, faults: bool = True) -> list[str]:
-    """One history."""
-    return simulate(_played(seed, faults), seed)
+    """Run the scenario for a seed and return its invariant violations. `faults` enables failure injection."""
+    return simulate(_run_seed(seed, faults), seed)
 
 
 def replayed(seed: int) -> list[bytes]:
-    """The digests of all commits of one history: equal for equal seeds."""
+    """Run the scenario for a seed and return the digests of all commits, which must be the same in every run."""
 
     async def main() -> list[bytes]:
         world = World(seed, NODES, behaviour_of(seed))
-        await _play(world, seed, True)
+        await _run_scenario(world, seed, True)
         return [commit.head.digest for commit in world.database.commits]
 
     return simulate(main(), seed)
 
 
 def preempted(seed: int) -> int:
-    """How many attempts made room for others in one history."""
+    """Run the scenario for a seed and return the number of preempted attempts."""
 
     async def main() -> int:
         world = World(seed, NODES, behaviour_of(seed))
-        await _play(world, seed, True)
+        await _run_scenario(world, seed, True)
         return world.preempted_count
 
     return simulate(main(), seed)
 
 
-async def _played(seed: int, faults: bool) -> list[str]:
-    return await _play(World(seed, NODES, behaviour_of(seed)), seed, faults)
+async def _run_seed(seed: int, inject_failures: bool) -> list[str]:
+    return await _run_scenario(World(seed, NODES, behaviour_of(seed)), seed, inject_failures)
 
 
-async def _play(world: World, seed: int, faults: bool) -> list[str]:
-    world.trouble = faults
+async def _run_scenario(world: World, seed: int, inject_failures: bool) -> list[str]:
+    world.trouble = inject_failures
     async with anyio.create_task_group() as group:
         for name in ("alpha", "beta"):
             _supervise(world, group, name)()
         group.start_soon(_inspect, world)
-        if faults:
-            group.start_soon(_strike, world)
+        if inject_failures:
+            group.start_soon(_inject_failures, world)
         group.start_soon(_approver, world)
         try:
             with anyio.fail_after(TROUBLE_S + QUIET_S):
                 await _clients(world, seed)
-                await asyncio.sleep(max(0.0, TROUBLE_S - world.loop.time()) if faults else 0)
+                await asyncio.sleep(max(0.0, TROUBLE_S - world.loop.time()) if inject_failures else 0)
                 world.trouble = False
                 await _converge(world)
         except TimeoutError:
-            world.faults.append(f"L6 within {QUIET_S:.0f} s of quiet not everything ended: {_left(world)}")
+            world.faults.append(
+                f"L6 work is still unfinished {QUIET_S:.0f} s after the failures stopped: {_unfinished(world)}"
+            )
         world.stopped = True
         for process in world.processes:
             process.kill()
@@ -106,18 +109,18 @@ async def _play(world: World, seed: int, faults: bool) -> list[str]:
     return await world.audit()
 
 
-def _left(world: World) -> list[str]:
-    """Workflows that are still live on the disk, and who could do something about it."""
+def _unfinished(world: World) -> list[str]:
+    """Return the names of the first few unfinished workflows and of the current daemons, for a failure message."""
     listings = world.database.listings.values()
     live = [f"{listing.name}.{listing.number}" for listing in listings if listing.live]
     return [*live[:5], *(process.name for process in world.processes)]
 
 
 def _supervise(world: World, group: Any, name: str) -> Callable[[], None]:
-    """Start a daemon, and another whenever it died: as systemd would."""
+    """Return a function that starts a daemon and restarts it whenever it exits, as systemd would."""
     generations = iter(range(10_000))
 
-    async def live(process: Process) -> None:
+    async def run_and_restart(process: Process) -> None:
         await process.live()
         world.processes.remove(process)
         if not world.stopped:
@@ -129,13 +132,13 @@ def _supervise(world: World, group: Any, name: str) -> Callable[[], None]:
         if world.trouble and world.random["crash"].random() < 0.5:
             crash_somewhere(process, world.random["crash"])
         world.processes.append(process)
-        group.start_soon(live, process)
+        group.start_soon(run_and_restart, process)
 
     return start
 
 
-async def _strike(world: World) -> None:
-    """Kill, pause, arm failpoints and let clocks jump, until quiet comes."""
+async def _inject_failures(world: World) -> None:
+    """Randomly kill or pause daemons, arm failpoints and shift wall clocks until failure injection is turned off."""
     crash, pause = world.random["crash"], world.random["pause"]
     while world.trouble:
         await asyncio.sleep(crash.uniform(0.2, 4.0))
@@ -155,16 +158,16 @@ async def _strike(world: World) -> None:
 
 
 async def _inspect(world: World) -> None:
-    """Look at the leader's state now and then."""
+    """Periodically check the invariants of the leader's state."""
     while True:
         await asyncio.sleep(0.37)
-        for fault in state_faults(world):
-            if fault not in world.faults:
-                world.faults.append(fault)
+        for violation in state_faults(world):
+            if violation not in world.faults:
+                world.faults.append(violation)
 
 
 async def _converge(world: World) -> None:
-    """L6: after faults cease every backlog drains, and every quarantine ends."""
+    """Wait until all workflows have finished and no node is quarantined (L6)."""
     while await world.call(_live_count) or await world.call(_quarantined):
         await asyncio.sleep(5.0)
 
@@ -193,12 +196,12 @@ async def _clients(world: World, seed: int) -> None:
 
 
 async def _client(world: World, random: Random, number: int) -> None:
-    """Submit one document (the same call until it is answered), then meddle with it; what was promised must hold."""
+    """Submit a random workflow, send it random commands, and check that resubmitting it is idempotent (S2)."""
     await asyncio.sleep(random.uniform(0.0, TROUBLE_S * 0.7))
     compiled = compile_document(document(random, number))
     assert compiled.spec is not None, compiled.faults
     project = PROJECTS[number % len(PROJECTS)]
-    priority = Random(f"priority-{number}-{world.seed}").choice((300, 500, 700))  # a stream of its own
+    priority = Random(f"priority-{number}-{world.seed}").choice((300, 500, 700))  # an independent random stream
     submit = builders.submit(
         compiled.spec,
         by="sim",
@@ -213,15 +216,15 @@ async def _client(world: World, random: Random, number: int) -> None:
     workflow = accepted.workflow
     for _ in range(random.randrange(4)):
         await asyncio.sleep(random.uniform(0.1, 15.0))
-        await _meddle(world, random, workflow)
-    await _ask(world, Resume(by="sim", workflow=workflow))
-    again = await _submit(world, submit)
-    if not isinstance(again, Accepted) or again.workflow != workflow:
-        world.faults.append(f"S2 the same key gave {again} after {accepted}")
+        await _send_random_command(world, random, workflow)
+    await _send(world, Resume(by="sim", workflow=workflow))
+    repeated = await _submit(world, submit)
+    if not isinstance(repeated, Accepted) or repeated.workflow != workflow:
+        world.faults.append(f"S2 the same idempotency key first returned {accepted} and then {repeated}")
 
 
 async def _submit(world: World, submit: Submit) -> Answer:
-    """Until its tenant may submit."""
+    """Submit a workflow, retrying for as long as its tenant is disabled."""
     while True:
         try:
             return await world.call(lambda engine: engine.ask(submit))
@@ -231,7 +234,7 @@ async def _submit(world: World, submit: Submit) -> Answer:
             await asyncio.sleep(1.0)
 
 
-async def _meddle(world: World, random: Random, workflow: int) -> None:
+async def _send_random_command(world: World, random: Random, workflow: int) -> None:
     command = random.choice(
         (
             Cancel(by="sim", workflow=workflow, now=random.random() < 0.3),
@@ -239,25 +242,25 @@ async def _meddle(world: World, random: Random, workflow: int) -> None:
             Resume(by="sim", workflow=workflow),
             SetPriority(by="sim", workflow=workflow, priority=random.randrange(1001)),
             Retry(by="sim", workflow=workflow),
-            Retry(by="sim", workflow=workflow, mended=_mended(random), may_lose=random.random() < 0.8),
+            Retry(by="sim", workflow=workflow, mended=_updated_spec(random), may_lose=random.random() < 0.8),
         )
     )
-    await _ask(world, command)
+    await _send(world, command)
 
 
-def _mended(random: Random) -> Spec | None:
-    """Another document, of which some tasks may be as in the one before."""
+def _updated_spec(random: Random) -> Spec | None:
+    """Generate an updated workflow spec for a retry. Some of its tasks may match the original spec by chance."""
     return compile_document(document(random, random.randrange(4))).spec
 
 
 async def _approver(world: World) -> None:
-    """Approves what waits for it, and rejects some, to the very end."""
+    """Randomly approve or reject the tasks that are waiting for approval, until the simulation ends."""
     random = world.random["approver"]
     while True:
         await asyncio.sleep(random.uniform(0.5, 8.0))
         for workflow, task in await world.call(_unapproved):
             reject = random.random() < 0.2
-            await _ask(world, Approve(by="boss", workflow=workflow, task=task, reject=reject, groups=("bosses",)))
+            await _send(world, Approve(by="boss", workflow=workflow, task=task, reject=reject, groups=("bosses",)))
 
 
 async def _unapproved(engine: DaemonEngine) -> list[tuple[int, str]]:
@@ -267,7 +270,10 @@ async def _unapproved(engine: DaemonEngine) -> list[tuple[int, str]]:
 
 
 async def _operator(world: World) -> None:
-    """Cordon, drain and open nodes for a while, and with faults lose some and get them back; at the end open all."""
+    """Randomly cordon, drain and uncordon nodes, and finally uncordon all of them.
+
+    While failures are being injected, also remove nodes from the cluster temporarily.
+    """
     random, number = world.random["operator"], 0
     while world.loop.time() < TROUBLE_S:
         await asyncio.sleep(random.uniform(1.0, 8.0))
@@ -278,13 +284,13 @@ async def _operator(world: World) -> None:
             world.cluster.add_node(node)
         else:
             kind = random.choice((Cordon, Drain, Uncordon))
-            await _ask(world, kind(by="op", nodes=(node.name,), key=f"o{number}", payload_digest=f"o{number}"))
+            await _send(world, kind(by="op", nodes=(node.name,), key=f"o{number}", payload_digest=f"o{number}"))
     while closed := await world.call(_cordoned):
-        await _ask(world, Uncordon(by="op", nodes=closed))
+        await _send(world, Uncordon(by="op", nodes=closed))
 
 
 async def _administrator(world: World) -> None:
-    """Give and take quotas, disable, enable and move tenants, while work is admitted; at the end nothing is bounded."""
+    """Randomly change quotas and disable, enable or move tenants. Finally enable all tenants and clear all quotas."""
     random, number = world.random["tenants"], 0
     while world.loop.time() < TROUBLE_S:
         await asyncio.sleep(random.uniform(0.5, 6.0))
@@ -296,18 +302,18 @@ async def _administrator(world: World) -> None:
             amounts = {name: random.randrange(9) * scale for name in ("nominal", "borrow_max", "lend_max")}
             fields = {**amounts, "lend_max": min(amounts["lend_max"], amounts["nominal"])}
             changes: dict[str, Any] = {resource: None if random.random() < 0.3 else fields}
-            await _ask(world, SetQuota(tenant=tenant, changes=changes, **key))
+            await _send(world, SetQuota(tenant=tenant, changes=changes, **key))
         elif kind < 0.8:
-            await _ask(world, SetTenant(tenant=tenant, parent=random.choice(TENANTS), **key))
+            await _send(world, SetTenant(tenant=tenant, parent=random.choice(TENANTS), **key))
         else:
-            await _ask(world, SetTenant(tenant=tenant, enabled=random.random() < 0.6, **key))
+            await _send(world, SetTenant(tenant=tenant, enabled=random.random() < 0.6, **key))
     for tenant in TENANTS:
-        await _ask(world, SetTenant(tenant=tenant, enabled=True, by="adm"))
-        await _ask(world, SetQuota(tenant=tenant, changes={}, replace=True, by="adm"))
+        await _send(world, SetTenant(tenant=tenant, enabled=True, by="adm"))
+        await _send(world, SetQuota(tenant=tenant, changes={}, replace=True, by="adm"))
 
 
-async def _ask(world: World, command: AnyCommand) -> None:
-    """A refusal is an answer."""
+async def _send(world: World, command: AnyCommand) -> None:
+    """Send a command until the daemon accepts or rejects it. A rejection is not a test failure."""
 
     async def ask(engine: DaemonEngine) -> None:
         try:
@@ -316,12 +322,12 @@ async def _ask(world: World, command: AnyCommand) -> None:
             if refusal.code == "storage_full":
                 raise
 
-    asked: Callable[[DaemonEngine], Awaitable[None]] = ask
-    await world.call(asked)
+    call: Callable[[DaemonEngine], Awaitable[None]] = ask
+    await world.call(call)
 
 
 def document(random: Random, number: int) -> dict[str, Any]:
-    """A random document: a small DAG with fan-outs, gangs, retries, conditions, timeouts and finally tasks."""
+    """Generate a random workflow: a small DAG with fan-outs, gangs, retries, conditions, timeouts and `finally`."""
     names = [f"t{k}" for k in range(random.randrange(1, 7))]
     tasks: dict[str, Any] = {}
     for k, name in enumerate(names):
@@ -350,31 +356,31 @@ def document(random: Random, number: int) -> dict[str, Any]:
         if (number + k) % 4 == 0:
             task["approve"] = ["group:bosses"]
         tasks[name] = task
-    found: dict[str, Any] = {"name": f"sim{number % 4}", "tasks": tasks, "fail_fast": random.random() < 0.5}
+    workflow: dict[str, Any] = {"name": f"sim{number % 4}", "tasks": tasks, "fail_fast": random.random() < 0.5}
     if random.random() < 0.3:
-        found["finally"] = {"tidy": {"command": ["true"]}}
+        workflow["finally"] = {"tidy": {"command": ["true"]}}
     if random.random() < 0.2:
-        found["max_parallel"] = 2
-    return found
+        workflow["max_parallel"] = 2
+    return workflow
 
 
 def behaviour_of(seed: int) -> Callable[[Launch, int], Behaviour]:
-    """Each replica's duration and exit code follow from its name and the seed."""
+    """Return a function that derives each replica's duration and exit code from its name and the seed."""
 
-    def behave(order: Launch, rank: int) -> Behaviour:
-        random = Random(f"{seed}-{order.attempt.label()}-{rank}")
+    def behave(request: Launch, rank: int) -> Behaviour:
+        random = Random(f"{seed}-{request.attempt.label()}-{rank}")
         return Behaviour(random.choice((0, 50, 800, 3_000, 9_000)), random.choice((0, 0, 0, 0, 0, 0, 1, 3)))
 
     return behave
 
 
 def main(seeds: list[str]) -> int:
-    broken = 0
+    failed_count = 0
     for seed in seeds:
-        faults = play(int(seed))
-        broken += bool(faults)
-        print(seed, "ok" if not faults else "\n  ".join(["BROKEN", *faults[:20]]), flush=True)
-    return min(broken, 1)
+        violations = play(int(seed))
+        failed_count += bool(violations)
+        print(seed, "ok" if not violations else "\n  ".join(["BROKEN", *violations[:20]]), flush=True)
+    return min(failed_count, 1)
 
 
 if __name__ == "__main__":

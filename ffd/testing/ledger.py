@@ -1,8 +1,8 @@
-"""The ledger: holds a history against the invariants that speak of histories, one decision at a time.
+"""Check a sequence of decisions against the invariants that depend on history.
 
-It keeps what a store would (rows, by upsert) and folds the events into a second State of its own, so that after any
-step rows, fold and the live State can be compared (S22). Used by the core's tests and by the simulation; each fault
-begins with the name of its invariant. Never here: what must hold of one state (`core.invariants`).
+The ledger upserts rows as a store would, and replays the events into a separate `State`. After any step, a test can
+compare the stored rows, the replayed state and the in-memory state (S22). Each violation message starts with the
+invariant's ID from docs/invariants.md. Invariants of a single state are checked by `core.invariants`.
 """
 
 from __future__ import annotations
@@ -36,43 +36,48 @@ class _AttemptCounts:
 
 
 class Ledger:
-    """Of one database: `record` each decision that was made durable, in order. `rows` is what the store holds now,
-    `live` which workflows recovery would load."""
+    """A model of one database that checks invariants. Call `record` with each committed decision, in order.
+
+    Attributes:
+        rows: The rows that the store would contain.
+        live: For each workflow, whether recovery would load it.
+        replayed: The state built by replaying the events.
+    """
 
     def __init__(self, limits: Limits | None = None) -> None:
         self.limits = limits or Limits()
         self.rows = Rows()
         self.live: dict[int, bool] = {}
         self.fold = State(self.limits)
-        self._ended: dict[int, Rows] = {}  # workflows that left the fold, as they left it
+        self._ended: dict[int, Rows] = {}  # final rows of the workflows that were removed from the replayed state
         self._specs: dict[str, Spec] = {}
         self._digest_of: dict[int, str] = {}
-        self._mended: dict[int, Spec] = {}  # of workflows that go by a document of their own
-        self._verdict: dict[int, str] = {}  # of workflows that are doomed
+        self._updated_specs: dict[int, Spec] = {}  # specs of workflows retried with an updated workflow file
+        self._aborted: dict[int, str] = {}  # the expected outcome of each aborted workflow
         self._round: dict[int, int] = {}
-        self._last: dict[Item, int] = {}  # the last attempt that was admitted
-        self._tries: dict[tuple[Item, int], _AttemptCounts] = {}  # by item and retry round
-        self._settled: dict[tuple[int, str], str] = {}  # tasks that ended, and how
-        self._judged: dict[tuple[int, str, int], str] = {}  # task and round -> how it left `waiting`
+        self._last_attempt: dict[Item, int] = {}  # the last attempt that was admitted
+        self._attempt_counts: dict[tuple[Item, int], _AttemptCounts] = {}  # by item and retry round
+        self._finished: dict[tuple[int, str], str] = {}  # the final state of each finished task
+        self._transitions: dict[tuple[int, str, int], str] = {}  # (workflow, task, round) -> "opened" or "skipped"
         self._launched: dict[AttemptId, Launch] = {}
-        self._approved: dict[tuple[int, str], bool] = {}  # tasks that were to be approved, and were
-        self._results: dict[AttemptId, Any] = {}  # that others may have: project, outputs
+        self._approved: dict[tuple[int, str], bool] = {}  # False once approval is requested, True once it is given
+        self._results: dict[AttemptId, Any] = {}  # the (project, outputs) of each cached result
 
     # ----------------------------------------------------------------------------------------------------- recording
 
     def record(self, decision: Decision, now_ms: int) -> list[str]:
-        """Take one durable decision in; returns what it broke."""
-        faults: list[str] = []
+        """Record a committed decision and return the invariant violations that it causes."""
+        violations: list[str] = []
         for event in decision.events:
             check = _CHECKS.get(type(event))
             if check is not None:
-                faults.extend(check(self, event))
-            self._fold(event, now_ms)
-        faults.extend(self._orders(decision))
+                violations.extend(check(self, event))
+            self._replay(event, now_ms)
+        violations.extend(self._check_effects(decision))
         self._store(decision)
-        return faults
+        return violations
 
-    def _fold(self, event: ev.AnyEvent, now_ms: int) -> None:
+    def _replay(self, event: ev.AnyEvent, now_ms: int) -> None:
         if isinstance(event, ev.WorkflowReopened):
             self.fold.adopt(self._ended.pop(event.workflow))
         elif isinstance(event, ev.WorkflowForgotten):
@@ -89,56 +94,66 @@ class Ledger:
         self.rows.meta.update(rows.meta)
         self.live.update((listing.workflow, listing.live) for listing in decision.listings)
 
-    # --------------------------------------------------------------------------------------------------- what is held
+    # --------------------------------------------------------------------------------------------------- stored rows
 
     def rows_of(self, workflow: int) -> Rows:
-        """All stored rows of one workflow, as Store.read_workflow gives them."""
-        found = Rows(
+        """Return all stored rows of one workflow, like `Store.read_workflow`."""
+        rows = Rows(
             workflows={key: blob for key, blob in self.rows.workflows.items() if key == workflow},
             tasks={key: blob for key, blob in self.rows.tasks.items() if key[0] == workflow},
             items={key: blob for key, blob in self.rows.items.items() if key[0] == workflow},
         )
         digest = self._digest_of.get(workflow, "")
-        found.specs = {key: blob for key, blob in self.rows.specs.items() if key == digest}
-        return found
+        rows.specs = {key: blob for key, blob in self.rows.specs.items() if key == digest}
+        return rows
 
     def loadable(self) -> Rows:
-        """What recovery loads: rows of live workflows, and all meta."""
-        found = Rows(meta=dict(self.rows.meta))
+        """Return the rows that recovery would load: those of active workflows, and all metadata rows."""
+        rows = Rows(meta=dict(self.rows.meta))
         for workflow, is_live in self.live.items():
             if is_live:
-                one = self.rows_of(workflow)
-                found.workflows |= one.workflows
-                found.tasks |= one.tasks
-                found.items |= one.items
-                found.specs |= one.specs
-        return found
+                workflow_rows = self.rows_of(workflow)
+                rows.workflows |= workflow_rows.workflows
+                rows.tasks |= workflow_rows.tasks
+                rows.items |= workflow_rows.items
+                rows.specs |= workflow_rows.specs
+        return rows
 
     def compare(self, state: State) -> list[str]:
-        """S22: what is stored, what the events fold to, and what is in memory are the same."""
-        faults = []
+        """Check that the stored rows and the replayed events both match `state` (S22), and return the differences."""
+        violations = []
         stored = State.load(self.loadable(), self.limits)
-        for what, other in (("the stored rows", stored), ("the events", self.fold)):
+        for source, other in (("the stored rows", stored), ("the events", self.fold)):
             if sorted(other.workflows) != sorted(state.workflows):
-                faults.append(f"S22 {what} hold workflows {sorted(other.workflows)}, memory {sorted(state.workflows)}")
+                violations.append(
+                    f"S22 {source} have workflows {sorted(other.workflows)}, but memory has {sorted(state.workflows)}"
+                )
                 continue
-            faults += [
-                f"S22 {what} of workflow {workflow} differ from memory"
+            violations += [
+                f"S22 {source} of workflow {workflow} differ from memory"
                 for workflow in state.workflows
                 if other.rows_of(workflow) != state.rows_of(workflow)
             ]
             for name in ("nodes", "next_workflow", "numbers", "keys", "key_count", "item_count", "reserved_count"):
                 if getattr(other, name) != getattr(state, name):
-                    faults.append(f"S22 {what} give {name} {getattr(other, name)}, memory has {getattr(state, name)}")
+                    violations.append(
+                        f"S22 {source} give {name} {getattr(other, name)}, but memory has {getattr(state, name)}"
+                    )
             if list(other.results) != list(state.results) or other.results.size_bytes != state.results.size_bytes:
-                faults.append(f"S22 {what} give {len(other.results)} known results, memory has {len(state.results)}")
+                violations.append(
+                    f"S22 {source} give {len(other.results)} cached results, but memory has {len(state.results)}"
+                )
             if other.health.marks != state.health.marks or other.space.closed != state.space.closed:
-                faults.append(f"S22 {what} give marks {other.health.marks}, memory has {state.health.marks}")
+                violations.append(
+                    f"S22 {source} give node health {other.health.marks}, but memory has {state.health.marks}"
+                )
             if other.tenancy.books() != state.tenancy.books():
-                faults.append(f"S22 {what} give {other.tenancy.books()}, memory has {state.tenancy.books()}")
-        return faults
+                violations.append(
+                    f"S22 {source} give tenants {other.tenancy.books()}, but memory has {state.tenancy.books()}"
+                )
+        return violations
 
-    # ------------------------------------------------------------------------------------------------------- histories
+    # ---------------------------------------------------------------------------------------------------- event checks
 
     def _spec_added(self, e: ev.SpecAdded) -> Iterator[str]:
         self._specs[e.digest] = e.spec
@@ -150,25 +165,25 @@ class Ledger:
         self._digest_of[e.workflow] = e.spec
         self._round[e.workflow] = 1
 
-    def _doomed(self, e: ev.WorkflowDoomed) -> Iterator[str]:
-        if self._verdict.get(e.workflow) == "cancelled" and e.verdict != "cancelled":
-            yield f"S16 workflow {e.workflow} was cancelled and is now to be {e.verdict}"
-        self._verdict[e.workflow] = "cancelled --now" if e.skip_finally else e.verdict
+    def _workflow_aborted(self, e: ev.WorkflowDoomed) -> Iterator[str]:
+        if self._aborted.get(e.workflow) == "cancelled" and e.verdict != "cancelled":
+            yield f"S16 workflow {e.workflow} was cancelled, but its outcome then changed to {e.verdict}"
+        self._aborted[e.workflow] = "cancelled --now" if e.skip_finally else e.verdict
 
     def _workflow_ended(self, e: ev.WorkflowEnded) -> Iterator[str]:
-        verdict = self._verdict.get(e.workflow, "")
-        if verdict and not verdict.startswith(e.state):
-            yield f"S10 workflow {e.workflow} was to be {verdict} and is {e.state}"
-        failed = [name for name in self._failed(e.workflow) if not self._is_excused(e.workflow, name)]
-        if not verdict and (e.state == "failed") != bool(failed):
-            yield f"S10 workflow {e.workflow} is {e.state}, tasks that failed and may not: {failed}"
+        outcome = self._aborted.get(e.workflow, "")
+        if outcome and not outcome.startswith(e.state):
+            yield f"S10 workflow {e.workflow} was aborted as {outcome} but ended as {e.state}"
+        failed = [name for name in self._failed(e.workflow) if not self._is_failure_allowed(e.workflow, name)]
+        if not outcome and (e.state == "failed") != bool(failed):
+            yield f"S10 workflow {e.workflow} ended as {e.state}, but its list of fatal task failures is {failed}"
         if e.state == "failed" and (e.cause is None or not (e.cause.task or e.cause.kind == "workflow-timeout")):
-            yield f"S10 workflow {e.workflow} failed and names no task: {e.cause}"
+            yield f"S10 workflow {e.workflow} failed, but the cause names no task: {e.cause}"
 
     def _failed(self, workflow: int) -> list[str]:
-        return [name for (one, name), state in self._settled.items() if one == workflow and state == "failed"]
+        return [name for (owner, name), state in self._finished.items() if owner == workflow and state == "failed"]
 
-    def _is_excused(self, workflow: int, name: str) -> bool:
+    def _is_failure_allowed(self, workflow: int, name: str) -> bool:
         tasks = self._tasks(workflow)
         if self._spec(workflow).rules > 1:
             return tasks[name].allow_failure
@@ -177,68 +192,72 @@ class Ledger:
         )
 
     def _is_met(self, workflow: int, need: Need) -> bool:
-        state = self._settled.get((workflow, need.task), "")
+        state = self._finished.get((workflow, need.task), "")
         if need.outcome == "done":
             return bool(state)
         if need.outcome == "failed":
             return state == "failed"
         if state == "skipped" and need.outcome == "not-failed":
-            return not any(self._has_failed(workflow, above.task) for above in self._tasks(workflow)[need.task].needs)
+            return not any(
+                self._has_failed(workflow, upstream.task) for upstream in self._tasks(workflow)[need.task].needs
+            )
         return state == "succeeded" or (state == "failed" and self._tasks(workflow)[need.task].allow_failure)
 
     def _has_failed(self, workflow: int, name: str) -> bool:
-        """Did it fail or was it cancelled, or was it skipped behind one that did?"""
-        state = self._settled.get((workflow, name), "")
+        """Return whether a task failed without `allow_failure`, was cancelled, or was skipped after such a task."""
+        state = self._finished.get((workflow, name), "")
         if state == "skipped":
             return any(self._has_failed(workflow, need.task) for need in self._tasks(workflow)[name].needs)
         return state == "cancelled" or (state == "failed" and not self._tasks(workflow)[name].allow_failure)
 
     def _runs_after_failure(self, workflow: int, name: str) -> bool:
-        """Does it run because another failed, or because of one that does?"""
+        """Return whether a task runs in response to a failed dependency, or is downstream of a task that does."""
         tasks = self._tasks(workflow)
         return any(
-            (need.outcome in ("failed", "done") and self._settled.get((workflow, need.task)) == "failed")
+            (need.outcome in ("failed", "done") and self._finished.get((workflow, need.task)) == "failed")
             or self._runs_after_failure(workflow, need.task)
             for need in tasks[name].needs
         )
 
     def _may_start(self, workflow: int, name: str) -> bool:
-        """S16: after a verdict only finally tasks, and what runs because of the failure."""
-        verdict = self._verdict.get(workflow, "")
-        if not verdict or (self._is_finally(workflow, name) and verdict != "cancelled --now"):
+        """Return whether a task may start. An aborted workflow may start only `finally` tasks and failure handlers."""
+        outcome = self._aborted.get(workflow, "")
+        if not outcome or (self._is_finally(workflow, name) and outcome != "cancelled --now"):
             return True
-        return verdict == "failed" and self._spec(workflow).rules > 1 and self._runs_after_failure(workflow, name)
+        return outcome == "failed" and self._spec(workflow).rules > 1 and self._runs_after_failure(workflow, name)
 
     def _reopened(self, e: ev.WorkflowReopened) -> Iterator[str]:
         self._round[e.workflow] += 1
         if e.round != self._round[e.workflow]:
-            yield f"S10 workflow {e.workflow} is in round {self._round[e.workflow]}, the event says {e.round}"
-        self._verdict.pop(e.workflow, None)
+            yield f"S10 workflow {e.workflow} is in round {self._round[e.workflow]}, but the event says {e.round}"
+        self._aborted.pop(e.workflow, None)
         if e.mended:
-            self._mended[e.workflow] = msgspec.msgpack.decode(e.mended, type=Spec)
-            for key in [key for key in self._settled if key[0] == e.workflow and key[1] not in self._tasks(e.workflow)]:
-                del self._settled[key]
-        again = dict.fromkeys((*e.waiting, *(name for name, _ in e.items), *e.later, *e.asks))
+            self._updated_specs[e.workflow] = msgspec.msgpack.decode(e.mended, type=Spec)
+            for key in [
+                key for key in self._finished if key[0] == e.workflow and key[1] not in self._tasks(e.workflow)
+            ]:
+                del self._finished[key]
+        rerun = dict.fromkeys((*e.waiting, *(name for name, _ in e.items), *e.later, *e.asks))
         for name, task in self._tasks(e.workflow).items():
-            parents = [need.task for need in task.needs if need.task in again]
-            before = self._settled.get((e.workflow, name), "")
-            if before and parents and name not in again:
-                yield f"S10 {name} of workflow {e.workflow} is kept and {parents} run again, which it needs"
+            parents = [need.task for need in task.needs if need.task in rerun]
+            before = self._finished.get((e.workflow, name), "")
+            if before and parents and name not in rerun:
+                yield f"S10 {name} of workflow {e.workflow} keeps its result, but its dependencies {parents} run again"
             is_kept = before == "succeeded" and not self._is_finally(e.workflow, name) and not e.mended
-            if name in again and not parents and is_kept:
-                yield f"S10 {name} of workflow {e.workflow} succeeded and is run again"
-        for name in again:
-            self._settled.pop((e.workflow, name), "")
+            if name in rerun and not parents and is_kept:
+                yield f"S10 {name} of workflow {e.workflow} runs again although it succeeded and is unchanged"
+        for name in rerun:
+            self._finished.pop((e.workflow, name), "")
             self._approved.pop((e.workflow, name), None)
         for name in dict.fromkeys((*(name for name, _ in e.items), *e.later, *e.asks)):
-            unsettled = [
-                n.task for n in self._tasks(e.workflow)[name].needs if (e.workflow, n.task) not in self._settled
+            unfinished = [
+                n.task for n in self._tasks(e.workflow)[name].needs if (e.workflow, n.task) not in self._finished
             ]
-            if unsettled:
-                yield f"S21 {name} of workflow {e.workflow} is open again before {unsettled}, which it needs"
+            if unfinished:
+                yield f"S21 {name} of workflow {e.workflow} was reopened before its dependencies {unfinished} finished"
 
     def _spec(self, workflow: int) -> Spec:
-        return self._mended.get(workflow) or self._specs[self._digest_of[workflow]]
+        return self._updated_specs.get(workflow) or self._specs[self._digest_of[workflow]]
 
     def _tasks(self, workflow: int) -> dict[str, Task]:
         spec = self._spec(workflow)
@@ -247,147 +266,150 @@ class Ledger:
     def _is_finally(self, workflow: int, name: str) -> bool:
         return any(task.name == name for task in self._spec(workflow).finally_tasks)
 
-    def _asked(self, e: ev.ApprovalAsked) -> Iterator[str]:
+    def _approval_requested(self, e: ev.ApprovalAsked) -> Iterator[str]:
         if (e.workflow, e.task) in self._approved or not e.approvers:
-            yield f"S28 the approval of {e.task} of workflow {e.workflow} is asked again, or of nobody"
+            yield f"S28 {e.task} of workflow {e.workflow} requested approval twice or has no approvers"
         self._approved[e.workflow, e.task] = False
 
     def _task_approved(self, e: ev.TaskApproved) -> Iterator[str]:
         if self._approved.get((e.workflow, e.task)) is not False:
-            yield f"S28 {e.task} of workflow {e.workflow} was approved, and did not wait for it"
+            yield f"S28 {e.task} of workflow {e.workflow} was approved although it was not waiting for approval"
         self._approved[e.workflow, e.task] = True
 
     def _task_opened(self, e: ev.TaskOpened) -> Iterator[str]:
         yield from self._leave_waiting(e.workflow, e.task, "opened")
         if not self._may_start(e.workflow, e.task):
-            yield f"S16 {e.task} of workflow {e.workflow} opened, which is to be {self._verdict[e.workflow]}"
+            yield f"S16 {e.task} opened after workflow {e.workflow} was aborted as {self._aborted[e.workflow]}"
         for need in self._tasks(e.workflow)[e.task].needs:
             if not self._is_met(e.workflow, need):
-                state = self._settled.get((e.workflow, need.task), "not settled")
-                yield f"S21 {e.task} of workflow {e.workflow} opened, its need {need} is {state}"
+                state = self._finished.get((e.workflow, need.task), "unfinished")
+                yield f"S21 {e.task} of workflow {e.workflow} opened although its dependency {need} is {state}"
         if self._is_finally(e.workflow, e.task):
             names = [task.name for task in self._spec(e.workflow).tasks]
-            left = [name for name in names if (e.workflow, name) not in self._settled]
-            if left:
-                yield f"S21 {e.task} of workflow {e.workflow} runs after everything else, and {left} are not settled"
+            unfinished = [name for name in names if (e.workflow, name) not in self._finished]
+            if unfinished:
+                yield f"S21 the `finally` task {e.task} of workflow {e.workflow} opened before {unfinished} finished"
 
-    def _leave_waiting(self, workflow: int, name: str, how: str) -> Iterator[str]:
-        """`when` is evaluated once a round: a task leaves `waiting` once."""
+    def _leave_waiting(self, workflow: int, name: str, transition: str) -> Iterator[str]:
+        """Check that a task leaves the `waiting` state only once per retry round, so that `when` is evaluated once."""
         key = (workflow, name, self._round[workflow])
-        before = self._judged.setdefault(key, how)
-        if before != how or (how == "opened" and (workflow, name) in self._settled):
-            yield f"S21 {name} of workflow {workflow} left waiting twice: {before}, {how}"
+        before = self._transitions.setdefault(key, transition)
+        if before != transition or (transition == "opened" and (workflow, name) in self._finished):
+            yield f"S21 {name} of workflow {workflow} left the `waiting` state twice: first {before}, then {transition}"
 
     def _task_ended(self, e: ev.TaskEnded) -> Iterator[str]:
-        if (e.workflow, e.task) in self._settled:
+        if (e.workflow, e.task) in self._finished:
             yield f"S10 {e.task} of workflow {e.workflow} ended twice"
-        self._settled[e.workflow, e.task] = e.state
+        self._finished[e.workflow, e.task] = e.state
         if e.state == "skipped":
             yield from self._leave_waiting(e.workflow, e.task, "skipped")
             needs = [need.task for need in self._tasks(e.workflow)[e.task].needs]
             if e.cause is None or (e.cause.kind == "need" and e.cause.task not in needs):
-                yield f"S21 {e.task} of workflow {e.workflow} was skipped for {e.cause}"
+                yield f"S21 {e.task} of workflow {e.workflow} was skipped with an invalid cause: {e.cause}"
 
     def _admitted(self, e: ev.ItemAdmitted) -> Iterator[str]:
         a = e.attempt
         closed = [place.node for place in e.places if self.fold.health.mark(place.node).is_closed]
         if closed:
-            yield f"S17 {a.label()} was admitted to {closed}, closed to new work"
+            yield f"S17 {a.label()} was admitted to nodes that accept no new work: {closed}"
         item: Item = (a.workflow, a.task, a.item)
-        if a.attempt <= self._last.get(item, 0):
-            yield f"S4 {a.label()} was admitted, the last one was #{self._last[item]}"
-        self._last[item] = a.attempt
+        if a.attempt <= self._last_attempt.get(item, 0):
+            yield f"S4 {a.label()} was admitted, but attempt #{self._last_attempt[item]} had already been admitted"
+        self._last_attempt[item] = a.attempt
         if self._tasks(a.workflow)[a.task].approve and not self._approved.get((a.workflow, a.task)):
-            yield f"S28 {a.label()} was admitted, and nobody has approved it in this round"
+            yield f"S28 {a.label()} was admitted without an approval in this retry round"
         if not self._may_start(a.workflow, a.task):
-            yield f"S16 {a.label()} was admitted, the workflow is to be {self._verdict[a.workflow]}"
-        tries = self._tries.setdefault((item, self._round[a.workflow]), _AttemptCounts())
-        tries.admitted += 1
+            yield f"S16 {a.label()} was admitted after its workflow was aborted as {self._aborted[a.workflow]}"
+        counts = self._attempt_counts.setdefault((item, self._round[a.workflow]), _AttemptCounts())
+        counts.admitted += 1
         retries = self._tasks(a.workflow)[a.task].retry.max_count
-        if tries.admitted > 1 + min(tries.failed, retries) + tries.lost + tries.requeued:
-            yield f"S26 {a.label()} exceeds the attempts allowed in its retry round: {tries}"
-        if tries.lost > self.limits.infrastructure_retries_count:
-            yield f"S26 {a.label()} was lost to infrastructure {tries.lost} times"
-        yield from self._allowed(e)
+        if counts.admitted > 1 + min(counts.failed, retries) + counts.lost + counts.requeued:
+            yield f"S26 {a.label()} exceeds the attempts allowed in its retry round: {counts}"
+        if counts.lost > self.limits.infrastructure_retries_count:
+            yield f"S26 {a.label()} exceeds the retry limit after {counts.lost} infrastructure failures"
+        yield from self._check_tenants(e)
 
-    def _allowed(self, e: ev.ItemAdmitted) -> Iterator[str]:
-        """S17: nothing is admitted below a disabled tenant. S6: with it, no level is above its bound."""
-        fold, label = self.fold, e.attempt.label()
-        ask = self._tasks(e.attempt.workflow)[e.attempt.task].resources
-        held = amounts_on(ask, len(e.places), fold.models_of(e.places, ask))
-        for node in fold.workflows[e.attempt.workflow].tenant.chain():
+    def _check_tenants(self, e: ev.ItemAdmitted) -> Iterator[str]:
+        """Check that the admitted item's tenant and all its ancestors are enabled (S17) and within quota (S6)."""
+        replayed, label = self.fold, e.attempt.label()
+        request = self._tasks(e.attempt.workflow)[e.attempt.task].resources
+        allocation = amounts_on(request, len(e.places), replayed.models_of(e.places, request))
+        for node in replayed.workflows[e.attempt.workflow].tenant.chain():
             if not node.row.enabled:
-                yield f"S17 {label} was admitted, and tenant {node.label} is disabled"
-            for resource, amount in held.items():
+                yield f"S17 {label} was admitted although tenant {node.label} is disabled"
+            for resource, amount in allocation.items():
                 quota, used = node.row.quotas.get(resource), node.usage.get(resource, 0)
                 if quota is not None and quota.bound is not None and used + amount > quota.bound:
-                    yield f"S6 {label} has {amount} {resource} more, {node.label} had {used} of {quota.bound}"
+                    yield (
+                        f"S6 {label} exceeds the {resource} quota of {node.label}: "
+                        f"it adds {amount} while {used} of {quota.bound} are in use"
+                    )
 
     def _attempt_ended(self, e: ev.AttemptEnded) -> Iterator[str]:
         a = e.attempt
-        if a.attempt != self._last.get((a.workflow, a.task, a.item), 0):
-            yield f"S4 {a.label()} ended and is not the last one"
+        if a.attempt != self._last_attempt.get((a.workflow, a.task, a.item), 0):
+            yield f"S4 {a.label()} ended, but it is not the item's latest attempt"
         if e.outcome == "failed":
-            tries = self._tries[(a.workflow, a.task, a.item), self._round[a.workflow]]
+            counts = self._attempt_counts[(a.workflow, a.task, a.item), self._round[a.workflow]]
             kind = e.cause.kind if e.cause is not None else ""
             if kind in REQUEUED_CAUSES:
-                tries.requeued += 1
+                counts.requeued += 1
             elif kind in INFRASTRUCTURE_CAUSES:
-                tries.lost += 1
+                counts.lost += 1
             else:
-                tries.failed += 1
+                counts.failed += 1
 
-    def _result_kept(self, e: ev.ResultKept) -> Iterator[str]:
+    def _result_cached(self, e: ev.ResultKept) -> Iterator[str]:
         a = e.attempt
-        found = self.fold.find(a)
-        live, _, item = found or (None, None, None)
+        entry = self.fold.find(a)
+        live, _, item = entry or (None, None, None)
         if live is None or item is None or item.state != "succeeded" or item.number != a.attempt:
-            yield f"S27 the result of {a.label()} is kept, which has not succeeded"
+            yield f"S27 the result of {a.label()} was cached although the attempt did not succeed"
         elif live.is_finally(a.task):
-            yield f"S27 the result of {a.label()} is kept, which runs after all others"
+            yield f"S27 the result of {a.label()} was cached although it belongs to a `finally` task"
         else:
             self._results[a] = live.row.project, item.outputs
 
     def _item_ended(self, e: ev.ItemEnded) -> Iterator[str]:
         if e.result is None:
             return
-        a, o = e.attempt, e.result.origin
+        a, origin = e.attempt, e.result.origin
         live = self.fold.workflows[a.workflow]
-        made = self._results.get(AttemptId(o.workflow, o.task, max(o.item, 0), o.attempt))
-        if made != (live.row.project, e.result.outputs):
-            yield f"S27 {a.label()} of {live.row.project} has outputs {e.result.outputs}, its origin gave {made}"
+        cached = self._results.get(AttemptId(origin.workflow, origin.task, max(origin.item, 0), origin.attempt))
+        if cached != (live.row.project, e.result.outputs):
+            yield f"S27 {a.label()} of {live.row.project} reused outputs {e.result.outputs}, but the cache had {cached}"
         if live.row.no_cache or self._tasks(a.workflow)[a.task].cache is None:
-            yield f"S27 {a.label()} has the result of {o.handle}, and was to run"
+            yield f"S27 {a.label()} reused the result of {origin.handle} although caching is disabled"
         if not self._may_start(a.workflow, a.task):
-            yield f"S16 {a.label()} succeeded, the workflow is to be {self._verdict[a.workflow]}"
+            yield f"S16 {a.label()} got a cached result after its workflow was aborted as {self._aborted[a.workflow]}"
 
-    def _orders(self, decision: Decision) -> Iterator[str]:
-        """S4: an attempt is launched once; said again it says the same. S8: a gang is stopped whole."""
+    def _check_effects(self, decision: Decision) -> Iterator[str]:
+        """Check that an attempt's launch requests are all identical (S4) and that stops cover the whole gang (S8)."""
         for effect in decision.effects:
             if isinstance(effect, Launch) and not effect.report_only:
                 if self._launched.setdefault(effect.attempt, effect) != effect:
-                    yield f"S4 {effect.attempt.label()} was launched with two different orders"
+                    yield f"S4 {effect.attempt.label()} was launched with two different launch requests"
             elif isinstance(effect, Stop):
-                found = self.fold.current(effect.attempt)
-                if found is None:
+                current = self.fold.current(effect.attempt)
+                if current is None:
                     continue
-                _, _, _, running = found
+                _, _, _, running = current
                 if effect.ranks != len(running.places):
-                    yield f"S8 {effect.attempt.label()} is stopped in part: {effect.ranks} of {len(running.places)}"
+                    yield f"S8 {effect.attempt.label()} stopped only {effect.ranks} of {len(running.places)} replicas"
 
 
 _CHECKS: dict[type, Callable[[Ledger, Any], Iterator[str]]] = {
     ev.SpecAdded: Ledger._spec_added,
     ev.WorkflowAccepted: Ledger._accepted,
-    ev.WorkflowDoomed: Ledger._doomed,
+    ev.WorkflowDoomed: Ledger._workflow_aborted,
     ev.WorkflowEnded: Ledger._workflow_ended,
     ev.WorkflowReopened: Ledger._reopened,
-    ev.ApprovalAsked: Ledger._asked,
+    ev.ApprovalAsked: Ledger._approval_requested,
     ev.TaskApproved: Ledger._task_approved,
     ev.TaskOpened: Ledger._task_opened,
     ev.TaskEnded: Ledger._task_ended,
     ev.ItemAdmitted: Ledger._admitted,
     ev.AttemptEnded: Ledger._attempt_ended,
     ev.ItemEnded: Ledger._item_ended,
-    ev.ResultKept: Ledger._result_kept,
+    ev.ResultKept: Ledger._result_cached,
 }

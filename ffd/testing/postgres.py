@@ -1,7 +1,7 @@
-"""A real Postgres for tests and benches: the one that is installed, on loopback and a unix socket only, gone with its
-process.
+"""Run a temporary Postgres server for tests and benchmarks, using the locally installed binaries.
 
-Postgres refuses to run as root: then it runs as `nobody`, who must be able to reach its programs.
+The server listens only on loopback and a Unix socket, and exits with its parent process. Postgres refuses to run as
+root, so root starts it as the user `nobody`, which needs access to the binaries.
 """
 
 from __future__ import annotations
@@ -27,40 +27,43 @@ USER = "ffd"
 PASSWORD = "s3cret"
 START_S = 60.0
 NO_POSTGRES = (
-    "no Postgres server is installed: apt install postgresql, or postgresql of conda-forge; "
-    "FFD_POSTGRES_BIN names the folder of its programs when they are not on the PATH"
+    "no Postgres server is installed: run `apt install postgresql` or install postgresql from conda-forge; "
+    "if its binaries are not on the PATH, set FFD_POSTGRES_BIN to their directory"
 )
-NO_PGBOUNCER = "PgBouncer is not installed: apt install pgbouncer"
+NO_PGBOUNCER = "PgBouncer is not installed: run `apt install pgbouncer`"
 PR_SET_PDEATHSIG = 1
-FAST = ("fsync=off", "full_page_writes=off")  # for tests: what is written survives kill -9, not a power cut
+FAST = ("fsync=off", "full_page_writes=off")  # for tests: data survives kill -9, but not a power failure
 SETTINGS = ("listen_addresses=127.0.0.1", "max_connections=200", "shared_buffers=64MB", "log_min_messages=fatal")
 
 
 @cache
 def programs() -> Path | None:
-    """The folder of `postgres`, `initdb` and others: that in FFD_POSTGRES_BIN, else by PATH, else Debian's newest."""
-    if named := os.environ.get("FFD_POSTGRES_BIN"):
-        return Path(named)
-    if found := shutil.which("postgres"):
-        return Path(found).resolve().parent
+    """Find the directory of the Postgres binaries in `FFD_POSTGRES_BIN`, on `PATH`, or in the newest Debian package."""
+    if configured := os.environ.get("FFD_POSTGRES_BIN"):
+        return Path(configured)
+    if binary := shutil.which("postgres"):
+        return Path(binary).resolve().parent
     debian = [path.parent for path in Path("/usr/lib/postgresql").glob("*/bin/postgres")]
-    return max(debian, key=lambda folder: float(folder.parent.name), default=None)
+    return max(debian, key=lambda directory: float(directory.parent.name), default=None)
 
 
 def pgbouncer() -> str | None:
-    """Debian has it in a folder that only root's PATH names."""
+    """Find the PgBouncer binary. Debian installs it in /usr/sbin, which is only on root's `PATH`."""
     return shutil.which("pgbouncer", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
 
 
 class PostgresServer:
-    """A server with one superuser, `ffd`. Loopback asks for its password, the unix socket asks nothing. With a
-    `primary` it is a replica of that one, by streaming."""
+    """A temporary Postgres server with one superuser, `ffd`.
+
+    TCP connections need the password, and Unix socket connections do not. If `primary` is given, the server is a
+    streaming replica of it.
+    """
 
     def __init__(self, *settings: str, primary: PostgresServer | None = None) -> None:
-        found = programs()
-        if found is None:
+        bin_directory = programs()
+        if bin_directory is None:
             raise FileNotFoundError(NO_POSTGRES)
-        self._programs = found
+        self._bin_directory = bin_directory
         self._settings = settings
         self.directory = Path(tempfile.mkdtemp(prefix="ffd-pg-"))
         self.port = free_port()
@@ -95,14 +98,14 @@ class PostgresServer:
         )
 
     def run(self, program: str, *arguments: str) -> None:
-        """One of Postgres's programs, as the user that the server runs as."""
-        command = [str(self._programs / program), *arguments]
+        """Run a Postgres utility as the operating system user that runs the server."""
+        command = [str(self._bin_directory / program), *arguments]
         subprocess.run(command, check=True, capture_output=True, cwd=self.directory, **self._as_user)
 
     def start(self) -> None:
-        settings = [part for one in (*SETTINGS, *self._settings) for part in ("-c", one)]
-        place = ("-D", "data", "-k", str(self.directory), "-p", str(self.port))
-        command = [str(self._programs / "postgres"), *place, *settings]
+        settings = [part for setting in (*SETTINGS, *self._settings) for part in ("-c", setting)]
+        location = ("-D", "data", "-k", str(self.directory), "-p", str(self.port))
+        command = [str(self._bin_directory / "postgres"), *location, *settings]
         with open(self.directory / "log", "ab") as log:
             self._process = process = subprocess.Popen(
                 command,
@@ -114,18 +117,18 @@ class PostgresServer:
                 preexec_fn=_die_with_parent,
                 **self._as_user,
             )
-        give_up_at_s = time.monotonic() + START_S
-        while not self._answers():
-            if process.poll() is not None or time.monotonic() > give_up_at_s:
+        deadline_s = time.monotonic() + START_S
+        while not self._is_ready():
+            if process.poll() is not None or time.monotonic() > deadline_s:
                 raise RuntimeError(f"Postgres did not start: {(self.directory / 'log').read_text()}")
             time.sleep(0.02)
 
-    def _answers(self) -> bool:
-        command = [str(self._programs / "pg_isready"), "-q", "-h", str(self.directory), "-p", str(self.port)]
+    def _is_ready(self) -> bool:
+        command = [str(self._bin_directory / "pg_isready"), "-q", "-h", str(self.directory), "-p", str(self.port)]
         return subprocess.run(command, check=False).returncode == 0
 
     def stop(self, how: int = signal.SIGQUIT) -> None:
-        """At once, as after a crash: what was acknowledged is there again after `start`."""
+        """Stop the server with the signal `how`. The default simulates a crash; committed data survives a restart."""
         if self._process is not None:
             self._process.send_signal(how)
             self._process.wait()
@@ -136,15 +139,15 @@ class PostgresServer:
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def dsn(self, database: str) -> str:
-        """Over the unix socket."""
+        """Return a connection string that uses the Unix socket."""
         return f"postgres://{USER}@/{database}?host={self.directory}&port={self.port}"
 
     def network_dsn(self, database: str, port: int = 0) -> str:
-        """Over loopback, with the password; `port`: of something in front of the server."""
+        """Return a TCP connection string that includes the password. Pass `port` to connect through a proxy."""
         return f"postgres://{USER}:{PASSWORD}@127.0.0.1:{port or self.port}/{database}"
 
     async def perform(self, sql: str, database: str = "postgres") -> None:
-        """Statements on the server itself."""
+        """Execute SQL statements over a direct connection to the server."""
         db = await asyncpg.connect(self.dsn(database))
         try:
             await db.execute(sql)
@@ -152,7 +155,7 @@ class PostgresServer:
             await db.close()
 
     async def new_database(self, name: str) -> str:
-        """An empty one; what an earlier one of that name had is gone. Returns its dsn."""
+        """Create a database, or drop its ffd schema if it already exists. Return its connection string."""
         if name in self._databases:
             await self.perform("DROP SCHEMA IF EXISTS ffd CASCADE", name)
         else:
@@ -163,22 +166,22 @@ class PostgresServer:
 
 @cache
 def server() -> PostgresServer:
-    """One for all tests of this process, without a sync to the disk."""
-    found = PostgresServer(*FAST)
-    atexit.register(found.remove)
-    found.start()
-    return found
+    """Return the server that all tests in this process share, starting it on first use with fsync disabled."""
+    shared = PostgresServer(*FAST)
+    atexit.register(shared.remove)
+    shared.start()
+    return shared
 
 
 def new_database(name: str) -> str:
-    """On the server of all tests; for callers without an event loop."""
+    """Create an empty database on the shared test server and return its DSN. For callers without an event loop."""
     return asyncio.run(server().new_database(name))
 
 
 def free_port() -> int:
-    with socket.socket() as one:
-        one.bind(("127.0.0.1", 0))
-        port: int = one.getsockname()[1]
+    with socket.socket() as sock:
+        sock.bind(("127.0.0.1", 0))
+        port: int = sock.getsockname()[1]
         return port
 
 

@@ -1,4 +1,4 @@
-"""A TCP proxy on loopback that loses what it is told to: a request, a reply, or everything from now on."""
+"""A loopback TCP proxy for fault injection. It can drop a request, a reply or all traffic."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ CHUNK_BYTES = 1 << 16
 
 
 class Proxy:
-    """In front of a port of this machine. `fault`, once set, meets the next request:
+    """A TCP proxy for a local port. Set `fault` to inject a network failure.
 
-    request   it does not arrive, and its connection breaks
-    reply     it is carried out, but the connection breaks instead of the answer
-    silence   nothing is passed on any more, on all connections, until `fault` is "" again; those of then stay silent
+    * "request" drops the next request and closes its connection.
+    * "reply" delivers the next request, but closes the connection instead of forwarding the reply.
+    * "silence" drops all traffic until `fault` is reset to "". Connections that lost data stay silent afterwards.
 
-    The first two happen once."""
+    The first two modes reset themselves after one failure.
+    """
 
     def __init__(self, target_port: int) -> None:
         self.fault: Fault = ""
@@ -41,21 +42,21 @@ class Proxy:
         task = asyncio.current_task()
         assert task is not None
         self._tasks.add(task)
-        there_reader, there_writer = await asyncio.open_connection("127.0.0.1", self._target_port)
+        target_reader, target_writer = await asyncio.open_connection("127.0.0.1", self._target_port)
         connection = _Connection(self)
-        ways = [
-            asyncio.create_task(connection.pass_on(reader, there_writer, is_request=True)),
-            asyncio.create_task(connection.pass_on(there_reader, writer, is_request=False)),
+        forwarders = [
+            asyncio.create_task(connection.forward(reader, target_writer, is_request=True)),
+            asyncio.create_task(connection.forward(target_reader, writer, is_request=False)),
         ]
         try:
-            await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(forwarders, return_when=asyncio.FIRST_COMPLETED)
         except asyncio.CancelledError:
-            pass  # the proxy closes
+            pass  # the proxy is shutting down
         finally:
-            for way in ways:
-                way.cancel()
+            for forwarder in forwarders:
+                forwarder.cancel()
             writer.close()
-            there_writer.close()
+            target_writer.close()
             self._tasks.discard(task)
 
 
@@ -65,8 +66,8 @@ class _Connection:
         self._loses_reply = False
         self._is_silent = False
 
-    async def pass_on(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, is_request: bool) -> None:
-        """One direction, until it ends or is to break."""
+    async def forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, is_request: bool) -> None:
+        """Forward data in one direction until the stream ends or an injected failure closes the connection."""
         try:
             while data := await reader.read(CHUNK_BYTES):
                 if self._proxy.fault == "silence":

@@ -1,10 +1,10 @@
-"""An event loop for deterministic simulation: virtual time, seeded order of ready tasks, no sockets, no threads.
+"""An asyncio event loop for deterministic simulation testing, with virtual time and no sockets or threads.
 
-Time stands still while anything is ready, then jumps to the next timer: a simulated day costs what its events cost,
-and two runs with one seed are equal. Used by `ffd.testing.simulation` and by tests of the shell; never by the product.
+The clock is paused while any callback is ready, and then jumps to the next timer, so idle time costs nothing. Ready
+tasks run in a seeded random order, and two runs with the same seed are identical. Only tests use this loop.
 
-Facts learnt on a prototype: only task wake-ups may be shuffled (plain callbacks rely on FIFO); anyio's retry of a
-cancellation spins under a clock that does not move, so its handle is parked until time moves.
+Only task wake-ups are shuffled, because plain callbacks rely on FIFO order. Also, anyio retries a cancellation in every
+loop iteration, which would stop the clock forever. The clock therefore advances when only such retries are ready.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from anyio._backends._asyncio import CancelScope
 
 T = TypeVar("T")
 
-SPIN_LIMIT = 200_000  # callbacks at one instant: more is a busy loop (R2)
+SPIN_LIMIT = 200_000  # more callbacks than this without the clock advancing indicate a busy loop (R2)
 
 
 class BusyLoop(AssertionError):
-    """Something spins: many callbacks ran and virtual time did not move."""
+    """Raised when too many callbacks run without virtual time advancing."""
 
 
 class Deadlock(AssertionError):
-    """Nothing is ready and no timer is set, yet the simulation is not over."""
+    """Raised when the simulation is unfinished but has no ready callbacks and no timers."""
 
 
 class _NoSelector(selectors.BaseSelector):
-    """Stands where the selector would be; a simulation has no file descriptors to wait for."""
+    """A no-op selector, since a simulation has no file descriptors to wait for."""
 
     def register(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
         return selectors.SelectorKey(fileobj, 0, events, data)
@@ -51,7 +51,7 @@ class _NoSelector(selectors.BaseSelector):
 
 
 class SimLoop(asyncio.SelectorEventLoop):
-    """`run(main)` drives a coroutine to its end in virtual time. `now_ms` is the virtual wall clock too."""
+    """An event loop that runs in virtual time. `time` is its monotonic clock, and `now_ms` is its wall clock."""
 
     def __init__(self, seed: int = 0, start_at_ms: int = 1_700_000_000_000) -> None:
         super().__init__(_NoSelector())
@@ -71,9 +71,9 @@ class SimLoop(asyncio.SelectorEventLoop):
         scheduled: list[asyncio.TimerHandle] = self._scheduled  # type: ignore[attr-defined]
         while scheduled and scheduled[0]._cancelled:
             heapq.heappop(scheduled)._scheduled = False  # type: ignore[attr-defined]
-        parked = [handle for handle in ready if _is_cancel_retry(handle)]
-        if len(parked) == len(ready):
-            self._advance(scheduled, bool(parked))
+        cancel_retries = [handle for handle in ready if _is_cancel_retry(handle)]
+        if len(cancel_retries) == len(ready):
+            self._advance(scheduled, bool(cancel_retries))
         while scheduled and scheduled[0].when() <= self._virtual_s:
             timer = heapq.heappop(scheduled)
             timer._scheduled = False  # type: ignore[attr-defined]
@@ -85,28 +85,30 @@ class SimLoop(asyncio.SelectorEventLoop):
                 self._spins += 1
                 handle._run()
         if self._spins > SPIN_LIMIT:
-            raise BusyLoop(f"more than {SPIN_LIMIT} callbacks at {self._virtual_s:.3f} s")
+            raise BusyLoop(f"busy loop: more than {SPIN_LIMIT} callbacks ran at virtual time {self._virtual_s:.3f} s")
 
-    def _advance(self, scheduled: list[asyncio.TimerHandle], is_parked: bool) -> None:
-        """Nothing but parked retries is ready: let time move."""
+    def _advance(self, scheduled: list[asyncio.TimerHandle], has_cancel_retries: bool) -> None:
+        """Advance the clock to the next timer. Called when no callbacks are ready, except for cancellation retries."""
         before_s = self._virtual_s
         if scheduled:
             self._virtual_s = max(self._virtual_s, scheduled[0].when())
-        elif is_parked:
+        elif has_cancel_retries:
             self._virtual_s += 0.001
         elif not self._stopping:  # type: ignore[attr-defined]
-            raise Deadlock(f"nothing can happen any more at {self._virtual_s:.3f} s")
+            raise Deadlock(
+                f"deadlock: no callback is ready and no timer is set at virtual time {self._virtual_s:.3f} s"
+            )
         if self._virtual_s > before_s:
             self._spins = 0
 
     def _shuffle(self, ready: deque[asyncio.Handle]) -> None:
-        """Swap task wake-ups among the places that task wake-ups hold."""
-        places = [k for k, handle in enumerate(ready) if _is_wakeup(handle)]
-        if len(places) < 2:
+        """Shuffle the task wake-ups in the ready queue, leaving all other callbacks in their positions."""
+        positions = [k for k, handle in enumerate(ready) if _is_wakeup(handle)]
+        if len(positions) < 2:
             return
-        handles = [ready[k] for k in places]
+        handles = [ready[k] for k in positions]
         self.random.shuffle(handles)
-        for k, handle in zip(places, handles, strict=True):
+        for k, handle in zip(positions, handles, strict=True):
             ready[k] = handle
 
 
@@ -119,7 +121,10 @@ def _is_cancel_retry(handle: asyncio.Handle) -> bool:
 
 
 class SimTask(asyncio.Task[Any]):
-    """A task that hashes by its number: anyio walks sets of tasks when it cancels; their order must not be chance."""
+    """A task whose hash is its creation number.
+
+    anyio iterates over sets of tasks when it cancels them, and this hash makes the iteration order deterministic.
+    """
 
     numbers = count()  # only their order matters
 
@@ -133,22 +138,22 @@ class SimTask(asyncio.Task[Any]):
 
 @contextmanager
 def ordered_scopes() -> Iterator[None]:
-    """Gives anyio's cancel scopes an order for the same reason, for the length of one simulation."""
-    numbers: dict[int, tuple[int, Any]] = {}  # by id; holds on to the scope, so that no id is used twice
+    """Temporarily give anyio's cancel scopes sequential hashes, so that sets of them have a deterministic order."""
+    numbers: dict[int, tuple[int, Any]] = {}  # keyed by id(); keeps each scope alive so that its ID is not reused
 
     def number(scope: Any) -> int:
         return numbers.setdefault(id(scope), (len(numbers), scope))[0]
 
-    before = CancelScope.__hash__
+    original_hash = CancelScope.__hash__
     CancelScope.__hash__ = number  # type: ignore[assignment, method-assign]
     try:
         yield
     finally:
-        CancelScope.__hash__ = before  # type: ignore[method-assign]
+        CancelScope.__hash__ = original_hash  # type: ignore[method-assign]
 
 
 def simulate(main: Coroutine[Any, Any, T], seed: int = 0) -> T:
-    """Run one simulation to its end and close its loop."""
+    """Run a coroutine to completion on a new `SimLoop`, then close the loop and return the result."""
 
     def make_loop() -> SimLoop:
         loop = SimLoop(seed)

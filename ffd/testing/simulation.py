@@ -1,11 +1,11 @@
-"""The deterministic simulation: real daemons over a simulated disk, cluster, clock and clients, with seeded faults.
+"""Deterministic simulation testing: real daemons with a simulated disk, cluster and clock, and seeded failures.
 
-    World      the disk (MemoryDatabase), the cluster, every process, what clients were promised, what was broken
-    Process    one daemon as an operating system sees it: it can be killed at any await, or paused, and its calls
-               go through gates that stay shut for a dead or paused one
+`World` holds the shared environment and collects invariant violations. `Process` wraps one daemon, which can be killed
+or paused at any `await`. The daemon reaches the store and the runtime through wrappers that block its calls while it is
+paused or dead.
 
-Called by `ffd.testing.histories`, which says what clients do and which faults strike. Never here: rules of one state
-(`core.invariants`) or of histories (`ledger`).
+`ffd.testing.histories` defines the client actions and the failure schedule. Most invariants are checked by
+`core.invariants` and `ffd.testing.ledger`.
 """
 
 from __future__ import annotations
@@ -38,31 +38,31 @@ from ffd.testing.ledger import Ledger
 from ffd.testing.simloop import SimLoop
 
 T = TypeVar("T")
-TICK_S = 1e-6  # an alarm never rings early by a rounding
-CALL_S = 20.0  # a simulated client's patience with one call
+TICK_S = 1e-6  # added to deadlines so that rounding never makes a timer fire early
+CALL_S = 20.0  # a simulated client's timeout for one call
 
 
 class SilentLog:
-    """Keeps the last lines a daemon logged, for a failing seed."""
+    """A logger that keeps a daemon's most recent log lines in memory, for debugging a failing seed."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
 
-    def _say(self, event: str, **fields: Any) -> None:
+    def _log(self, event: str, **fields: Any) -> None:
         self.lines = [*self.lines[-40:], f"{event} {fields}"]
 
-    debug = info = warning = error = _say
+    debug = info = warning = error = _log
 
 
 class World:
-    """Everything that is not a process. `faults` collects what was broken."""
+    """The database and cluster that all simulated daemons share. `faults` collects invariant violations."""
 
     def __init__(self, seed: int, nodes: tuple[Node, ...], behave: Behave) -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, SimLoop)
         self.loop = loop
         self.seed = seed
-        self.preempted_count = 0  # attempts that were stopped to make room
+        self.preempted_count = 0
         self.random = {
             kind: Random(f"{kind}-{seed}")
             for kind in ("client", "crash", "commit", "report", "pause", "operator", "approver", "tenants")
@@ -73,26 +73,26 @@ class World:
         self.ledger = Ledger()
         self.faults: list[str] = []
         self.processes: list[Process] = []
-        self.recorded = 0  # commits the ledger has seen
+        self.recorded = 0  # the number of the last commit recorded in the ledger
         self._starts: set[tuple[AttemptId, int]] = set()
         self._admitted: set[AttemptId] = set()
-        self.trouble = True  # while False nothing is injected
-        self.stopped = False  # the history is over: nothing is started again
+        self.trouble = True
+        self.stopped = False  # the scenario has ended, so daemons are no longer restarted
 
     def process(self) -> Process:
-        """The one that leads now; raises Unavailable when none does."""
+        """Return the leader's process. Raise `Unavailable` if there is no leader."""
         for process in self.processes:
             if process.is_running() and process.daemon.engine.reign is not None:
                 return process
-        raise Unavailable("nobody leads")
+        raise Unavailable("no daemon is the leader")
 
     async def call(self, work: Callable[[DaemonEngine], Awaitable[T]]) -> T:
-        """As a client that does not give up: the same call again (its key makes that safe) until it is answered."""
+        """Call the leader, retrying until it responds. Idempotency keys make the retries safe."""
         while True:
             try:
                 with anyio.fail_after(CALL_S):
                     return await work(self.process().daemon.engine)
-            except (Unavailable, TimeoutError, Crash):  # Crash: the daemon died while it took the call
+            except (Unavailable, TimeoutError, Crash):  # Crash means that the daemon died during the call
                 await asyncio.sleep(0.5)
             except Refusal as refusal:
                 if refusal.code != "storage_full":
@@ -100,7 +100,7 @@ class World:
                 await asyncio.sleep(0.5)
 
     def durable(self, batch: Batch) -> None:
-        """A commit reached the disk: hold the history against the invariants."""
+        """Record a commit that has become durable, and check it against the invariants."""
         if batch.number <= self.recorded:
             return
         self.recorded = batch.number
@@ -110,31 +110,35 @@ class World:
         decision = Decision(list(batch.events), [], [], batch.rows, list(batch.listings))
         self.faults += self.ledger.record(decision, batch.at_ms)
 
-    def _started(self, order: Launch, rank: int) -> None:
-        """A replica really starts: once for all time (S4), of a committed attempt, alone of its item (S3)."""
-        key, attempt = (order.attempt, rank), order.attempt
+    def _started(self, request: Launch, rank: int) -> None:
+        """Check the invariants for a replica that is starting.
+
+        The replica must start only once and belong to a committed attempt (S4). No other attempt of the same item may
+        be running (S3).
+        """
+        key, attempt = (request.attempt, rank), request.attempt
         if key in self._starts:
             self.faults.append(f"S4 {attempt.label()} rank {rank} was started twice")
         if attempt not in self._admitted:
             self.faults.append(f"S4 {attempt.label()} was started but never committed")
         self._starts.add(key)
-        for found in self.cluster.living():
-            same_item = (found.attempt.workflow, found.attempt.task, found.attempt.item) == (
+        for other in self.cluster.living():
+            same_item = (other.attempt.workflow, other.attempt.task, other.attempt.item) == (
                 attempt.workflow,
                 attempt.task,
                 attempt.item,
             )
-            if same_item and found.attempt != attempt:
-                self.faults.append(f"S3 {attempt.label()} was started while {found.attempt.label()} lives")
+            if same_item and other.attempt != attempt:
+                self.faults.append(f"S3 {attempt.label()} was started while {other.attempt.label()} was running")
 
     async def audit(self) -> list[str]:
-        """At the end: the disk is sound and its rows follow from the story."""
-        found = await fsck(MemoryStore(self.database))
-        return [*self.faults, *found]
+        """Run `fsck` on the final database, and return its errors together with all earlier invariant violations."""
+        errors = await fsck(MemoryStore(self.database))
+        return [*self.faults, *errors]
 
 
 class SimClock:
-    """A process's clocks: the loop's time; a paused process hears of it only when it goes on."""
+    """The virtual clock of one simulated process. Timers that expire during a pause fire when the process resumes."""
 
     def __init__(self, process: Process) -> None:
         self._process = process
@@ -163,7 +167,10 @@ class SimEntropy:
 
 
 class Process:
-    """One daemon. `kill` is SIGKILL: nothing of it reaches the world any more. `pause` is SIGSTOP."""
+    """A simulated daemon process.
+
+    `kill` acts like SIGKILL, so the daemon has no further effect on its environment. `pause` acts like SIGSTOP.
+    """
 
     def __init__(self, world: World, name: str, settings: Settings) -> None:
         self.world = world
@@ -171,13 +178,13 @@ class Process:
         self.is_dead = False
         self.wall_skew_ms = 0
         self.log = SilentLog()
-        self._going = asyncio.Event()
-        self._going.set()
+        self._unpaused = asyncio.Event()
+        self._unpaused.set()
         self._store = MemoryStore(world.database)
         self.failpoints = Failpoints()
         self.scope = anyio.CancelScope()
-        self._ears: list[Callable[[AnyReport], None]] = []  # what of it the cluster tells
-        parts = Dependencies(
+        self._listeners: list[Callable[[AnyReport], None]] = []  # this process's subscriptions to cluster reports
+        dependencies = Dependencies(
             settings=settings,
             store=StoreGate(self, self._store),
             logs=MemoryLogs(),
@@ -189,39 +196,39 @@ class Process:
             owner=name,
             log=self.log,
         )
-        self.daemon = Daemon(parts)
+        self.daemon = Daemon(dependencies)
 
     def _make_runtime(self) -> RuntimeGate:
         before = list(self.world.cluster.listeners)
         runtime = VirtualRuntime(self.world.cluster)
-        self._ears += [told for told in self.world.cluster.listeners if told not in before]
+        self._listeners += [listener for listener in self.world.cluster.listeners if listener not in before]
         return RuntimeGate(self, runtime)
 
     def is_running(self) -> bool:
-        return not self.is_dead and self._going.is_set()
+        return not self.is_dead and self._unpaused.is_set()
 
     async def awake(self) -> None:
-        """Every call to the outside passes here: a paused process waits, a dead one gets no further."""
-        while not self._going.is_set() and not self.is_dead:
-            await self._going.wait()
+        """Wait while the process is paused, and raise `Crash` if it is dead. Every external call awaits this first."""
+        while not self._unpaused.is_set() and not self.is_dead:
+            await self._unpaused.wait()
         if self.is_dead:
             raise Crash
 
     def when_awake(self, call: Callable[[], None]) -> None:
         if self.is_dead:
             return
-        if self._going.is_set():
+        if self._unpaused.is_set():
             call()
         else:
             self.world.loop.call_later(0.05, self.when_awake, call)
 
     def pause(self, seconds: float) -> None:
         if self.is_running():
-            self._going.clear()
-            self.world.loop.call_later(seconds, self._going.set)
+            self._unpaused.clear()
+            self.world.loop.call_later(seconds, self._unpaused.set)
 
     async def crash(self) -> None:
-        """The action of a failpoint."""
+        """Kill the process and raise `Crash`. Used as a failpoint action."""
         self.kill()
         raise Crash
 
@@ -229,12 +236,14 @@ class Process:
         if not self.is_dead:
             self.is_dead = True
             self._store.database.lock_holder = None
-            self.world.cluster.listeners = [told for told in self.world.cluster.listeners if told not in self._ears]
-            self._going.set()
+            self.world.cluster.listeners = [
+                listener for listener in self.world.cluster.listeners if listener not in self._listeners
+            ]
+            self._unpaused.set()
             self.scope.cancel()
 
     async def live(self) -> None:
-        """Until killed. A fault that ends the daemon by itself is told to the world."""
+        """Run the daemon until it is killed. If it fails by itself, record the error as a violation."""
         try:
             with self.scope:
                 await self.daemon.run()
@@ -251,14 +260,14 @@ class Process:
 
 
 class StoreGate:
-    """The store as one process reaches it: gated, with commits that fail before or after they took effect."""
+    """A store wrapper that blocks a paused or dead process and randomly fails commits before or after writing them."""
 
     def __init__(self, process: Process, store: MemoryStore) -> None:
         self._process = process
         self._store = store
 
     def __getattr__(self, name: str) -> Any:
-        """Everything that is not told otherwise below: the gate, then the store's own method."""
+        """Delegate other methods to the store, after waiting for the process to be running."""
         method = getattr(self._store, name)
 
         async def gated(*args: Any, **kwargs: Any) -> Any:
@@ -282,18 +291,18 @@ class StoreGate:
         await asyncio.sleep(0.001)
         await self._process.awake()
         if chance < 0.02:
-            raise Unavailable("the disk did not answer (nothing was written)")
+            raise Unavailable("simulated disk timeout before the commit was written")
         if chance < 0.03:
             raise Refusal("the disk is full", code="storage_full")
         head = await self._store.commit(batch)
         world.durable(batch)
         if chance < 0.05:
-            raise Unavailable("the disk did not answer (it was written)")
+            raise Unavailable("simulated disk timeout after the commit was written")
         return head
 
 
 class RuntimeGate:
-    """The runtime as one process reaches it: reports come late, twice, and in another order."""
+    """A runtime wrapper that blocks a paused or dead process and randomly delays, duplicates and reorders reports."""
 
     runs_images = True
 
@@ -317,17 +326,16 @@ class RuntimeGate:
         late: list[AnyReport] = []
         async for reports in self._runtime.watch():
             await self._process.awake()
-            inventories = [
-                report for report in reports if isinstance(report, InventoryReported)
-            ]  # these keep their order
-            given = [*late, *(report for report in reports if not isinstance(report, InventoryReported))]
+            # Inventory reports are never reordered.
+            inventories = [report for report in reports if isinstance(report, InventoryReported)]
+            batch = [*late, *(report for report in reports if not isinstance(report, InventoryReported))]
             random, late = self._process.world.random["report"], []
             if self._process.world.trouble:
-                given += [report for report in given if random.random() < 0.1]
-                random.shuffle(given)
-                late = [report for report in given if isinstance(report, ReplicaExited) and random.random() < 0.05]
-                given += late  # told now, and once more with the next batch
-            yield [*inventories, *given]
+                batch += [report for report in batch if random.random() < 0.1]
+                random.shuffle(batch)
+                late = [report for report in batch if isinstance(report, ReplicaExited) and random.random() < 0.05]
+                batch += late  # delivered now, and again with the next batch
+            yield [*inventories, *batch]
 
     async def inventory(self) -> tuple[Node, ...]:
         await self._process.awake()
@@ -343,20 +351,20 @@ class RuntimeGate:
 
 
 def settings() -> Settings:
-    """Of every simulated daemon: a short lease and short quarantines, so that much happens in little time."""
+    """Return the settings for simulated daemons. A short lease and short quarantines fit more events into a run."""
     quarantine = Scheduling(quarantine_failures_count=1, quarantine_ms=20_000, quarantine_max_ms=60_000)
     return Settings(daemon=DaemonSettings(lease_ttl_ms=3_000), scheduling=quarantine)
 
 
 def crash_somewhere(process: Process, random: Random) -> None:
-    """Arm one failpoint, drawn from all of them, to kill the process when it gets there."""
+    """Arm a random failpoint that kills the process when it is reached."""
     process.failpoints.arm(random.choice(NAMES), process.crash)
 
 
 def state_faults(world: World) -> list[str]:
-    """Invariants of the leader's state as it is now, between two steps."""
+    """Return the invariant violations in the leader's current state, or an empty list if there is no leader."""
     try:
-        reign = world.process().daemon.engine.reign
+        term = world.process().daemon.engine.reign
     except Unavailable:
         return []
-    return check_state(reign.state) if reign is not None else []
+    return check_state(term.state) if term is not None else []

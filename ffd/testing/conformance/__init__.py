@@ -1,5 +1,8 @@
-"""One conformance suite per plugin kind: what its Protocol promises, as checks that any implementation can run.
+"""Conformance suites that test a runtime, store or log store plugin against the contract of its interface.
 
-Each suite is a tuple `CHECKS` of async functions that take a way to open the implementation under test and raise
-AssertionError when a promise is broken. No test framework is needed; with pytest, parametrize over CHECKS.
+Each suite has a tuple `CHECKS` of async functions. A check takes an object that gives access to the plugin, and raises
+`AssertionError` if the plugin violates the contract. No test framework is required. With pytest, parametrize a test
+over `CHECKS`.
 """
+
+__all__ = ["logs", "runtime", "store"]

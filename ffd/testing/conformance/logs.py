@@ -1,6 +1,6 @@
-"""What `ports.LogStore` promises, as checks. A writer appends as a replica of some runtime would, at a given instant.
+"""The conformance suite for `ports.LogStore`.
 
-Every check gets a writer whose store is empty, and leaves closing it to its caller.
+Call each function in `CHECKS` with a `Writer` whose store is empty. The caller is responsible for closing the store.
 """
 
 from __future__ import annotations
@@ -13,13 +13,18 @@ from typing import Any, Protocol
 from ffd.core.model import AttemptId
 from ffd.plugins.ports import Chunk, LogStore
 
+__all__ = ["CHECKS", "Check", "Writer"]
+
 AT_MS = 1_700_000_000_000
-PATIENCE_MS = 30_000  # only a fault is waited for that long
+PATIENCE_MS = 30_000  # a timeout that only a failing check reaches
 ONE, OTHER = AttemptId(7, "a", 0, 1), AttemptId(8, "a", 0, 1)
 
 
 class Writer(Protocol):
-    """`write` appends to a replica's log; instants of one log never go back."""
+    """A test adapter that provides the log store under test and writes logs as a replica would.
+
+    `write` appends data to a replica's log at the time `at_ms`. The timestamps within one log never decrease.
+    """
 
     store: LogStore
 
@@ -34,15 +39,15 @@ Check = Callable[[Writer], Coroutine[Any, Any, None]]
 async def reading_goes_on_where_it_stopped(writer: Writer) -> None:
     data = bytes(range(256)) * 3
     await writer.write(ONE, 0, data, AT_MS)
-    given, chunk = b"", Chunk(0, b"", 0)
+    received, chunk = b"", Chunk(0, b"", 0)
     while not chunk.eof:
         before = chunk
         chunk = await writer.store.read(ONE, 0, before.next_offset, 100)
         assert chunk.offset == before.next_offset
         assert chunk.next_offset == chunk.offset + len(chunk.data)
         assert chunk.dropped_bytes == 0
-        given += chunk.data
-    assert given == data
+        received += chunk.data
+    assert received == data
     end = len(data)
     assert await writer.store.read(ONE, 0, end, 100) == Chunk(end, b"", end, eof=True)
     await writer.write(ONE, 0, b"more", AT_MS)
@@ -85,14 +90,17 @@ async def a_workflow_is_removed_whole_and_no_other(writer: Writer) -> None:
 
 
 async def nothing_written_since_is_left_out(writer: Writer) -> None:
-    """Of a time within a log more may be given than was written since; after its last byte nothing is."""
+    """Check that `offset_at` never skips data written at or after the requested time.
+
+    The offset may be earlier than necessary. For a time after the last write, it must be the end of the log.
+    """
     starts = []
     for turn in range(5):
         starts.append(4 * turn)
         await writer.write(ONE, 0, b"%03d\n" % turn, AT_MS + 10_000 * turn)
-    found = [await writer.store.offset_at(ONE, 0, AT_MS + 10_000 * turn) for turn in range(5)]
-    assert all(offset <= start for offset, start in zip(found, starts, strict=True)), found
-    assert found == sorted(found)
+    offsets = [await writer.store.offset_at(ONE, 0, AT_MS + 10_000 * turn) for turn in range(5)]
+    assert all(offset <= start for offset, start in zip(offsets, starts, strict=True)), offsets
+    assert offsets == sorted(offsets)
     assert await writer.store.offset_at(ONE, 0, AT_MS + 41_000) == 20
 
 
@@ -101,7 +109,7 @@ async def nothing_written_since_is_left_out(writer: Writer) -> None:
 
 @asynccontextmanager
 async def waiting(store: LogStore, offset: int, attempt: AttemptId = ONE) -> AsyncIterator[asyncio.Task[bool]]:
-    """A waiter that has looked once, and found nothing."""
+    """Start a task that waits for log data, and yield the task once it is blocked."""
     task = asyncio.ensure_future(store.wait(attempt, 0, offset, PATIENCE_MS))
     for _ in range(3):
         await asyncio.to_thread(int)
@@ -131,8 +139,8 @@ async def a_wait_ends_at_once_or_with_its_time(writer: Writer) -> None:
 
 async def a_waiter_that_went_away_leaves_nothing(writer: Writer) -> None:
     await writer.write(ONE, 0, b"abc", AT_MS)
-    async with waiting(writer.store, 3) as gone, waiting(writer.store, 3) as task:
-        gone.cancel()
+    async with waiting(writer.store, 3) as cancelled, waiting(writer.store, 3) as task:
+        cancelled.cancel()
         await writer.write(ONE, 0, b"d", AT_MS)
         assert await task is True
 

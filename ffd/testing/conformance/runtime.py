@@ -1,7 +1,8 @@
-"""What `ports.Runtime` promises, as checks. A `World` is what the runtimes under test share: a machine or a cluster, on
-which a daemon may end and another begin.
+"""The conformance suite for `ports.Runtime`.
 
-Every check gets an empty world of its own and closes what it opens. Nothing here sleeps: checks wait for reports.
+Call each function in `CHECKS` with a new, empty `World`, which represents the machine or cluster that runs the
+replicas. A check may open several runtimes in turn to simulate daemon restarts, and it closes all of them. Checks wait
+for reports instead of sleeping.
 """
 
 from __future__ import annotations
@@ -21,15 +22,24 @@ from ffd.core.spec import Gang, Resources
 from ffd.plugins import optional
 from ffd.plugins.ports import Found, Runtime
 
-PATIENCE_S = 60.0  # after this a promise counts as broken
+__all__ = ["CHECKS", "Check", "Wish", "World"]
+
+PATIENCE_S = 60.0  # a check fails if an expected report takes longer than this
 NEVER_MS = 3_600_000
 TERM, KILL = 15, 9
 CREDENTIALS = {"FFD_ADDRESS": "unix:/nowhere", "FFD_TOKEN": "t"}
 
 
 class Wish(msgspec.Struct, frozen=True):
-    """What a replica shall do: at once, or when the world says `finish` (`waits`), end with `exit_code` and these
-    outputs. `ignores_term`: only KILL ends it. `cannot_start`: its launch fails, by the user's fault."""
+    """The behavior that a check requires from a replica.
+
+    Attributes:
+        exit_code: The code with which the replica exits.
+        outputs: The (name, value) pairs that the replica writes as outputs.
+        waits: Whether the replica runs until `World.finish` is called, instead of exiting immediately.
+        ignores_term: Whether the replica ignores SIGTERM, so that stopping it requires SIGKILL.
+        cannot_start: Whether the launch fails because of a user error.
+    """
 
     exit_code: int = 0
     outputs: tuple[tuple[str, str], ...] = ()
@@ -39,60 +49,66 @@ class Wish(msgspec.Struct, frozen=True):
 
 
 class World(Protocol):
-    """What runs, apart from who looks at it."""
+    """A test adapter for the machine or cluster that runs the replicas. It outlives individual runtime instances."""
 
     async def open(self) -> Runtime:
-        """One more runtime on this world, as another daemon would have."""
+        """Open a new runtime instance on this machine or cluster, as a newly started daemon would."""
         ...
 
     def order(self, attempt: AttemptId, wish: Wish, replicas: int = 1) -> Launch:
-        """An order whose replicas do as wished."""
+        """Build a launch request whose replicas behave as `wish` describes."""
         ...
 
     async def ready(self, attempt: AttemptId, rank: int) -> None:
-        """Return when a started replica that waits does as wished, signals included. Once per replica."""
+        """Wait until a replica launched with `Wish.waits` is running and has set up its signal handling.
+
+        Checks call this at most once per replica.
+        """
         ...
 
     async def finish(self, found: Found) -> None:
-        """Let a replica that waits end; returns when it has."""
+        """Let a replica launched with `Wish.waits` exit, and wait until it has exited."""
         ...
 
     def starts(self, attempt: AttemptId, rank: int) -> int:
-        """How often the command of this replica really began."""
+        """Return how many times the replica's command was actually started."""
         ...
 
 
 def changes_of(world: World) -> Callable[[], None] | None:
-    """`change_nodes()` of a world whose nodes may come, go and change: makes one change. None where they never do."""
-    found: Callable[[], None] | None = getattr(world, "change_nodes", None)
-    return found
+    """Return the adapter's optional `change_nodes` method, or None if its nodes never change.
+
+    Each call of `change_nodes` must add, remove or modify a node.
+    """
+    change_nodes: Callable[[], None] | None = getattr(world, "change_nodes", None)
+    return change_nodes
 
 
 Check = Callable[[World], Awaitable[None]]
 
 
 class Watched:
-    """A runtime and everything it told so far, in order."""
+    """A runtime together with the reports received from it so far, in order."""
 
     def __init__(self, runtime: Runtime) -> None:
         self.runtime = runtime
         self.reports: list[AnyReport] = []
-        self._told = runtime.watch()
+        self._report_stream = runtime.watch()
 
     async def until(self, enough: Callable[[list[AnyReport]], bool]) -> None:
-        """Wait until what was told is enough."""
+        """Receive reports until `enough(reports)` is true."""
         async with asyncio.timeout(PATIENCE_S):
             while not enough(self.reports):
-                self.reports += await anext(self._told)
+                self.reports += await anext(self._report_stream)
 
     async def exits(self, attempt: AttemptId, count: int = 1) -> list[ReplicaExited]:
-        """The first `count` exits of an attempt, by rank; duplicates of a rank are counted too."""
-        await self.until(lambda told: len(exits_of(told, attempt)) >= count)
+        """Wait for an attempt's first `count` exit reports, counting duplicates. Return them sorted by rank."""
+        await self.until(lambda reports: len(exits_of(reports, attempt)) >= count)
         return sorted(exits_of(self.reports, attempt)[:count], key=lambda report: report.rank)
 
     async def started(self, attempt: AttemptId, count: int = 1) -> None:
-        """Wait until `count` starts of an attempt were told."""
-        await self.until(lambda told: len(starts_of(told, attempt)) >= count)
+        """Wait until the runtime has sent `count` start reports for an attempt."""
+        await self.until(lambda reports: len(starts_of(reports, attempt)) >= count)
 
     async def launch(self, order: Launch) -> None:
         await self.runtime.launch(order, lambda: dict(CREDENTIALS))
@@ -108,7 +124,7 @@ def starts_of(told: list[AnyReport], attempt: AttemptId) -> list[ReplicaStarted]
 
 @asynccontextmanager
 async def opened(world: World) -> AsyncIterator[Watched]:
-    """A runtime as a daemon uses it: listed once, then watched by one consumer, closed at the end."""
+    """Open a runtime, watch its reports with a single consumer as a daemon does, and close it on exit."""
     runtime = await world.open()
     try:
         yield Watched(runtime)
@@ -121,12 +137,12 @@ def attempt_of(task: str, number: int = 1, item: int = 0) -> AttemptId:
 
 
 async def launched_waiting(watched: Watched, world: World, attempt: AttemptId, replicas: int = 1) -> list[Found]:
-    """Start replicas that wait; returns them when all do."""
+    """Launch replicas that run until they are finished or stopped, and return them once all are ready."""
     await watched.launch(world.order(attempt, Wish(waits=True), replicas))
     await watched.started(attempt, replicas)
     for rank in range(replicas):
         await world.ready(attempt, rank)
-    return [found for found in await watched.runtime.list() if found.attempt == attempt]
+    return [replica for replica in await watched.runtime.list() if replica.attempt == attempt]
 
 
 # ------------------------------------------------------------------------------------------------ starting, ending
@@ -175,9 +191,11 @@ async def what_cannot_start_is_told(world: World) -> None:
     async with opened(world) as watched:
         attempt = attempt_of("a")
         await watched.launch(world.order(attempt, Wish(cannot_start=True), 2))
-        await watched.until(lambda told: len(told) >= 2)
+        await watched.until(lambda reports: len(reports) >= 2)
         assert [type(report) for report in watched.reports] == [LaunchFailed, LaunchFailed]
-        assert all(isinstance(told, LaunchFailed) and told.kind == "error" and told.message for told in watched.reports)
+        assert all(
+            isinstance(report, LaunchFailed) and report.kind == "error" and report.message for report in watched.reports
+        )
         assert await watched.runtime.list() == []
 
 
@@ -197,28 +215,28 @@ async def many_at_once_are_all_told(world: World) -> None:
 async def launching_twice_starts_once(world: World) -> None:
     async with opened(world) as watched:
         attempt = attempt_of("a")
-        order = world.order(attempt, Wish(waits=True, exit_code=5))
-        await watched.launch(order)
+        request = world.order(attempt, Wish(waits=True, exit_code=5))
+        await watched.launch(request)
         await watched.started(attempt)
-        await watched.launch(order)
+        await watched.launch(request)
         await watched.started(attempt, 2)
         await world.ready(attempt, 0)
         await world.finish((await watched.runtime.list())[0])
         (exited,) = await watched.exits(attempt)
         assert exited.exit_code == 5
-        await watched.launch(order)
+        await watched.launch(request)
         again = await watched.exits(attempt, 2)
         assert [report.exit_code for report in again] == [5, 5]
         assert world.starts(attempt, 0) == 1
 
 
 async def a_late_launch_completes_a_gang(world: World) -> None:
-    """A daemon died between two starts of one gang: the next launches it again."""
+    """Check that repeating a launch starts a gang's missing replicas, as is needed after a crash during launch."""
     async with opened(world) as watched:
         attempt = attempt_of("gang")
         await launched_waiting(watched, world, attempt)
         await watched.launch(world.order(attempt, Wish(waits=True), 3))
-        await watched.until(lambda told: {report.rank for report in starts_of(told, attempt)} == {0, 1, 2})
+        await watched.until(lambda reports: {report.rank for report in starts_of(reports, attempt)} == {0, 1, 2})
         for rank in (1, 2):
             await world.ready(attempt, rank)
         assert [world.starts(attempt, rank) for rank in range(3)] == [1, 1, 1]
@@ -229,13 +247,13 @@ async def a_late_launch_completes_a_gang(world: World) -> None:
 async def what_never_ran_is_lost_when_only_a_report_is_asked(world: World) -> None:
     async with opened(world) as watched:
         attempt = attempt_of("gang")
-        order = world.order(attempt, Wish(waits=True), 2)
+        request = world.order(attempt, Wish(waits=True), 2)
         await launched_waiting(watched, world, attempt)
         seen = len(watched.reports)
-        await watched.launch(msgspec.structs.replace(order, report_only=True))
+        await watched.launch(msgspec.structs.replace(request, report_only=True))
         (exited,) = await watched.exits(attempt)
         assert (exited.rank, exited.kind) == (1, "node-lost"), exited
-        assert [type(told) for told in watched.reports[seen:]] == [ReplicaStarted, ReplicaExited]
+        assert [type(report) for report in watched.reports[seen:]] == [ReplicaStarted, ReplicaExited]
         assert world.starts(attempt, 1) == 0
         await watched.runtime.stop(attempt, 1, 0, "cancelled")
         await watched.exits(attempt, 2)
@@ -286,7 +304,7 @@ async def what_never_started_can_be_stopped(world: World) -> None:
         assert [exited.rank for exited in exits] == [0, 1]
         await watched.launch(world.order(attempt, Wish(), 2))
         await watched.exits(attempt, 4)
-        assert [world.starts(attempt, rank) for rank in (0, 1)] == [0, 0], "it was stopped, and yet it started"
+        assert [world.starts(attempt, rank) for rank in (0, 1)] == [0, 0], "a replica started after its stop request"
 
 
 async def what_is_gone_can_be_stopped(world: World) -> None:
@@ -299,7 +317,7 @@ async def what_is_gone_can_be_stopped(world: World) -> None:
         assert [exited.exit_code for exited in again] == [4, 4]
 
 
-# --------------------------------------------------------------------------------------------------- another daemon
+# --------------------------------------------------------------------------------------------------- daemon restart
 
 
 async def another_daemon_adopts_what_lives(world: World) -> None:
@@ -308,11 +326,11 @@ async def another_daemon_adopts_what_lives(world: World) -> None:
         for attempt in attempts:
             await launched_waiting(watched, world, attempt)
     async with opened(world) as watched:
-        found = await watched.runtime.list()
-        assert [(one.attempt, one.rank) for one in found] == [(attempt, 0) for attempt in attempts]
-        await world.finish(found[1])
+        replicas = await watched.runtime.list()
+        assert [(replica.attempt, replica.rank) for replica in replicas] == [(attempt, 0) for attempt in attempts]
+        await world.finish(replicas[1])
         await watched.exits(attempts[1])
-        assert [one.attempt for one in await watched.runtime.list()] == [attempts[0], attempts[2]]
+        assert [replica.attempt for replica in await watched.runtime.list()] == [attempts[0], attempts[2]]
         for attempt in (attempts[0], attempts[2]):
             await watched.runtime.stop(attempt, 1, NEVER_MS, "cancelled")
             (exited,) = await watched.exits(attempt)
@@ -326,8 +344,8 @@ async def another_daemon_learns_what_ended_meanwhile(world: World) -> None:
         await watched.launch(world.order(attempt, Wish(waits=True, exit_code=6, outputs=(("x", "1"),))))
         await watched.started(attempt)
         await world.ready(attempt, 0)
-        (found,) = await watched.runtime.list()
-    await world.finish(found)
+        (replica,) = await watched.runtime.list()
+    await world.finish(replica)
     async with opened(world) as watched:
         assert await watched.runtime.list() == []
         (exited,) = await watched.exits(attempt)
@@ -343,9 +361,11 @@ async def exits_are_told_until_they_are_forgotten(world: World) -> None:
         await watched.runtime.forget([attempts[1]])
     async with opened(world) as watched:
         assert await watched.runtime.list() == []
-        await watched.until(lambda told: len(told) >= 2)
-        told = {report.attempt: report.exit_code for report in watched.reports if isinstance(report, ReplicaExited)}
-        assert told == {attempts[0]: 0, attempts[2]: 2}, told
+        await watched.until(lambda reports: len(reports) >= 2)
+        exit_codes = {
+            report.attempt: report.exit_code for report in watched.reports if isinstance(report, ReplicaExited)
+        }
+        assert exit_codes == {attempts[0]: 0, attempts[2]: 2}, exit_codes
         await watched.runtime.forget([attempts[0], attempts[2], attempt_of("unknown")])
     async with opened(world) as watched:
         assert await watched.runtime.list() == []
@@ -362,36 +382,36 @@ async def what_lives_is_not_forgotten(world: World) -> None:
         await watched.started(attempt, 2)
         for rank in (0, 1):
             await world.ready(attempt, rank)
-        found = await watched.runtime.list()
-        await world.finish(found[0])
+        replicas = await watched.runtime.list()
+        await world.finish(replicas[0])
         await watched.exits(attempt)
         await watched.runtime.forget([attempt])
-        assert [one.rank for one in await watched.runtime.list()] == [1]
+        assert [replica.rank for replica in await watched.runtime.list()] == [1]
     async with opened(world) as watched:
-        (found_again,) = await watched.runtime.list()
-        assert found_again.rank == 1
-        await world.finish(found_again)
+        (survivor,) = await watched.runtime.list()
+        assert survivor.rank == 1
+        await world.finish(survivor)
         (exited,) = await watched.exits(attempt)
         assert exited.rank == 1
 
 
 async def another_daemon_reports_what_it_is_told_to_report(world: World) -> None:
-    living, ended = attempt_of("living"), attempt_of("ended")
-    orders = [world.order(living, Wish(waits=True)), world.order(ended, Wish(exit_code=2))]
+    running, ended = attempt_of("living"), attempt_of("ended")
+    requests = [world.order(running, Wish(waits=True)), world.order(ended, Wish(exit_code=2))]
     async with opened(world) as watched:
-        for order in orders:
-            await watched.launch(order)
+        for request in requests:
+            await watched.launch(request)
         await watched.exits(ended)
-        await world.ready(living, 0)
+        await world.ready(running, 0)
     async with opened(world) as watched:
         await watched.runtime.list()
-        for order in orders:
-            await watched.launch(msgspec.structs.replace(order, report_only=True))
-        await watched.started(living)
+        for request in requests:
+            await watched.launch(msgspec.structs.replace(request, report_only=True))
+        await watched.started(running)
         assert {exited.exit_code for exited in await watched.exits(ended)} == {2}
-        assert (world.starts(living, 0), world.starts(ended, 0)) == (1, 1)
-        await watched.runtime.stop(living, 1, 0, "cancelled")
-        await watched.exits(living)
+        assert (world.starts(running, 0), world.starts(ended, 0)) == (1, 1)
+        await watched.runtime.stop(running, 1, 0, "cancelled")
+        await watched.exits(running)
 
 
 async def the_inventory_is_sorted(world: World) -> None:
@@ -414,9 +434,9 @@ async def a_changed_inventory_is_told_at_once(world: World) -> None:
             change()
             nodes = before
             while nodes == before or nodes != await watched.runtime.inventory():  # a cluster may change further
-                told = len(watched.reports)
-                await watched.until(lambda now: any(isinstance(one, InventoryReported) for one in now[told:]))  # noqa: B023
-                nodes = [one for one in watched.reports if isinstance(one, InventoryReported)][-1].nodes
+                seen = len(watched.reports)
+                await watched.until(lambda now: any(isinstance(new, InventoryReported) for new in now[seen:]))  # noqa: B023
+                nodes = [report for report in watched.reports if isinstance(report, InventoryReported)][-1].nodes
             assert [node.name for node in nodes] == sorted(node.name for node in nodes)
             before = nodes
         await watched.runtime.stop(attempt, 1, 0, "cancelled")
@@ -424,7 +444,11 @@ async def a_changed_inventory_is_told_at_once(world: World) -> None:
 
 
 async def it_says_what_it_can_do_and_where_replicas_are(world: World) -> None:
-    """A runtime that chooses nodes itself tells the node of each replica, also with its exit; any other may."""
+    """Check the runtime's declared capabilities and reported placements.
+
+    A runtime that chooses nodes itself must include the node in every start and exit report. Other runtimes may omit
+    it.
+    """
     async with opened(world) as watched:
         runtime = watched.runtime
         names = {node.name for node in await runtime.inventory()}
@@ -434,19 +458,19 @@ async def it_says_what_it_can_do_and_where_replicas_are(world: World) -> None:
         await launched_waiting(watched, world, attempt, 2)
         await runtime.stop(attempt, 2, 0, "cancelled")
         await watched.exits(attempt, 2)
-        places = [one.place for one in watched.reports if isinstance(one, ReplicaStarted | ReplicaExited)]
+        places = [report.place for report in watched.reports if isinstance(report, ReplicaStarted | ReplicaExited)]
         assert all(place.node in names for place in places if place is not None), places
         assert None not in places or not capabilities.places_itself, places
 
 
 async def demand_may_be_told_at_any_time(world: World) -> None:
     async with opened(world) as watched:
-        tell = optional.demand_of(watched.runtime)
-        if tell is None:
+        report_demand = optional.demand_of(watched.runtime)
+        if report_demand is None:
             return
         waiting = Waiting(Resources(cpu_millis=1_000), Gang(replicas=2), 3)
-        for told in ((), (waiting,), (waiting,), (waiting, waiting), ()):
-            await tell(told)
+        for demand in ((), (waiting,), (waiting,), (waiting, waiting), ()):
+            await report_demand(demand)
 
 
 CHECKS: tuple[Check, ...] = (

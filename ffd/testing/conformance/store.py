@@ -1,7 +1,8 @@
-"""What `ports.Store` promises, as checks. An opener gives one more handle on a database, as another process would have.
+"""The conformance suite for `ports.Store`.
 
-Every check gets an opener on an empty database of its own and closes what it opens. `store_random` adds random
-operations that several stores must answer alike.
+Call each function in `CHECKS` with an `Opener` for a new, empty database. An opener is an async function that returns a
+new `Store` on that database, as a separate process would open it. Each check closes the stores that it opens.
+`store_random` adds differential tests that compare store implementations.
 """
 
 from __future__ import annotations
@@ -41,6 +42,8 @@ from ffd.testing.conformance.store_setup import (
     without,
 )
 
+__all__ = ["CHECKS", "Check", "Opener"]
+
 # -------------------------------------------------------------------------------------------------------- the lease
 
 
@@ -68,19 +71,19 @@ async def a_free_lease_is_taken_at_once(opener: Opener) -> None:
         await one.release(lease)
         assert await two.hold("two", "here:2", TTL_MS, 60) == Lease(2, "two", TTL_MS)
         assert await one.hold("one", "here:1", TTL_MS, 60, epoch=1) == LeaseInfo(2, "two", "here:2")
-        await one.release(lease)  # not ours any more: no-op
+        await one.release(lease)  # a no-op, because the lease has a new holder
         assert await one.hold("one", "here:1", TTL_MS, 60) == LeaseInfo(2, "two", "here:2")
 
 
 async def a_silent_holder_is_succeeded_after_its_time(opener: Opener) -> None:
     async with opened(opener) as one, opened(opener) as two:
         lease = await one.hold("one", "here:1", TTL_MS, 0)
-        start_ms = 987_654  # the standby's clock has nothing to do with the holder's
+        start_ms = 987_654  # the standby's clock is independent of the leader's
         waiting = LeaseInfo(1, "one", "here:1")
         assert await two.hold("two", "", TTL_MS, start_ms) == waiting
         assert await two.hold("two", "", TTL_MS, start_ms + TTL_MS - 1) == waiting
         await one.hold("one", "here:1", TTL_MS, 5, epoch=1)
-        assert await two.hold("two", "", TTL_MS, start_ms + TTL_MS) == waiting  # it renewed: the time starts over
+        assert await two.hold("two", "", TTL_MS, start_ms + TTL_MS) == waiting  # the renewal restarted the TTL
         assert await two.hold("two", "", TTL_MS, start_ms + 2 * TTL_MS - 1) == waiting
         assert await two.hold("two", "", TTL_MS, start_ms + 2 * TTL_MS) == Lease(2, "two", TTL_MS)
         assert isinstance(lease, Lease)
@@ -118,7 +121,7 @@ async def an_old_epoch_is_fenced(opener: Opener) -> None:
 
 async def only_the_next_number_is_taken(opener: Opener) -> None:
     async with opened(opener) as store:
-        await raises(Fenced, store.commit(batch(0, 1, inventory("n1"))))  # nobody leads
+        await raises(Fenced, store.commit(batch(0, 1, inventory("n1"))))  # there is no leader yet
         await raises(Fenced, store.commit(batch(1, 1, inventory("n1"))))
     async with leading(opener) as (store, lease):
         await raises(Fenced, store.commit(batch(lease.epoch + 1, 1, inventory("n1"))))
@@ -126,11 +129,11 @@ async def only_the_next_number_is_taken(opener: Opener) -> None:
         first = batch(lease.epoch, 1, added("a"), accepted(1))
         head = await store.commit(first)
         assert head.number == 1
-        assert await store.commit(first) == head  # the caller had not learnt of it
+        assert await store.commit(first) == head  # a retry after a lost response
         assert await store.head() == head
-        await raises(Fenced, store.commit(batch(lease.epoch, 1, accepted(2))))  # the same number, but not the same
+        await raises(Fenced, store.commit(batch(lease.epoch, 1, accepted(2))))  # same number, different content
         await raises(Fenced, store.commit(batch(lease.epoch, 3, accepted(2))))
-        second = await store.commit(batch(lease.epoch, 2))  # nothing but a number
+        second = await store.commit(batch(lease.epoch, 2))  # an empty commit
         assert second.digest != head.digest
         await raises(Fenced, store.commit(first))
         assert len(await all_entries(store)) == 2
@@ -169,9 +172,9 @@ async def large_batches_are_whole(opener: Opener) -> None:
     async with leading(opener) as (store, lease):
         parts = [progress(1, task, range(count), task.encode()) for task, count in counts.items()]
         await commit(store, lease, added("a"), accepted(1), *parts)
-        found = await store.read_workflow(1)
+        rows = await store.read_workflow(1)
         expected = {(1, task, item): task.encode() for task, count in counts.items() for item in range(count)}
-        assert found.items == expected
+        assert rows.items == expected
         entries = await store.read_story((0, 0), workflow=1)
         assert [len(entry.events) for entry in entries] == [2 + 2 * sum(counts.values())]
 
@@ -194,7 +197,7 @@ async def what_was_committed_is_there_for_the_next_process(opener: Opener) -> No
 
 
 async def anybody_may_look_at_what_is_live(opener: Opener) -> None:
-    """Without a lease: the same rows as a new reign would get, as of the last commit; nobody is fenced off."""
+    """Check that loading without a lease returns the same rows as the leader gets, and does not fence the leader."""
     async with leading(opener) as (store, lease):
         assert await store.load(None) == await store.load(lease)
         await commit(store, lease, added("a"), accepted(1), progress(1, "train", (0,)), accepted(2), ended(2))
@@ -207,20 +210,20 @@ async def anybody_may_look_at_what_is_live(opener: Opener) -> None:
 
 async def a_cancelled_caller_leaves_no_half_commit(opener: Opener) -> None:
     async with leading(opener) as (store, lease):
-        asked = [batch(lease.epoch, 1, added("a"), accepted(1)), batch(lease.epoch, 2, accepted(2))]
-        callers = [asyncio.create_task(_swallow(store.commit(one))) for one in asked]
-        await asyncio.wait(callers, timeout=0)  # lets them begin
+        batches = [batch(lease.epoch, 1, added("a"), accepted(1)), batch(lease.epoch, 2, accepted(2))]
+        callers = [asyncio.create_task(_ignore_cancellation(store.commit(pending))) for pending in batches]
+        await asyncio.wait(callers, timeout=0)  # let the commits start
         for caller in callers:
             caller.cancel()
         await asyncio.wait(callers)
-        for one in asked[(await store.head()).number :]:  # `head` tells what became of them
-            await store.commit(one)
+        for pending in batches[(await store.head()).number :]:  # retry the commits that did not take effect
+            await store.commit(pending)
         assert (await store.head()).number == 2
         assert len(await all_entries(store)) == 3
         assert (await store.verify()).faults == ()
 
 
-async def _swallow(awaitable: Awaitable[Head]) -> Head | None:
+async def _ignore_cancellation(awaitable: Awaitable[Head]) -> Head | None:
     try:
         return await awaitable
     except asyncio.CancelledError:
@@ -237,19 +240,19 @@ async def a_closed_store_says_so(opener: Opener) -> None:
     await raises(Unavailable, store.verify())
 
 
-# --------------------------------------------------------------------------------------------------------- the story
+# ----------------------------------------------------------------------------------------------------- the event log
 
 
 async def every_event_comes_back_as_it_was(opener: Opener) -> None:
-    assert {type(event) for event in SAMPLES} == set(get_args(AnyEvent)), "a kind of event has no sample"
+    assert {type(event) for event in SAMPLES} == set(get_args(AnyEvent)), "SAMPLES must include every event type"
     async with leading(opener) as (store, lease):
         await commit(store, lease, accepted(7))
         await commit(store, lease, Part(list(SAMPLES), added("b").rows))
         await commit(store, lease, Part(list(reversed(SAMPLES))))
-        told = [event for entry in await all_entries(store) for event in entry.events]
-        assert told == [*accepted(7).events, *SAMPLES, *reversed(SAMPLES)]
+        events = [event for entry in await all_entries(store) for event in entry.events]
+        assert events == [*accepted(7).events, *SAMPLES, *reversed(SAMPLES)]
         verdict = await store.verify()
-        assert (verdict.commits, verdict.events, verdict.faults) == (3, len(told), ())
+        assert (verdict.commits, verdict.events, verdict.faults) == (3, len(events), ())
 
 
 async def entries_are_runs_of_one_workflow(opener: Opener) -> None:
@@ -266,8 +269,8 @@ async def entries_are_runs_of_one_workflow(opener: Opener) -> None:
         ]
         assert {entry.at_ms for entry in entries} == {AT_MS + 1000}
         assert isinstance(entries[0].events[0], SpecAdded)
-        ours = await store.read_story((0, 0), workflow=1)
-        assert [(entry.number, entry.index) for entry in ours] == [(1, 1), (1, 5)]
+        filtered = await store.read_story((0, 0), workflow=1)
+        assert [(entry.number, entry.index) for entry in filtered] == [(1, 1), (1, 5)]
         assert await store.read_story((0, 0), workflow=3) == []
 
 
@@ -276,24 +279,24 @@ async def reading_goes_on_after_any_position(opener: Opener) -> None:
         await commit(store, lease, added("a"), accepted(1), accepted(2))
         await commit(store, lease, progress(1, "t", (0, 1)), progress(2, "t", (0,)), inventory("n1"))
         for workflow in (0, 1, 2):
-            whole = await store.read_story((0, 0), workflow=workflow)
-            places = [
+            entries = await store.read_story((0, 0), workflow=workflow)
+            all_events = [
                 (entry.number, entry.index + offset, event)
-                for entry in whole
+                for entry in entries
                 for offset, event in enumerate(entry.events)
             ]
             for number in range(4):
                 for index in range(9):
-                    left = await store.read_story((number, index), workflow=workflow)
-                    told = [
+                    remaining = await store.read_story((number, index), workflow=workflow)
+                    actual = [
                         (entry.number, entry.index + offset, event)
-                        for entry in left
+                        for entry in remaining
                         for offset, event in enumerate(entry.events)
                     ]
-                    assert told == [place for place in places if place[:2] > (number, index)]
+                    assert actual == [positioned for positioned in all_events if positioned[:2] > (number, index)]
                     for limit in (0, 1, 2):
                         page = await store.read_story((number, index), workflow=workflow, limit=limit)
-                        assert page == left[:limit]
+                        assert page == remaining[:limit]
 
 
 # --------------------------------------------------------------------------------------------------------- listings
@@ -304,7 +307,7 @@ async def listings_are_paged_newest_first(opener: Opener) -> None:
         await commit(store, lease, added("a"), *(accepted(workflow) for workflow in range(1, 21)))
         await commit(store, lease, *(ended(workflow, "failed") for workflow in (3, 4, 9)), ended(12))
         everything = await store.list_workflows(ListQuery())
-        assert [one.workflow for one in everything] == list(range(20, 0, -1))
+        assert [listing.workflow for listing in everything] == list(range(20, 0, -1))
         assert everything[11].state == "failed"
         assert not everything[11].live
         for query in (
@@ -319,29 +322,29 @@ async def listings_are_paged_newest_first(opener: Opener) -> None:
             ListQuery(before=10),
         ):
             expected = [
-                one
-                for one in everything
-                if is_within(one.project, query.project)
-                and (not query.name or one.name == query.name)
-                and (not query.number or one.number == query.number)
-                and (not query.by or one.by == query.by)
-                and (not query.states or one.state in query.states)
-                and (not query.before or one.workflow < query.before)
+                listing
+                for listing in everything
+                if is_within(listing.project, query.project)
+                and (not query.name or listing.name == query.name)
+                and (not query.number or listing.number == query.number)
+                and (not query.by or listing.by == query.by)
+                and (not query.states or listing.state in query.states)
+                and (not query.before or listing.workflow < query.before)
             ]
-            assert await _paged(store, query, 100) == expected
-            assert await _paged(store, query, 3) == expected
+            assert await _list_all_pages(store, query, 100) == expected
+            assert await _list_all_pages(store, query, 3) == expected
 
 
-async def _paged(store: Store, query: ListQuery, limit: int) -> list[object]:
-    found: list[object] = []
+async def _list_all_pages(store: Store, query: ListQuery, limit: int) -> list[object]:
+    listings: list[object] = []
     before = query.before
     while page := await store.list_workflows(
         ListQuery(query.project, query.name, query.number, query.states, query.by, before, limit)
     ):
         assert len(page) <= limit
-        found += page
+        listings += page
         before = page[-1].workflow
-    return found
+    return listings
 
 
 # --------------------------------------------------------------------------------------------------------- retention
@@ -364,10 +367,10 @@ async def retention_follows_the_policy(opener: Opener) -> None:
         assert await store.sweep(AT_MS + 10, 0, 0, 100) == [5]
         assert await store.sweep(AT_MS + DAY_MS - 6, DAY_MS, 0, 100) == []
         assert await store.sweep(AT_MS + DAY_MS, DAY_MS, DAY_MS, 0) == []
-        assert await store.sweep(AT_MS + DAY_MS, DAY_MS, DAY_MS, 3) == [2, 4, 1]  # longest due first
+        assert await store.sweep(AT_MS + DAY_MS, DAY_MS, DAY_MS, 3) == [2, 4, 1]  # in order of expiry
         assert await store.sweep(AT_MS + DAY_MS, DAY_MS, DAY_MS, 3) == [3]
         assert await store.sweep(AT_MS + 9 * DAY_MS, DAY_MS, DAY_MS, 3) == []
-        assert [one.workflow for one in await store.list_workflows(ListQuery())] == [7, 6]
+        assert [listing.workflow for listing in await store.list_workflows(ListQuery())] == [7, 6]
 
 
 async def retention_removes_all_of_a_workflow_and_nothing_else(opener: Opener) -> None:
@@ -375,19 +378,19 @@ async def retention_removes_all_of_a_workflow_and_nothing_else(opener: Opener) -
         await commit(store, lease, added("a"), accepted(1), accepted(2), added("b"), accepted(3, "b"))
         await commit(store, lease, progress(1, "t", range(20)), progress(2, "t", (0,)), ended(1), ended(3))
         kept = await store.read_workflow(2)
-        story = await store.read_story((0, 0), workflow=2)
+        event_log = await store.read_story((0, 0), workflow=2)
         assert await store.sweep(AT_MS + 1, 1, 1, 10) == [1, 3]
         assert await store.read_workflow(1) == Rows()
         assert await store.read_story((0, 0), workflow=1) == []
         assert await store.read_workflow(2) == kept
-        assert await store.read_story((0, 0), workflow=2) == story
+        assert await store.read_story((0, 0), workflow=2) == event_log
         documents = [e.digest for entry in await all_entries(store) for e in entry.events if isinstance(e, SpecAdded)]
-        assert documents == ["a"]  # nobody uses "b" any more
+        assert documents == ["a"]  # no remaining workflow uses spec "b"
         assert (await store.verify()).faults == ()
         await commit(store, lease, added("b"), accepted(4, "b"))
         assert (await store.read_workflow(4)).specs == added("b").rows.specs
         assert (await store.verify()).faults == ()
-        await raises(Fenced, commit(store, lease, reopened(1)))  # decided on rows that are gone
+        await raises(Fenced, commit(store, lease, reopened(1)))  # the workflow's rows were deleted
 
 
 async def retention_trims_the_front_of_the_story(opener: Opener) -> None:
@@ -404,14 +407,14 @@ async def retention_trims_the_front_of_the_story(opener: Opener) -> None:
         assert await store.sweep(AT_MS + 1, 1, 1, 10) == [1]
         left = await all_entries(store)
         assert [entry.number for entry in left if isinstance(entry.events[0], NodesChanged)] == [5, 8]
-        assert [entry.number for entry in left if entry.events == (quota,)] == [6], "nothing replaces it"
+        assert [entry.number for entry in left if entry.events == (quota,)] == [6], "quota events must be kept"
         verdict = await store.verify()
         assert verdict.faults == ()
-        assert verdict.commits == 2  # 7 and 8: everything before belongs to no workflow
+        assert verdict.commits == 2  # commits 7 and 8; no remaining workflow needs the earlier ones
         await commit(store, lease, ended(2))
         assert await store.sweep(AT_MS + 1, 1, 1, 10) == [2]
         verdict = await store.verify()
-        assert (verdict.commits, verdict.faults) == (1, ())  # the head stays: the next one is chained to it
+        assert (verdict.commits, verdict.faults) == (1, ())  # the head is kept to continue the hash chain
         assert (await commit(store, lease, accepted(3))).number == 10
         assert (await store.verify()).faults == ()
 
@@ -437,7 +440,7 @@ async def a_removed_row_is_gone(opener: Opener) -> None:
 
 
 async def what_a_newer_version_wrote_is_refused(opener: Opener) -> None:
-    """The number of the format goes with the commit: whole or not at all."""
+    """Check that the format version is written atomically with a commit, and that a newer format fails to open."""
     async with leading(opener) as (store, lease):
         newer = msgspec.structs.replace(batch(lease.epoch, 1, inventory("n1")), format=FORMAT + 1)
         await raises(Fenced, store.commit(msgspec.structs.replace(newer, epoch=lease.epoch + 1)))

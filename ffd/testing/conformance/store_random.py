@@ -1,8 +1,8 @@
-"""Random operations that any two stores must answer alike. Needs hypothesis for the strategy, nothing for the replay.
+"""Differential testing of stores: any two implementations must give the same results for random operations.
 
-`operations()` draws a sequence, `answers(opener, sequence)` performs it on one empty database through two handles, as
-two daemons would. What an operation does depends on the sequence and on earlier answers only, so equal answers lead to
-equal questions.
+`operations()` is a Hypothesis strategy for operation sequences. `answers(opener, sequence)` runs a sequence on an empty
+database through two store instances, as two daemons would. Each call depends only on the sequence and on earlier
+results, so stores that agree receive identical calls.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ from ffd.testing.conformance.store_setup import (
 
 HANDLES = ("left", "right")
 WORKFLOWS = range(1, 6)
-Operation = tuple[str, int, tuple[Any, ...]]  # what, through which handle, with what
+Operation = tuple[str, int, tuple[Any, ...]]  # (operation name, index into HANDLES, arguments)
 
 _workflow = st.sampled_from(WORKFLOWS)
 _state = st.sampled_from(("succeeded", "failed", "cancelled"))
 _digest = st.sampled_from("ab")
-_enters = st.builds(lambda digest, workflow: (added(digest), accepted(workflow, digest)), _digest, _workflow)
+_submission = st.builds(lambda digest, workflow: (added(digest), accepted(workflow, digest)), _digest, _workflow)
 _part = st.one_of(
-    *(_enters,) * 4,
+    *(_submission,) * 4,
     st.builds(lambda *a: (progress(*a),), _workflow, st.sampled_from("tu"), st.sets(st.integers(0, 9)).map(sorted)),
     st.builds(lambda *a: (ended(*a),), _workflow, _state, st.integers(1, 50), st.sampled_from((0, 0, 7))),
     st.builds(lambda workflow: (reopened(workflow),), _workflow),
@@ -70,7 +70,7 @@ _arguments: dict[str, st.SearchStrategy[tuple[Any, ...]]] = {
     "load": st.tuples(),
     "workflow": st.tuples(_workflow),
     "list": st.tuples(_query),
-    "story": st.tuples(_position, st.sampled_from((0, 0, 0, 1, 2, 3)), st.sampled_from((100, 100, 2, 1, 0))),
+    "events": st.tuples(_position, st.sampled_from((0, 0, 0, 1, 2, 3)), st.sampled_from((100, 100, 2, 1, 0))),
     "sweep": st.tuples(st.integers(0, 60), st.integers(0, 20), st.integers(0, 20), st.integers(0, 3)),
     "verify": st.tuples(),
     "restart": st.tuples(),
@@ -79,29 +79,37 @@ _WEIGHTS = {"commit": 8, "hold": 3, "sweep": 2}
 
 
 def operations() -> st.SearchStrategy[list[Operation]]:
-    """Sequences that begin with a leader."""
+    """Return a strategy for operation sequences that start by acquiring the lease."""
     names = [name for name in _arguments for _ in range(_WEIGHTS.get(name, 1))]
-    one = st.sampled_from(names).flatmap(
+    operation = st.sampled_from(names).flatmap(
         lambda name: st.tuples(st.just(name), st.integers(0, len(HANDLES) - 1), _arguments[name])
     )
-    return st.lists(one, min_size=12, max_size=40).map(lambda drawn: [("hold", 0, (0, True)), *drawn])
+    return st.lists(operation, min_size=12, max_size=40).map(lambda drawn: [("hold", 0, (0, True)), *drawn])
 
 
 async def answers(opener: Opener, sequence: list[Operation]) -> list[Any]:
-    """What the store says to each operation, as plain values, and what is left at the end."""
-    world = _World(opener, [await opener() for _ in HANDLES])
+    """Run the operations, and return their results and the store's final contents as comparable values."""
+    world = _StorePair(opener, [await opener() for _ in HANDLES])
     try:
-        told = [await _plain(world.perform(*operation)) for operation in sequence]
+        results = [await _comparable(world.perform(*operation)) for operation in sequence]
         store = world.stores[0]
-        left = (store.verify(), all_entries(store), store.list_workflows(ListQuery()), store.read_heads(WORKFLOWS))
-        told += [await _plain(one) for one in (*left, *(store.read_workflow(workflow) for workflow in WORKFLOWS))]
+        final_reads = (
+            store.verify(),
+            all_entries(store),
+            store.list_workflows(ListQuery()),
+            store.read_heads(WORKFLOWS),
+        )
+        results += [
+            await _comparable(read)
+            for read in (*final_reads, *(store.read_workflow(workflow) for workflow in WORKFLOWS))
+        ]
     finally:
         for store in world.stores:
             await store.close()
-    return told
+    return results
 
 
-async def _plain(answer: Awaitable[Any]) -> Any:
+async def _comparable(answer: Awaitable[Any]) -> Any:
     try:
         value = await answer
     except FfdError as error:
@@ -112,22 +120,22 @@ async def _plain(answer: Awaitable[Any]) -> Any:
 
 
 def _ordered(rows: Rows) -> list[Any]:
-    """The order of rows is part of the answer."""
+    """Convert the rows to lists, so that comparisons also check their order."""
     return [list(getattr(rows, field).items()) for field in rows.__struct_fields__]
 
 
-class _World:
-    """Two handles on one database, with what each believes of the lease."""
+class _StorePair:
+    """Two store instances on one database, each with the last lease that it acquired."""
 
     def __init__(self, opener: Opener, stores: list[Store]) -> None:
         self.stores = stores
         self._opener = opener
         self._leases = [Lease(0, name, 10) for name in HANDLES]
         self._now_ms = 0
-        self._asked: Batch | None = None
+        self._last_batch: Batch | None = None
 
-    async def perform(self, what: str, handle: int, arguments: tuple[Any, ...]) -> Any:
-        return await getattr(self, f"_{what}")(handle, self.stores[handle], *arguments)
+    async def perform(self, name: str, handle: int, arguments: tuple[Any, ...]) -> Any:
+        return await getattr(self, f"_{name}")(handle, self.stores[handle], *arguments)
 
     async def _hold(self, handle: int, store: Store, wait_ms: int, renew: bool) -> Any:
         self._now_ms += wait_ms
@@ -143,16 +151,19 @@ class _World:
     async def _commit(
         self, handle: int, store: Store, parts: tuple[Part, ...], epoch: int, number: int, lead: bool
     ) -> Any:
-        """Through the handle that leads, for all it knows; seldom through any."""
+        """Commit a batch through the store with the newest lease if `lead` is true, and otherwise through `handle`.
+
+        `epoch` and `number` are offsets from the correct values.
+        """
         if lead:
-            handle = max(range(len(HANDLES)), key=lambda one: self._leases[one].epoch)
+            handle = max(range(len(HANDLES)), key=lambda index: self._leases[index].epoch)
         head = await store.head()
-        asked = batch(self._leases[handle].epoch + epoch, head.number + 1 + number, *parts)
-        self._asked = msgspec.structs.replace(asked, at_ms=asked.at_ms - AT_MS)
-        return await self.stores[handle].commit(self._asked)
+        new_batch = batch(self._leases[handle].epoch + epoch, head.number + 1 + number, *parts)
+        self._last_batch = msgspec.structs.replace(new_batch, at_ms=new_batch.at_ms - AT_MS)
+        return await self.stores[handle].commit(self._last_batch)
 
     async def _again(self, handle: int, store: Store) -> Any:
-        return await store.commit(self._asked) if self._asked else None
+        return await store.commit(self._last_batch) if self._last_batch else None
 
     async def _load(self, handle: int, store: Store) -> Any:
         return await store.load(self._leases[handle])
@@ -163,7 +174,7 @@ class _World:
     async def _list(self, handle: int, store: Store, query: ListQuery) -> Any:
         return await store.list_workflows(query)
 
-    async def _story(self, handle: int, store: Store, after: tuple[int, int], workflow: int, limit: int) -> Any:
+    async def _events(self, handle: int, store: Store, after: tuple[int, int], workflow: int, limit: int) -> Any:
         return await store.read_story(after, workflow, limit)
 
     async def _sweep(self, handle: int, store: Store, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> Any:
@@ -173,7 +184,10 @@ class _World:
         return await store.verify()
 
     async def _restart(self, handle: int, store: Store) -> Any:
-        """As a daemon that stops: after a crash some stores know at once that its holder is dead, others in time."""
+        """Release the lease and reopen the store, as in a clean daemon restart.
+
+        A crash would not be comparable, because some stores detect it immediately and others wait for lease expiry.
+        """
         await store.release(self._leases[handle])
         await store.close()
         self.stores[handle] = await self._opener()

@@ -1,7 +1,4 @@
-"""What checks of a store start from: handles and leases, and small batches whose events, rows and listings fit.
-
-Used by `store`, `store_random` and by the tests of each store. Never here: what a store promises.
-"""
+"""Fixtures for store tests: open stores, leases, and small batches with consistent events, rows and listings."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ from ffd.plugins.ports import Batch, Head, Lease, Store, StoryEntry
 
 _encode = msgspec.msgpack.Encoder().encode
 
-AT_MS = 1_700_000_000_000  # the instant of commit 0; commit n happens n seconds later
+AT_MS = 1_700_000_000_000  # the timestamp of commit 0; commit n happens n seconds later
 TTL_MS = 1_000
 DAY_MS = 86_400_000
 
@@ -39,35 +36,35 @@ async def opened(opener: Opener) -> AsyncIterator[Store]:
 
 @asynccontextmanager
 async def leading(opener: Opener) -> AsyncIterator[tuple[Store, Lease]]:
-    """A store whose lease we hold."""
+    """Open a store, acquire its lease and yield both."""
     async with opened(opener) as store:
         yield store, await lead(store)
 
 
 async def lead(store: Store) -> Lease:
-    """Take the lease, which must be free."""
+    """Acquire the lease, which must be free."""
     lease = await store.hold("leader", "here:1", TTL_MS, 0)
     assert isinstance(lease, Lease), lease
     return lease
 
 
 async def raises(kind: type[E], awaitable: Awaitable[object]) -> E:
-    """The error of this kind that `awaitable` must raise."""
+    """Assert that `awaitable` raises an error of type `kind`, and return the error."""
     try:
         await awaitable
     except FfdError as error:
         assert isinstance(error, kind), f"expected {kind.__name__}, got {type(error).__name__}: {error}"
         return error
-    raise AssertionError(f"expected {kind.__name__}, nothing was raised")
+    raise AssertionError(f"expected {kind.__name__}, but no error was raised")
 
 
 async def commit(store: Store, lease: Lease, *parts: Part) -> Head:
-    """Commit the parts after the head."""
+    """Write the parts to the store as its next commit."""
     return await store.commit(batch(lease.epoch, (await store.head()).number + 1, *parts))
 
 
 async def all_entries(store: Store) -> list[StoryEntry]:
-    """The whole story, read page by page as a replay does."""
+    """Read the whole event log, one page at a time."""
     entries: list[StoryEntry] = []
     after = (0, 0)
     while page := await store.read_story(after, limit=7):
@@ -80,7 +77,7 @@ async def all_entries(store: Store) -> list[StoryEntry]:
 
 
 class Part(msgspec.Struct):
-    """One change of a batch: its events, and what they do to the rows."""
+    """One change in a commit batch, with its events and the rows and listings that it writes."""
 
     events: list[ev.AnyEvent] = []
     rows: Rows = msgspec.field(default_factory=Rows)
@@ -88,7 +85,7 @@ class Part(msgspec.Struct):
 
 
 def batch(epoch: int, number: int, *parts: Part) -> Batch:
-    """One commit of all parts, in order; of the same row, the last one counts."""
+    """Combine the parts into one commit batch. If several parts write the same row, the last one wins."""
     rows = Rows()
     listings: dict[int, Listing] = {}
     for part in parts:
@@ -105,7 +102,7 @@ def document(digest: str, size_bytes: int = 0) -> Spec:
 
 
 def added(digest: str, size_bytes: int = 0) -> Part:
-    """A document enters."""
+    """Build a change that stores a workflow spec."""
     spec = document(digest, size_bytes)
     return Part([ev.SpecAdded(digest, spec)], Rows(specs={digest: _encode(spec)}))
 
@@ -117,15 +114,17 @@ def listing(workflow: int, state: str = "running", ended_at_ms: int = 0, keep_ms
 
 
 def accepted(workflow: int, digest: str = "a") -> Part:
-    """A workflow enters and starts."""
-    it = listing(workflow)
-    enters = ev.WorkflowAccepted(workflow, it.name, it.number, it.project, digest, {"x": [1]}, 500, it.by, "", {})
+    """Build a change that accepts and starts a workflow."""
+    entry = listing(workflow)
+    event = ev.WorkflowAccepted(
+        workflow, entry.name, entry.number, entry.project, digest, {"x": [1]}, 500, entry.by, "", {}
+    )
     rows = Rows(workflows={workflow: b"running"}, meta={"next_workflow": b"%d" % (workflow + 1)})
-    return Part([enters, ev.WorkflowStarted(workflow)], rows, [it])
+    return Part([event, ev.WorkflowStarted(workflow)], rows, [entry])
 
 
 def progress(workflow: int, task: str, items: Sequence[int], row: bytes = b"item") -> Part:
-    """Some items of a task begin to run."""
+    """Build a change that admits and launches the given items of a task."""
     events: list[ev.AnyEvent] = []
     for item in items:
         attempt = AttemptId(workflow, task, item, 1)
@@ -135,7 +134,7 @@ def progress(workflow: int, task: str, items: Sequence[int], row: bytes = b"item
 
 
 def ended(workflow: int, state: str = "succeeded", ended_at_ms: int = AT_MS, keep_ms: int = 0) -> Part:
-    """A workflow ends: its row stays, but recovery does not load it any more."""
+    """Build a change that ends a workflow. Its row remains stored, but recovery no longer loads it."""
     outcome = msgspec.convert(state, Outcome)
     events: list[ev.AnyEvent] = [ev.WorkflowEnded(workflow, outcome, None), ev.WorkflowForgotten(workflow)]
     rows = Rows(workflows={workflow: state.encode()})
@@ -143,25 +142,25 @@ def ended(workflow: int, state: str = "succeeded", ended_at_ms: int = AT_MS, kee
 
 
 def reopened(workflow: int) -> Part:
-    """A user retries an ended workflow."""
+    """Build a change that reopens a finished workflow for a manual retry."""
     rows = Rows(workflows={workflow: b"reopened"})
     return Part([ev.WorkflowReopened(workflow, 2, ("train",), (), "me")], rows, [listing(workflow)])
 
 
 def inventory(*names: str) -> Part:
-    """The nodes are now these."""
+    """Build a change that replaces the whole node inventory."""
     nodes = tuple(Node(name, labels={"rack": "r1"}) for name in names)
     return Part([ev.NodesChanged(nodes)], Rows(meta={"nodes": _encode(nodes)}))
 
 
 def updated(*names: str) -> Part:
-    """These nodes are otherwise now; where all nodes are in a row each, they keep a row."""
+    """Build a change that updates the named nodes and writes one row for each."""
     nodes = tuple(Node(name, labels={"rack": "r2"}) for name in names)
     return Part([ev.NodesUpdated(nodes, ())], Rows(meta={f"inventory/{node.name}": _encode(node) for node in nodes}))
 
 
 def without(*names: str) -> Part:
-    """These nodes are gone, with their rows."""
+    """Build a change that removes the named nodes and their rows."""
     return Part([ev.NodesUpdated((), names)], Rows(meta={f"inventory/{name}": REMOVED for name in names}))
 
 
