@@ -1,7 +1,7 @@
-"""May a waiting item start, whatever room there is? Its workflow, `max_parallel`, its tenant and the quotas, in words
-and numbers, by the functions that decide.
+"""The `ffd why` checks that do not depend on free capacity.
 
-Called by `explain` and by the page of the queue. Never here: where it could go, or when.
+They cover workflow suspension, `max_parallel`, disabled tenants and quotas, and they call the same functions as the
+scheduler.
 """
 
 from __future__ import annotations
@@ -19,78 +19,93 @@ from ffd.core.workflow.live import LiveWorkflow
 
 def suspended(live: LiveWorkflow) -> Check:
     if live.row.state == "suspended":
-        return Check(name="workflow", verdict="wait", detail="the workflow is suspended: `ffd resume` continues it")
+        return Check(name="workflow", verdict="wait", detail="the workflow is suspended (run `ffd resume` to continue)")
     return Check(name="workflow", verdict="pass", detail=f"the workflow is {live.row.state}")
 
 
 def parallel(it: Subject) -> Check:
     live, name = it.live, it.name
-    own, whole = live.dag.tasks[name].max_parallel, live.dag.spec.max_parallel
-    facts = {"active_count": live.tasks[name].active if own else len(live.placed), "bound_count": own or whole}
-    if not own and not whole:
+    task_limit, workflow_limit = live.dag.tasks[name].max_parallel, live.dag.spec.max_parallel
+    facts = {
+        "active_count": live.tasks[name].active if task_limit else len(live.placed),
+        "bound_count": task_limit or workflow_limit,
+    }
+    if not task_limit and not workflow_limit:
         return Check(name="max_parallel", verdict="pass", detail="no limit")
     if it.live.dag.vertices[name].order in live.hopeless:
-        detail = "it takes no place: it can never run here"
+        detail = "not counted toward the limit, because it cannot run with the current nodes and quotas"
         return Check(name="max_parallel", verdict="pass", detail=detail, facts=facts)
     if live.holds_place(name, it.number):
-        words = ((f"{own} of the task", own), (f"{whole} of the workflow", whole))
-        bound = " and ".join(text for text, is_set in words if is_set)
-        return Check(name="max_parallel", verdict="pass", detail=f"at most {bound} at once", facts=facts)
-    is_own = live.is_full(name)
-    whose = f"{own} of the task" if is_own else f"{whole} of the workflow"
-    detail = f"at most {whose} at once, and {_turns_text(live, name if is_own else '')}"
+        limits = ((f"{task_limit} for the task", task_limit), (f"{workflow_limit} for the workflow", workflow_limit))
+        bound = " and ".join(text for text, is_set in limits if is_set)
+        return Check(name="max_parallel", verdict="pass", detail=f"within the limit of {bound}", facts=facts)
+    is_task_full = live.is_full(name)
+    scope, limit = ("task", task_limit) if is_task_full else ("workflow", workflow_limit)
+    detail = (
+        f"the {scope} is at its max_parallel limit of {limit}: {_slot_holders_text(live, name if is_task_full else '')}"
+    )
     return Check(name="max_parallel", verdict="wait", detail=detail, facts=facts)
 
 
-def _turns_text(live: LiveWorkflow, task: str) -> str:
-    """Who has its turn under a `max_parallel`: `a[0], a[3] run; b waits for room`. `task` "" = of all tasks."""
+def _slot_holders_text(live: LiveWorkflow, task: str) -> str:
+    """List the items that hold `max_parallel` slots, e.g. `a[0], a[3] are running; b is waiting for resources`.
+
+    If `task` is empty, include the items of all tasks.
+    """
     names = live.dag.names
-    turns = sorted(turn for turn in live.placed if not task or names[turn[0]] == task)
-    found: dict[bool, list[str]] = {}
-    for order, number in turns:
-        one = live.tasks[names[order]]
-        word = names[order] + (f"[{number}]" if one.vertex.spec.is_fanout else "")
-        found.setdefault(one.items[number].state == "ready", []).append(word)
-    verbs = {False: ("runs", "run"), True: ("waits for room", "wait for room")}
-    return "; ".join(f"{some(found[key])} {verbs[key][len(found[key]) > 1]}" for key in verbs if key in found)
+    slots = sorted(slot for slot in live.placed if not task or names[slot[0]] == task)
+    by_pending: dict[bool, list[str]] = {}
+    for order, number in slots:
+        live_task = live.tasks[names[order]]
+        label = names[order] + (f"[{number}]" if live_task.vertex.spec.is_fanout else "")
+        by_pending.setdefault(live_task.items[number].state == "ready", []).append(label)
+    verbs = {False: ("is running", "are running"), True: ("is waiting for resources", "are waiting for resources")}
+    return "; ".join(
+        f"{some(by_pending[key])} {verbs[key][len(by_pending[key]) > 1]}" for key in verbs if key in by_pending
+    )
 
 
 def enabled(tenant: Tenant) -> Check:
-    closed = closed_by(tenant)
-    if closed is not None:
-        hint = f"`ffd tenant set {closed.label} --enable` continues its work"
-        return Check(name="tenant", verdict="wait", detail=f"tenant {closed.label} is disabled: {hint}")
-    return Check(name="tenant", verdict="pass", detail=f"tenant {tenant.label} may start work")
+    disabled = closed_by(tenant)
+    if disabled is not None:
+        hint = f"enable it with `ffd tenant set {disabled.label} --enable`"
+        return Check(name="tenant", verdict="wait", detail=f"tenant {disabled.label} is disabled ({hint})")
+    return Check(name="tenant", verdict="pass", detail=f"tenant {tenant.label} is enabled")
 
 
 def quota(tenancy: Tenancy, it: Subject, size: int) -> tuple[Check, QuotaBlock | None]:
-    """May its tenant hold so many replicas? And which level says no, when it may later."""
+    """Check whether the tenant's quotas allow a gang of `size` replicas.
+
+    Return the check and the quota that temporarily blocks the gang. The second value is None if the gang is allowed now
+    or could never fit in the quota.
+    """
     tenant, ask = it.live.tenant, it.ask
     levels = list(_levels(tenant, it, size))
     facts = {"levels": levels} if levels else {}
-    never = permanent_quota_block(tenancy, tenant, ask, size)
-    if never is not None:
-        return Check(name="quota", verdict="fail", detail=f"will never run here: {never.text()}", facts=facts), None
+    permanent = permanent_quota_block(tenancy, tenant, ask, size)
+    if permanent is not None:
+        detail = f"requests more than its quota can ever allow ({permanent.text()})"
+        return Check(name="quota", verdict="fail", detail=detail, facts=facts), None
     block = check_gang(tenancy, tenant, ask, size)
     if block is not None:
         return Check(name="quota", verdict="wait", detail=_block_text(block, tenant), facts=facts), block
-    told = [f"{row['tenant']} uses {row['used_text']} of {row['bound_text']}" for row in levels]
-    words = some(told, most=4) or "no quota limits its tenant"
+    usage = [f"{row['tenant']} uses {row['used_text']} of its quota of {row['bound_text']}" for row in levels]
+    words = some(usage, most=4) or "no quota applies"
     return Check(name="quota", verdict="pass", detail=words, facts=facts), None
 
 
-def _levels(tenant: Tenant, it: Subject, size: int) -> Iterator[dict[str, object]]:
-    """What each level of its path holds of what is asked, where there is a quota of it."""
-    asked = amounts(it.ask, size)
-    for model in it.ask.gpu_types if it.ask.gpu_count else ():
-        asked[f"{MODEL_PREFIX}{model}"] = asked["gpus"]
+def _levels(tenant: Tenant, subject: Subject, size: int) -> Iterator[dict[str, object]]:
+    """Yield the usage and limits of each requested resource for which the tenant or an ancestor has a quota."""
+    requested = amounts(subject.ask, size)
+    for model in subject.ask.gpu_types if subject.ask.gpu_count else ():
+        requested[f"{MODEL_PREFIX}{model}"] = requested["gpus"]
     for level in tenant.chain():
-        for resource, ask in asked.items():
+        for resource, ask in requested.items():
             quota = level.row.quotas.get(resource)
             if quota is None:
                 continue
             used, bound = level.usage.get(resource, 0), quota.bound
-            most = None if bound is None else in_units(resource, bound)
+            limit = None if bound is None else in_units(resource, bound)
             numbers = {
                 "used": used,
                 "nominal": quota.nominal,
@@ -101,20 +116,23 @@ def _levels(tenant: Tenant, it: Subject, size: int) -> Iterator[dict[str, object
             yield {
                 "tenant": level.label,
                 "resource": resource,
-                "bound": most,
+                "bound": limit,
                 **{name: in_units(resource, amount) for name, amount in numbers.items()},
                 "used_text": f"{amount_text(resource, used)} {resource}",
                 "bound_text": amount_text(resource, quota.nominal)
-                + ("" if bound == quota.nominal else f" (may borrow {_most(resource, quota.borrow_max)})"),
+                + ("" if bound == quota.nominal else f" (may borrow {_borrow_limit_text(resource, quota.borrow_max)})"),
             }
 
 
-def _most(resource: str, amount: int | None) -> str:
+def _borrow_limit_text(resource: str, amount: int | None) -> str:
     return "more" if amount is None else f"{amount_text(resource, amount)} more"
 
 
 def _block_text(block: QuotaBlock, tenant: Tenant) -> str:
-    """Which level says no, whether that is its own bound or a pool that is full; what it borrowed, what it lent."""
+    """Describe the quota that blocks a gang, including any borrowed or lent amounts.
+
+    The text also says whether the tenant has reached its own limit or a shared pool is exhausted.
+    """
     text = block.text()
     level = next(node for node in tenant.chain() if node.path == block.tenant)
     borrowed = (
@@ -123,14 +141,13 @@ def _block_text(block: QuotaBlock, tenant: Tenant) -> str:
         else 0
     )
     if borrowed:
-        text += f"; {amount_text(block.resource, borrowed)} of that are borrowed"
+        text += f"; the usage includes {amount_text(block.resource, borrowed)} borrowed"
     if not block.is_pool:
-        return f"{text}: its own limit"
+        return f"{text}; this is the tenant's own limit"
     own = tenant.row.quotas.get(block.resource)
     lent = own is not None and tenant.usage.get(block.resource, 0) + block.ask <= own.nominal
     if own is not None and lent:
         used = amount_text(block.resource, tenant.usage.get(block.resource, 0))
-        text += (
-            f"; {tenant.label} itself uses {used} of its {amount_text(block.resource, own.nominal)}: the rest is lent"
-        )
-    return f"{text}: the pool of {block.tenant or '/'} is used up"
+        nominal = amount_text(block.resource, own.nominal)
+        text += f"; {tenant.label} uses {used} of its nominal quota of {nominal} and has lent the rest"
+    return f"{text}; the shared pool of {block.tenant or '/'} is exhausted"

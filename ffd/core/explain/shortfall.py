@@ -1,6 +1,7 @@
-"""How far a gang that does not fit is from fitting: where it comes nearest, what is missing there, who holds it.
+"""Describe the resource shortfall of a gang that does not fit.
 
-By the vectors that placement uses (`rooms`): no walk over nodes. Called by `explain`. Never here: whether it fits.
+The description says where the gang comes closest to fitting, which resources are missing there, and which attempts are
+using them. It is computed from the vectors in `scheduler.fit_index`, without looping over nodes.
 """
 
 from __future__ import annotations
@@ -24,14 +25,20 @@ from ffd.core.scheduler.pending_item import Subject, Visibility, ask_text
 from ffd.core.scheduler.placement import ANY, COMPACT, has_room
 from ffd.core.spec import Resources
 from ffd.core.state.apply import State
-from ffd.core.text import some
+from ffd.core.text import counted, some
 
-HOLDERS_LOOKED_COUNT = 4_096  # attempts that are looked at for who holds what is missing
+HOLDERS_LOOKED_COUNT = 4_096  # maximum number of attempts scanned for resource holders
 HOLDERS_SHOWN_COUNT = 5
 
 
 class Nearest(NamedTuple):
-    """`detail`, `facts`: as in Check. `nodes`: those that matter, by index; what they lack keeps the gang waiting."""
+    """The closest that a gang comes to fitting on the cluster.
+
+    Attributes:
+        detail: A human-readable description of the shortfall.
+        facts: The same information in machine-readable form.
+        nodes: The indices of the nodes whose lack of free resources keeps the gang pending.
+    """
 
     detail: str
     facts: dict[str, object]
@@ -39,141 +46,163 @@ class Nearest(NamedTuple):
 
 
 def nearest(state: State, it: Subject, domains: frozenset[str], models: Models) -> Nearest:
-    """The nearest fit of a gang that does not fit now. With several models, that of which most replicas fit."""
+    """Describe how close a pending gang comes to fitting.
+
+    If the gang accepts several GPU models, use the model on which the most replicas fit.
+    """
     ask, gang, finder = it.ask, it.task.gang, finder_of(state.space)
     finder.mirror.follow()
     choices = [(model,) for model in ask.gpu_types if models is None or model in models] if ask.gpu_types else [models]
-    found = [finder.rooms(ask, choice) for choice in choices or [()]]
-    rooms = max(found, key=lambda one: one.total)  # the first of equals: the order of preference
-    hosts = np.flatnonzero(rooms.hosts & ~finder.mirror.closed)
-    where, there = _best_domain(rooms, gang.topology, domains, hosts)
+    by_model = [finder.rooms(ask, choice) for choice in choices or [()]]
+    vectors = max(by_model, key=lambda model_fit: model_fit.total)  # ties go to the preferred model, which comes first
+    hosts = np.flatnonzero(vectors.hosts & ~finder.mirror.closed)
+    where, nodes = _best_domain(vectors, gang.topology, domains, hosts)
     size = it.sizes()[-1]
-    fit = min(int(rooms.room[there].sum()), size)
-    together = min(rooms.total, size)
+    fit = min(int(vectors.room[nodes].sum()), size)
+    fit_anywhere = min(vectors.total, size)
     facts: dict[str, object] = {"replicas": size, "fit_count": fit, "node_count": int(hosts.size), "where": where}
-    fits = f": {fit} of {size} replicas fit now {where}".rstrip() if size > 1 else ", and no node has room"
-    words = [f"needs {gang_words(it, size)}{fits}"]
-    if where and together > fit:
-        words.append(f"{together} fit on the whole cluster, but not in one {gang.topology} domain")
-        facts["fit_anywhere_count"] = together
+    fits = (
+        f": {fit} of {size} replicas fit now {where}".rstrip()
+        if size > 1
+        else ", but no node has enough free resources"
+    )
+    parts = [f"needs {gang_words(it, size)}{fits}"]
+    if where and fit_anywhere > fit:
+        parts.append(f"{fit_anywhere} would fit across the cluster, but not within one {gang.topology} domain")
+        facts["fit_anywhere_count"] = fit_anywhere
     if fit < size:
-        words += _missing(state, rooms, size, size - fit, there, facts)
-    closest = _closest(state, rooms, there)
+        parts += _missing(state, vectors, size, size - fit, nodes, facts)
+    closest = _closest(state, vectors, nodes)
     if closest is not None:
-        words.append(f"closest: {closest.node.name} {short_text(closest, ask)}")
+        parts.append(f"closest fit: {closest.node.name} {short_text(closest, ask)}")
         facts["closest"] = closest.node.name
-    shut = closed_hosts(state, ask)
-    if shut:
-        words.append(f"take no new work: {some(shut)}")
-        facts["closed_count"] = len(shut)
-    return Nearest("; ".join(words), facts, there)
+    closed = closed_hosts(state, ask)
+    if closed:
+        parts.append(f"nodes not accepting work: {some(closed)}")
+        facts["closed_count"] = len(closed)
+    return Nearest("; ".join(parts), facts, nodes)
 
 
 def gang_words(it: Subject, size: int) -> str:
     return f"{size} x ({ask_text(it.ask)})" if size > 1 else ask_text(it.ask)
 
 
-def _best_domain(rooms: FitVectors, word: str, domains: frozenset[str], hosts: Ints) -> tuple[str, Ints]:
-    """Where most replicas fit, in words and as nodes; everywhere when the topology does not matter."""
-    if word in (ANY, COMPACT) or not hosts.size:
+def _best_domain(vectors: FitVectors, topology: str, domains: frozenset[str], hosts: Ints) -> tuple[str, Ints]:
+    """Return a description and the node indices of the topology domain in which the most replicas fit.
+
+    If the gang has no topology constraint, return an empty description and all of `hosts`.
+    """
+    if topology in (ANY, COMPACT) or not hosts.size:
         return "", hosts
-    if word == SAME_NODE:
-        one = int(hosts[rooms.room[hosts].argmax()])
-        return f"on {rooms.space.order[one].node.name}", np.array([one])
-    level = rooms.space.topology.level(word)
-    there = np.bincount(level.ids[hosts], weights=rooms.room[hosts], minlength=level.count)
-    having = np.bincount(level.ids[hosts], minlength=level.count) > 0
+    if topology == SAME_NODE:
+        node = int(hosts[vectors.room[hosts].argmax()])
+        return f"on {vectors.space.order[node].node.name}", np.array([node])
+    level = vectors.space.topology.level(topology)
+    fit_counts = np.bincount(level.ids[hosts], weights=vectors.room[hosts], minlength=level.count)
+    eligible = np.bincount(level.ids[hosts], minlength=level.count) > 0
     if domains:
-        having &= np.array([name in domains for name in level.names], bool)
-    if not having.any():
-        return f"in no {word} domain", hosts[:0]
-    capacity = np.bincount(level.ids[hosts], weights=rooms.capacity[hosts], minlength=level.count)
-    best = int(np.lexsort((capacity, np.where(having, there, -1)))[-1])
+        eligible &= np.array([name in domains for name in level.names], bool)
+    if not eligible.any():
+        return f"in any {topology} domain", hosts[:0]
+    capacity = np.bincount(level.ids[hosts], weights=vectors.capacity[hosts], minlength=level.count)
+    best = int(np.lexsort((capacity, np.where(eligible, fit_counts, -1)))[-1])
     name = level.names[best]
-    text = f"in {word} {name}" if not name.startswith("node:") else f"on {name.removeprefix('node:')}"
+    text = f"in {topology} {name}" if not name.startswith("node:") else f"on {name.removeprefix('node:')}"
     return text, hosts[level.ids[hosts] == best]
 
 
 def _missing(
-    state: State, rooms: FitVectors, size: int, replicas: int, there: Ints, facts: dict[str, object]
+    state: State, vectors: FitVectors, size: int, replicas: int, nodes: Ints, facts: dict[str, object]
 ) -> Iterator[str]:
-    """What the rest of the gang asks for, and what is idle and of no use to it."""
-    ask = rooms.ask
+    """Yield phrases about the replicas that do not fit and the free GPUs that they cannot use.
+
+    The numbers are also added to `facts`.
+    """
+    ask = vectors.ask
     facts["missing_replicas"] = replicas
     if size > 1:
         gpus = f" ({replicas * ask.held_gpu_millis / 1000:g} GPUs)" if ask.gpu_count else ""
-        yield f"no room for {replicas}{gpus}"
+        yield f"short by {counted(replicas, 'replica')}{gpus}"
     if not ask.gpu_count:
         return
     facts["missing_gpu_millis"] = replicas * ask.held_gpu_millis
-    full = there[rooms.room[there] == 0]
+    full = nodes[vectors.room[nodes] == 0]
     idle = int(np.maximum(finder_of(state.space).mirror.gpu_millis[full], 0).sum())
     facts["idle_gpu_millis"] = idle
     if idle:
-        yield f"{idle / 1000:g} {'GPU is' if idle == 1000 else 'GPUs are'} free, but too few on each node"
+        yield f"{idle / 1000:g} {'GPU is' if idle == 1000 else 'GPUs are'} free on nodes that cannot fit a replica"
 
 
-def _closest(state: State, rooms: FitVectors, there: Ints) -> NodeSpace | None:
-    """The node without room that lacks least: of those with most free GPUs (else cpu) the first."""
-    full = there[rooms.room[there] == 0]
+def _closest(state: State, vectors: FitVectors, nodes: Ints) -> NodeSpace | None:
+    """Return the node that comes closest to fitting a replica, among the nodes that cannot fit one now.
+
+    This is the first node with the most free GPUs, or with the most free CPUs if the replica needs no GPU.
+    """
+    full = nodes[vectors.room[nodes] == 0]
     if not full.size:
         return None
     mirror = finder_of(state.space).mirror
-    ask = rooms.ask
+    ask = vectors.ask
     free = mirror.whole[full] if ask.gpu_count else np.minimum(mirror.cpu[full], ask.cpu_millis)
     return state.space.order[int(full[free.argmax()])]
 
 
 def short_text(one: NodeSpace, ask: Resources) -> str:
-    """`has 6 GPUs free, 8 needed`: what one replica lacks on this node now; and what others than ours use."""
+    """Describe what a node lacks to fit one replica, e.g. `has 6 GPUs free, 8 needed`.
+
+    The text also mentions resources used by workloads that ffd does not manage.
+    """
     others = one.node.others
     used = [f"{others.gpu_count} GPUs"] if ask.gpu_count and others.gpu_count else []
     used += [f"{others.cpu_millis / 1000:g} cpus"] if ask.cpu_millis and others.cpu_millis else []
-    return _short_text(one, ask) + (f" (others use {', '.join(used)})" if used else "")
+    return _shortages_text(one, ask) + (f" (workloads outside ffd use {', '.join(used)})" if used else "")
 
 
-def _short_text(one: NodeSpace, ask: Resources) -> str:
+def _shortages_text(node: NodeSpace, ask: Resources) -> str:
     return (
         "; ".join(
-            f"has {there:g} {unit if there == 1 else many} free, {wanted:g} needed"
-            for there, wanted, unit, many in _shortages(one, ask)
+            f"has {free:g} {unit if free == 1 else plural} free, {wanted:g} needed"
+            for free, wanted, unit, plural in _shortages(node, ask)
         )
-        or "has no room"
+        or "has too few free resources"
     )
 
 
-def _shortages(one: NodeSpace, ask: Resources) -> Iterator[tuple[float, float, str, str]]:
-    """What is there, what is wanted, and the unit: of one, of several."""
-    if one.slots < 1:
+def _shortages(node: NodeSpace, ask: Resources) -> Iterator[tuple[float, float, str, str]]:
+    """Yield (free, requested, singular unit, plural unit) for each resource that the node is short of."""
+    if node.slots < 1:
         yield 0, 1, "slot", "slots"
-    if ask.gpu_count and ask.gpu_millis == 1_000 and one.whole_count < ask.gpu_count:
-        yield one.whole_count, ask.gpu_count, "GPU", "GPUs"
-    elif ask.gpu_count and max(one.gpu_millis, default=0) < ask.gpu_millis:
-        yield max(0, *one.gpu_millis) / 1000, ask.gpu_millis / 1000, "GPU", "of one GPU"
-    if ask.mig_count and one.free_slices_count(ask.mig_profile) < ask.mig_count:
-        yield one.free_slices_count(ask.mig_profile), ask.mig_count, ask.mig_profile, ask.mig_profile
-    if one.cpu_millis < ask.cpu_millis:
-        yield max(0, one.cpu_millis) / 1000, ask.cpu_millis / 1000, "cpu", "cpus"
-    if one.memory_bytes < ask.held_memory_bytes:
-        yield max(0, one.memory_bytes) // 2**20, ask.held_memory_bytes // 2**20, "MiB", "MiB"
-    if one.disk_bytes < ask.disk_bytes:
-        yield max(0, one.disk_bytes) // 2**20, ask.disk_bytes // 2**20, "MiB of disk", "MiB of disk"
+    if ask.gpu_count and ask.gpu_millis == 1_000 and node.whole_count < ask.gpu_count:
+        yield node.whole_count, ask.gpu_count, "GPU", "GPUs"
+    elif ask.gpu_count and max(node.gpu_millis, default=0) < ask.gpu_millis:
+        yield max(0, *node.gpu_millis) / 1000, ask.gpu_millis / 1000, "GPU", "of one GPU"
+    if ask.mig_count and node.free_slices_count(ask.mig_profile) < ask.mig_count:
+        yield node.free_slices_count(ask.mig_profile), ask.mig_count, ask.mig_profile, ask.mig_profile
+    if node.cpu_millis < ask.cpu_millis:
+        yield max(0, node.cpu_millis) / 1000, ask.cpu_millis / 1000, "cpu", "cpus"
+    if node.memory_bytes < ask.held_memory_bytes:
+        yield max(0, node.memory_bytes) // 2**20, ask.held_memory_bytes // 2**20, "MiB", "MiB"
+    if node.disk_bytes < ask.disk_bytes:
+        yield max(0, node.disk_bytes) // 2**20, ask.disk_bytes // 2**20, "MiB of disk", "MiB of disk"
 
 
 # ----------------------------------------------------------------------------------------------------------- holders
 
 
 def holders_on(state: State, nodes: Ints, sight: Visibility, now_ms: int) -> tuple[HolderPage, ...]:
-    """Who holds room on these nodes (by index), the first to end first; some of them."""
-    wanted = {state.space.order[index].node.name for index in nodes.tolist()}  # only asked
-    looked = islice(state.reserved(), HOLDERS_LOOKED_COUNT)
-    there = [attempt for attempt, running, _ in looked if any(place.node in wanted for place in running.places)]
-    return holder_pages(state, there, sight, now_ms)
+    """Return a limited list of the attempts on the given node indices, ordered by expected end time."""
+    wanted = {state.space.order[index].node.name for index in nodes.tolist()}  # membership tests only
+    scanned = islice(state.reserved(), HOLDERS_LOOKED_COUNT)
+    attempts = [attempt for attempt, running, _ in scanned if any(place.node in wanted for place in running.places)]
+    return holder_pages(state, attempts, sight, now_ms)
 
 
 def is_kept(state: State, reservation: Reservation, now_ms: int) -> bool:
-    """Will it have its room at its start, as far as is known? Whoever comes before its gang need not keep off, and then
-    it is in the books until its start has passed."""
+    """Return whether the reserved resources are still expected to be free at the reservation's start time.
+
+    Gangs that are ahead in the queue may take reserved resources. In that case, the outdated reservation remains
+    recorded until its start time has passed.
+    """
     counts = Counter(place.node for place in reservation.places)
     with state.space.trial() as trial:
         for attempt, running, live in islice(state.reserved(), HOLDERS_LOOKED_COUNT):
@@ -185,38 +214,46 @@ def is_kept(state: State, reservation: Reservation, now_ms: int) -> bool:
 
 
 def holders_for(state: State, reservation: Reservation, sight: Visibility, now_ms: int) -> tuple[HolderPage, ...]:
-    """Whose end a reservation waits for."""
-    return holder_pages(state, [who for who in reservation.counts_on if state.is_live(who)], sight, now_ms)
+    """Return the attempts that must end before the reserved gang can start."""
+    return holder_pages(state, [attempt for attempt in reservation.counts_on if state.is_live(attempt)], sight, now_ms)
 
 
 def holder_pages(state: State, attempts: list[AttemptId], sight: Visibility, now_ms: int) -> tuple[HolderPage, ...]:
-    """The first to end first; what the reader may not see as one at the end."""
-    ends = sorted((end_at_ms(state, who, now_ms), order, who) for order, who in enumerate(attempts))
-    own = [(at_ms, who) for at_ms, _, who in ends if sight.project(state.workflows[who.workflow].row.project)]
-    pages = [_holder(state, who, at_ms) for at_ms, who in own[:HOLDERS_SHOWN_COUNT]]
-    left = [who for _, who in own[HOLDERS_SHOWN_COUNT:]] if sight.is_full else []
-    hidden = [who for _, _, who in ends if not sight.project(state.workflows[who.workflow].row.project)] or left
+    """Describe the attempts that are expected to end first, up to `HOLDERS_SHOWN_COUNT`.
+
+    A final entry counts the attempts that the user may not see. For a user who sees all projects, it counts the
+    attempts beyond the limit instead.
+    """
+    ends = sorted((end_at_ms(state, attempt, now_ms), order, attempt) for order, attempt in enumerate(attempts))
+    visible = [
+        (at_ms, attempt) for at_ms, _, attempt in ends if sight.project(state.workflows[attempt.workflow].row.project)
+    ]
+    pages = [_holder(state, attempt, at_ms) for at_ms, attempt in visible[:HOLDERS_SHOWN_COUNT]]
+    overflow = [attempt for _, attempt in visible[HOLDERS_SHOWN_COUNT:]] if sight.is_full else []
+    hidden = [
+        attempt for _, _, attempt in ends if not sight.project(state.workflows[attempt.workflow].row.project)
+    ] or overflow
     if hidden:
         pages.append(HolderPage(gang_count=len(hidden)))
     return tuple(pages)
 
 
-def _holder(state: State, who: AttemptId, at_ms: int) -> HolderPage:
-    found = state.current(who)
-    assert found is not None
-    live, _, item, running = found
-    ask, places = live.dag.tasks[who.task].resources, running.places
+def _holder(state: State, attempt: AttemptId, at_ms: int) -> HolderPage:
+    current = state.current(attempt)
+    assert current is not None
+    live, _, item, running = current
+    ask, places = live.dag.tasks[attempt.task].resources, running.places
     return HolderPage(
         workflow=live.row.handle,
         project=live.row.project,
-        task=who.task,
-        item=who.item if live.dag.tasks[who.task].is_fanout else -1,
+        task=attempt.task,
+        item=attempt.item if live.dag.tasks[attempt.task].is_fanout else -1,
         replica_count=len(places),
         gpu_millis=ask.held_gpu_millis * len(places),
         nodes=_nodes(running),
         since_at_ms=running.admitted_at_ms,
         ends_at_ms=at_ms if at_ms < FOREVER_MS else 0,
-        basis="stopping" if item.state == "stopping" else basis_of(state, who),
+        basis="stopping" if item.state == "stopping" else basis_of(state, attempt),
     )
 
 
@@ -225,6 +262,6 @@ def _nodes(running: Attempt) -> tuple[str, ...]:
 
 
 def basis_of(state: State, who: AttemptId) -> Literal["", "declared", "learnt"]:
-    """Where the forecast of its end comes from: declared, learnt, or "" when there is none."""
+    """Return the source of the attempt's duration estimate: "declared", "learnt", or "" if there is no estimate."""
     live = state.workflows[who.workflow]
     return state.forecast.basis(live.series, live.dag.tasks[who.task])
