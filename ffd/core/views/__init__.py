@@ -1,1 +1,1 @@
-"""Read-only views that turn the state into the pages that the API serves."""
+"""Read-only views that build API responses (the types in `core.pages`) from the state."""

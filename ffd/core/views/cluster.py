@@ -1,7 +1,7 @@
-"""Views of the cluster: state -> pages of nodes, GPU models, what waits, and what a drain would do. On demand.
+"""Build the API responses for nodes, GPU models, the queue and drain previews.
 
-Called by the daemon's engine; shown by API, CLI and TUI. Never here: the shapes (pages), workflows (views), who may see
-which names (api.access), or any change of state.
+These views are computed on demand and leave the state unchanged. They do not check permissions: `api.access` hides the
+names that a user may not see.
 """
 
 from __future__ import annotations
@@ -32,13 +32,16 @@ from ffd.core.spec import Gang, Resources
 from ffd.core.state.apply import State
 from ffd.errors import Refusal
 
-QUEUE_MOST_COUNT = 1_000  # lanes that are shown one by one
+QUEUE_MOST_COUNT = 1_000  # maximum number of lanes listed individually
 
 # ------------------------------------------------------------------------------------------------------------- nodes
 
 
 def node_pages(state: State, after: str = "", limit: int = 1000) -> list[NodePage]:
-    """Nodes in name order, from the one after `after`; also those that are lost, as long as they are closed."""
+    """List up to `limit` nodes in name order, starting after the name `after`.
+
+    Nodes that have left the inventory are included as long as they are cordoned or quarantined.
+    """
     order, marks = state.space.order, state.health.marks
     first = bisect_right(order, after, key=lambda space: space.node.name) if after else 0
     pages = [_node_page(state, space) for space in order[first : first + limit]]
@@ -47,10 +50,13 @@ def node_pages(state: State, after: str = "", limit: int = 1000) -> list[NodePag
 
 
 def node_detail(state: State, name: str) -> NodeDetail:
-    """One node and who holds room there. Refusal (not_found) names a near one."""
-    found = select(state, (name,), {})
-    if isinstance(found, Refusal):
-        raise found
+    """Describe a node and the attempts that hold resources on it.
+
+    If the node does not exist, raise a `not_found` `Refusal` that suggests a similar name.
+    """
+    selection = select(state, (name,), {})
+    if isinstance(selection, Refusal):
+        raise selection
     space = state.space.nodes.get(name)
     page = _node_page(state, space) if space is not None else _lost_page(state, name)
     holds = []
@@ -88,8 +94,8 @@ def _node_page(state: State, space: NodeSpace) -> NodePage:
         slot_count=node.slot_count,
         slot_used_count=used_slots,
         labels=node.labels,
-        state=_state_word(mark, used_slots > others.slot_count, node),
-        why="; ".join(filter(None, (_why(mark), condition_text(node)))),
+        state=_node_state(mark, used_slots > others.slot_count, node),
+        why="; ".join(filter(None, (_mark_reason(mark), condition_text(node)))),
         until_at_ms=mark.until_at_ms,
         gpu_free_millis=tuple(space.gpu_millis),
         mig=node.mig,
@@ -107,20 +113,20 @@ def _node_page(state: State, space: NodeSpace) -> NodePage:
 
 def _lost_page(state: State, name: str) -> NodePage:
     mark = state.health.mark(name)
-    return NodePage(name=name, state="lost", why=_why(mark), until_at_ms=mark.until_at_ms)
+    return NodePage(name=name, state="lost", why=_mark_reason(mark), until_at_ms=mark.until_at_ms)
 
 
-def _state_word(mark: NodeMark, is_used: bool, node: Node) -> str:
+def _node_state(mark: NodeMark, is_used: bool, node: Node) -> str:
     if mark.cordoned:
         return "draining" if mark.draining and is_used else "cordoned"
     if node.conditions:
-        return "lost" if any(words.startswith("lost") for words in node.conditions.values()) else "cordoned"
+        return "lost" if any(text.startswith("lost") for text in node.conditions.values()) else "cordoned"
     if mark.quarantine:
         return "quarantined" if mark.quarantine == "closed" else "probation"
     return "ready"
 
 
-def _why(mark: NodeMark) -> str:
+def _mark_reason(mark: NodeMark) -> str:
     if mark.quarantine == "probation" and not mark.cordoned:
         return f"was quarantined after {failures_text(mark)}"
     return closed_text(mark)
@@ -130,7 +136,7 @@ def _why(mark: NodeMark) -> str:
 
 
 def gpu_pages(state: State) -> list[GpuPage]:
-    """One page for each GPU model, by name. Costs one look at each node."""
+    """Summarize the usage of each GPU model, sorted by model name. The cost is linear in the number of nodes."""
     by_model: dict[str, list[NodeSpace]] = {}
     for space in state.space.order:
         if space.node.gpu_count:
@@ -140,7 +146,7 @@ def gpu_pages(state: State) -> list[GpuPage]:
 
 def _gpu_page(state: State, model: str, spaces: list[NodeSpace]) -> GpuPage:
     total = free = fragmented = cordoned = quarantined = 0
-    empty: dict[int, list[Node]] = {}  # open nodes with all their GPUs free, by how many they have
+    empty: dict[int, list[Node]] = {}  # schedulable nodes whose GPUs are all free, by GPU count
     for space in spaces:
         count, whole = space.node.gpu_count, max(space.whole_count, 0)
         total += count
@@ -172,57 +178,63 @@ def _gpu_page(state: State, model: str, spaces: list[NodeSpace]) -> GpuPage:
 
 
 def _largest_domains(state: State, nodes: list[Node]) -> dict[str, int]:
-    """How many of these nodes one domain holds at most, by topology level; levels that part nothing are left out."""
-    found: dict[str, int] = {}
+    """Return, for each topology level, the largest number of `nodes` that share one domain.
+
+    Levels that do not divide the cluster are omitted.
+    """
+    largest: dict[str, int] = {}
     for level in state.space.topology.useful():
         counts: dict[int, int] = {}
         for node in nodes:
             domain = int(level.ids[state.space.nodes[node.name].index])
             counts[domain] = counts.get(domain, 0) + 1
-        found[level.word] = max(counts.values(), default=0)
-    return found
+        largest[level.word] = max(counts.values(), default=0)
+    return largest
 
 
 # ------------------------------------------------------------------------------------------------------------- queue
 
 
 def queue_pages(state: State, project: str = "") -> list[QueuePage]:
-    """Lanes of waiting gangs, of one project or of all, in scheduling order of their heads: the first QUEUE_MOST_COUNT,
-    and how many gangs wait in those behind them. Costs what these cost, not what waits in them, or behind them."""
+    """List the lanes (groups of similar pending gangs) of the ready queue, for one project or for all.
+
+    Lanes are sorted by the scheduling order of their first items. After `MAX_QUEUE_LANES` lanes, a final entry counts
+    the remaining gangs. The cost depends on the number of lanes listed, not on the number of pending items.
+    """
     pages: list[QueuePage] = []
     position = shown_count = 0
-    reserved = dict(state.reservations)  # each is for the first of its kind
+    reserved = dict(state.reservations)  # each reservation is shown on the first lane that can use it
     for lanes in in_order(state):
-        if project and lanes[0].project not in ("", project):  # "": lanes of all projects (fifo, sjf)
+        if project and lanes[0].project not in ("", project):  # with fifo and sjf, shared lanes have project ""
             position += len(lanes)
             for lane in lanes:
                 if lane.kind.shape in reserved and is_for(reserved[lane.kind.shape], lane):
                     del reserved[lane.kind.shape]
             continue
         heads = (head_of(state, lane) for lane in lanes)
-        for candidate in sorted((head for head in heads if head is not None), key=lambda one: one.urgency):
+        for candidate in sorted((head for head in heads if head is not None), key=lambda head: head.urgency):
             position += 1
-            shape, found = candidate.lane.kind.shape, reserved.get(candidate.lane.kind.shape)
-            own = reserved.pop(shape) if found is not None and is_for(found, candidate.lane) else None
+            shape, reservation = candidate.lane.kind.shape, reserved.get(candidate.lane.kind.shape)
+            own = reserved.pop(shape) if reservation is not None and is_for(reservation, candidate.lane) else None
             page = _queue_page(state, candidate, position, own)
             if not project or page.project == project:
                 pages.append(page)
                 shown_count += page.waiting_count
             if len(pages) == QUEUE_MOST_COUNT:
-                return [*pages, *_behind(state, project, position, shown_count)]
+                return [*pages, *_overflow_pages(state, project, position, shown_count)]
     return pages
 
 
-def _behind(state: State, project: str, position: int, shown_count: int) -> list[QueuePage]:
-    """One page for all that is not shown; none when that is nothing."""
+def _overflow_pages(state: State, project: str, position: int, shown_count: int) -> list[QueuePage]:
+    """Return one entry that counts the pending gangs that were not listed, or an empty list if all were listed."""
     lanes = state.lanes.lanes.values()
     count = sum(lane.count for lane in lanes if not project or lane.project in ("", project)) - shown_count
-    reason = "not shown: these come later" + ("" if project else "; ask for one project to see its own")
+    reason = "later gangs are not listed" + ("" if project else "; filter by project to see more")
     rest = QueuePage(position=position + 1, project=project, gang="", waiting_count=count, head="", reason=reason)
     return [rest] if count > 0 else []
 
 
-def _queue_page(state: State, candidate: Candidate, position: int, own: Reservation | None) -> QueuePage:
+def _queue_page(state: State, candidate: Candidate, position: int, reservation: Reservation | None) -> QueuePage:
     lane, entry = candidate.lane, candidate.entry
     live = state.workflows[entry[ENTRY_WORKFLOW]]
     name = live.dag.names[entry[ENTRY_TASK]]
@@ -233,14 +245,16 @@ def _queue_page(state: State, candidate: Candidate, position: int, own: Reservat
         waiting_count=lane.count,
         head=f"{live.row.handle}/{name}[{entry[ENTRY_ITEM]}]",
         reason=in_brief(state, subject_of(state, live, name, entry[ENTRY_ITEM]), state.now_ms),
-        expected_at_ms=_expected_at_ms(state, own) if own is not None else 0,
+        expected_at_ms=_expected_at_ms(state, reservation) if reservation is not None else 0,
     )
 
 
-def _expected_at_ms(state: State, own: Reservation) -> int:
-    """The start that a reservation promises; 0 = nobody knows (any more)."""
-    is_known = own.start_at_ms < FOREVER_MS and (own.victims or is_kept(state, own, state.now_ms))
-    return own.start_at_ms if is_known else 0
+def _expected_at_ms(state: State, reservation: Reservation) -> int:
+    """Return the reservation's expected start time, or 0 if it is unknown or no longer achievable."""
+    is_known = reservation.start_at_ms < FOREVER_MS and (
+        reservation.victims or is_kept(state, reservation, state.now_ms)
+    )
+    return reservation.start_at_ms if is_known else 0
 
 
 # ------------------------------------------------------------------------------------------------- preview of a drain
@@ -249,21 +263,24 @@ def _expected_at_ms(state: State, own: Reservation) -> int:
 def drain_page(
     state: State, nodes: Iterable[str], labels: Mapping[str, str], grace_ms: int | None, now_ms: int
 ) -> DrainPage:
-    """What `nodes.drain` would stop now (it asks the same function), and where that could go. Where is found one after
-    the other in the order of the queue, as if nothing else waited. Refusal as of the drain itself."""
+    """Preview which attempts a drain would stop and where they could restart.
+
+    The attempts are selected by the same function as in a real drain. They are placed one at a time in queue order,
+    ignoring other pending work. An invalid node selection raises the same `Refusal` as a real drain.
+    """
     names = select(state, nodes, labels)
     if isinstance(names, Refusal):
         raise names
-    closed = frozenset(names)  # only asked
-    found = sorted(victims(state, names), key=lambda one: (-one.live.row.priority, one.attempt))
+    closed = frozenset(names)  # membership tests only
+    evicted = sorted(victims(state, names), key=lambda victim: (-victim.live.row.priority, victim.attempt))
     with state.space.trial() as trial:
         for name in names:
             trial.close(name, "drained")
-        for victim in found:
-            beside = tuple(place for place in victim.running.places if place.node not in closed)
-            trial.give(beside, victim.live.dag.tasks[victim.attempt.task].resources)
-        elsewhere = _elsewhere(state, trial, found)
-    stops = tuple(map(partial(_stop_page, state, grace_ms, now_ms), found, elsewhere))
+        for victim in evicted:
+            freed = tuple(place for place in victim.running.places if place.node not in closed)
+            trial.give(freed, victim.live.dag.tasks[victim.attempt.task].resources)
+        elsewhere = _new_placements(state, trial, evicted)
+    stops = tuple(map(partial(_stop_page, state, grace_ms, now_ms), evicted, elsewhere))
     return DrainPage(
         nodes=names,
         stops=stops,
@@ -274,18 +291,20 @@ def drain_page(
     )
 
 
-def _elsewhere(state: State, trial: Trial, found: list[Victim]) -> list[tuple[str, ...]]:
-    """The nodes where each could go once those before it have gone there; () = none. There is less room for each next
-    one, so what did not fit once is not looked for again."""
+def _new_placements(state: State, trial: Trial, evicted: list[Victim]) -> list[tuple[str, ...]]:
+    """Place the evicted attempts in order and return the new nodes of each, or `()` for one that does not fit.
+
+    Free capacity only shrinks along the way, so a request that failed to fit is not tried again.
+    """
     nodes: list[tuple[str, ...]] = []
-    hopeless: set[tuple[Resources, Gang]] = set()  # only asked
-    for victim in found:
+    unplaceable: set[tuple[Resources, Gang]] = set()  # membership tests only
+    for victim in evicted:
         task = victim.live.dag.tasks[victim.attempt.task]
         places = None
-        if (task.resources, task.gang) not in hopeless:
+        if (task.resources, task.gang) not in unplaceable:
             places = find_places(state.space, task.resources, task.gang, task.gang.replicas)
         if places is None:
-            hopeless.add((task.resources, task.gang))
+            unplaceable.add((task.resources, task.gang))
         else:
             trial.take(places, task.resources)
         nodes.append(tuple(dict.fromkeys(place.node for place in places or ())))

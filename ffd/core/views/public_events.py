@@ -1,14 +1,14 @@
-"""Public events: what the events of the core look like to other programs. One table, `FORMS`, says it all.
+"""Convert internal events to the stable public event format.
 
-An internal event may be renamed, split or given other fields at any time; what is published here keeps its names and
-meanings for as long as VERSION stays. So the table names each public field by hand:
+Internal events can change between releases, but public names and meanings stay the same for a given `VERSION`. The
+`FORMS` table therefore lists every public field explicitly. For example:
 
     ItemAdmitted(AttemptId(7, "train", 0, 1), (Place("n1", (0, 1)),))
     -> {"version": 1, "id": "12.3", "type": "attempt.admitted", "workflow": "llm.4", "task": "train", "item": 0,
         "attempt": 1, "data": {"places": [{"node": "n1", "gpus": [0, 1]}]}, ...}
 
-Add types and fields freely. To remove or change one, add a version and go on making the old one. Called by the daemon's
-publisher; `docs/reference/events.md` is generated from the tables. Never here: who may see an event (`api.access`).
+Adding types and fields is always allowed. To remove or change one, add a new version and keep producing the old
+version. `docs/reference/events.md` is generated from the tables here, and `api.access` decides who may see an event.
 """
 
 from __future__ import annotations
@@ -28,7 +28,13 @@ Read = Callable[[Any], Any]
 
 
 class Form(NamedTuple):
-    """How one kind of event is published. `data`: each public field, and how it is read from the event."""
+    """The public format of one event type.
+
+    Attributes:
+        type: The public type name.
+        meaning: The description shown in the event reference.
+        data: For each public field, a function that reads its value from the internal event.
+    """
 
     type: str
     meaning: str
@@ -38,7 +44,10 @@ class Form(NamedTuple):
 def public_event(
     number: int, index: int, at_ms: int, event: ev.AnyEvent, project: str = "", handle: str = ""
 ) -> PublicEvent | None:
-    """Event `index` of commit `number`, of a workflow of this project and handle. None: only the daemon needs it."""
+    """Convert an internal event to its public form, or return None if its type is not published.
+
+    The event is at position `index` in commit `number`. `project` and `handle` identify its workflow.
+    """
     form = FORMS[type(event)]
     if form is None:
         return None
@@ -60,11 +69,11 @@ def public_event(
     )
 
 
-# -------------------------------------------------------------------------------------------------- values with parts
+# ------------------------------------------------------------------------------------------------------ nested values
 
 
 def _cause(cause: Cause | None) -> dict[str, Any] | None:
-    """What is not known is left out."""
+    """Convert a cause to a dictionary, omitting the fields that are unset."""
     if cause is None:
         return None
     fields: dict[str, Any] = {"kind": cause.kind}
@@ -89,20 +98,20 @@ def _warning(event: ev.OutputsSet | ev.AttemptEnded) -> str | None:
 
 
 def _place(place: Place) -> dict[str, Any]:
-    found: dict[str, Any] = {"node": place.node}
+    fields: dict[str, Any] = {"node": place.node}
     if place.gpus:
-        found["gpus"] = place.gpus
+        fields["gpus"] = place.gpus
         if place.gpu_millis != 1000:
-            found["gpu_share"] = place.gpu_millis / 1000
+            fields["gpu_share"] = place.gpu_millis / 1000
     if place.mig:
-        found["mig_slices"] = place.mig
-    return found
+        fields["mig_slices"] = place.mig
+    return fields
 
 
 def _origin(origin: Origin) -> dict[str, Any]:
-    found = {"ref": origin.ref, "workflow_id": origin.workflow, "task": origin.task, "item": origin.item}
-    found |= {"attempt": origin.attempt, "ended_at_ms": origin.ended_at_ms}
-    return {name: value for name, value in found.items() if value != -1}
+    fields = {"ref": origin.ref, "workflow_id": origin.workflow, "task": origin.task, "item": origin.item}
+    fields |= {"attempt": origin.attempt, "ended_at_ms": origin.ended_at_ms}
+    return {name: value for name, value in fields.items() if value != -1}
 
 
 def _quota(event: ev.QuotaChanged) -> dict[str, float] | None:
@@ -117,10 +126,16 @@ def _quota(event: ev.QuotaChanged) -> dict[str, float] | None:
 
 
 def _form(type: str, meaning: str, *same: str, **others: str | Read) -> Form:
-    """`same`: fields that have the same name inside; `others`: public name = name inside, or how it is read."""
+    """Define the public format of an event type.
+
+    `same` lists the fields that are published under their internal names. `others` maps each remaining public name to
+    an internal field name or to a function that reads the value.
+    """
     reads = {name: attrgetter(name) for name in same}
     return Form(
-        type, meaning, reads | {name: attrgetter(one) if isinstance(one, str) else one for name, one in others.items()}
+        type,
+        meaning,
+        reads | {name: attrgetter(source) if isinstance(source, str) else source for name, source in others.items()},
     )
 
 
@@ -128,89 +143,103 @@ _CAUSE: Read = lambda event: _cause(event.cause)  # noqa: E731
 
 FORMS: Mapping[type, Form | None] = {
     ev.WorkflowAccepted: _form(
-        "workflow.accepted", "It is stored and will run.", "by", "priority", "params", "labels"
+        "workflow.accepted", "The workflow was stored and will run.", "by", "priority", "params", "labels"
     ),
-    ev.WorkflowStarted: _form("workflow.started", "Its first tasks may start."),
-    ev.WorkflowSuspended: _form("workflow.suspended", "It starts nothing new; running tasks continue.", "by"),
-    ev.WorkflowResumed: _form("workflow.resumed", "It may start tasks again.", "by"),
+    ev.WorkflowStarted: _form("workflow.started", "The workflow's first tasks can start."),
+    ev.WorkflowSuspended: _form(
+        "workflow.suspended", "The workflow was suspended. Running tasks continue, but no new tasks start.", "by"
+    ),
+    ev.WorkflowResumed: _form("workflow.resumed", "The workflow can start tasks again.", "by"),
     ev.WorkflowDoomed: _form(
-        "workflow.ending", "It will end in `state`: what runs because of a failure still starts, and finally tasks.",
+        "workflow.ending", "The workflow will end in `state`. Only failure handlers and `finally` tasks can start.",
         "by", "skip_finally", state="verdict", cause=_CAUSE,
     ),
     ev.WorkflowFinalizing: _form(
-        "workflow.finalizing", "Its main tasks have ended in `state`; its finally tasks begin.", "state", cause=_CAUSE
+        "workflow.finalizing", "The main tasks ended in `state`, and the `finally` tasks can start.", "state",
+        cause=_CAUSE,
     ),
-    ev.WorkflowEnded: _form("workflow.ended", "It has ended in `state`.", "state", cause=_CAUSE),
+    ev.WorkflowEnded: _form("workflow.ended", "The workflow ended in `state`.", "state", cause=_CAUSE),
     ev.WorkflowReopened: _form(
-        "workflow.retried", "A user runs again what went wrong and all behind it, perhaps with a mended document.",
+        "workflow.retried",
+        "A user retried the unsuccessful tasks and their downstream tasks, possibly with an updated workflow file.",
         "by", "round", is_mended=lambda event: bool(event.mended), tasks="waiting",
         items=lambda event: [{"task": task, "item": item} for task, item in event.items], large_tasks="later",
     ),
-    ev.PriorityChanged: _form("workflow.priority", "It has another priority.", "by", "priority"),
+    ev.PriorityChanged: _form("workflow.priority", "The workflow's priority changed.", "by", "priority"),
     ev.ApprovalAsked: _form(
-        "task.unapproved", "All it needs has ended: it waits for one of `approvers` to approve it.", "approvers"
+        "task.unapproved", "The task's dependencies are met, and it is waiting for approval.", "approvers"
     ),
     ev.TaskApproved: _form(
-        "task.approved", "A person lets it start.", "by", reason=lambda event: event.reason or None
+        "task.approved", "A user approved the task.", "by", reason=lambda event: event.reason or None
     ),
-    ev.TaskOpened: _form("task.opened", "What it needs has ended: its items are ready to run.", "item_count"),
-    ev.TaskEnded: _form("task.ended", "All its items have ended, or it never opened.", "state", cause=_CAUSE),
-    ev.ItemReady: _form("item.ready", "It may run again: after a pause, or at once when it was preempted or retried."),
-    ev.ItemQueued: _form("item.queued", "`max_parallel` holds it back no longer: it waits for room."),
+    ev.TaskOpened: _form("task.opened", "The task's dependencies are met, and its items are ready.", "item_count"),
+    ev.TaskEnded: _form(
+        "task.ended", "All items of the task have ended, or the task ended without running.", "state", cause=_CAUSE
+    ),
+    ev.ItemReady: _form("item.ready", "The item is ready to run again after a backoff, preemption or manual retry."),
+    ev.ItemQueued: _form("item.queued", "The item got a `max_parallel` slot and is now waiting for resources."),
     ev.ItemBackedOff: _form(
-        "item.backoff", "Its attempt failed; another follows after a pause.", "retry_at_ms", is_infra="infra"
+        "item.backoff", "An attempt failed. The item will be retried after a delay.", "retry_at_ms", is_infra="infra"
     ),
     ev.ItemEnded: _form(
-        "item.ended", "It has ended in `state`, unless a user retries; with `origin` without running.", "state",
+        "item.ended",
+        "The item ended in `state`, which only a manual retry can change. On a cache hit, `origin` is set.", "state",
         cause=_CAUSE, outputs=lambda event: event.result and event.result.outputs,
         origin=lambda event: event.result and _origin(event.result.origin),
     ),
     ev.ItemAdmitted: _form(
-        "attempt.admitted", "It holds its places: quota, nodes and GPUs.",
+        "attempt.admitted", "The scheduler allocated quota, nodes and GPUs to the attempt.",
         places=lambda event: [_place(place) for place in event.places],
     ),
-    ev.AttemptLaunching: _form("attempt.launching", "The runtime starts it."),
-    ev.ReplicaStarted: _form("replica.started", "One replica of a gang runs, others not yet.", "rank"),
-    ev.AttemptRunning: _form("attempt.running", "All its replicas run."),
+    ev.AttemptLaunching: _form("attempt.launching", "The runtime is starting the attempt."),
+    ev.ReplicaStarted: _form("replica.started", "One replica of a gang started, but others have not yet.", "rank"),
+    ev.AttemptRunning: _form("attempt.running", "All replicas of the attempt have started."),
     ev.ReplicaMoved: _form(
-        "replica.moved", "The cluster chose another node for it.", "rank", place=lambda event: _place(event.place)
+        "replica.moved", "The runtime placed the replica on a different node than planned.", "rank",
+        place=lambda event: _place(event.place),
     ),
-    ev.ReplicaEnded: _form("replica.ended", "One replica of a gang has ended, others may run.", "rank", "exit_code"),
-    ev.AttemptStopping: _form("attempt.stopping", "It is being stopped.", "grace_ms", cause=_CAUSE),
-    ev.OutputsSet: _form("attempt.outputs", "It set outputs.", "outputs", warning=_warning),
-    ev.CheckpointSaved: _form("attempt.checkpoint", "It saved a checkpoint.", checkpoint="value"),
+    ev.ReplicaEnded: _form(
+        "replica.ended", "One replica of a gang ended. Other replicas may still be running.", "rank", "exit_code"
+    ),
+    ev.AttemptStopping: _form("attempt.stopping", "The attempt is being stopped.", "grace_ms", cause=_CAUSE),
+    ev.OutputsSet: _form("attempt.outputs", "The attempt set outputs.", "outputs", warning=_warning),
+    ev.CheckpointSaved: _form("attempt.checkpoint", "The attempt saved a checkpoint.", checkpoint="value"),
     ev.AttemptEnded: _form(
-        "attempt.ended", "All its replicas have ended; its places are free.", "outputs", state="outcome", cause=_CAUSE,
-        warning=_warning,
+        "attempt.ended", "All replicas of the attempt have ended, and its resources were released.", "outputs",
+        state="outcome", cause=_CAUSE, warning=_warning,
         metrics=lambda event: event.metrics or None,
     ),
-    ev.NodesChanged: _form("nodes.changed", "The inventory changed.", node_count=lambda event: len(event.nodes)),
+    ev.NodesChanged: _form("nodes.changed", "The node inventory changed.", node_count=lambda event: len(event.nodes)),
     ev.NodesUpdated: _form(
-        "nodes.updated", "Some nodes came, changed or went; the others are as they were.",
+        "nodes.updated", "The listed nodes were added, changed or removed. All other nodes are unchanged.",
         nodes=lambda event: [node.name for node in event.nodes], gone="removed",
     ),
     ev.NodeCordoned: _form(
-        "node.cordoned", "An administrator closed it for new work.", "node", "by", reason="why", is_draining="draining"
+        "node.cordoned", "An operator cordoned the node, so it accepts no new work.", "node", "by", reason="why",
+        is_draining="draining",
     ),
-    ev.NodeUncordoned: _form("node.uncordoned", "An administrator opened it for work.", "node", "by"),
+    ev.NodeUncordoned: _form("node.uncordoned", "An operator returned the node to service.", "node", "by"),
     ev.NodeFailed: _form("node.failed", "An attempt ended because of this node.", "node", kind="kind"),
     ev.NodeQuarantined: _form(
-        "node.quarantined", "It failed too often and gets no new work for a while.", "node", "until_at_ms", reason="why"
+        "node.quarantined", "The node failed too often and temporarily accepts no new work.", "node", "until_at_ms",
+        reason="why",
     ),
-    ev.NodeOnProbation: _form("node.probation", "It gets work again; the next attempt there decides.", "node"),
-    ev.NodeProven: _form("node.proven", "An attempt succeeded there: its failures are forgotten.", "node"),
+    ev.NodeOnProbation: _form(
+        "node.probation", "The node's quarantine ended, but another failure will quarantine it again.", "node"
+    ),
+    ev.NodeProven: _form("node.proven", "An attempt succeeded on the node, which clears its failure count.", "node"),
     ev.TenantChanged: _form(
-        "tenant.changed", "It was declared, or has other settings.", "tenant", "by",
+        "tenant.changed", "The tenant was declared, or its settings changed.", "tenant", "by",
         weight=lambda event: event.weight_millis / 1000, is_enabled="enabled",
     ),
-    ev.TenantMoved: _form("tenant.moved", "It is charged to another parent.", "tenant", "parent", "by"),
-    ev.TenantRemoved: _form("tenant.removed", "Nothing is declared of it any more.", "tenant", "by"),
+    ev.TenantMoved: _form("tenant.moved", "The tenant was moved to another parent.", "tenant", "parent", "by"),
+    ev.TenantRemoved: _form("tenant.removed", "The tenant's settings and quotas were removed.", "tenant", "by"),
     ev.QuotaChanged: _form(
-        "tenant.quota", "Its quota of one resource changed; without `quota` it has none.", "tenant", "resource", "by",
-        quota=_quota,
+        "tenant.quota", "The tenant's quota for one resource changed. If `quota` is absent, the quota was removed.",
+        "tenant", "resource", "by", quota=_quota,
     ),
     ev.NumbersSkipped: _form(
-        "log.truncated", "The store may have lost its last commits; later workflows have higher numbers.",
+        "log.truncated", "The store may have lost its latest commits, so ffd skipped a range of workflow numbers.",
     ),
     ev.SpecAdded: None,
     ev.KeyRemembered: None,
@@ -221,47 +250,47 @@ FORMS: Mapping[type, Form | None] = {
 }  # fmt: skip
 
 FIELDS: Mapping[str, str] = {
-    "approvers": "who may approve it, as the document has it: `user:NAME`, `group:NAME`; administrators may, too",
-    "by": "who asked for it; empty when nobody did",
-    "cause": "why, as an object: `kind`, and as far as known `message`, `rank`, `exit_code`, `signal`, `tail` (the last"
-    " lines of the log), and the `task`, `item`, `attempt` and `node` where it happened",
-    "checkpoint": "what the task saved",
-    "exit_code": "128+n for signal n; -1 when it is not known",
-    "gone": "names of the nodes that went",
-    "grace_ms": "how long it may take to stop",
-    "is_draining": "running tasks are stopped, too",
-    "is_enabled": "false: it admits nothing new",
-    "is_infra": "the infrastructure failed, not the task: it does not count as one of its retries",
-    "is_mended": "it goes on with another document",
+    "approvers": "the users (`user:NAME`) and groups (`group:NAME`) that may approve the task, besides administrators",
+    "by": "the user who requested the change; empty if it was automatic",
+    "cause": "an object that gives the reason: `kind` and, if known, `message`, `rank`, `exit_code`, `signal`, `tail`"
+    " (the last lines of the log), and the `task`, `item`, `attempt` and `node` where it happened",
+    "checkpoint": "the value that the task saved",
+    "exit_code": "the replica's exit code; 128+n if it was killed by signal n, or -1 if unknown",
+    "gone": "names of the removed nodes",
+    "grace_ms": "how long the attempt has to stop before it is killed",
+    "is_draining": "whether the tasks running on the node are also stopped",
+    "is_enabled": "whether the tenant can start new work",
+    "is_infra": "whether this was an infrastructure failure, which does not count against the task's retries",
+    "is_mended": "whether the retry uses an updated workflow file",
     "item_count": "number of items",
-    "items": "items of fan-outs that run again: objects with `task` and `item`",
-    "kind": "what failed, as in `cause`",
+    "items": "the fan-out items that run again, as objects with `task` and `item`",
+    "kind": "the type of failure, with the same values as `cause.kind`",
     "labels": "labels of the workflow",
-    "large_tasks": "tasks with so many items that `items` does not name them: each that runs again has an `item.ready`",
+    "large_tasks": "tasks with too many items to list in `items`; each retried item gets an `item.ready` event",
     "metrics": "the progress and metrics that the task reported last, by name",
     "node": "name of the node",
-    "node_count": "number of nodes now",
-    "nodes": "names of the nodes that came or changed",
-    "origin": "whose result it has: `ref`, as commands take it, `workflow_id`, `task`, `item` of a fan-out, `attempt`,"
-    " `ended_at_ms`",
+    "node_count": "number of nodes after the change",
+    "nodes": "names of the added or changed nodes",
+    "origin": "the attempt that produced the cached result: `ref` (for use in commands), `workflow_id`, `task`, `item`"
+    " (for a fan-out), `attempt` and `ended_at_ms`",
     "outputs": "outputs by name",
     "params": "parameters by name",
-    "parent": "the tenant it is charged to now",
-    "place": "where the replica is: `node`, and its GPUs as in `places`",
-    "places": "one object for each replica, by rank: `node`, the indices of its `gpus`, `gpu_share` when it has part of"
-    " one, `mig_slices`",
-    "priority": "0 to 1000; higher runs first",
-    "quota": "`nominal`, `borrow_max`, `lend_max`: GPUs and CPUs with fractions, memory and storage in bytes",
-    "rank": "which replica, from 0",
-    "reason": "why, in words",
+    "parent": "path of the new parent tenant",
+    "place": "the replica's `node` and GPUs, in the same format as an entry of `places`",
+    "places": "one object per replica, in rank order, with `node`, `gpus` (indices), `gpu_share` (for a fractional GPU)"
+    " and `mig_slices`",
+    "priority": "the workflow's priority, from 0 to 1000; higher runs first within a project",
+    "quota": "`nominal`, `borrow_max` and `lend_max`; GPUs and CPUs can be fractional, and sizes are in bytes",
+    "rank": "index of the replica in its gang, starting at 0",
+    "reason": "a human-readable reason",
     "resource": "name of the resource",
-    "retry_at_ms": "when it may run again",
-    "round": "1, and one more with each retry by a user",
-    "skip_finally": "its finally tasks do not run either",
-    "state": "succeeded, failed, cancelled, or (of a task) skipped",
+    "retry_at_ms": "the earliest time at which the item can run again",
+    "round": "a counter that starts at 1 and increases with each manual retry",
+    "skip_finally": "whether the `finally` tasks are also cancelled",
+    "state": "succeeded, failed, cancelled, or (for tasks only) skipped",
     "tasks": "tasks that start over",
     "tenant": "path of the tenant; empty for the root",
-    "until_at_ms": "when it gets work again",
-    "weight": "its weight among its siblings",
-    "warning": "what is odd about the outputs, though the task succeeded",
+    "until_at_ms": "the time at which the quarantine ends",
+    "weight": "the tenant's fair-share weight relative to its siblings",
+    "warning": "a problem with the outputs that did not fail the task",
 }

@@ -1,6 +1,7 @@
-"""Pages of the tenant tree: who there is, what each may hold and holds, and who has which share. The root is `/`.
+"""Build the API responses that list tenants, quotas and fair shares.
 
-Called by `daemon.engine`. Amounts are as people count: GPUs and cpus (fractions to thousandths), bytes, numbers.
+The root tenant is shown as `/`. Amounts use display units: GPUs and CPUs with up to three decimals, sizes in bytes, and
+plain counts.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from ffd.core.state.apply import State
 
 
 def tenant_pages(state: State) -> list[TenantPage]:
-    """All nodes, by path: the root first."""
+    """List all tenants in path order, starting with the root."""
     return [
         TenantPage(
             tenant=node.label,
@@ -30,7 +31,7 @@ def tenant_pages(state: State) -> list[TenantPage]:
 
 
 def quota_pages(state: State) -> list[QuotaPage]:
-    """Each resource that a tenant has a quota of or holds, by path and resource."""
+    """List each resource that a tenant uses or has a quota for, sorted by tenant path and resource."""
     return [
         _quota_page(state, node, resource)
         for node in _sorted(state)
@@ -53,7 +54,7 @@ def _quota_page(state: State, node: Tenant, resource: str) -> QuotaPage:
 
 
 def share_pages(state: State) -> list[SharePage]:
-    """All nodes, by path."""
+    """List the fair share of every tenant, in path order."""
     return [
         SharePage(
             tenant=node.label,

@@ -1,7 +1,7 @@
-"""The answer of `ffd why`: why a workflow, a task or an item waits, or why it ended as it did; and what-ifs.
+"""Build the `ffd why` response, which explains why a workflow, task or item is waiting or why it ended.
 
-Called by the daemon's engine; shown by API, CLI and TUI. Never here: the checks themselves (schedule.explain), or what
-is tried for a what-if (schedule.whatif).
+The scheduling checks are in `core.explain.checks`, and the what-if dry runs are in `core.explain.what_if`. Clients
+shorten a headline by splitting it at the first semicolon, so the first clause must make sense on its own.
 """
 
 from __future__ import annotations
@@ -25,10 +25,15 @@ from ffd.core.views.workflows import nodes_of, task_word, waits_for
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.errors import Refusal
 
-TASKS_EXAMINED_COUNT = 12  # of a workflow; of the others only how many wait is told
+TASKS_EXAMINED_COUNT = 12  # ready tasks explained per workflow; the rest are only counted
 MUST = {"success": "succeed", "not-failed": "not fail", "failed": "fail", "done": "end"}
-HELD = ("quota", "space", "preemption", "reservation")  # reasons that come from what others hold
-WORDS = {"declared": "declared", "learnt": "learnt from earlier attempts", "stopping": "it is being stopped", "": ""}
+HELD = ("quota", "space", "preemption", "reservation")  # reasons caused by other attempts holding resources
+WORDS = {
+    "declared": "based on its declared duration",
+    "learnt": "based on earlier attempts",
+    "stopping": "it is being stopped",
+    "": "",
+}
 
 
 def explain(
@@ -40,8 +45,17 @@ def explain(
     projects: frozenset[str] | None = None,
     what_if: Sequence[str] = (),
 ) -> Explain:
-    """Why it waits, or why it ended as it did. `task` "": of the workflow; `item` -1: the most telling one. `projects`:
-    what the reader may see, None = everything. Refusal (field `what_if`): not a change, or nothing that waits."""
+    """Explain why a workflow, task or item is waiting, or why it ended.
+
+    Args:
+        task: The task name, or "" to explain the whole workflow.
+        item: The item index, or -1 to choose the most relevant item.
+        projects: The projects that the user may see, or None for all projects.
+        what_if: Hypothetical changes to test, as `KEY=VALUE` strings.
+
+    Raises:
+        Refusal: A `what_if` change is invalid, or changes were given for a target that is not queued.
+    """
     live = state.workflows[workflow]
     sight = Visibility(state, projects, live.row.project)
     if not task:
@@ -53,20 +67,23 @@ def explain(
     live_task = live.tasks[task]
     if not live_task.items or live_task.lacks_approval or (item < 0 and live_task.row.state == "succeeded"):
         _refuse_what_if(what_if, f"{live.row.handle}/{task}", live_task.row.state)
-        return _explain_whole(live, task, live_task)
-    number = item if item >= 0 else _telling_item(live_task)
+        return _explain_task(live, task, live_task)
+    number = item if item >= 0 else _most_relevant_item(live_task)
     return _explain_item(state, live, task, number, sight, now_ms, what_if)
 
 
 def _refuse_what_if(what_if: Sequence[str], subject: str, state: str) -> None:
     if what_if:
-        hint = "ask about a task that is ready"
+        hint = "choose a task that is waiting in the queue"
         raise Refusal(
-            f"{subject} is {state}: what-ifs are for what is in the queue", code="conflict", field="what_if", hint=hint
+            f"what-if changes apply only to queued tasks, but the state of {subject} is {state}",
+            code="conflict",
+            field="what_if",
+            hint=hint,
         )
 
 
-# ------------------------------------------------------------------------------------------------------- of a workflow
+# ---------------------------------------------------------------------------------------------------------- workflows
 
 
 def _explain_workflow(state: State, live: LiveWorkflow, sight: Visibility, now_ms: int) -> Explain:
@@ -83,83 +100,94 @@ def _explain_workflow(state: State, live: LiveWorkflow, sight: Visibility, now_m
         )
     counts = {name: task.counts() for name, task in live.tasks.items()}
     groups = tuple(_groups(state, live, counts, sight, now_ms))
-    for word in ("unapproved", "ready", "backoff", "running", "launching", "stopping", "waiting"):
-        name = next((name for name, found in counts.items() if word in found), "")
+    for item_state in ("unapproved", "ready", "backoff", "running", "launching", "stopping", "waiting"):
+        name = next((name for name, by_state in counts.items() if item_state in by_state), "")
         if name:
-            found = explain(state, row.id, name, -1, now_ms, sight.projects)
-            headline = _of_all(row) or f"{found.subject.removeprefix(f'{row.handle}/')}: {found.headline}"
-            return replace(found, headline=headline, subject=row.handle, state=row.state, groups=groups)
+            page = explain(state, row.id, name, -1, now_ms, sight.projects)
+            headline = _workflow_headline(row) or f"{page.subject.removeprefix(f'{row.handle}/')}: {page.headline}"
+            return replace(page, headline=headline, subject=row.handle, state=row.state, groups=groups)
     return Explain(subject=row.handle, state=row.state, headline=row.state, groups=groups)
 
 
-def _of_all(row: Workflow) -> str:
-    """What holds for all of its tasks, and so says more than one of them; "" when nothing does."""
+def _workflow_headline(row: Workflow) -> str:
+    """Return the headline for a workflow that is failing, being cancelled or suspended, or "" otherwise.
+
+    These conditions affect all tasks, so they take precedence over the explanation of any single task.
+    """
     if row.verdict == "failed":
-        return f"will fail{_because(row.cause)}"
+        return f"will fail{_cause_suffix(row.cause)}"
     if row.verdict:
         return f"being {_ended(row.verdict, row.cause)}"
-    return "nothing new starts until `ffd resume`" if row.state == "suspended" else ""
+    return "no new tasks will start until you run `ffd resume`" if row.state == "suspended" else ""
 
 
 def _groups(
     state: State, live: LiveWorkflow, counts: dict[str, dict[str, int]], sight: Visibility, now_ms: int
 ) -> Iterator[WaitPage]:
-    """What its tasks wait for: those in the queue each with its reason, the others by what they wait for."""
+    """Yield the workflow's waiting items, grouped by the reason for the wait.
+
+    Queued and unapproved tasks are listed individually. Tasks that wait for a retry or for dependencies are combined.
+    """
     more_tasks = more_items = 0
     examined = 0
-    for name, found in counts.items():
-        if "ready" not in found:
+    for name, by_state in counts.items():
+        if "ready" not in by_state:
             continue
         if examined >= TASKS_EXAMINED_COUNT:
-            more_tasks, more_items = more_tasks + 1, more_items + found["ready"]
+            more_tasks, more_items = more_tasks + 1, more_items + by_state["ready"]
             continue
         examined += 1
-        yield from _ready_groups(state, live, name, found["ready"], sight, now_ms)
+        yield from _ready_groups(state, live, name, by_state["ready"], sight, now_ms)
     if more_tasks:
         detail = f"{counted(more_tasks, 'more task')} in the queue"
         yield WaitPage(task="", item_count=more_items, reason="ready", detail=detail)
-    for name, found in counts.items():
-        if "unapproved" in found:
+    for name, by_state in counts.items():
+        if "unapproved" in by_state:
             approvers = any_of(live.dag.tasks[name].approve)
-            detail = f"{name} waits for the approval of {approvers}"
-            yield WaitPage(task=name, item_count=found["unapproved"], reason="approval", detail=detail)
-    for word, why in (("backoff", "for the next attempt"), ("waiting", "for other tasks")):
-        names = [name for name, found in counts.items() if word in found]
+            detail = f"{name} is waiting for approval from {approvers}"
+            yield WaitPage(task=name, item_count=by_state["unapproved"], reason="approval", detail=detail)
+    for item_state, why in (("backoff", "for the next attempt"), ("waiting", "for other tasks")):
+        names = [name for name, by_state in counts.items() if item_state in by_state]
         if names:
-            items = sum(counts[name][word] for name in names)
+            items = sum(counts[name][item_state] for name in names)
             task = names[0] if len(names) == 1 else ""
-            detail = f"{some(names)} {'wait' if len(names) > 1 else 'waits'} {why}"
-            if task and word == "waiting":
+            detail = f"{some(names)} {'are' if len(names) > 1 else 'is'} waiting {why}"
+            if task and item_state == "waiting":
                 detail = waits_for(live, task) or detail
-            yield WaitPage(task=task, item_count=items, reason="needs" if word == "waiting" else word, detail=detail)
+            yield WaitPage(
+                task=task, item_count=items, reason="needs" if item_state == "waiting" else item_state, detail=detail
+            )
 
 
 def _ready_groups(
     state: State, live: LiveWorkflow, name: str, ready_count: int, sight: Visibility, now_ms: int
 ) -> Iterator[WaitPage]:
-    """Ready items that may be scheduled, and those behind `max_parallel`: each by the first of them."""
+    """Yield one group for the task's queued items and one for the items that `max_parallel` blocks.
+
+    The first item of each group determines the group's reason.
+    """
     items = live.tasks[name].items
-    for holds in (True, False):
-        numbers = (n for n, item in enumerate(items) if item.state == "ready" and live.holds_place(name, n) is holds)
+    for has_slot in (True, False):
+        numbers = (n for n, item in enumerate(items) if item.state == "ready" and live.holds_place(name, n) is has_slot)
         first = next(numbers, None)
         if first is None:
             continue
         count = 1 + sum(1 for _ in numbers) if live.is_bounded(name) else ready_count
-        found = examine(state, subject_of(state, live, name, first), sight, now_ms)
-        check = found.check(found.reason)
-        detail = check.detail if check else "starts in a moment"
-        yield WaitPage(task=name, item_count=count, reason=found.reason or "ready", detail=detail)
+        results = examine(state, subject_of(state, live, name, first), sight, now_ms)
+        check = results.check(results.reason)
+        detail = check.detail if check else "about to start"
+        yield WaitPage(task=name, item_count=count, reason=results.reason or "ready", detail=detail)
 
 
 def _first_ready(live: LiveWorkflow) -> str:
     return next((name for name, task in live.tasks.items() if "ready" in task.counts()), "")
 
 
-# ------------------------------------------------------------------------------------------------- of a task, an item
+# ---------------------------------------------------------------------------------------------------- tasks and items
 
 
-def _explain_whole(live: LiveWorkflow, name: str, task: LiveTask) -> Explain:
-    """Of a task that never opened, or all of whose items succeeded."""
+def _explain_task(live: LiveWorkflow, name: str, task: LiveTask) -> Explain:
+    """Explain a task as a whole, because it has no items, lacks approval or has succeeded."""
     subject, cause = f"{live.row.handle}/{name}", task.row.cause
     if task.row.state == "unapproved":
         return _explain_unapproved(subject, task)
@@ -167,44 +195,44 @@ def _explain_whole(live: LiveWorkflow, name: str, task: LiveTask) -> Explain:
         headline = _ended(task.row.state, cause)
         if not task.items and not cause:
             is_workflow = live.dag.tasks[name].is_workflow
-            headline += ": so did its workflow" if is_workflow else ": the list it runs over is empty"
+            headline += ": its sub-workflow has finished" if is_workflow else ": its fan-out list is empty"
         elif len(task.items) > 1 and task.row.state == "succeeded":
             headline += f": all {len(task.items)} items"
         origins = [item.origin.ref for item in task.items if item.origin is not None]
         if origins and len(task.items) > 1:
-            headline += f", {len(origins)} of them with results of {some(origins)}"
+            headline += f", {len(origins)} of them with cached results of {some(origins)}"
         elif origins:
             headline += _with_result_of(origins[0])
-        hints = tuple(_beside_skipped(live, name)) if cause and cause.kind == "need" else ()
+        hints = tuple(_skipped_dependency_hints(live, name)) if cause and cause.kind == "need" else ()
         return Explain(subject=subject, state=task.row.state, headline=headline, cause=cause, hints=hints)
     checks = tuple(_need_check(need, live.tasks[need.task]) for need in live.dag.tasks[name].needs)
     return Explain(subject=subject, state="waiting", headline=waits_for(live, name), checks=checks, reason="needs")
 
 
 def _explain_unapproved(subject: str, task: LiveTask) -> Explain:
-    headline = f"it waits for the approval of {any_of(task.vertex.spec.approve)}"
-    hints = (f"one of them, or an administrator, runs `ffd approve {subject}`", "`--reject` fails it")
+    headline = f"it is waiting for approval from {any_of(task.vertex.spec.approve)}"
+    hints = (f"an approver or administrator can run `ffd approve {subject}`", "add `--reject` to fail the task instead")
     return Explain(subject=subject, state="unapproved", headline=headline, hints=hints, reason="approval")
 
 
-def _beside_skipped(live: LiveWorkflow, name: str) -> Iterator[str]:
-    """What to write so that an optional step does not take the tasks behind it along."""
+def _skipped_dependency_hints(live: LiveWorkflow, name: str) -> Iterator[str]:
+    """Yield hints on how to make the task run even when one of its dependencies is skipped."""
     for need in live.dag.tasks[name].needs:
         if need.outcome == "success" and live.tasks[need.task].end == "skipped":
-            yield f"`needs: {{{need.task}: not-failed}}` runs it also when {need.task} is skipped"
+            yield f"use `needs: {{{need.task}: not-failed}}` to run this task even when {need.task} is skipped"
 
 
 def _need_check(need: Need, parent: LiveTask) -> Check:
     verdict: Literal["pass", "wait"] = "pass" if parent.row.state in TERMINAL else "wait"
-    detail = f"it must {MUST[need.outcome]}, and is {task_word(parent, parent.counts())}"
+    detail = f"{need.task} must {MUST[need.outcome]} (current state: {task_word(parent, parent.counts())})"
     return Check(name=f"needs {need.task}", verdict=verdict, detail=detail)
 
 
-def _telling_item(task: LiveTask) -> int:
-    """What waits comes first: that is what is asked about."""
-    for word in ("ready", "backoff", "failed", *STATE_PRECEDENCE):
+def _most_relevant_item(task: LiveTask) -> int:
+    """Return the index of the item that the user most likely wants explained, preferring items that are waiting."""
+    for state in ("ready", "backoff", "failed", *STATE_PRECEDENCE):
         for number, item in enumerate(task.items):
-            if item.state == word:
+            if item.state == state:
                 return number
     return 0
 
@@ -216,46 +244,46 @@ def _explain_item(
     cause = item.cause or (item.live.stop_cause if item.live else None)
     if live.tasks[name].is_due(item):
         _refuse_what_if(what_if, subject, item.state)
-        return Explain(subject=subject, state="ready", headline="a retry runs it again: its turn comes in a moment")
+        return Explain(subject=subject, state="ready", headline="it is being retried and is about to enter the queue")
     if item.state != "ready":
         _refuse_what_if(what_if, subject, item.state)
         headline = _not_ready(item, cause, now_ms)
         return Explain(
             subject=subject, state=item.state, headline=headline, cause=cause, tail=cause.tail if cause else ""
         )
-    it = subject_of(state, live, name, number)
-    asked = parse_changes(state, it, what_if) if what_if else None
-    found = examine(state, it, sight, now_ms)
-    if asked is not None:
-        what_ifs: tuple[WhatIfPage, ...] = (try_changes(state, it, asked, sight, now_ms),)
+    pending = subject_of(state, live, name, number)
+    changes = parse_changes(state, pending, what_if) if what_if else None
+    results = examine(state, pending, sight, now_ms)
+    if changes is not None:
+        what_ifs: tuple[WhatIfPage, ...] = (try_changes(state, pending, changes, sight, now_ms),)
     else:
-        what_ifs = helpful(state, it, found, now_ms)
-    return _waiting_page(state, it, found, what_ifs, sight, now_ms, cause)
+        what_ifs = helpful(state, pending, results, now_ms)
+    return _waiting_page(state, pending, results, what_ifs, sight, now_ms, cause)
 
 
 def _waiting_page(
     state: State,
-    it: Subject,
-    found: Found,
+    pending: Subject,
+    results: Found,
     what_ifs: tuple[WhatIfPage, ...],
     sight: Visibility,
     now_ms: int,
     cause: Cause | None,
 ) -> Explain:
-    check = found.check(found.reason)
-    start_ms = found.reservation.start_at_ms if found.reservation else FOREVER_MS
-    is_blocked = check is not None and check.verdict == "wait" and found.reason in HELD
-    holders = found.holders if is_blocked else ()
+    check = results.check(results.reason)
+    start_ms = results.reservation.start_at_ms if results.reservation else FOREVER_MS
+    is_blocked = check is not None and check.verdict == "wait" and results.reason in HELD
+    holders = results.holders if is_blocked else ()
     return Explain(
-        subject=label(it.live, it.name, it.number),
+        subject=label(pending.live, pending.name, pending.number),
         state="ready",
-        headline=check.detail if check else "nothing blocks it: it starts in a moment",
-        checks=found.checks,
-        position=found.ahead.position if found.ahead else 0,
+        headline=check.detail if check else "nothing is blocking it, so it is about to start",
+        checks=results.checks,
+        position=results.ahead.position if results.ahead else 0,
         hints=tuple(_hints(what_ifs, holders, sight, now_ms)),
         cause=cause,
         tail=cause.tail if cause else "",
-        reason=found.reason,
+        reason=results.reason,
         start_at_ms=start_ms if start_ms < FOREVER_MS else 0,
         holders=holders,
         what_ifs=what_ifs,
@@ -265,60 +293,64 @@ def _waiting_page(
 def _hints(
     what_ifs: tuple[WhatIfPage, ...], holders: tuple[HolderPage, ...], sight: Visibility, now_ms: int
 ) -> Iterator[str]:
-    """What would start it now, as was tried; and who holds what it lacks."""
+    """Yield one hint for each what-if result and for each attempt that uses resources that the item needs."""
     for page in what_ifs:
         if page.outcome == "starts":
             yield f"would start now with {' and '.join(page.changes)}{_where(page)}"
         elif page.outcome == "waits":
-            when = f"; expected start {in_text(page.start_at_ms, now_ms)}" if page.start_at_ms else ""
-            yield f"with {' and '.join(page.changes)} it still waits ({page.check or 'order'}): {page.detail}{when}"
+            when = f"; expected to start {in_text(page.start_at_ms, now_ms)}" if page.start_at_ms else ""
+            check = page.check or "order"
+            yield f"with {' and '.join(page.changes)} it would still wait ({check}): {page.detail}{when}"
         else:
-            yield f"with {' and '.join(page.changes)} it cannot be told: {page.detail}"
+            yield f"with {' and '.join(page.changes)} the outcome is unknown: {page.detail}"
     for holder in holders:
         yield _holder_text(holder, sight, now_ms)
 
 
 def _where(page: WhatIfPage) -> str:
-    """On which nodes that are there; those of the what-if have no name."""
+    """Format the nodes on which the item would start, omitting hypothetical nodes."""
     nodes = [name for name in page.nodes if not name.startswith(MADE_UP)]
     return f", on {some(nodes)}" if nodes else ""
 
 
 def _holder_text(holder: HolderPage, sight: Visibility, now_ms: int) -> str:
     if not holder.workflow:
-        whose = "more" if sight.is_full else "of other tenants"
-        use = "uses" if holder.gang_count == 1 else "use"
-        return f"{counted(holder.gang_count, 'gang')} {whose} {use} what it needs"
+        count = holder.gang_count
+        gangs = counted(count, "more gang") if sight.is_full else f"{counted(count, 'gang')} from other tenants"
+        return f"{gangs} {'is' if count == 1 else 'are'} using the required resources"
     item = f"[{holder.item}]" if holder.item >= 0 else ""
-    ends = "no estimate yet of when it ends"
+    ends = "has no estimated end time"
     if holder.ends_at_ms:
         ends = f"should end {in_text(holder.ends_at_ms, now_ms)} ({WORDS[holder.basis]})"
     where = f" on {some(list(holder.nodes))}" if holder.nodes else ""
-    whose = sight.whose(holder.project)
-    return f"{holder.workflow}/{holder.task}{item}{whose} uses what it needs{where}: {ends}"
+    project_suffix = sight.whose(holder.project)
+    return f"{holder.workflow}/{holder.task}{item}{project_suffix} is using the required resources{where} and {ends}"
 
 
 def _not_ready(item: Item, cause: Cause | None, now_ms: int) -> str:
     if item.state == "backoff":
         seconds = max(0, item.retry_at_ms - now_ms) / 1000
-        return f"attempt {item.number} failed{_because(cause)}; the next starts in {seconds:.1f} s"
+        return f"attempt {item.number} failed{_cause_suffix(cause)}; retrying in {seconds:.1f} s"
     if item.state in TERMINAL:
         return _ended(item.state, cause) + (_with_result_of(item.origin.ref) if item.origin else "")
-    return f"{item.state} on {', '.join(nodes_of(item))}" + (_because(cause) if item.state == "stopping" else "")
+    return f"{item.state} on {', '.join(nodes_of(item))}" + (_cause_suffix(cause) if item.state == "stopping" else "")
 
 
 def _with_result_of(ref: str) -> str:
-    return f" with the result of {ref}, which did the same"
+    return f" with the cached result of {ref}"
 
 
 def _ended(state: str, cause: Cause | None) -> str:
-    """`failed: rank 5: exit code 1`, `cancelled by ann`."""
-    because = _because(cause)
+    """Format a final state with its cause, e.g. `failed: rank 5: exit code 1` or `cancelled by ann`."""
+    because = _cause_suffix(cause)
     return because.removeprefix(": ") if because.startswith(f": {state}") else f"{state}{because}"
 
 
-def _because(cause: Cause | None) -> str:
-    """`: load[3] attempt 2 rank 5: exit code 4`: where, then what; what goes without saying is left out."""
+def _cause_suffix(cause: Cause | None) -> str:
+    """Format a cause as a headline suffix, e.g. `: load[3] attempt 2 rank 5: exit code 4`.
+
+    Item 0, attempt 1 and rank 0 are omitted, as is a task name that already starts the message.
+    """
     if cause is None:
         return ""
     message = cause.message or cause.kind

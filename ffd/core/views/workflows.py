@@ -1,7 +1,7 @@
-"""Views: state -> pages. Computed on demand, for live workflows and (loaded alone) for ended ones alike.
+"""Build the API responses for workflows, tasks, items and events.
 
-Called by the daemon's engine; shown by API, CLI and TUI. Never here: the shapes (pages), why something waits
-(why), or any change of state.
+These views are computed on demand and leave the state unchanged. They also work for a finished workflow, which the
+caller loads into a separate `State`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import msgspec
 
 from ffd.core import events as ev
 from ffd.core.event_text import any_of, event_text, warning_text
-from ffd.core.handlers.preconditions import no_task as no_task  # where others know it
+from ffd.core.handlers.preconditions import no_task as no_task  # re-exported
 from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Approval, AttemptId, Item, Summary, Workflow
 from ffd.core.pages import (
     RETRY_TASKS_COUNT,
@@ -37,13 +37,13 @@ from ffd.core.workflow.spec_diff import diff_spec
 
 
 def workflow_page(state: State, workflow: int, number: int = 0) -> WorkflowPage:
-    """One workflow; `number`: the commit this state reflects."""
+    """Describe one workflow. `number` is the number of the commit that `state` reflects."""
     live = state.workflows[workflow]
     return page_of(live.row, live.summary(), number)
 
 
 def page_of(row: Workflow, summary: Summary, number: int = 0) -> WorkflowPage:
-    """The page of a workflow whose tasks are summed up."""
+    """Describe a workflow from its stored row and a summary of its tasks."""
     return WorkflowPage(
         id=row.id,
         handle=row.handle,
@@ -79,19 +79,22 @@ ORDERS: Mapping[str, Callable[[Workflow], Any]] = {
 def live_workflow_pages(
     state: State, keep: Callable[[Workflow], bool], order: str, skip: int, limit: int
 ) -> list[WorkflowPage]:
-    """Of workflows in memory those that `keep` says, in one of ORDERS, behind the first `skip`."""
+    """List the in-memory workflows that match the predicate `keep`.
+
+    `order` is a key of `ORDERS`. The first `skip` matches are omitted, and at most `limit` are returned.
+    """
     rows = (live.row for live in state.workflows.values() if keep(live.row))
-    found = heapq.nsmallest(skip + limit, rows, key=ORDERS[order])
-    return [workflow_page(state, row.id) for row in found[skip:]]
+    ordered = heapq.nsmallest(skip + limit, rows, key=ORDERS[order])
+    return [workflow_page(state, row.id) for row in ordered[skip:]]
 
 
 def task_word(task: LiveTask, counts: dict[str, int]) -> str:
-    """Its state in one word: while it is open, the most telling one among its items."""
+    """Return the state to display for a task. For a task in progress, this is its highest-precedence item state."""
     return task.row.state if task.row.state != "open" else next(state for state in STATE_PRECEDENCE if state in counts)
 
 
 def task_pages(state: State, workflow: int, after: str = "", limit: int = 1000) -> list[TaskPage]:
-    """In document order (finally tasks last), from the one after `after`."""
+    """List a workflow's tasks in definition order, with `finally` tasks last, starting after the task `after`."""
     live = state.workflows[workflow]
     start = live.dag.vertices[after].order + 1 if after in live.dag.vertices else 0
     return [_task_page(state, live, name) for name in live.dag.names[start : start + limit]]
@@ -100,27 +103,27 @@ def task_pages(state: State, workflow: int, after: str = "", limit: int = 1000) 
 def _task_page(state: State, live: LiveWorkflow, name: str) -> TaskPage:
     task, spec = live.tasks[name], live.dag.tasks[name]
     counts = task.counts()
-    word = task_word(task, counts)
-    one = task.items[0] if len(task.items) == 1 else None
+    task_state = task_word(task, counts)
+    only_item = task.items[0] if len(task.items) == 1 else None
     origins = [] if spec.cache is None else [item.origin for item in task.items if item.origin is not None]
     return TaskPage(
         workflow=live.row.handle,
         name=name,
-        state=word,
+        state=task_state,
         finally_=live.is_finally(name),
         item_count=len(task.items) if task.items else int(task.row.state != "succeeded"),
         fanout=spec.is_fanout,
         counts=counts,
         needs=tuple(need.task for need in spec.needs),
         replicas=spec.gang.replicas,
-        attempt=one.number if one else 0,
-        nodes=nodes_of(one) if one else (),
-        reason=_short_reason(state, live, name, word),
+        attempt=only_item.number if only_item else 0,
+        nodes=nodes_of(only_item) if only_item else (),
+        reason=_short_reason(state, live, name, task_state),
         outputs=output_values(live, name) if task.row.state == "succeeded" else {},
         opened_at_ms=task.row.opened_at_ms,
         started_at_ms=_started_at_ms(task),
         ended_at_ms=task.row.ended_at_ms,
-        cause=task.row.cause or (one.cause if one else None),
+        cause=task.row.cause or (only_item.cause if only_item else None),
         warning=_first_warning(task),
         reused_from=origins[0].ref if origins else "",
         reused_count=len(origins),
@@ -130,18 +133,18 @@ def _task_page(state: State, live: LiveWorkflow, name: str) -> TaskPage:
 
 def _approval_page(task: LiveTask) -> ApprovalPage:
     row = task.row
-    given = row.approval or Approval("", 0)
+    approval = row.approval or Approval("", 0)
     return ApprovalPage(
         approvers=task.vertex.spec.approve,
         asked_at_ms=row.asked_at_ms,
-        by=given.by,
-        at_ms=given.at_ms,
-        reason=given.reason,
+        by=approval.by,
+        at_ms=approval.at_ms,
+        reason=approval.reason,
     )
 
 
 def _first_warning(task: LiveTask) -> str:
-    """Of the first item that has one, and how many more do."""
+    """Return the first item warning of a successful task, with a count of the other items that have warnings."""
     if task.row.state != "succeeded":
         return ""
     warned = [item for item in task.items if item.warnings]
@@ -150,7 +153,10 @@ def _first_warning(task: LiveTask) -> str:
 
 
 def _started_at_ms(task: LiveTask) -> int:
-    """When its last attempt began to run, of a fan-out when the first could; 0 = never."""
+    """Return when the task's latest attempt started running, or 0 if it has not run.
+
+    For a fan-out, return the time at which its items became ready.
+    """
     if len(task.items) != 1:
         return task.row.opened_at_ms if any(item.number for item in task.items) else 0
     item = task.items[0]
@@ -160,32 +166,32 @@ def _started_at_ms(task: LiveTask) -> int:
 
 
 def nodes_of(item: Item) -> tuple[str, ...]:
-    """Where its attempt runs."""
+    """Return the nodes of the item's active attempt, or `()` if it has none."""
     return tuple(dict.fromkeys(place.node for place in item.live.places)) if item.live else ()
 
 
-def _short_reason(state: State, live: LiveWorkflow, name: str, word: str) -> str:
-    """Why a task is not running, in one line; cheap: only what the queue already knows."""
-    if word == "waiting":
+def _short_reason(state: State, live: LiveWorkflow, name: str, task_state: str) -> str:
+    """Explain in one line why a task is not running. To stay cheap, this uses only cached scheduling results."""
+    if task_state == "waiting":
         return waits_for(live, name)
-    if word == "unapproved":
-        return f"waits for the approval of {any_of(live.dag.tasks[name].approve)}"
-    if word == "ready":
+    if task_state == "unapproved":
+        return f"waiting for approval from {any_of(live.dag.tasks[name].approve)}"
+    if task_state == "ready":
         if live.row.state == "suspended":
             return "the workflow is suspended"
         if state.lane_of(live, name).kind.shape.blocked_at == state.space.version:
-            return f"waits for room: {gang_text(live.dag.tasks[name])}"
+            return f"waiting for resources: {gang_text(live.dag.tasks[name])}"
         return "in the queue"
     return ""
 
 
 def waits_for(live: LiveWorkflow, name: str) -> str:
-    """Which tasks one waits for that never opened; "" when for none."""
+    """Describe the unfinished dependencies of a waiting task, or return "" if there are none."""
     if live.is_finally(name) and not live.row.finalizing:
-        return "runs after everything else"
-    left = [n.task for n in live.dag.tasks[name].needs if live.tasks[n.task].row.state not in TERMINAL]
-    more = f" and {len(left) - 3} more" if len(left) > 3 else ""
-    return f"waits for {', '.join(left[:3])}{more}" if left else ""
+        return "runs after all main tasks have ended"
+    unfinished = [n.task for n in live.dag.tasks[name].needs if live.tasks[n.task].row.state not in TERMINAL]
+    more = f" and {len(unfinished) - 3} more" if len(unfinished) > 3 else ""
+    return f"waiting for {', '.join(unfinished[:3])}{more}" if unfinished else ""
 
 
 def item_pages(
@@ -196,7 +202,10 @@ def item_pages(
     limit: int = 1000,
     progress: dict[AttemptId, dict[str, Any]] | None = None,
 ) -> list[ItemPage]:
-    """Items of one task in order, from the one after number `after`. `progress`: what running attempts told last."""
+    """List the items of a task in order, starting after the index `after`.
+
+    `progress` holds the latest progress report of each running attempt.
+    """
     live, spec = state.workflows[workflow], state.workflows[workflow].dag.tasks[task]
     items, is_due = live.tasks[task].items, live.tasks[task].is_due
     foreach = foreach_values(live, spec)
@@ -225,20 +234,27 @@ def item_pages(
 
 
 def retry_page(live: LiveWorkflow, mended: Spec | None = None, given: Mapping[str, Any] | None = None) -> RetryPage:
-    """What `ffd retry` would run again. Refusal: it has not ended; a param without a value; there is nothing to do."""
+    """Preview which tasks `ffd retry` would run again.
+
+    `mended` is the updated workflow definition, if any, and `given` holds the parameter values for it. Raise `Refusal`
+    if the workflow has not ended, a parameter has no value, or there is nothing to retry.
+    """
     row = live.row
     if row.state not in TERMINAL:
         raise not_ended(row)
     change = diff_spec(live, mended, given or {}) if mended else None
-    again = plan_retry(live, change)
-    names, counts = again.names(), dict(again.partly)
-    known, dag = live.tasks, change.dag if change else live.dag
+    plan = plan_retry(live, change)
+    names, counts = plan.names(), dict(plan.partly)
+    existing, dag = live.tasks, change.dag if change else live.dag
     shown = [name for name in dag.names if name in names][:RETRY_TASKS_COUNT]
     pages = [
         RetryTaskPage(
-            task=name, state=known[name].row.state, item_count=counts.get(name, 0), total_count=len(known[name].items)
+            task=name,
+            state=existing[name].row.state,
+            item_count=counts.get(name, 0),
+            total_count=len(existing[name].items),
         )
-        if name in known
+        if name in existing
         else RetryTaskPage(task=name)
         for name in shown
     ]
@@ -247,19 +263,19 @@ def retry_page(live: LiveWorkflow, mended: Spec | None = None, given: Mapping[st
         again=tuple(pages),
         again_count=len(names),
         kept_count=len(dag.names) - len(names),
-        lost=again.lost[:RETRY_TASKS_COUNT],
+        lost=plan.lost[:RETRY_TASKS_COUNT],
     )
 
 
 def attempt_ids(state: State, workflow: int, task: str, item: int) -> list[AttemptId]:
-    """All attempts of one item so far, oldest first."""
+    """Return the IDs of all attempts of an item, oldest first."""
     items = state.workflows[workflow].tasks[task].items
     last = items[item].number if 0 <= item < len(items) else 0
     return [AttemptId(workflow, task, item, number) for number in range(1, last + 1)]
 
 
 def event_page(number: int, index: int, at_ms: int, event: ev.AnyEvent, handle: str = "") -> EventPage:
-    """One event for people and programs. `handle` of its workflow, if known."""
+    """Describe an event as both text and structured data. `handle` is the handle of its workflow, if known."""
     subject = ev.subject_of(event)
     fields = {} if isinstance(event, ev.SpecAdded) else _fields(event)
     return EventPage(
@@ -288,35 +304,37 @@ def _fields(event: ev.AnyEvent) -> dict[str, Any]:
 
 
 def has_cache(state: State, attempt: AttemptId) -> bool:
-    """May others have the result of this attempt?"""
-    found = state.current(attempt)
-    if found is None:
+    """Return whether the attempt is active, has caching enabled, and has not yet read its inputs through the SDK."""
+    current = state.current(attempt)
+    if current is None:
         return False
-    _, task, item, _ = found
+    _, task, item, _ = current
     return task.vertex.spec.cache is not None and not item.has_inputs
 
 
-def _workflows_around(live: LiveWorkflow, name: str) -> list[str]:
-    """What names begin with in each of the workflows (`use`) that the task belongs to, outermost first. Its program
-    knows them without."""
-    found, start, rest = [], "", ""
+def _subworkflow_prefixes(live: LiveWorkflow, name: str) -> list[str]:
+    """Return the name prefix of each sub-workflow that contains the task, outermost first.
+
+    The task's program refers to parameters and other tasks without these prefixes.
+    """
+    prefixes, start, rest = [], "", ""
     for part in name.split(JOINT)[:-1]:
-        is_user = _uses_workflow(live, start + part)
+        is_subworkflow = _uses_workflow(live, start + part)
         start, rest = start + part + JOINT, rest + part + JOINT
-        if is_user:
-            found.append(rest)
+        if is_subworkflow:
+            prefixes.append(rest)
             rest = ""
-    return found
+    return prefixes
 
 
 def _uses_workflow(live: LiveWorkflow, name: str) -> bool:
-    """Is it the name of such a task, or of one item of it: `train`, `train_0`?"""
-    user = live.dag.tasks.get(name) or live.dag.tasks.get(name.rpartition("_")[0])
-    return user is not None and user.is_workflow
+    """Return whether `name` is a task that uses a sub-workflow (`train`) or an item of such a task (`train_0`)."""
+    task = live.dag.tasks.get(name) or live.dag.tasks.get(name.rpartition("_")[0])
+    return task is not None and task.is_workflow
 
 
-def _is_passed_on(live: LiveWorkflow, start: str, param: str) -> bool:
-    """Is it a param of a workflow that is used there: `train__lr`?"""
+def _is_subworkflow_param(live: LiveWorkflow, start: str, param: str) -> bool:
+    """Return whether a parameter such as `train__lr` belongs to a sub-workflow nested under the prefix `start`."""
     parts = param.split(JOINT)
     return any(_uses_workflow(live, start + JOINT.join(parts[:count])) for count in range(1, len(parts)))
 
@@ -326,19 +344,22 @@ def _within(prefix: str, values: dict[str, Any]) -> dict[str, Any]:
 
 
 def task_inputs(state: State, attempt: AttemptId) -> dict[str, Any]:
-    """What an attempt may know, as the fields of the API's TaskInputs. Raises KeyError for one that is not current."""
-    found = state.current(attempt)
-    if found is None:
+    """Return the inputs that an attempt may read, as the fields of the API's `TaskInputs` message.
+
+    Raise `KeyError` if the attempt is not the item's current attempt.
+    """
+    current = state.current(attempt)
+    if current is None:
         raise KeyError(attempt.label())
-    live, _, _, running = found
+    live, _, _, running = current
     spec = live.dag.tasks[attempt.task]
-    seen = live.dag.main_names if live.is_finally(attempt.task) else tuple(need.task for need in spec.needs)
-    outputs = {name: output_values(live, name) for name in seen if live.tasks[name].row.state == "succeeded"}
+    visible = live.dag.main_names if live.is_finally(attempt.task) else tuple(need.task for need in spec.needs)
+    outputs = {name: output_values(live, name) for name in visible if live.tasks[name].row.state == "succeeded"}
     params, start = live.row.params, ""
-    for prefix in _workflows_around(live, attempt.task):
+    for prefix in _subworkflow_prefixes(live, attempt.task):
         outputs = {**outputs, **_within(prefix, outputs)}
         params, start = _within(prefix, params), start + prefix
-    params = {name: value for name, value in params.items() if not _is_passed_on(live, start, name)}
+    params = {name: value for name, value in params.items() if not _is_subworkflow_param(live, start, name)}
     return {
         "workflow": live.row.id,
         "handle": live.row.handle,
