@@ -1,11 +1,10 @@
-"""Reuse: an item whose task has `cache` succeeds at once with the result of an earlier one that did the same.
+"""Look up and store cached results for tasks that enable `cache`.
 
-    ready ──► its key is known ──► succeeded, with the outputs of then
-          └─► it is not ─────────► the queue; when it has succeeded, its result is kept under that key
+    ready ──► cache hit ───► the item succeeds immediately with the cached outputs
+          └─► cache miss ──► the item is queued, and its result is cached if it succeeds
 
-Looked up before the item enters the queue or waits for its turn, a portion in each step (`core.queue.deferred_work`).
-Called by
-`finish`. Never here: what makes the key (`deed`), or the index of results (`results`).
+The lookup happens before an item enters the queue or waits for a `max_parallel` slot. Each step looks up a limited
+batch of items (see `core.queue.deferred_work`). The cache key and the cache itself are in `core.cache`.
 """
 
 from __future__ import annotations
@@ -24,43 +23,43 @@ from ffd.core.queue.deferred_work import DeferredWork
 from ffd.core.spec import Task
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
-BYTES_OF_A_UNIT: Final = 8 << 10  # of `StepContext.room`: outputs that are copied as quickly as one item is settled
+BYTES_OF_A_UNIT: Final = 8 << 10  # copying this many output bytes costs one unit of the step's work budget
 
 
 def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
-    """The next ready items of which a result may be known."""
+    """Look up the next batch of ready items in the result cache. Hits succeed immediately, and misses are queued."""
     name, numbers = left.recall.popleft()
     task = live.tasks[name]
-    unknown = []
-    for place, number in enumerate(numbers):
+    misses = []
+    for position, number in enumerate(numbers):
         if work.room <= 0:
-            left.recall.appendleft((name, numbers[place:]))
+            left.recall.appendleft((name, numbers[position:]))
             break
         work.room -= 1
         if task.items[number].state != "ready":
-            continue  # it was cancelled meanwhile
-        result = None if live.is_doomed(name) else _known(work, live, task, number)
+            continue  # the item was cancelled while it waited for the lookup
+        result = None if live.is_doomed(name) else _cached_result(work, live, task, number)
         if result is None:
-            unknown.append(number)
+            misses.append(number)
         else:
             attempt = AttemptId(live.row.id, name, number, task.items[number].number)
             work.emit(ev.ItemEnded(attempt, "succeeded", None, result))
-    if unknown:
-        work.state.enter_queue(live, name, unknown)
+    if misses:
+        work.state.enter_queue(live, name, misses)
 
 
-def _known(work: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> Result | None:
-    """Its result, if there is one that is not too old."""
+def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> Result | None:
+    """Return the item's cached result, or None if it is missing, has expired or has stale artifacts."""
     spec, results = task.vertex.spec, work.state.results
     if not len(results) or spec.cache is None:
         return None
-    deed = task_fingerprint(live, task)
-    key = item_cache_key(live, deed, spec.name, number, work.contents.setdefault((live.row.id, spec.name), {}))
-    found = results.find(key) or results.find(with_inputs(live, deed, spec.name, number, key))
-    if found is None:
+    fingerprint = task_fingerprint(live, task)
+    key = item_cache_key(live, fingerprint, spec.name, number, work.contents.setdefault((live.row.id, spec.name), {}))
+    entry = results.find(key) or results.find(with_inputs(live, fingerprint, spec.name, number, key))
+    if entry is None:
         return None
-    result, size_bytes = found
-    if _is_lost(live, spec, result):
+    result, size_bytes = entry
+    if _has_stale_artifact(live, spec, result):
         return None
     if 0 < spec.cache.ttl_ms < work.now_ms - result.origin.ended_at_ms:
         return None
@@ -68,9 +67,9 @@ def _known(work: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -
     return result
 
 
-def _is_lost(live: LiveWorkflow, spec: Task, result: Result) -> bool:
-    """Is one of its artifacts gone, or another one by now?"""
-    changed = live.row.file_digests  # of these by path, and only of those that were lost to some result
+def _has_stale_artifact(live: LiveWorkflow, spec: Task, result: Result) -> bool:
+    """Return whether an artifact of the cached result has been deleted or modified."""
+    changed = live.row.file_digests  # includes the paths of the artifacts that were found to be stale
     if not changed or not makes_files(spec):
         return False
     artifacts = {name: value for name, value in result.outputs.items() if spec.is_artifact(name)}
@@ -79,15 +78,20 @@ def _is_lost(live: LiveWorkflow, spec: Task, result: Result) -> bool:
 
 
 def keep(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
-    """The result of an item that ran and succeeded, unless it lacks an output: that may have been bad luck."""
+    """Cache the result of an item that ran successfully.
+
+    A result that lacks a declared output is not cached, because another run might produce the output.
+    """
     spec, item, limits = task.vertex.spec, task.items[attempt.item], work.state.limits
     outputs = item.outputs or {}
     if any(name not in outputs for name in spec.outputs):
         return
-    deed = task_fingerprint(live, task)
-    key = item_cache_key(live, deed, spec.name, attempt.item, work.contents.setdefault((live.row.id, spec.name), {}))
+    fingerprint = task_fingerprint(live, task)
+    key = item_cache_key(
+        live, fingerprint, spec.name, attempt.item, work.contents.setdefault((live.row.id, spec.name), {})
+    )
     if item.has_inputs:
-        key = with_inputs(live, deed, spec.name, attempt.item, key)
+        key = with_inputs(live, fingerprint, spec.name, attempt.item, key)
     origin = Origin(attempt.workflow, live.handle, attempt.task, attempt.item, attempt.attempt, work.now_ms)
     size_bytes = len(msgspec.msgpack.encode((0, Result(origin, outputs, item.warnings))))
     if key and size_bytes <= limits.results_bytes:

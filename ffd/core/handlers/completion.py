@@ -1,5 +1,8 @@
-"""Finish: what follows from what happened. Retry or settle an item; settle its task; open, skip or fail its children;
-end the workflow. Reactions only: called by `core.step` for events, never for inputs.
+"""Advance a workflow when its attempts, items and tasks end.
+
+These handlers implement automatic retries with backoff, dependency resolution, fail-fast, `finally` tasks and workflow
+completion. To "open" a task means to create its items and make them ready to run. The handlers react to events, never
+directly to commands or reports.
 """
 
 from __future__ import annotations
@@ -31,53 +34,51 @@ from ffd.core.workflow.expr_context import fan_out, is_true
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.outcomes import BLOCKS
 
-LOOSE = frozenset({"ready", "backoff", "launching", "running"})  # states of items that are to be settled or stopped
-REGISTRY_PAUSE_MS = 60_000  # before an image is pulled again, unless `max_backoff` is less
-ITEMS_OF_A_UNIT = (
-    20  # of `StepContext.room`: so many untouched items open, or enter the queue, as quickly as one task does
-)
+LOOSE = frozenset({"ready", "backoff", "launching", "running"})  # item states that an abort must cancel or stop
+REGISTRY_PAUSE_MS = 60_000  # minimum backoff after a failed image pull, unless `max_backoff` is lower
+ITEMS_OF_A_UNIT = 20  # creating or queueing this many new items costs one unit of the step's work budget
 
 
 def start_workflow(work: StepContext, event: ev.WorkflowStarted) -> None:
-    """Open what needs nothing."""
+    """Start the tasks of a new workflow that have no dependencies."""
     live = work.state.workflows[event.workflow]
-    _judge_all(work, live, live.dag.roots(live.dag.main_names))
+    _evaluate_tasks(work, live, live.dag.roots(live.dag.main_names))
 
 
 def reopen_workflow(work: StepContext, event: ev.WorkflowReopened) -> None:
-    """A new round: open what needs nothing that is still to come."""
+    """Restart a manually retried workflow: request approvals again and start the tasks whose dependencies are met."""
     live = work.state.workflows[event.workflow]
     for name in event.asks:
         work.emit(ev.ApprovalAsked(event.workflow, name, live.dag.tasks[name].approve))
-    _judge_all(work, live, live.dag.main_names)
-    _end_if_settled(work, live)
+    _evaluate_tasks(work, live, live.dag.main_names)
+    _end_if_complete(work, live)
 
 
 def resume_deferred_work(work: StepContext) -> None:
-    """What earlier steps had no room for, as far as there is room now. Large workflows take turns."""
+    """Continue the work that earlier steps deferred, within this step's budget. Large workflows take turns."""
     state = work.state
     for workflow in tuple(state.unfinished):
         if work.room <= 0:
             break
-        live, left = state.workflows[workflow], state.unfinished[workflow]
+        live, deferred = state.workflows[workflow], state.unfinished[workflow]
         work.meter = Meter()
-        while left.again and work.room > 0:
-            _make_ready(work, live, *left.again.popleft())
-        if left.settle is not None:
-            place, left.settle = left.settle, None
-            _settle_doomed(work, live, *place)
-        while left.judge and work.room > 0:
-            name = left.judge.popleft()
-            _judge(work, live, name, live.dag.tasks[name].needs)
-        while left.recall and work.room > 0:
-            look_up(work, live, left)
-        while left.queue and work.room > 0:
+        while deferred.again and work.room > 0:
+            _make_ready(work, live, *deferred.again.popleft())
+        if deferred.settle is not None:
+            position, deferred.settle = deferred.settle, None
+            _abort_remaining(work, live, *position)
+        while deferred.judge and work.room > 0:
+            name = deferred.judge.popleft()
+            _evaluate_task(work, live, name, live.dag.tasks[name].needs)
+        while deferred.recall and work.room > 0:
+            look_up(work, live, deferred)
+        while deferred.queue and work.room > 0:
             work.room -= 1 + state.queue_more(live) // ITEMS_OF_A_UNIT
         state.end_turn(workflow)
 
 
 def _make_ready(work: StepContext, live: LiveWorkflow, name: str, first: int) -> None:
-    """A retry comes to items of this task, from this one on."""
+    """Make a task's manually retried items ready again, starting at the index `first`."""
     task = live.tasks[name]
     for number in range(first, len(task.items)):
         item = task.items[number]
@@ -90,18 +91,21 @@ def _make_ready(work: StepContext, live: LiveWorkflow, name: str, first: int) ->
 
 
 def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
-    """Its needs are settled as asked: evaluate `when` and the fan-out, once; the results are in the events. One that a
-    person must approve waits for that, unless there is nothing to run."""
+    """Create the items of a task whose dependencies are met.
+
+    The `when` condition and the fan-out are evaluated here. The results are recorded in events, so a replay does not
+    evaluate them again. A task that requires approval waits for it first, unless the task has no items.
+    """
     workflow, spec = live.row.id, live.dag.tasks[name]
     is_approved = live.tasks[name].row.approval is not None
     try:
         if spec.when and not is_approved and not is_true(live, spec, work.meter):
-            cause = Cause("expression", f"when is false: {spec.when}")
+            cause = Cause("expression", f"the `when` condition is false: {spec.when}")
             work.emit(ev.TaskEnded(workflow, name, "skipped", cause, _is_blocked(live, name)))
             return
         foreach, item_count = None, 1
         if spec.is_fanout:
-            foreach, item_count = fan_out(live, spec, _room_for_items(work), work.meter)
+            foreach, item_count = fan_out(live, spec, _item_limits(work), work.meter)
     except ExprError as error:
         work.emit(ev.TaskEnded(workflow, name, "failed", Cause("expression", str(error))))
         return
@@ -115,7 +119,7 @@ def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
 
 
 def task_approved(work: StepContext, event: ev.TaskApproved) -> None:
-    """It opens. A retried one that keeps what succeeded of it has its items already."""
+    """Let an approved task start. A partially retried task keeps its existing items."""
     live = work.state.workflows[event.workflow]
     items = live.tasks[event.task].items
     if items:
@@ -124,12 +128,12 @@ def task_approved(work: StepContext, event: ev.TaskApproved) -> None:
         open_task(work, live, event.task)
 
 
-def _room_for_items(work: StepContext) -> dict[str, int]:
-    """How many items one more task may have, by the name of the limit."""
+def _item_limits(work: StepContext) -> dict[str, int]:
+    """Return the maximum number of items that a new fan-out may have under each limit, keyed by limit name."""
     state, limits = work.state, work.state.limits
     return {
         "fanout_items_count": limits.fanout_items_count,
-        "live_tasks_count": limits.live_tasks_count - state.item_count + 1,  # it counts as one already
+        "live_tasks_count": limits.live_tasks_count - state.item_count + 1,  # the task already counts as one item
     }
 
 
@@ -137,42 +141,48 @@ def _room_for_items(work: StepContext) -> dict[str, int]:
 
 
 def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
-    """Nothing of the attempt lives any more: its item succeeds, fails, is cancelled, or will be retried."""
+    """End or retry an item after all replicas of its attempt have exited."""
     attempt, cause = event.attempt, event.cause
     if event.outcome != "failed" or cause is None:
         work.emit(ev.ItemEnded(attempt, event.outcome, cause))
         return
-    found = work.state.find(attempt)
-    assert found is not None
-    live, _, item = found
+    located = work.state.find(attempt)
+    assert located is not None
+    live, _, item = located
     spec = live.dag.tasks[attempt.task]
     if live.is_doomed(attempt.task):
-        work.emit(ev.ItemEnded(attempt, *_doomed_end(live.row, cause)))
+        work.emit(ev.ItemEnded(attempt, *_aborted_outcome(live.row, cause)))
     elif cause.kind in REQUEUED_CAUSES:
         work.emit(ev.ItemReady(attempt))
     elif _will_retry(spec.retry, item, cause, work.state.limits.infrastructure_retries_count):
         infra = cause.kind in INFRASTRUCTURE_CAUSES
         failures = (item.infra_failures if infra else item.user_failures) + 1
-        delay_ms = 0 if cause.kind == "preempted" else backoff_ms(_pace(spec.retry, cause), failures, attempt)
+        delay_ms = 0 if cause.kind == "preempted" else backoff_ms(_retry_policy(spec.retry, cause), failures, attempt)
         work.emit(ev.ItemBackedOff(attempt, work.now_ms + delay_ms, infra))
     else:
         work.emit(ev.ItemEnded(attempt, "failed", cause))
 
 
-def _doomed_end(row: Workflow, cause: Cause) -> tuple[Outcome, Cause]:
-    """What was only to be moved (preempted) when its workflow was doomed did not fail."""
+def _aborted_outcome(row: Workflow, cause: Cause) -> tuple[Outcome, Cause]:
+    """Return the outcome and cause of an item whose attempt failed while its workflow was being aborted.
+
+    An item that would only have been requeued, e.g. after preemption, counts as cancelled rather than failed.
+    """
     if cause.kind in REQUEUED_CAUSES and row.cause is not None:
-        return "cancelled", _doom_cause(row.cause)
+        return "cancelled", _abort_cause(row.cause)
     return "failed", cause
 
 
 def _will_retry(retry: Retry, item: Item, cause: Cause, infra_bound: int) -> bool:
-    """Infrastructure failures have a budget of their own; both kinds respect the declared causes. What the scheduler
-    took from an attempt it gives back: a preempted one is always tried again."""
+    """Return whether a failed attempt should be retried automatically.
+
+    Infrastructure failures and task failures have separate retry limits, and `retry.causes` restricts both. A preempted
+    attempt is always retried.
+    """
     if cause.kind == "preempted":
         return True
     if cause.kind == "input" or cause.kind == "expression":
-        return False  # the same expression over the same stored values fails again
+        return False  # evaluating the same expression on the same values would fail again
     code = 128 + cause.signal if cause.signal else cause.exit_code
     named = cause.kind in retry.causes or str(code) in retry.causes
     if retry.causes and not named:
@@ -182,27 +192,32 @@ def _will_retry(retry: Retry, item: Item, cause: Cause, infra_bound: int) -> boo
     return item.user_failures < retry.max_count
 
 
-def _pace(retry: Retry, cause: Cause) -> Retry:
-    """A registry that does not answer seldom does a second later, and each try holds its GPUs for minutes."""
+def _retry_policy(retry: Retry, cause: Cause) -> Retry:
+    """Return the retry policy for a failure, with a longer backoff if an image pull failed.
+
+    An unavailable registry rarely recovers within seconds, and each attempt holds its GPUs for minutes.
+    """
     if cause.kind != "image-pull":
         return retry
     return replace(retry, backoff_ms=max(retry.backoff_ms, REGISTRY_PAUSE_MS))
 
 
 def backoff_ms(retry: Retry, failures: int, attempt: AttemptId) -> int:
-    """Exponential backoff with jitter. The jitter is a hash of the attempt's name: spread like chance, yet the same in
-    every replay."""
+    """Compute the retry delay, using exponential backoff with jitter.
+
+    The jitter comes from a hash of the attempt ID, so it is evenly distributed but the same in every replay.
+    """
     delay = float(retry.backoff_ms)
     for _ in range(failures - 1):  # bounded by DocumentLimits.retries_count; a power could overflow
         delay = min(delay * retry.factor, retry.max_backoff_ms)
     delay = min(delay, retry.max_backoff_ms)
     digest = hashlib.blake2b(attempt.label().encode(), digest_size=4).digest()
-    chance = int.from_bytes(digest, "big") / 0xFFFFFFFF  # 0..1
-    return max(0, round(delay * (1 + retry.jitter * (2 * chance - 1))))
+    fraction = int.from_bytes(digest, "big") / 0xFFFFFFFF  # 0..1
+    return max(0, round(delay * (1 + retry.jitter * (2 * fraction - 1))))
 
 
 def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
-    """Fail fast on the first failure that counts; settle the task with its last item."""
+    """Apply fail-fast to a failed item or cache a successful result, and end the task after its last item."""
     attempt = event.attempt
     live = work.state.workflows[attempt.workflow]
     task = live.tasks[attempt.task]
@@ -215,7 +230,11 @@ def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
 
 
 def _task_result(task: LiveTask) -> tuple[Outcome, Cause | None]:
-    """A task whose items are settled: failed by the first that failed, else cancelled, else succeeded."""
+    """Return the outcome and cause of a task whose items have all ended.
+
+    If any item failed, the task fails with the first failure's cause. Otherwise it is cancelled if any item was
+    cancelled, and succeeds if none was.
+    """
     if task.failed:
         return "failed", task.row.cause
     if task.cancelled:
@@ -224,7 +243,7 @@ def _task_result(task: LiveTask) -> tuple[Outcome, Cause | None]:
 
 
 def _fail_fast(work: StepContext, live: LiveWorkflow, task: str) -> None:
-    """The first failure that is not excused settles what the workflow ends as, if there is anything left to stop."""
+    """Abort a `fail_fast` workflow after a task fails, unless the failure is allowed or no main tasks remain."""
     cause = live.tasks[task].row.cause
     if cause is None or live.row.verdict or not live.main_left:
         return
@@ -236,7 +255,7 @@ def _fail_fast(work: StepContext, live: LiveWorkflow, task: str) -> None:
 
 
 def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
-    """Open or skip the children; end the workflow with its last task."""
+    """Start or skip the tasks that depend on the finished task, and end the workflow if no tasks remain."""
     live = work.state.workflows[event.workflow]
     if event.state == "failed" and not live.is_finally(event.task):
         _fail_fast(work, live, event.task)
@@ -245,27 +264,29 @@ def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
         task = live.tasks[child]
         if task.vertex.hears_all:
             if not task.unheard:
-                _judge(work, live, child, task.vertex.spec.needs)
+                _evaluate_task(work, live, child, task.vertex.spec.needs)
         elif end not in ends:
-            _judge(work, live, child, [need for need in task.vertex.spec.needs if need.task == ended])
-        elif not task.unmet:  # else it waits for others
-            _judge(work, live, child, ())
-    _end_if_settled(work, live)
+            _evaluate_task(work, live, child, [need for need in task.vertex.spec.needs if need.task == ended])
+        elif not task.unmet:  # otherwise the task still has unmet dependencies
+            _evaluate_task(work, live, child, ())
+    _end_if_complete(work, live)
 
 
-def _judge_all(work: StepContext, live: LiveWorkflow, names: Sequence[str]) -> None:
-    """Each by itself, in order; as many as there is room for."""
+def _evaluate_tasks(work: StepContext, live: LiveWorkflow, names: Sequence[str]) -> None:
+    """Evaluate the dependencies of each named task in order, deferring the tasks that exceed the step's budget."""
     for position, name in enumerate(names):
         if work.room <= 0:
             work.state.put_off(live).judge.extend(names[position:])
             return
-        _judge(work, live, name, live.dag.tasks[name].needs)
+        _evaluate_task(work, live, name, live.dag.tasks[name].needs)
 
 
-def _judge(work: StepContext, live: LiveWorkflow, name: str, needs: Sequence[Need]) -> None:
-    """A waiting task: open it when every need is met, skip it when one can no longer be (semantics rule 1). Only
-    `needs` are looked at for the latter: those that may have been settled since it was judged last. Without room in
-    this step it is judged in a later one."""
+def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs: Sequence[Need]) -> None:
+    """Start a waiting task if all its dependencies are met, or skip it if one can no longer be met.
+
+    This implements semantics rule 1. Only the dependencies in `needs` can cause a skip, so the caller must pass all
+    that may have ended since the last evaluation. If the step's budget is used up, the evaluation is deferred.
+    """
     task = live.tasks[name]
     if task.row.state != "waiting" or live.is_doomed(name):
         return
@@ -281,7 +302,7 @@ def _judge(work: StepContext, live: LiveWorkflow, name: str, needs: Sequence[Nee
         parent = live.tasks[need.task]
         if parent.row.state in TERMINAL and not is_met(need, parent.end):
             how = "skipped after a failure" if parent.end == "blocked" else parent.row.state
-            cause = Cause("need", f"{need.task} {how}, {need.outcome} was needed", task=need.task)
+            cause = Cause("need", f"{need.task} {how}, but the required outcome is {need.outcome}", task=need.task)
             work.emit(ev.TaskEnded(live.row.id, name, "skipped", cause, _is_blocked(live, name)))
             return
     if task.unmet == 0:
@@ -289,33 +310,42 @@ def _judge(work: StepContext, live: LiveWorkflow, name: str, needs: Sequence[Nee
 
 
 def _is_blocked(live: LiveWorkflow, name: str) -> bool:
-    """Is there a failure behind the skip of this task, however far back? Only found out where somebody asks."""
+    """Return whether the task is being skipped because of a direct or indirect upstream failure.
+
+    This is computed only for tasks where the distinction matters (`Vertex.hears_all`).
+    """
     vertex = live.tasks[name].vertex
     return vertex.hears_all and any(live.tasks[need.task].end in BLOCKS for need in vertex.spec.needs)
 
 
 def abort_workflow(work: StepContext, event: ev.WorkflowDoomed) -> None:
-    """Nothing of the main DAG starts any more, and what runs is stopped; with `skip_finally` finally tasks likewise.
-    Of a large workflow, too, what runs is stopped first."""
+    """Cancel the workflow's pending main tasks and stop its running ones.
+
+    With `skip_finally`, the same applies to the `finally` tasks. If the workflow is too large to abort in one step, its
+    running attempts are stopped first.
+    """
     live = work.state.workflows[event.workflow]
-    _settle_doomed(work, live, 0, 0)
+    _abort_remaining(work, live, 0, 0)
     if event.workflow in work.state.unfinished:
-        cause = _doom_cause(event.cause)
-        held = [one for _, one, holder in work.state.holders.of(live.tenant.path) if holder is live]
-        for attempt in held[: work.state.limits.portion_count]:  # the others are not far from the beginning
+        cause = _abort_cause(event.cause)
+        active = [attempt for _, attempt, holder in work.state.holders.of(live.tenant.path) if holder is live]
+        for attempt in active[: work.state.limits.portion_count]:  # the deferred pass reaches the others soon
             if live.is_doomed(attempt.task):
                 _stop_item(work, attempt, live.tasks[attempt.task].items[attempt.item], cause)
-    _end_if_settled(work, live)
+    _end_if_complete(work, live)
 
 
-def _settle_doomed(work: StepContext, live: LiveWorkflow, first: int, first_item: int) -> None:
-    """Settle or stop what is left of a doomed workflow, from this item of this task on, as far as there is room."""
-    row, names, left = live.row, live.dag.names, work.state.unfinished.get(live.row.id)
-    if left is not None and left.again:  # a retry first comes to all that it was to run again
-        left.settle = first, first_item
+def _abort_remaining(work: StepContext, live: LiveWorkflow, first: int, first_item: int) -> None:
+    """Cancel or stop the remaining items of an aborted workflow, within the step's budget.
+
+    Start at item `first_item` of the task with index `first`.
+    """
+    row, names, deferred = live.row, live.dag.names, work.state.unfinished.get(live.row.id)
+    if deferred is not None and deferred.again:  # a manual retry must first finish making its items ready
+        deferred.settle = first, first_item
         return
     assert row.cause is not None, row.handle
-    cause = _doom_cause(row.cause)
+    cause = _abort_cause(row.cause)
     for order in range(first, len(names)):
         name, task = names[order], live.tasks[names[order]]
         if task.row.state in TERMINAL or not live.is_doomed(name):
@@ -336,11 +366,11 @@ def _settle_doomed(work: StepContext, live: LiveWorkflow, first: int, first_item
             work.emit(ev.TaskEnded(row.id, name, "cancelled", cause))
 
 
-def _doom_cause(cause: Cause) -> Cause:
-    """Why one item of a doomed workflow is stopped."""
+def _abort_cause(cause: Cause) -> Cause:
+    """Convert the cause of a workflow's abort into the cause to record for each stopped item."""
     kind: CauseKind = cause.kind if cause.kind in DOOMED_CAUSES else "fail-fast"
-    first = f"{cause.task} failed: " if cause.task else ""
-    return Cause(kind, first + cause.message, task=cause.task)
+    prefix = f"{cause.task} failed: " if cause.task else ""
+    return Cause(kind, prefix + cause.message, task=cause.task)
 
 
 def _stop_item(work: StepContext, attempt: AttemptId, item: Item, cause: Cause) -> None:
@@ -351,7 +381,7 @@ def _stop_item(work: StepContext, attempt: AttemptId, item: Item, cause: Cause) 
         work.emit(ev.AttemptStopping(attempt, cause, work.stop_grace_ms(task)))
 
 
-def _end_if_settled(work: StepContext, live: LiveWorkflow) -> None:
+def _end_if_complete(work: StepContext, live: LiveWorkflow) -> None:
     row = live.row
     if live.main_left or row.state in TERMINAL:
         return
@@ -363,19 +393,26 @@ def _end_if_settled(work: StepContext, live: LiveWorkflow) -> None:
 
 
 def forget(work: StepContext, event: ev.WorkflowEnded) -> None:
-    """It leaves memory only now: events before this one in the queue still speak of it."""
+    """Remove a finished workflow from memory.
+
+    This cannot happen earlier, because the handlers of previously queued events still refer to the workflow.
+    """
     work.emit(ev.WorkflowForgotten(event.workflow))
 
 
 def finalize(work: StepContext, event: ev.WorkflowFinalizing) -> None:
-    """The main DAG is settled: the finally tasks may open; without any, the workflow ends."""
+    """Start the `finally` tasks after the main tasks have ended, or end the workflow if none remain."""
     live = work.state.workflows[event.workflow]
-    _judge_all(work, live, live.dag.finally_names)
-    _end_if_settled(work, live)
+    _evaluate_tasks(work, live, live.dag.finally_names)
+    _end_if_complete(work, live)
 
 
 def _result(row: Workflow) -> tuple[Outcome, Cause | None]:
-    """Semantics rule 2: the verdict; else failed if any failure was not excused; else succeeded."""
+    """Return the final state and cause of a workflow (semantics rule 2).
+
+    An aborted workflow ends in the state that the abort set. Any other workflow fails if it had a failure that is not
+    allowed, and succeeds otherwise.
+    """
     if row.verdict:
         return row.verdict, row.cause
     return ("failed", row.cause) if row.cause else ("succeeded", None)

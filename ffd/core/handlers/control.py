@@ -1,6 +1,6 @@
-"""Control: what users ask of a workflow that exists: cancel, suspend, resume, retry from failure, priority.
+"""Handle commands on an existing workflow: cancel, suspend, resume, approve, retry and set priority.
 
-Called by `core.step`, one function per command. Every one answers Done or a Refusal that changed nothing.
+Each handler responds with `Done` or with an error. A rejected command changes nothing.
 """
 
 from __future__ import annotations
@@ -34,9 +34,12 @@ from ffd.errors import Refusal, Unavailable
 
 
 def cancel(work: StepContext, command: Cancel) -> None:
-    """Final (S16). Again with `now` on a cancelled, still finishing workflow skips its finally tasks; again on one that
-    was suspended since lets them go on."""
-    live = _open(work, command, command.workflow)
+    """Cancel a workflow. The cancellation cannot be undone (invariant S16).
+
+    Cancelling again with `now` also skips the remaining `finally` tasks. If the workflow was suspended after it was
+    cancelled, cancelling again lets its `finally` tasks continue.
+    """
+    live = _target_workflow(work, command, command.workflow)
     if live is None:
         return
     row = live.row
@@ -48,7 +51,7 @@ def cancel(work: StepContext, command: Cancel) -> None:
 
 
 def suspend(work: StepContext, command: Suspend) -> None:
-    live = _open(work, command, command.workflow)
+    live = _target_workflow(work, command, command.workflow)
     if live is None:
         return
     if live.row.state != "suspended":
@@ -57,20 +60,22 @@ def suspend(work: StepContext, command: Suspend) -> None:
 
 
 def resume(work: StepContext, command: Resume) -> None:
-    live = _open(work, command, command.workflow)
+    live = _target_workflow(work, command, command.workflow)
     if live is None:
         return
     if live.row.state == "suspended":
-        is_noted = len(live.row.suspensions) % 2 == 1  # else it was suspended by a release that let clocks run on
-        work.emit(WorkflowResumed(command.workflow, command.by, restarts_clocks=not is_noted))
+        clocks_paused = (
+            len(live.row.suspensions) % 2 == 1
+        )  # false if an older release suspended it without pausing timers
+        work.emit(WorkflowResumed(command.workflow, command.by, restarts_clocks=not clocks_paused))
     _done(work, command, live)
 
 
 def set_priority(work: StepContext, command: SetPriority) -> None:
     if not 0 <= command.priority <= 1000:
-        work.answer(Refusal(f"priority is {command.priority}, expected 0 to 1000", field="priority"))
+        work.answer(Refusal(f"priority must be from 0 to 1000, got {command.priority}", field="priority"))
         return
-    live = _open(work, command, command.workflow)
+    live = _target_workflow(work, command, command.workflow)
     if live is None:
         return
     if live.row.priority != command.priority:
@@ -79,8 +84,8 @@ def set_priority(work: StepContext, command: SetPriority) -> None:
 
 
 def approve(work: StepContext, command: Approve) -> None:
-    """Of a task that waits for it; saying the same again changes nothing."""
-    live = _open(work, command, command.workflow)
+    """Approve or reject a task that is waiting for approval. Repeating a decision has no effect."""
+    live = _target_workflow(work, command, command.workflow)
     if live is None:
         return
     refusal = refuse(live, command)
@@ -98,7 +103,10 @@ def approve(work: StepContext, command: Approve) -> None:
 
 
 def retry(work: StepContext, command: Retry) -> None:
-    """A new round of an ended workflow: what went wrong and all behind it runs again, as new attempts (`again`)."""
+    """Retry a finished workflow by running its unsuccessful tasks and their downstream tasks as new attempts.
+
+    `core.workflow.retry_plan` selects the tasks.
+    """
     state = work.state
     if _answered_before(work, command, command.workflow):
         return
@@ -107,30 +115,32 @@ def retry(work: StepContext, command: Retry) -> None:
         return
     loaded = _loaded(command, state)
     if loaded is None:
-        work.answer(Unavailable(f"workflow {command.workflow} has ended this very moment", hint="ask again"))
+        work.answer(
+            Unavailable(f"workflow {command.workflow} ended while the retry was being prepared", hint="try again")
+        )
         return
     if command.workflow not in loaded.workflows:
-        work.answer(Refusal(f"no workflow {command.workflow}", code="not_found"))
+        work.answer(Refusal(f"workflow {command.workflow} not found", code="not_found"))
         return
     row = loaded.workflows[command.workflow].row
-    full = refuse_if_full(state, loaded.item_count) or refuse_by_tenant(state, row.project)
-    if full is not None:
-        work.answer(full)
+    error = refuse_if_full(state, loaded.item_count) or refuse_by_tenant(state, row.project)
+    if error is not None:
+        work.answer(error)
         return
     live = state.take_over(row.id, loaded)
     try:
-        mended = diff_spec(live, command.mended, command.given) if command.mended else None
-        again = plan_retry(live, mended)
-        if again.lost and not command.may_lose:
-            raise discarded_results_error(row, again.lost)
+        diff = diff_spec(live, command.mended, command.given) if command.mended else None
+        plan = plan_retry(live, diff)
+        if plan.lost and not command.may_lose:
+            raise discarded_results_error(row, plan.lost)
     except Refusal as refusal:
         state.let_go(row.id)
         work.answer(refusal)
         return
-    waiting = tuple(name for name in again.waiting if name in live.tasks)
-    tasks = (mended.dag if mended else live.dag).tasks
-    asks = tuple(name for name, _ in again.partly if tasks[name].approve)
-    partly = [found for found in again.partly if found[0] not in asks]
+    waiting = tuple(name for name in plan.waiting if name in live.tasks)
+    tasks = (diff.dag if diff else live.dag).tasks
+    need_approval = tuple(name for name, _ in plan.partly if tasks[name].approve)
+    partly = [entry for entry in plan.partly if entry[0] not in need_approval]
     items, later = _first_items(live, partly, state.limits.portion_count)
     event = WorkflowReopened(
         row.id,
@@ -142,16 +152,20 @@ def retry(work: StepContext, command: Retry) -> None:
         later=later,
         notes_round=True,
         file_digests=command.file_digests,
-        asks=asks,
+        asks=need_approval,
     )
-    if mended is not None:
-        event = replace(event, mended=msgspec.msgpack.encode(command.mended), params=mended.params)
+    if diff is not None:
+        event = replace(event, mended=msgspec.msgpack.encode(command.mended), params=diff.params)
     work.emit(event)
     _done(work, command, live)
 
 
 def _loaded(command: Retry, state: State) -> State | None:
-    """The ended workflow. None: it was still live when the shell looked, or a step that failed has taken it over."""
+    """Return the state of the finished workflow that the `Retry` command carries.
+
+    Return None if the workflow was still active when the daemon prepared the command, or if a failed step has already
+    consumed the loaded state.
+    """
     rows = command.rows
     if isinstance(rows, State):
         return rows if rows.workflows else None
@@ -159,28 +173,34 @@ def _loaded(command: Retry, state: State) -> State | None:
 
 
 def _first_items(
-    live: LiveWorkflow, partly: Sequence[tuple[str, int]], room: int
+    live: LiveWorkflow, partly: Sequence[tuple[str, int]], budget: int
 ) -> tuple[tuple[tuple[str, int], ...], tuple[str, ...]]:
-    """What can be ready again at once, as (task, item); and the tasks for which there is no room in this step."""
+    """Split the partially retried tasks between this step and later steps.
+
+    Return the (task, item) pairs that become ready now, and the names of the tasks that do not fit in `budget`.
+    """
     items: list[tuple[str, int]] = []
     later: list[str] = []
     for name, _ in partly:
-        found = live.tasks[name].items
-        if len(found) > room:
+        task_items = live.tasks[name].items
+        if len(task_items) > budget:
             later.append(name)
         else:
-            room -= len(found)
-            items.extend((name, number) for number, item in enumerate(found) if item.state in WRONG)
+            budget -= len(task_items)
+            items.extend((name, number) for number, item in enumerate(task_items) if item.state in WRONG)
     return tuple(items), tuple(later)
 
 
-def _open(work: StepContext, command: AnyCommand, workflow: int) -> LiveWorkflow | None:
-    """The live workflow a command speaks of; None when it has been answered already (repeated key, unknown, ended)."""
+def _target_workflow(work: StepContext, command: AnyCommand, workflow: int) -> LiveWorkflow | None:
+    """Return the active workflow that a command targets.
+
+    If the idempotency key was already used, or the workflow is unknown or finished, send the response and return None.
+    """
     if _answered_before(work, command, workflow):
         return None
     live = work.state.workflows.get(workflow)
     if live is None:
-        work.answer(Refusal("the workflow has ended", code="conflict", hint="`ffd get` shows how it ended"))
+        work.answer(Refusal("the workflow has already ended", code="conflict", hint="run `ffd get` to see the result"))
     return live
 
 
@@ -189,8 +209,8 @@ def _answered_before(work: StepContext, command: AnyCommand, workflow: int) -> b
     if scope not in work.state.keys:
         return False
     live = work.state.workflows.get(workflow)
-    again = Done(workflow, live.row.handle if live else "", live.row.state if live else "", duplicate=True)
-    work.answer(refuse_reuse(work.state, command, scope) or again)
+    duplicate = Done(workflow, live.row.handle if live else "", live.row.state if live else "", duplicate=True)
+    work.answer(refuse_reuse(work.state, command, scope) or duplicate)
     return True
 
 

@@ -1,6 +1,7 @@
-"""Launch: an admitted item becomes an order for the runtime. Evaluates the task's expressions into plain values.
+"""Turn events into effects: launch requests, stop requests and timers.
 
-Called by `core.step`: `begin` reacts to an admission, the rest turns events into effects. What comes back is `observe`.
+When an item is admitted, `begin` evaluates the task's expressions to build its launch request. After a restart or
+failover, `recovered` repeats the outstanding effects. The runtime's reports are handled in `report_handlers`.
 """
 
 from __future__ import annotations
@@ -18,60 +19,61 @@ from ffd.core.spec import Retry, Task
 from ffd.core.workflow.dag import has_queue_clock
 from ffd.core.workflow.live import LiveWorkflow
 
-LOST_COUNT = 1_000_000_000  # more workflows than lost commits can have held
-LOST_HANDLES_COUNT = 1_000  # the same of one name, as far as people are concerned
+LOST_COUNT = 1_000_000_000  # workflow IDs to skip after data loss; more than the lost commits can have used
+LOST_HANDLES_COUNT = 1_000  # after data loss, run numbers continue after the next multiple of this value
 
 
 def begin(work: StepContext, event: ev.ItemAdmitted) -> None:
-    """Evaluate what the attempt needs; an expression that cannot be evaluated fails it before anything starts."""
+    """Build the launch request for an admitted item. If an expression fails, the attempt fails before it starts."""
     try:
-        order = make_order(work, event.attempt)
+        request = make_order(work, event.attempt)
     except ExprError as error:
         cause = Cause("input", str(error))
         work.emit(ev.AttemptEnded(event.attempt, "failed", cause, {}))
         return
-    work.orders[event.attempt] = order
+    work.orders[event.attempt] = request
     work.emit(ev.AttemptLaunching(event.attempt))
 
 
 def start(work: StepContext, event: ev.AttemptLaunching) -> None:
-    """Effects of a launch: the order, and its timers."""
+    """Send the attempt's launch request, clear its queue timers and set its start timeout."""
     work.effect(work.orders.pop(event.attempt))
-    task = _if_timed(work, event.attempt)
+    task = _timed_task(work, event.attempt)
     if task is None:
         return
     if has_queue_clock(task):
-        work.effect(effects.ClearTimers(_waiting_as(event.attempt)))
+        work.effect(effects.ClearTimers(_queue_timer_id(event.attempt)))
     if task.timeouts.start_ms:
         work.effect(effects.SetTimer(Timer("start", event.attempt), work.now_ms + task.timeouts.start_ms))
 
 
 def watch_run(work: StepContext, event: ev.AttemptRunning) -> None:
-    """Timers of a running attempt."""
-    task = _if_timed(work, event.attempt)
+    """Set the run and idle timeouts of an attempt that has started running."""
+    task = _timed_task(work, event.attempt)
     if task is not None:
         _run_timers(work, event.attempt, task, work.now_ms)
 
 
-def _if_timed(work: StepContext, attempt: AttemptId) -> Task | None:
-    """The task of this attempt; None when no timer of it can be set: of most tasks none can."""
-    found = work.state.find(attempt)
-    assert found is not None, attempt.label()
-    _, task, _ = found
+def _timed_task(work: StepContext, attempt: AttemptId) -> Task | None:
+    """Return the attempt's task if it uses any timers, or None otherwise. Most tasks use none."""
+    current = work.state.find(attempt)
+    assert current is not None, attempt.label()
+    _, task, _ = current
     vertex = task.vertex
     return vertex.spec if vertex.is_timed else None
 
 
 def stop(work: StepContext, event: ev.AttemptStopping) -> None:
-    found = work.state.current(event.attempt)
-    if found is not None:
-        live, _, _, running = found
+    current = work.state.current(event.attempt)
+    if current is not None:
+        live, _, _, running = current
         stop = effects.Stop(event.attempt, len(running.places), event.grace_ms, event.cause.kind, live.row.project)
         work.effect(stop)
 
 
 def settle(work: StepContext, event: ev.AttemptEnded) -> None:
-    task = _if_timed(work, event.attempt)
+    """Clear a finished attempt's timers and notify the runtime that its outcome has been recorded."""
+    task = _timed_task(work, event.attempt)
     if task is not None and (task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts.idle_ms):
         work.effect(effects.ClearTimers(event.attempt))
     work.effect(effects.Settled(event.attempt))
@@ -86,7 +88,7 @@ def watch_workflow(work: StepContext, event: ev.WorkflowStarted) -> None:
 
 
 def watch_reopened(work: StepContext, event: ev.WorkflowReopened) -> None:
-    """A new round: its time-out, and the waiting timers of items that are ready again."""
+    """Restart the workflow timeout and the queue timers of ready items after a manual retry."""
     live = work.state.workflows[event.workflow]
     _workflow_timer(work, live)
     judge_workflow(work, live)
@@ -97,15 +99,17 @@ def forget(work: StepContext, event: ev.WorkflowForgotten) -> None:
     work.effect(effects.Forget(event.workflow))
 
 
-# ---------------------------------------------------------------------------------------------------- the order
+# ---------------------------------------------------------------------------------------------- launch requests
 
 
 def make_order(work: StepContext, attempt: AttemptId) -> effects.Launch:
-    """Everything a runtime must know to start the attempt. Deterministic: the same rows give the same order again.
-    Raises ExprError."""
-    found = work.state.current(attempt)
-    assert found is not None
-    live, live_task, _, running = found
+    """Build the launch request, which holds everything that a runtime needs to start the attempt.
+
+    The same stored state always produces the same request. Raise `ExprError` if an expression cannot be evaluated.
+    """
+    current = work.state.current(attempt)
+    assert current is not None
+    live, live_task, _, running = current
     task, has_expressions = live_task.vertex.spec, live_task.vertex.has_expressions
     shared = work.contents.setdefault((attempt.workflow, attempt.task), {}) if has_expressions else {}
     argv, with_, env, files, workdir, checkpoint_path = texts_of(live, live_task, attempt.item, shared)
@@ -138,11 +142,14 @@ def make_order(work: StepContext, attempt: AttemptId) -> effects.Launch:
     )
 
 
-def _make_inquiry(work: StepContext, attempt: AttemptId) -> effects.Launch:
-    """An order to start nothing and report each replica as it is. Evaluates nothing: what runs was ordered before."""
-    found = work.state.current(attempt)
-    assert found is not None
-    live, _, _, running = found
+def _status_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
+    """Build a request that makes the runtime report the status of each replica without starting any.
+
+    No expressions are evaluated, because the attempt has already been launched.
+    """
+    current = work.state.current(attempt)
+    assert current is not None
+    live, _, _, running = current
     task = live.dag.tasks[attempt.task]
     return effects.Launch(
         attempt,
@@ -163,14 +170,16 @@ def _make_inquiry(work: StepContext, attempt: AttemptId) -> effects.Launch:
 
 
 def recovered(work: StepContext, report: Recovered) -> None:
-    """First input of a reign: say again whatever must be true outside. Every effect is idempotent, so saying too much
-    does no harm; what lives without a committed attempt is stopped (S4). What an earlier version stored otherwise is
-    stored anew (`core.storage_format`)."""
+    """Repeat all outstanding launches, stops and timers at the start of a leader term.
+
+    Effects are idempotent, so repeating them is safe. Replicas that belong to no committed attempt are stopped
+    (invariant S4). Data in an older storage format is rewritten (see `core.storage_format`).
+    """
     if not work.state.has_node_rows:
         work.emit(ev.NodesChanged(work.state.nodes))
     for attempt, running, live in work.state.reserved():
         item = live.tasks[attempt.task].items[attempt.item]
-        _say_again(work, attempt, item, running, live)
+        _resend_effects(work, attempt, item, running, live)
     recheck_feasibility(work, report)
     for live in work.state.workflows.values():
         _workflow_timer(work, live)
@@ -184,7 +193,7 @@ def recovered(work: StepContext, report: Recovered) -> None:
         if not work.state.is_live(attempt):
             work.effect(effects.Stop(attempt, rank + 1, 0, "cancelled"))
     if report.is_after_loss:
-        # the time, so that a store that forgets everything does not begin with the same number each time
+        # Use the timestamp as a lower bound, so that IDs are not reused even if the store loses all its data.
         next_workflow = max(work.state.next_workflow + LOST_COUNT, work.now_ms)
         highest = max(work.state.numbers.values(), default=0)
         first_number = (
@@ -202,12 +211,12 @@ def _wait_backoffs(work: StepContext, live: LiveWorkflow) -> None:
                 work.effect(effects.SetTimer(Timer("backoff", attempt), min(item.retry_at_ms, latest_at_ms)))
 
 
-def _say_again(work: StepContext, attempt: AttemptId, item: Item, running: Attempt, live: LiveWorkflow) -> None:
+def _resend_effects(work: StepContext, attempt: AttemptId, item: Item, running: Attempt, live: LiveWorkflow) -> None:
     task = live.dag.tasks[attempt.task]
     if item.state == "launching":
         _launch_again(work, attempt, item, task)
         return
-    work.effect(_make_inquiry(work, attempt))
+    work.effect(_status_request(work, attempt))
     if item.state == "running":
         _run_timers(work, attempt, task, running.running_at_ms)
     elif running.stop_cause is not None:
@@ -216,8 +225,11 @@ def _say_again(work: StepContext, attempt: AttemptId, item: Item, running: Attem
 
 
 def _launch_again(work: StepContext, attempt: AttemptId, item: Item, task: Task) -> None:
-    """The order may never have left. One that can no longer be made (an upgrade changed what is allowed) is stopped:
-    one bad object must not keep the daemon from starting."""
+    """Re-send a launch request that may not have reached the runtime.
+
+    If the request can no longer be built, e.g. because an upgrade made an expression invalid, stop the attempt instead.
+    One invalid task must not prevent the daemon from starting.
+    """
     try:
         work.effect(make_order(work, attempt))
     except ExprError as error:
@@ -241,15 +253,18 @@ def _run_timers(work: StepContext, attempt: AttemptId, task: Task, since_at_ms: 
 
 
 def _set_timer(work: StepContext, timer: Timer, since_at_ms: int, after_ms: int) -> None:
-    """A start that lies ahead of now was stored under a clock that has been set back since: count from now then."""
+    """Set a timer that fires `after_ms` after `since_at_ms`.
+
+    If `since_at_ms` is in the future because the clock was set back, count from now instead.
+    """
     work.effect(effects.SetTimer(timer, min(since_at_ms, work.now_ms) + after_ms))
 
 
 def longest_backoff_ms(retry: Retry) -> int:
-    """No backoff lasts longer, whatever a stored instant says."""
+    """Return the longest possible backoff, including jitter. Recovery uses it to cap stored retry times."""
     return round(retry.max_backoff_ms * (1 + retry.jitter))
 
 
-def _waiting_as(attempt: AttemptId) -> AttemptId:
-    """The name under which the item's waiting timers were set: the attempt before this one."""
+def _queue_timer_id(attempt: AttemptId) -> AttemptId:
+    """Return the ID of the previous attempt, under which the item's queue timers were set."""
     return AttemptId(attempt.workflow, attempt.task, attempt.item, attempt.attempt - 1)

@@ -1,8 +1,7 @@
-"""Nodes: what users ask of them (cordon, uncordon, drain), and what follows from their failures (quarantine).
+"""Handle the cordon, uncordon and drain commands, and quarantine nodes that fail repeatedly.
 
-Called by `core.step`; `victims` also by the preview of a drain, so that it shows what a drain would do. The rules on
-marks are in `core.cluster.node_health`. Never here: where stopped work goes (the scheduling cycle decides, as for all
-work).
+The drain preview also calls `victims`, so it matches a real drain. Stopped work returns to the queue and is scheduled
+normally. The quarantine rules are in `core.cluster.node_health`.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ WHY_CHARS = 500
 
 
 def cordon(work: StepContext, command: Cordon) -> None:
-    names = _begin(work, command, command.why)
+    names = _target_nodes(work, command, command.why)
     for name in names:
         mark = work.state.health.mark(name)
         if not mark.cordoned or (mark.by, mark.why) != (command.by, command.why):
@@ -37,7 +36,7 @@ def cordon(work: StepContext, command: Cordon) -> None:
 
 
 def uncordon(work: StepContext, command: Uncordon) -> None:
-    names = _begin(work, command)
+    names = _target_nodes(work, command)
     for name in names:
         if work.state.health.mark(name) != UNMARKED:
             work.emit(ev.NodeUncordoned(name, command.by))
@@ -45,7 +44,7 @@ def uncordon(work: StepContext, command: Uncordon) -> None:
 
 
 def drain(work: StepContext, command: Drain) -> None:
-    names = _begin(work, command, command.why)
+    names = _target_nodes(work, command, command.why)
     for name in names:
         mark = work.state.health.mark(name)
         if not mark.draining or (mark.by, mark.why) != (command.by, command.why):
@@ -54,7 +53,7 @@ def drain(work: StepContext, command: Drain) -> None:
     why = f": {command.why}" if command.why else ""
     for victim in victims(work.state, names):
         node = next(place.node for place in victim.running.places if place.node in names)
-        cause = Cause("preempted", f"{node} is drained{by}{why}", node=node)
+        cause = Cause("preempted", f"{node} was drained{by}{why}", node=node)
         grace_ms = command.grace_ms
         if grace_ms is None:
             grace_ms = work.stop_grace_ms(victim.live.dag.tasks[victim.attempt.task])
@@ -63,7 +62,7 @@ def drain(work: StepContext, command: Drain) -> None:
 
 
 class Victim(msgspec.Struct, frozen=True):
-    """An attempt that a drain stops, whole, wherever else it runs."""
+    """An attempt that a drain stops. The whole gang is stopped, including its replicas on other nodes."""
 
     attempt: AttemptId
     running: Attempt
@@ -71,7 +70,10 @@ class Victim(msgspec.Struct, frozen=True):
 
 
 def victims(state: State, names: Iterable[str]) -> list[Victim]:
-    """What a drain of these nodes would stop now, oldest workflow first. What is being stopped already goes anyway."""
+    """Return the attempts that draining these nodes would stop, oldest workflow first.
+
+    Attempts that are already stopping are excluded.
+    """
     nodes = frozenset(names)
     return [
         Victim(attempt, running, live)
@@ -81,34 +83,42 @@ def victims(state: State, names: Iterable[str]) -> list[Victim]:
 
 
 def select(state: State, nodes: Iterable[str], labels: Mapping[str, str]) -> tuple[str, ...] | Refusal:
-    """The nodes that are meant, by name: those named, and those that have all of `labels`."""
-    found: dict[str, None] = {}
+    """Return the sorted names of the nodes that are listed in `nodes` or have all of `labels`.
+
+    Return a `Refusal` if a name is unknown, the labels match no node, or the selection is empty.
+    """
+    selected: dict[str, None] = {}
     for name in nodes:
         if name not in state.space.nodes and name not in state.health.marks:
-            hint = did_you_mean(name, list(state.space.nodes)[:10_000]) or "`ffd nodes` lists them"
-            return Refusal(f"there is no node {name[:80]!r}", code="not_found", field="nodes", hint=hint)
-        found[name] = None
+            hint = did_you_mean(name, list(state.space.nodes)[:10_000]) or "run `ffd nodes` to list all nodes"
+            return Refusal(f"node {name[:80]!r} not found", code="not_found", field="nodes", hint=hint)
+        selected[name] = None
     if labels:
         with_labels = [node.name for node in state.nodes if labels.items() <= node.labels.items()]
         if not with_labels:
-            said = ", ".join(f"{key}={value}" for key, value in sorted(labels.items()))
-            return Refusal(f"no node has {said[:200]}", code="not_found", field="labels")
-        found.update(dict.fromkeys(with_labels))
-    if not found:
-        return Refusal("no nodes selected", field="nodes", hint="name them, or give a label as rack=r7")
-    return tuple(sorted(found))
+            selector = ", ".join(f"{key}={value}" for key, value in sorted(labels.items()))
+            return Refusal(f"no node matches the labels {selector[:200]}", code="not_found", field="labels")
+        selected.update(dict.fromkeys(with_labels))
+    if not selected:
+        return Refusal("no nodes selected", field="nodes", hint="specify node names or a label such as rack=r7")
+    return tuple(sorted(selected))
 
 
-def _begin(work: StepContext, command: OfNodes, why: str = "") -> tuple[str, ...]:
-    """The nodes a command speaks of; none when it has been answered: refused, or its key was used before."""
+def _target_nodes(work: StepContext, command: OfNodes, why: str = "") -> tuple[str, ...]:
+    """Validate a node command and return the names of the nodes that it targets.
+
+    If the command is invalid or its idempotency key was already used, send the response and return an empty tuple.
+    """
     if len(why) > WHY_CHARS:
-        work.answer(Refusal(f"`why` has {len(why)} characters, at most {WHY_CHARS}", code="limit", field="why"))
+        work.answer(
+            Refusal(f"the reason has {len(why)} characters, but the limit is {WHY_CHARS}", code="limit", field="why")
+        )
         return ()
     names = select(work.state, command.nodes, command.labels)
     scope = key_scope(command)
     if scope in work.state.keys:
-        again = names if isinstance(names, Refusal) else _marked(work, command, names, is_again=True)
-        work.answer(refuse_reuse(work.state, command, scope) or again)
+        duplicate = names if isinstance(names, Refusal) else _response(work, command, names, is_again=True)
+        work.answer(refuse_reuse(work.state, command, scope) or duplicate)
         return ()
     if isinstance(names, Refusal):
         work.answer(names)
@@ -122,16 +132,18 @@ def _done(work: StepContext, command: OfNodes, names: tuple[str, ...]) -> None:
     scope = key_scope(command)
     if scope:
         work.emit(ev.KeyRemembered(scope, command.payload_digest, 0))
-    work.answer(_marked(work, command, names))
+    work.answer(_response(work, command, names))
 
 
-def _marked(work: StepContext, command: OfNodes, names: tuple[str, ...], is_again: bool = False) -> NodesMarked:
+def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_again: bool = False) -> NodesMarked:
     nodes = frozenset(names)
     stopping = sum(
         running.stop_cause is not None and any(place.node in nodes for place in running.places)
         for _, running, _ in work.state.reserved()
     )
-    closed = {one.node.name: condition_text(one.node) for one in work.state.space.unwell if one.node.name in nodes}
+    closed = {
+        space.node.name: condition_text(space.node) for space in work.state.space.unwell if space.node.name in nodes
+    }
     return NodesMarked(names, stopping, is_again, closed if isinstance(command, Uncordon) else {})
 
 
@@ -139,11 +151,11 @@ def _marked(work: StepContext, command: OfNodes, names: tuple[str, ...], is_agai
 
 
 def node_failed(work: StepContext, event: ev.NodeFailed) -> None:
-    """Too often, or again on probation: it is closed for a while."""
+    """Quarantine a node that has failed too often or has failed again during probation."""
     state = work.state
     closed_ms = quarantine_ms(state.health, event.node, state.space.nodes, state.policy, work.now_ms)
     if closed_ms:
-        why = f"{failures_text(state.health.mark(event.node))}; closed for {duration_text(closed_ms)}"
+        why = f"{failures_text(state.health.mark(event.node))}; no new work for {duration_text(closed_ms)}"
         work.emit(ev.NodeQuarantined(event.node, work.now_ms + closed_ms, why))
 
 

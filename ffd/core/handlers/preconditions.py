@@ -1,7 +1,4 @@
-"""What every command meets at the entry: its idempotency key and the limits on what is live. Used by submit, control.
-
-Never here: what a command does.
-"""
+"""Checks shared by the command handlers: idempotency keys, daemon limits and tenant limits."""
 
 from __future__ import annotations
 
@@ -16,35 +13,39 @@ from ffd.errors import Refusal
 
 
 def key_scope(command: Command) -> str:
-    """Keys are scoped to project and verb; "" when the command has none."""
+    """Return the command's idempotency key, scoped to its project and command type, or "" if it has no key."""
     return f"{command.project}/{type(command).__name__}/{command.key}" if command.key else ""
 
 
 def refuse_reuse(state: State, command: Command, scope: str) -> Refusal | None:
-    """The conflict when a known key comes with another payload."""
+    """Return a conflict error if the idempotency key was first used with a different payload."""
     if state.keys[scope][0] == command.payload_digest:
         return None
     return Refusal(
-        "this idempotency key was used for something else", code="conflict", field="key", hint="make a new key"
+        "this idempotency key was already used for a different request",
+        code="conflict",
+        field="key",
+        hint="use a new key",
     )
 
 
 def no_task(handle: str, name: str, known: Sequence[str]) -> Refusal:
-    """The refusal for a task that a workflow does not have, with what it has."""
-    hint = did_you_mean(name, known[:1_000]) or f"it has: {', '.join(known[:10])}{', ...' if len(known) > 10 else ''}"
+    """Return the error for an unknown task, with a hint that suggests a similar name or lists the tasks."""
+    listed = ", ".join(known[:10]) + (", ..." if len(known) > 10 else "")
+    hint = did_you_mean(name, known[:1_000]) or f"available tasks: {listed}"
     return Refusal(f"{handle} has no task {name[:80]!r}", code="not_found", field="task", hint=hint)
 
 
 def refuse_if_full(state: State, task_count: int) -> Refusal | None:
-    """The limit that one more workflow of `task_count` tasks and items would break; None when it may come in."""
-    for name, have, more in (
+    """Return an error if adding a workflow with `task_count` tasks and items would exceed a daemon limit."""
+    for name, used, added in (
         ("live_workflows_count", len(state.workflows), 1),
         ("live_tasks_count", state.item_count, task_count),
     ):
         bound = getattr(state.limits, name)
-        if have + more > bound:
+        if used + added > bound:
             return Refusal(
-                f"the daemon holds {have} of at most {bound} ({name})",
+                f"this workflow would exceed the daemon's {name} limit ({used} of {bound} in use)",
                 code="limit",
                 field=f"limits.{name}",
                 hint="wait until workflows end, or raise the limit",
@@ -53,36 +54,40 @@ def refuse_if_full(state: State, task_count: int) -> Refusal | None:
 
 
 def refuse_if_too_many_tenants(state: State, *paths: str) -> Refusal | None:
-    """The limit that the tenants on these paths would break, were they made."""
+    """Return an error if creating the tenants on these paths would exceed `limits.tenants_count`."""
     tenancy, bound = state.tenancy, state.limits.tenants_count
     new = tenancy.new_count(*paths)
     if not new or len(tenancy.nodes) + new <= bound or tenancy.least_count(*paths) <= bound:
         return None
     return Refusal(
-        f"the daemon knows {tenancy.least_count()} of at most {bound} tenants (tenants_count)",
+        f"adding this tenant would exceed the tenants_count limit ({tenancy.least_count()} of {bound} in use)",
         code="limit",
         field="limits.tenants_count",
-        hint="use a project that exists, or raise the limit",
+        hint="use an existing project, or raise the limit",
     )
 
 
 def refuse_by_tenant(state: State, project: str) -> Refusal | None:
-    """Why one more workflow of `project` may not come in: a level is disabled (S17), or its `workflows` are full."""
+    """Return an error if `project` cannot accept another workflow.
+
+    This happens if its tenant or an ancestor is disabled (invariant S17) or has used up its `workflows` quota, or if
+    creating the tenant would exceed the tenant limit.
+    """
     tenant = _nearest(state, project)
-    closed = closed_by(tenant)
-    if closed is not None:
+    disabled = closed_by(tenant)
+    if disabled is not None:
         return Refusal(
-            f"tenant {closed.label} is disabled",
+            f"tenant {disabled.label} is disabled",
             code="conflict",
             field="project",
-            hint=f"`ffd tenant set {closed.label} --enable` lets it go on",
+            hint=f"enable it with `ffd tenant set {disabled.label} --enable`",
         )
     block = check_quota(tenant, ONE_WORKFLOW)
     return refuse_if_too_many_tenants(state, project) if block is None else _over_quota(block)
 
 
 def _nearest(state: State, project: str) -> Tenant:
-    """The node of a project, or the level above that it would be made under."""
+    """Return the project's tenant, or its closest existing ancestor if the tenant does not exist yet."""
     while project not in state.tenancy.nodes:
         project = project.rpartition("/")[0]
     return state.tenancy.nodes[project]
@@ -91,8 +96,8 @@ def _nearest(state: State, project: str) -> Tenant:
 def _over_quota(block: QuotaBlock) -> Refusal:
     level = block.tenant or "/"
     return Refusal(
-        f"tenant {level} has {block.used} of at most {block.bound} live workflows",
+        f"tenant {level} has reached its quota of active workflows ({block.used} of {block.bound} in use)",
         code="limit",
         field="quota.workflows",
-        hint=f"wait until some end, or raise it: `ffd quota set {level} workflows={block.bound + 1}`",
+        hint=f"wait for a workflow to end, or run `ffd quota set {level} workflows={block.bound + 1}`",
     )

@@ -1,11 +1,10 @@
-"""Waiting for room: the clocks that count it (`timeout.queue`, `gang.wait`), and whose turn under `max_parallel` it is.
+"""Set the queue timers (`timeout.queue`, `gang.wait`) and track when items get a `max_parallel` slot.
 
-    ready ──► its turn under max_parallel ──► waits for room ──► admitted
-              |  does not count             |  counts, but not while the workflow is suspended
+    ready ──► waiting for a max_parallel slot ──► waiting for resources ──► admitted
+              (timers do not run)                 (timers run, unless the workflow is suspended)
 
-What can never run here, as the cluster and its quotas are, takes nobody's turn. When that changes it waits for its own.
-Called by `core.step`, `launch` and `observe`. Never here: who is admitted (schedule), or what follows when a clock ran
-out (observe).
+A task that cannot run with the current nodes and quotas does not take a `max_parallel` slot. If it becomes feasible
+later, it waits for a slot like any other task. Expired timers are handled in `report_handlers`.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from ffd.core.workflow.live import LiveWorkflow
 def watch_opened(work: StepContext, event: ev.TaskOpened) -> None:
     live = work.state.workflows[event.workflow]
     task = live.tasks[event.task]
-    if task.vertex.is_timed and not task.row.again_round:  # else those that run again are ready in a moment
+    if task.vertex.is_timed and not task.row.again_round:  # retried items get their timers in `watch_ready`
         watch(work, live, event.task, range(event.item_count))
 
 
@@ -34,20 +33,23 @@ def watch_ready(work: StepContext, event: ev.ItemReady | ev.ItemQueued) -> None:
 
 
 def watch_again(work: StepContext, event: ev.WorkflowResumed | ev.WorkflowDoomed) -> None:
-    """What stood still while it was suspended goes on."""
+    """Restart the queue timers that were paused while the workflow was suspended."""
     watch_all(work, work.state.workflows[event.workflow])
 
 
 def watch_all(work: StepContext, live: LiveWorkflow) -> None:
-    """All that is ready in this workflow, and may still start."""
+    """Set the queue timers of all ready items in the workflow that can still start."""
     for name, task in live.tasks.items():
         if task.vertex.is_timed and task.row.state == "open" and not live.is_doomed(name):
             watch(work, live, name, (number for number, item in enumerate(task.items) if item.state == "ready"))
 
 
 def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[int]) -> None:
-    """Timers of these ready items, but of those that their user holds back: they get theirs when that is over. A start
-    that lies ahead of now was stored under a clock that has been set back since: count from now then."""
+    """Set the queue timers of the given ready items.
+
+    Items that are blocked by suspension or `max_parallel` are skipped, and get their timers once they are unblocked. If
+    a stored start time is in the future because the clock was set back, the timer counts from now.
+    """
     task, items = live.dag.tasks[name], live.tasks[name].items
     if not has_queue_clock(task):
         return
@@ -56,7 +58,7 @@ def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[in
         if since_ms is None:
             continue
         since_ms = min(since_ms, work.now_ms)
-        attempt = AttemptId(live.row.id, name, number, items[number].number)  # the last one: what it is known by
+        attempt = AttemptId(live.row.id, name, number, items[number].number)  # timers use the previous attempt's ID
         if task.timeouts.queue_ms:
             work.effect(effects.SetTimer(Timer("queue", attempt), since_ms + task.timeouts.queue_ms))
         if task.gang.min_replicas:
@@ -64,7 +66,10 @@ def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[in
 
 
 def begin_turns(work: StepContext) -> None:
-    """At the end of a step: whose turn came in it, and who was not admitted at once, waits for room from now on."""
+    """Emit `ItemQueued` for the items that got a `max_parallel` slot in this step but were not admitted.
+
+    This runs at the end of a step and marks the start of each item's queue time.
+    """
     state = work.state
     turns, state.turns = state.turns, []
     for workflow, name, numbers in turns:
@@ -74,34 +79,34 @@ def begin_turns(work: StepContext) -> None:
             item = items[number] if number < len(items) else None
             if live is None or item is None or item.state != "ready" or not live.holds_place(name, number):
                 continue
-            if item.queued_at_ms != work.now_ms:  # else it is there twice
+            if item.queued_at_ms != work.now_ms:  # skip duplicates
                 work.emit(ev.ItemQueued(AttemptId(workflow, name, number, item.number)))
 
 
-# ----------------------------------------------------------------------------------------- what can never run here
+# ------------------------------------------------------------------------------------------------- infeasible tasks
 
 
 def judge_opened(work: StepContext, event: ev.TaskOpened) -> None:
     live = work.state.workflows[event.workflow]
     if live.dag.has_bounds:
-        _judge(work, live, event.task)
+        _update_feasibility(work, live, event.task)
 
 
 def recheck_feasibility(work: StepContext, cause: object) -> None:
-    """The cluster, quotas or tenants are others: what could never run may be able to now, or the other way round."""
+    """Re-evaluate which tasks can ever run, after a change to the nodes, quotas or tenants."""
     for live in work.state.workflows.values():
         judge_workflow(work, live)
 
 
 def judge_workflow(work: StepContext, live: LiveWorkflow) -> None:
     for name in live.dag.names if live.dag.has_bounds else ():
-        _judge(work, live, name)
+        _update_feasibility(work, live, name)
 
 
-def _judge(work: StepContext, live: LiveWorkflow, name: str) -> None:
+def _update_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> None:
     task, vertex = live.tasks[name], live.dag.vertices[name]
     if task.row.state != "open" or not (vertex.spec.max_parallel or live.dag.spec.max_parallel):
         return
-    is_hopeless = bool(unschedulable_reason(work.state, live.tenant, vertex.spec))
-    if is_hopeless != (vertex.order in live.hopeless):
-        work.state.set_hopeless(live, name, is_hopeless=is_hopeless)
+    is_infeasible = bool(unschedulable_reason(work.state, live.tenant, vertex.spec))
+    if is_infeasible != (vertex.order in live.hopeless):
+        work.state.set_hopeless(live, name, is_hopeless=is_infeasible)

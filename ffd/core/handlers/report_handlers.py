@@ -1,7 +1,7 @@
-"""Observe: reports become facts about attempts. The only place that knows staleness (S11): a report whose attempt is
-not its item's live one is counted and dropped, whatever it says.
+"""Turn reports from runtimes, timers and tasks into events.
 
-Called by `core.step`, one function per report. What follows from the facts is `finish`.
+This module is the only place that detects stale reports (invariant S11). A report about any attempt other than the
+item's current one is counted and discarded. `completion` handles the resulting events.
 """
 
 from __future__ import annotations
@@ -38,95 +38,106 @@ from ffd.core.workflow.live import LiveWorkflow
 from ffd.core.workflow.outputs import OutputFault, never_set, read_outputs, size_bytes
 from ffd.errors import Refusal
 
-FEW_NODES_COUNT = 16  # so many are always stored together
-WARNINGS_COUNT, WARNING_CHARS = 10, 300  # that are kept of one attempt's outputs
+FEW_NODES_COUNT = 16  # an inventory up to this size is always stored in full
+WARNINGS_COUNT, WARNING_CHARS = 10, 300  # limits on the output warnings kept per attempt
 
 
 def replica_started(work: StepContext, report: reports.ReplicaStarted) -> None:
-    """A stale one tells of a replica that may live on without right (a lost node came back): it is stopped (S3)."""
-    found = work.state.current(report.attempt)
-    if found is None:
+    """Record that a replica has started, and mark the attempt as running once all its replicas have.
+
+    A stale report means that an old replica may still be running, e.g. on a lost node that has returned. That replica
+    is stopped (invariant S3).
+    """
+    current = work.state.current(report.attempt)
+    if current is None:
         work.state.stale_count += 1
         work.effect(effects.Stop(report.attempt, report.rank + 1, 0, "cancelled"))
         return
-    _, _, item, live = found
-    if not _is_news(live, report.rank):
+    _, _, item, live = current
+    if not _is_active_rank(live, report.rank):
         return
-    _correct_place(work, report.attempt, found, report.rank, report.place)
+    _correct_place(work, report.attempt, current, report.rank, report.place)
     if item.state != "launching" or report.rank in live.started:
         return
-    if len(live.places) > 1 and len(_seen(live) | {report.rank}) < len(live.places):
+    if len(live.places) > 1 and len(_started_ranks(live) | {report.rank}) < len(live.places):
         work.emit(ev.ReplicaStarted(report.attempt, report.rank))
     else:
         work.emit(ev.AttemptRunning(report.attempt))
 
 
-def _is_news(live: Attempt, rank: int) -> bool:
-    """Is this a replica of the attempt that has not ended yet?"""
+def _is_active_rank(live: Attempt, rank: int) -> bool:
+    """Return whether `rank` is a valid replica of the attempt and has not exited yet."""
     return 0 <= rank < len(live.places) and rank not in live.exited
 
 
-def _correct_place(work: StepContext, attempt_id: AttemptId, found: Current, rank: int, told: Place | None) -> None:
-    """The runtime chose the node: room is reserved, and failures are counted, where the replica really is."""
-    _, task, _, attempt = found
-    known = attempt.places[rank]
-    if told is None or (told.node == known.node and (told.gpus, told.mig) in (((), ()), (known.gpus, known.mig))):
+def _correct_place(
+    work: StepContext, attempt_id: AttemptId, current: Current, rank: int, reported: Place | None
+) -> None:
+    """Update a replica's placement if the runtime chose a different node or different GPUs.
+
+    Resource usage and failures are then attributed to the node where the replica actually runs.
+    """
+    _, task, _, attempt = current
+    recorded = attempt.places[rank]
+    if reported is None or (
+        reported.node == recorded.node and (reported.gpus, reported.mig) in (((), ()), (recorded.gpus, recorded.mig))
+    ):
         return
-    place = place_on(work.state.space.nodes.get(told.node), told, task.vertex.spec.resources)
-    if place != known:
+    place = place_on(work.state.space.nodes.get(reported.node), reported, task.vertex.spec.resources)
+    if place != recorded:
         work.emit(ev.ReplicaMoved(attempt_id, rank, place))
 
 
-def _seen(live: Attempt) -> frozenset[int]:
-    """Ranks that have started, some of which may have ended."""
+def _started_ranks(live: Attempt) -> frozenset[int]:
+    """Return the ranks that have started, including those that have since exited."""
     return frozenset((*live.started, *live.exited))
 
 
 def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
-    found = work.state.current(report.attempt)
-    if found is None:
+    current = work.state.current(report.attempt)
+    if current is None:
         _stale(work, report.attempt)
         return
-    _, task, _, attempt = found
-    if not _is_news(attempt, report.rank):
+    _, task, _, attempt = current
+    if not _is_active_rank(attempt, report.rank):
         return
-    _correct_place(work, report.attempt, found, report.rank, report.place)
+    _correct_place(work, report.attempt, current, report.rank, report.place)
     outputs: dict[str, Any] = {}
     warnings: dict[str, str] = {}
     cause = _cause_of(report, attempt, work.state.limits.tail_bytes)
     if cause is None and report.outputs:
         spec, limits, is_text = task.vertex.spec, work.state.limits, not report.outputs_are_json
-        outputs, faults = read_outputs(spec, report.outputs, attempt.outputs, limits, is_text=is_text)
-        warnings = _warnings(faults)
+        outputs, errors = read_outputs(spec, report.outputs, attempt.outputs, limits, is_text=is_text)
+        warnings = _warnings(errors)
     if report.output_fault:
         warnings[""] = report.output_fault[:WARNING_CHARS]
     code = 128 + report.signal if report.signal else report.exit_code
-    _replica_gone(work, report.attempt, found, report.rank, code, cause, outputs, warnings, report.metrics)
+    _replica_ended(work, report.attempt, current, report.rank, code, cause, outputs, warnings, report.metrics)
 
 
-def _warnings(faults: Mapping[str, OutputFault]) -> dict[str, str]:
-    """In words, of the first outputs: a file may hold any number of wrong lines."""
-    return {name[:WARNING_CHARS]: str(fault)[:WARNING_CHARS] for name, fault in islice(faults.items(), WARNINGS_COUNT)}
+def _warnings(errors: Mapping[str, OutputFault]) -> dict[str, str]:
+    """Format the first few output errors as warnings. An output file can contain any number of invalid lines."""
+    return {name[:WARNING_CHARS]: str(error)[:WARNING_CHARS] for name, error in islice(errors.items(), WARNINGS_COUNT)}
 
 
 def launch_failed(work: StepContext, report: reports.LaunchFailed) -> None:
-    found = work.state.current(report.attempt)
-    if found is None:
+    current = work.state.current(report.attempt)
+    if current is None:
         _stale(work, report.attempt)
         return
-    _, _, _, running = found
-    if not _is_news(running, report.rank):
+    _, _, _, running = current
+    if not _is_active_rank(running, report.rank):
         return
-    _correct_place(work, report.attempt, found, report.rank, report.place)
+    _correct_place(work, report.attempt, current, report.rank, report.place)
     message, node = report.message[: work.state.limits.tail_bytes], running.places[report.rank].node
     cause = Cause(_kind(report.kind), message, rank=report.rank, node=node)
-    _replica_gone(work, report.attempt, found, report.rank, -1, cause, {}, {}, {})
+    _replica_ended(work, report.attempt, current, report.rank, -1, cause, {}, {}, {})
 
 
-def _replica_gone(
+def _replica_ended(
     work: StepContext,
     attempt_id: AttemptId,
-    found: Current,
+    current: Current,
     rank: int,
     code: int,
     cause: Cause | None,
@@ -134,9 +145,12 @@ def _replica_gone(
     warnings: dict[str, str],
     metrics: dict[str, Any],
 ) -> None:
-    """One replica is gone. The first failing one stops its gang; the last one ends the attempt. `outputs` and
-    `warnings`: what its file gave."""
-    live, _, item, attempt = found
+    """Record that a replica has exited or failed to launch.
+
+    The first failure stops the rest of the gang, and the last exit ends the attempt. `outputs` and `warnings` come from
+    the replica's output file.
+    """
+    live, _, item, attempt = current
     spec = live.dag.tasks[attempt_id.task]
     if len(attempt.places) > 1:
         if outputs or warnings:
@@ -145,30 +159,33 @@ def _replica_gone(
         work.emit(ev.ReplicaEnded(attempt_id, rank, code))
         if len(attempt.exited) < len(attempt.places):
             _stop_rest(work, attempt_id, item, attempt, rank, cause, spec)
-            if item.state == "launching" and len(_seen(attempt)) == len(attempt.places):
-                work.emit(ev.AttemptRunning(attempt_id))  # its exit was the first that was heard of the last one
+            if item.state == "launching" and len(_started_ranks(attempt)) == len(attempt.places):
+                work.emit(ev.AttemptRunning(attempt_id))  # the last replica exited before its start was reported
             return
     outcome, cause = _outcome(attempt, cause)
     if outcome == "succeeded":
-        odd = _all_warnings(attempt, spec, outputs, warnings)
-        is_whole = spec.checkpoint is None or attempt_id.attempt == 1
-        work.emit(ev.AttemptEnded(attempt_id, outcome, cause, outputs, odd or None, is_whole, metrics))
+        all_warnings = _all_warnings(attempt, spec, outputs, warnings)
+        is_full_run = spec.checkpoint is None or attempt_id.attempt == 1
+        work.emit(ev.AttemptEnded(attempt_id, outcome, cause, outputs, all_warnings or None, is_full_run, metrics))
     else:
         work.emit(ev.AttemptEnded(attempt_id, outcome, cause, {}, metrics=metrics))
-    _tell_of_nodes(work, attempt_id, attempt, outcome, cause)
+    _update_node_health(work, attempt_id, attempt, outcome, cause)
 
 
 def _all_warnings(attempt: Attempt, task: Task, outputs: dict[str, Any], warnings: dict[str, str]) -> dict[str, str]:
-    """What is odd about all outputs of an attempt that succeeded, the last of which came with its end."""
+    """Collect all output warnings of a successful attempt, including those for outputs that it never set.
+
+    `outputs` and `warnings` are the values that arrived with the final exit report.
+    """
     if attempt.warnings:
-        warnings = {**{name: said for name, said in attempt.warnings.items() if name not in outputs}, **warnings}
+        warnings = {**{name: text for name, text in attempt.warnings.items() if name not in outputs}, **warnings}
     return {**never_set(task, {**attempt.outputs, **outputs}), **warnings} if task.outputs else warnings
 
 
-def _tell_of_nodes(
+def _update_node_health(
     work: StepContext, attempt_id: AttemptId, attempt: Attempt, outcome: Outcome, cause: Cause | None
 ) -> None:
-    """What the end of an attempt says of the nodes it ran on."""
+    """Update the health of the attempt's nodes according to its outcome."""
     health = work.state.health
     if outcome == "succeeded" and health.marks:
         for node in proven_nodes(health, attempt):
@@ -182,7 +199,7 @@ def _tell_of_nodes(
 def _stop_rest(
     work: StepContext, attempt_id: AttemptId, item: Item, attempt: Attempt, rank: int, cause: Cause | None, spec: Task
 ) -> None:
-    """A gang stands or falls together: the others are stopped by the first failure, or when the leader is done."""
+    """Stop the rest of a gang after its first failure, or after rank 0 succeeds if `gang.success` is `leader`."""
     if attempt.stop_cause is not None or item.state not in ("launching", "running"):
         return
     if cause is not None:
@@ -193,24 +210,27 @@ def _stop_rest(
 
 
 def _outcome(attempt: Attempt, cause: Cause | None) -> tuple[Outcome, Cause | None]:
-    """What an attempt ends as, once nothing of it lives. Why it was stopped weighs more than how its replicas died;
-    a replica that finished well before the stop reached it does not undo the stop."""
+    """Return the outcome and cause of an attempt whose replicas have all exited.
+
+    If the attempt was stopped, the reason for the stop takes precedence over the exit statuses. This applies even if a
+    replica succeeded before the stop request reached it.
+    """
     stopped = attempt.stop_cause
     if stopped is None:
         return ("failed", cause) if cause else ("succeeded", None)
     if stopped.kind == "leader-done":
         return "succeeded", None
     if stopped.kind == "timeout" and cause is not None and len(attempt.places) == 1:
-        stopped = replace(stopped, rank=0, tail=cause.tail, node=cause.node)  # its last lines tell where it hung
+        stopped = replace(stopped, rank=0, tail=cause.tail, node=cause.node)  # the log tail shows where it hung
     return ("cancelled" if stopped.kind in DOOMED_CAUSES else "failed"), stopped
 
 
 def _cause_of(report: reports.ReplicaExited, attempt: Attempt, tail_bytes: int) -> Cause | None:
-    """Why a replica's exit is a failure; None when it is none."""
+    """Return the failure cause for a replica's exit, or None if the replica succeeded."""
     if report.exit_code == 0 and not report.signal and not report.kind:
         return None
-    tail, node = _cut(report.tail, tail_bytes), attempt.places[report.rank].node
-    message = report.message[:tail_bytes] or _exit_words(report)
+    tail, node = _truncate_tail(report.tail, tail_bytes), attempt.places[report.rank].node
+    message = report.message[:tail_bytes] or _exit_text(report)
     return Cause(_kind(report.kind), message, report.rank, report.exit_code, report.signal, tail, node=node)
 
 
@@ -218,46 +238,46 @@ def _kind(kind: str) -> CauseKind:
     return cast(CauseKind, kind) if kind in RUNTIME_CAUSES else "error"
 
 
-def _cut(tail: str, limit_bytes: int) -> str:
-    """The end of `tail`, at most `limit_bytes` of it, cut between characters."""
+def _truncate_tail(tail: str, limit_bytes: int) -> str:
+    """Return at most the last `limit_bytes` bytes of `tail`, without splitting a UTF-8 character."""
     data = tail.encode(errors="replace")
     return tail if len(data) <= limit_bytes else data[-limit_bytes:].decode(errors="ignore")
 
 
-def _exit_words(report: reports.ReplicaExited) -> str:
+def _exit_text(report: reports.ReplicaExited) -> str:
     if report.signal:
         try:
             return f"killed by {signal.Signals(report.signal).name}"
         except ValueError:
             return f"killed by signal {report.signal}"
-    return f"exit code {report.exit_code}" if report.exit_code >= 0 else "its exit status is unknown"
+    return f"exit code {report.exit_code}" if report.exit_code >= 0 else "exit status unknown"
 
 
-# ------------------------------------------------------------------------------------------------ SDK facts
+# ---------------------------------------------------------------------------------------------- SDK reports
 
 
 def outputs_reported(work: StepContext, report: reports.OutputsReported) -> None:
-    """Commit outputs of the live attempt. Answer: None, or a Refusal to the caller."""
-    found = work.state.current(report.attempt)
-    if found is None:
+    """Record the outputs that the current attempt set through the SDK. Respond with None or a `Refusal`."""
+    current = work.state.current(report.attempt)
+    if current is None:
         _refuse_stale(work)
         return
-    live, _, _, attempt = found
+    live, _, _, attempt = current
     pairs = report.outputs.items()
-    outputs, faults = read_outputs(live.dag.tasks[report.attempt.task], pairs, attempt.outputs, work.state.limits)
-    refused = next((fault for fault in faults.values() if not fault.is_slip), None)
-    if refused is not None:
-        work.answer(Refusal(str(refused), code=refused.code, field=refused.field))
+    outputs, errors = read_outputs(live.dag.tasks[report.attempt.task], pairs, attempt.outputs, work.state.limits)
+    fatal = next((error for error in errors.values() if not error.is_slip), None)
+    if fatal is not None:
+        work.answer(Refusal(str(fatal), code=fatal.code, field=fatal.field))
         return
-    warnings, known = _warnings(faults), attempt.warnings or {}
+    warnings, known = _warnings(errors), attempt.warnings or {}
     is_new = any(name not in attempt.outputs or attempt.outputs[name] != value for name, value in outputs.items())
-    if is_new or any(known.get(name) != said for name, said in warnings.items()):
-        work.emit(ev.OutputsSet(report.attempt, outputs, warnings or None))  # a repeated call adds nothing to the story
+    if is_new or any(known.get(name) != text for name, text in warnings.items()):
+        work.emit(ev.OutputsSet(report.attempt, outputs, warnings or None))  # a repeated call emits no event
     work.answer(None)
 
 
 def checkpoint_reported(work: StepContext, report: reports.CheckpointReported) -> None:
-    """Save a checkpoint of the live attempt (S25: the last acknowledged one goes to the next attempt)."""
+    """Save a checkpoint. The next attempt receives the last acknowledged checkpoint (invariant S25)."""
     if not work.state.is_live(report.attempt):
         _refuse_stale(work)
         return
@@ -271,11 +291,11 @@ def checkpoint_reported(work: StepContext, report: reports.CheckpointReported) -
 
 
 def inputs_read(work: StepContext, report: reports.InputsRead) -> None:
-    found = work.state.current(report.attempt)
-    if found is None:
+    current = work.state.current(report.attempt)
+    if current is None:
         _refuse_stale(work)
         return
-    _, _, item, _ = found
+    _, _, item, _ = current
     if not item.has_inputs:
         work.emit(ev.InputsRead(report.attempt))
     work.answer(None)
@@ -283,7 +303,7 @@ def inputs_read(work: StepContext, report: reports.InputsRead) -> None:
 
 def _refuse_stale(work: StepContext) -> None:
     work.state.stale_count += 1
-    work.answer(Refusal("another attempt of this task has taken over", code="superseded"))
+    work.answer(Refusal("this attempt has ended or was replaced by a newer attempt", code="superseded"))
 
 
 # --------------------------------------------------------------------------------------- timers, nodes, restart
@@ -295,32 +315,35 @@ def timer_fired(work: StepContext, report: reports.TimerFired) -> None:
 
 def _queue_timer(work: StepContext, report: reports.TimerFired) -> None:
     attempt = report.timer.attempt
-    found = work.state.find(attempt)
-    if found is None:
+    current = work.state.find(attempt)
+    if current is None:
         return
-    live, _, item = found
+    live, _, item = current
     if item.state != "ready" or item.number != attempt.attempt:
         return
     queue_ms, since_ms = live.dag.tasks[attempt.task].timeouts.queue_ms, live.waits_since_ms(attempt.task, attempt.item)
     if since_ms is not None and _is_due(work, report.timer, since_ms + queue_ms):
-        cause = Cause("queue-timeout", f"not admitted within {duration_text(queue_ms)}")
+        cause = Cause("queue-timeout", f"not scheduled within {duration_text(queue_ms)}")
         work.emit(ev.ItemEnded(attempt, "failed", cause))
 
 
 def _is_due(work: StepContext, timer: Timer, due_at_ms: int) -> bool:
-    """A timer of an earlier round may fire late, under a name that is in use again: then it is set for its time."""
+    """Return whether the deadline has passed. If it has not, set the timer again for that deadline.
+
+    A timer from before a manual retry can fire late, under an ID that now refers to a later deadline.
+    """
     if due_at_ms > work.now_ms:
         work.effect(effects.SetTimer(timer, due_at_ms))
     return due_at_ms <= work.now_ms
 
 
 def _wait_timer(work: StepContext, report: reports.TimerFired) -> None:
-    """A gang waited as long as it wanted for its full size: fewer replicas will do."""
+    """Let an elastic gang start with fewer replicas once its `gang.wait` period has elapsed."""
     attempt = report.timer.attempt
-    found = work.state.find(attempt)
-    if found is None:
+    current = work.state.find(attempt)
+    if current is None:
         return
-    live, _, item = found
+    live, _, item = current
     if item.state != "ready" or item.number != attempt.attempt:
         return
     wait_ms, since_ms = live.dag.tasks[attempt.task].gang.wait_ms, live.waits_since_ms(attempt.task, attempt.item)
@@ -329,29 +352,29 @@ def _wait_timer(work: StepContext, report: reports.TimerFired) -> None:
 
 
 def _run_timer(work: StepContext, report: reports.TimerFired) -> None:
-    found = work.state.current(report.timer.attempt)
-    if found is None:
+    current = work.state.current(report.timer.attempt)
+    if current is None:
         return
-    live, _, item, _ = found
+    live, _, item, _ = current
     if item.state == "running":
         timeout_ms = live.dag.tasks[report.timer.attempt.task].timeouts.run_ms
         _time_out(work, report.timer.attempt, live, Cause("timeout", f"ran longer than {duration_text(timeout_ms)}"))
 
 
 def _start_timer(work: StepContext, report: reports.TimerFired) -> None:
-    found = work.state.current(report.timer.attempt)
-    if found is None:
+    current = work.state.current(report.timer.attempt)
+    if current is None:
         return
-    live, _, item, _ = found
+    live, _, item, _ = current
     if item.state == "launching":
         _time_out(work, report.timer.attempt, live, Cause("launch", "not all replicas started in time"))
 
 
 def _idle_timer(work: StepContext, report: reports.TimerFired) -> None:
-    found = work.state.current(report.timer.attempt)
-    if found is None:
+    current = work.state.current(report.timer.attempt)
+    if current is None:
         return
-    live, _, item, running = found
+    live, _, item, running = current
     if item.state != "running":
         return
     idle_ms = live.dag.tasks[report.timer.attempt.task].timeouts.idle_ms
@@ -376,10 +399,10 @@ def _workflow_timer(work: StepContext, report: reports.TimerFired) -> None:
 
 
 def _backoff_timer(work: StepContext, report: reports.TimerFired) -> None:
-    found = work.state.find(report.timer.attempt)
-    if found is None:
+    current = work.state.find(report.timer.attempt)
+    if current is None:
         return
-    _, _, item = found
+    _, _, item = current
     if item.state == "backoff" and item.number == report.timer.attempt.attempt:
         work.emit(ev.ItemReady(report.timer.attempt))
 
@@ -404,8 +427,11 @@ TIMERS = {
 
 
 def inventory_reported(work: StepContext, report: reports.InventoryReported) -> None:
-    """Only what is otherwise is stored. Now and then all is: the event log can be trimmed before that, and is read
-    faster. A few nodes cost no more than their difference."""
+    """Record changes to the node inventory.
+
+    Usually only the difference is stored. A full snapshot is stored periodically, so that older events can be trimmed
+    and the log is faster to read. A small inventory is always stored in full, which costs no more than a difference.
+    """
     state, nodes = work.state, report.nodes
     if nodes == state.nodes:
         return
@@ -418,20 +444,23 @@ def inventory_reported(work: StepContext, report: reports.InventoryReported) -> 
 
 
 def _difference(before: tuple[Node, ...], now: tuple[Node, ...]) -> tuple[tuple[Node, ...], tuple[str, ...]]:
-    """Nodes that came or changed, and the names of those that went. Both are sorted, and mostly of the same objects:
-    what is alike at both ends is not looked at closely."""
+    """Return the added or changed nodes and the names of the removed nodes.
+
+    Both inventories are sorted and share most of their objects, so their common prefix and suffix are skipped with
+    cheap identity comparisons.
+    """
     shorter = min(len(before), len(now))
     first = next((index for index, (old, new) in enumerate(zip(before, now, strict=False)) if old is not new), shorter)
     backwards = zip(reversed(before), reversed(now), strict=False)
     last = next((index for index, (old, new) in enumerate(backwards) if old is not new), shorter)
     last = min(last, shorter - first)
     known = {node.name: node for node in before[first : len(before) - last]}
-    there = [(known.pop(node.name, None), node) for node in now[first : len(now) - last]]
-    return tuple([node for old, node in there if old is not node and old != node]), tuple(known)
+    pairs = [(known.pop(node.name, None), node) for node in now[first : len(now) - last]]
+    return tuple([node for old, node in pairs if old is not node and old != node]), tuple(known)
 
 
 def poked(work: StepContext, report: reports.Poke) -> None:
-    """Nothing happened: there is a step only so that work goes on where the last one stopped."""
+    """Do nothing. A `Poke` report only triggers a step, so that deferred work can continue."""
 
 
 def _stale(work: StepContext, attempt: AttemptId) -> None:

@@ -1,6 +1,7 @@
-"""The work-list of one step: what stages write to. `emit` applies an event at once; its reactions come in turn.
+"""The context in which handlers collect the events, effects and responses of one step.
 
-Made by `core.step`, handed to every stage. A queue, not recursion: skip cascades are deep.
+`emit` applies an event to the state immediately, and `core.step` runs the event's handlers later, in order. Using a
+queue avoids deep recursion when one skipped task causes a long chain of skips.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from ffd.errors import FfdError
 
 
 class StepContext:
-    """One step in progress. `now_ms` is the instant of all it decides."""
+    """The working data of one step of the state machine. All decisions in the step share the timestamp `now_ms`."""
 
     __slots__ = (
         "_at_ms",
@@ -40,12 +41,12 @@ class StepContext:
         self.events: list[AnyEvent] = []
         self.effects: list[AnyEffect] = []
         self.answers: list[tuple[int, Answer | FfdError | None]] = []
-        self.done_count = 0  # of the events: what follows from them has been seen to
-        self.orders: dict[AttemptId, Launch] = {}  # made when admitted, given out when its launch is an effect
-        self.contents: dict[tuple[int, str], dict[str, str]] = {}  # of files that all items of a task share
-        self.input_index = -1  # of the input being handled
-        self.meter = Meter()  # of the expressions that it leads to
-        self.room = state.limits.portion_count  # for tasks to open and items to settle; the others are `unfinished`
+        self.done_count = 0  # number of events whose handlers have run
+        self.orders: dict[AttemptId, Launch] = {}  # launch requests that are built but not yet emitted as effects
+        self.contents: dict[tuple[int, str], dict[str, str]] = {}  # file contents shared by all items of a task
+        self.input_index = -1  # index of the input being handled
+        self.meter = Meter()  # tracks the cost of the expressions evaluated for that input
+        self.room = state.limits.portion_count  # remaining work budget, in tasks and items; the excess is deferred
 
     def emit(self, event: AnyEvent) -> None:
         self.state.apply(event, self._at_ms)
@@ -55,9 +56,9 @@ class StepContext:
         self.effects.append(effect)
 
     def stop_grace_ms(self, task: Task) -> int:
-        """How long a stopped attempt of `task` may go on: its checkpoint's grace, else the daemon's default."""
+        """Return the grace period for stopping the task: its checkpoint grace period, or the daemon's default."""
         return task.checkpoint.grace_ms if task.checkpoint else self.state.limits.stop_grace_ms
 
     def answer(self, answer: Answer | FfdError | None) -> None:
-        """Answer the input being handled; given to its sender once the step is durable."""
+        """Record the response to the current input. The daemon sends it once the step is durable."""
         self.answers.append((self.input_index, answer))

@@ -1,6 +1,6 @@
-"""Submit: a new workflow enters. Checks keys and limits, gives the number and the handle.
+"""Handle the `Submit` command: check the idempotency key and limits, then assign a workflow ID and handle.
 
-Called by `core.step` for the Submit command. What follows (opening the first tasks) is `finish`.
+`completion.start_workflow` then starts the first tasks.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from ffd.core.workflow.dag import Dag
 from ffd.errors import Refusal
 
 NOTHING = Resources()
-WARNINGS_COUNT = 20  # different requests that are looked at
+WARNINGS_COUNT = 20  # maximum number of distinct resource requests checked for feasibility
 
 
 def submit(work: StepContext, command: Submit) -> None:
-    """Answer: Accepted, or a Refusal (conflict, limit) that changed nothing."""
+    """Create a workflow and respond with `Accepted`, or respond with a `Refusal` and change nothing."""
     state, spec = work.state, command.spec
     scope = key_scope(command)
     if scope in state.keys:
-        work.answer(_answer_again(state, command, scope))
+        work.answer(_duplicate_response(state, command, scope))
         return
     refusal = _refuse(state, command)
     if refusal is not None:
@@ -67,9 +67,11 @@ def submit(work: StepContext, command: Submit) -> None:
 
 
 def _warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
-    """Tasks that no node set of the cluster could ever take, or that no quota allows, as they are now; one for
-    each request, bounded."""
-    tenant, found = state.tenancy.tenant(project), []
+    """Return warnings about tasks that can never run with the current nodes and quotas.
+
+    Tasks with the same resource request share one warning. At most `WARNINGS_COUNT` requests are checked.
+    """
+    tenant, warnings = state.tenancy.tenant(project), []
     for ask, gang, tasks in islice(dag.requests(), WARNINGS_COUNT) if state.nodes else ():
         if gang.replicas == 1 and ask == NOTHING and not tenant.has_quota:
             continue
@@ -77,22 +79,22 @@ def _warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
         reason = block.text() if block else never_fits(state, tasks[0])
         if reason:
             names = some([task.name for task in tasks])
-            found.append(f"task{'s' if len(tasks) > 1 else ''} {names} will never run here: {reason}")
-    return tuple(found)
+            warnings.append(f"task{'s' if len(tasks) > 1 else ''} {names} will never run here: {reason}")
+    return tuple(warnings)
 
 
-def _answer_again(state: State, command: Submit, scope: str) -> Accepted | Refusal:
+def _duplicate_response(state: State, command: Submit, scope: str) -> Accepted | Refusal:
     conflict = refuse_reuse(state, command, scope)
     if conflict is not None:
         return conflict
     _, workflow = state.keys[scope]
     live = state.workflows.get(workflow)
-    handle = live.row.handle if live else ""  # ended meanwhile: the shell looks the handle up by its number
+    handle = live.row.handle if live else ""  # if the workflow has ended, the daemon looks up the handle by ID
     return Accepted(workflow, handle, command.project, duplicate=True)
 
 
 def _refuse(state: State, command: Submit) -> Refusal | None:
     if command.priority is not None and not 0 <= command.priority <= 1000:
-        return Refusal(f"priority is {command.priority}, expected 0 to 1000", field="priority")
+        return Refusal(f"priority must be from 0 to 1000, got {command.priority}", field="priority")
     full = refuse_if_full(state, len(command.spec.tasks) + len(command.spec.finally_tasks))
     return full or refuse_by_tenant(state, command.project)

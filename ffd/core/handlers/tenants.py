@@ -1,8 +1,7 @@
-"""Tenants: what operators decide about who may hold how much: weights, quotas, disabling, moving.
+"""Handle the commands that configure tenants: `SetTenant`, `SetQuota` and `RemoveTenant`.
 
-Called by `core.step` for SetTenant, SetQuota and RemoveTenant. Every one answers TenantSet or a Refusal that changed
-nothing. Live changes stop nothing that runs: where more is held than is allowed now, nothing is admitted until usage
-has fallen.
+Each handler responds with `TenantSet`, or with a `Refusal` and no change. These commands never stop running work. If a
+tenant's usage exceeds its new quota, no new work is admitted until the usage falls.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from ffd.errors import Refusal
 MODEL_RESOURCE = re.compile(r"gpus/[\w.+-]{1,64}", re.ASCII)
 WEIGHT_MILLIS_MAX = 1_000_000_000
 AMOUNT_MAX = 1 << 62
-QUOTAS_COUNT = 64  # resources one tenant may have quotas for
+QUOTAS_COUNT = 64  # maximum number of quotas per tenant
 FIELDS = ("nominal", "borrow_max", "lend_max")
 
 
@@ -34,11 +33,11 @@ def set_tenant(work: StepContext, command: SetTenant) -> None:
     if refusal is not None:
         work.answer(refusal)
         return
-    path, found = command.tenant, work.state.tenancy.nodes.get(command.tenant)
-    row = found.row if found else UNDECLARED
+    path, tenant = command.tenant, work.state.tenancy.nodes.get(command.tenant)
+    row = tenant.row if tenant else UNDECLARED
     weight_millis = row.weight_millis if command.weight_millis is None else command.weight_millis
     enabled = row.enabled if command.enabled is None else command.enabled
-    declared = found is not None and found.declared
+    declared = tenant is not None and tenant.declared
     if not declared or (weight_millis, enabled) != (row.weight_millis, row.enabled):
         work.emit(TenantChanged(path, weight_millis, enabled, command.by))
     if command.parent is not None and _parent(work, path) != command.parent:
@@ -53,16 +52,16 @@ def _refuse_tenant(work: StepContext, command: SetTenant) -> Refusal | None:
         refusal = refuse_path(parent, "parent") or _refuse_loop(work, command.tenant, parent)
     if refusal is None and weight is not None and not 1 <= weight <= WEIGHT_MILLIS_MAX:
         refusal = Refusal(
-            f"the weight is {weight / 1000:g}, expected 0.001 to {WEIGHT_MILLIS_MAX // 1000}", field="weight"
+            f"weight must be from 0.001 to {WEIGHT_MILLIS_MAX // 1000}, got {weight / 1000:g}", field="weight"
         )
     return refusal or refuse_if_too_many_tenants(work.state, command.tenant, *([] if parent is None else [parent]))
 
 
 def _refuse_loop(work: StepContext, path: str, parent: str) -> Refusal | None:
     if path == "":
-        return Refusal("the root / has no parent", field="parent")
+        return Refusal("the root tenant / cannot have a parent", field="parent")
     if work.state.tenancy.is_below(parent, path):
-        return Refusal(f"{parent} is {path} or belongs to it: a tenant cannot be below itself", field="parent")
+        return Refusal(f"cannot move {path} under {parent}: a tenant cannot be its own ancestor", field="parent")
     return None
 
 
@@ -92,7 +91,7 @@ def set_quota(work: StepContext, command: SetQuota) -> None:
 
 
 def quotas_after(before: dict[str, Quota], command: SetQuota) -> dict[str, Quota]:
-    """The quotas after the command. Raises Refusal."""
+    """Return the quotas that result from applying the command to `before`. Raise `Refusal` if they are invalid."""
     after = {} if command.replace else dict(before)
     for resource, fields in command.changes.items():
         if resource not in RESOURCES and not MODEL_RESOURCE.fullmatch(resource):
@@ -104,7 +103,7 @@ def quotas_after(before: dict[str, Quota], command: SetQuota) -> dict[str, Quota
             known: dict[str, Any] = {name: getattr(old, name) for name in FIELDS} if old else {}
             after[resource] = _quota(resource, {**known, **fields})
     if len(after) > QUOTAS_COUNT:
-        raise Refusal(f"a tenant has quotas for at most {QUOTAS_COUNT} resources", code="limit", field="quotas")
+        raise Refusal(f"a tenant can have quotas for at most {QUOTAS_COUNT} resources", code="limit", field="quotas")
     return after
 
 
@@ -112,33 +111,33 @@ def _unknown(resource: str) -> Refusal:
     return Refusal(
         f"unknown resource {resource[:80]!r}",
         field=f"quotas.{resource[:80]}",
-        hint=f"one of {', '.join(RESOURCES)}, or gpus/MODEL",
+        hint=f"use one of {', '.join(RESOURCES)}, or gpus/MODEL",
     )
 
 
 def _quota(resource: str, fields: dict[str, int | None]) -> Quota:
     for name, value in fields.items():
         if name not in FIELDS:
-            hint = f"one of {', '.join(FIELDS)}"
-            raise Refusal(f"{resource} has no {name[:40]}", field=f"quotas.{resource}", hint=hint)
+            hint = f"use one of {', '.join(FIELDS)}"
+            raise Refusal(f"unknown quota field {resource}.{name[:40]}", field=f"quotas.{resource}", hint=hint)
         if value is not None and not 0 <= value <= AMOUNT_MAX:
             raise Refusal(
-                f"{resource}.{name} is {value}, expected 0 to {AMOUNT_MAX}", field=f"quotas.{resource}.{name}"
+                f"{resource}.{name} must be from 0 to {AMOUNT_MAX}, got {value}", field=f"quotas.{resource}.{name}"
             )
     nominal, borrow_max, lend_max = (fields.get(name) for name in FIELDS)
     if nominal is None:
-        raise Refusal(f"a quota of {resource} needs a nominal amount", field=f"quotas.{resource}.nominal")
+        raise Refusal(f"the {resource} quota needs a nominal amount", field=f"quotas.{resource}.nominal")
     if lend_max is not None and lend_max > nominal:
         raise Refusal(
-            f"{resource}: it cannot lend more than its nominal amount",
+            f"the lending limit for {resource} cannot exceed the nominal quota",
             field=f"quotas.{resource}.lend_max",
-            hint="without lend_max it lends all that lies idle",
+            hint="lower lend_max, or unset it to lend all idle quota",
         )
     return Quota(nominal, borrow_max, lend_max)
 
 
 def remove_tenant(work: StepContext, command: RemoveTenant) -> None:
-    """As if it had never been there: whoever uses its name again begins without quotas."""
+    """Remove a tenant and its settings. A later tenant with the same path starts without quotas."""
     if _answered_before(work, command):
         return
     refusal = refuse_path(command.tenant) or _refuse_removal(work, command.tenant)
@@ -153,38 +152,41 @@ def _refuse_removal(work: StepContext, path: str) -> Refusal | None:
     nodes = work.state.tenancy.nodes
     node = nodes.get(path)
     if path == "":
-        return Refusal("the root / cannot be removed", field="tenant")
+        return Refusal("the root tenant / cannot be removed", field="tenant")
     if node is None:
-        return Refusal(f"there is no tenant {path!r}", code="not_found", field="tenant")
+        return Refusal(f"tenant {path!r} not found", code="not_found", field="tenant")
     if node.usage:
         count = node.usage.get("workflows", 0)
         return Refusal(
-            f"{path} has {count} live workflow{'' if count == 1 else 's'}",
+            f"cannot remove tenant {path}: it has {count} active workflow{'' if count == 1 else 's'}",
             code="conflict",
             field="tenant",
-            hint=f"`ffd tenant set {path} --disable` lets no new ones in; remove it when they have ended",
+            hint=f"block new workflows with `ffd tenant set {path} --disable`, and try again when none are active",
         )
-    below = sorted(other.path for other in nodes.values() if other.declared and node in other.chain()[1:])
-    if below:
+    descendants = sorted(other.path for other in nodes.values() if other.declared and node in other.chain()[1:])
+    if descendants:
         return Refusal(
-            f"{below[0]} is charged to {path}", code="conflict", field="tenant", hint="remove it first, or move it"
+            f"cannot remove tenant {path}: it contains the tenant {descendants[0]}",
+            code="conflict",
+            field="tenant",
+            hint=f"remove or move {descendants[0]} first",
         )
     return None
 
 
 def note_usage(work: StepContext) -> None:
-    """Now and then, where decayed usage counts."""
-    past = work.state.tenancy.past_to_note()
-    if past:
-        work.emit(UsageNoted(work.state.now_ms, past))
+    """Record a periodic snapshot of the tenants' decayed usage, if usage decay is enabled and a snapshot is due."""
+    usage = work.state.tenancy.past_to_note()
+    if usage:
+        work.emit(UsageNoted(work.state.now_ms, usage))
 
 
 def refuse_path(path: str, field: str = "tenant") -> Refusal | None:
-    """A tenant's path, "" being the root."""
+    """Return an error if `path` is not a valid tenant path. The empty string stands for the root."""
     if path == "" or (len(path) <= PROJECT_CHARS and PROJECT.fullmatch(path)):
         return None
     return Refusal(
-        f"not a tenant's path: {path[:80]!r}", field=field, hint="write team/group/project, or / for the root"
+        f"invalid tenant path {path[:80]!r}", field=field, hint="write team/group/project, or / for the root"
     )
 
 
