@@ -105,7 +105,8 @@ class World:
             return
         self.recorded = batch.number
         stopped = [event for event in batch.events if isinstance(event, ev.AttemptStopping)]
-        self.preempted_count += sum("makes room" in event.cause.message for event in stopped)
+        # A drain also has the cause "preempted", but it names a node and is not counted here.
+        self.preempted_count += sum(event.cause.kind == "preempted" and not event.cause.node for event in stopped)
         self._admitted.update(event.attempt for event in batch.events if isinstance(event, ev.ItemAdmitted))
         decision = Decision(list(batch.events), [], [], batch.rows, list(batch.listings))
         self.faults += self.ledger.record(decision, batch.at_ms)
