@@ -1,13 +1,12 @@
-"""The workflow document: from what users write to a `Spec`, with every fault at once, each at its place.
+"""Validate a parsed workflow file and compile it to a `Spec`, reporting all errors with their positions.
 
-- `compile_document(mapping)` -> `Compiled(spec, faults, warnings)`: the one validator, for files, CLI, gRPC, HTTP,
-  Python.
-- `render(fault, source_lines, filename)`: how a fault looks on a terminal.
-- `resolve_params(spec, given)`: the values of one submit, checked against the declarations.
-- `json_schema()`: the schema that editors read. `render_graph(spec)`, `summary(spec)`: what `ffd graph` and `explain`
-  show.
+- `compile_document` is the validator that the CLI, the gRPC and HTTP APIs and the Python SDK share.
+- `render` formats a validation error for the terminal.
+- `resolve_params` checks the parameter values of a submission against their declarations.
+- `json_schema` returns the JSON Schema for editors.
+- `render_graph` and `summary` produce the output of `ffd graph` and `ffd explain`.
 
-Reading text (YAML, JSON) is not done here: see `ffd/source`. Nothing here does I/O.
+This package does no I/O. The YAML and JSON parsers are in `ffd.source`.
 """
 
 from ffd.core.document.cache import files_named, makes_files, tasks_with_files

@@ -1,9 +1,13 @@
-"""`cache`: when an earlier result of a task counts; and what of a task is compared then, as far as the document tells.
+"""Compile a task's `cache` field, identify the inputs of its cache key, and warn about caching mistakes.
 
-    fetch (no `cache`)  runs each time, so what needs it runs each time, too, unless it only uses values of its outputs
-    train: python train.py     what is in train.py counts only if `cache.files` names it: else a warning
+The two most common mistakes are:
 
-Called by `tasks.py` and `compile.py`; `core/cache/cache_key.py` asks the same questions of a workflow that runs.
+- A cached task depends on an uncached task. It then never gets a cache hit, unless it only uses that task's output
+  values.
+- A cached task runs `python train.py`, but `cache.files` does not list train.py. Editing the script then does not
+  invalidate the cached result.
+
+`ffd.core.cache.cache_key` uses the same functions to compute cache keys at run time.
 """
 
 from __future__ import annotations
@@ -22,141 +26,161 @@ from ffd.core.document.scalars import InvalidScalar, duration_ms, is_file_path
 from ffd.core.expr import references
 from ffd.core.spec import Cache, Need, Spec, Task, Template, Text
 
-EACH_TIME = ("run.id", "run.handle")  # names that have another value in each workflow
-ITEM, RUN_DIR = "FFD_ITEM", "FFD_RUN_DIR"  # variables: an item's place; a directory that goes with its workflow
+EACH_TIME = ("run.id", "run.handle")  # Expression variables that differ in every run.
+ITEM, RUN_DIR = "FFD_ITEM", "FFD_RUN_DIR"  # The item's index, and a directory deleted with the workflow.
 _PROGRAM = re.compile(
     r"(?<![\w./$}~-])((?:\./)?[\w-][\w./-]*\.(?:py|sh|bash|R|jl|pl|lua|js|ipynb|ya?ml|toml|cfg|ini))\b"
 )
-_WRITTEN = re.compile(r">\s{0,4}[\"']?$")  # before a name: it is made here
+_REDIRECTION = re.compile(r">\s{0,4}[\"']?$")  # A shell redirection, which marks the next file name as an output.
 _MODULE = re.compile(r"\bpython[\d.]*\s+-m\s+([\w.]+)")
-_INSTALLED = frozenset({"pip", "venv", "torch", "accelerate", "deepspeed", "pytest", "http", "json", "ipykernel", "uv"})
+_INSTALLED_MODULES = frozenset(
+    {"pip", "venv", "torch", "accelerate", "deepspeed", "pytest", "http", "json", "ipykernel", "uv"}
+)
 
 
 def read_cache(name: str, raw: bool | RawCache, path: Path, texts: TextReader) -> Cache | None:
-    """None: it runs each time."""
+    """Validate a task's `cache` field and return its settings, or None if caching is disabled."""
     if not isinstance(raw, RawCache):
         return Cache() if raw else None
     faults = texts.faults
     key = () if raw.key is UNSET else tuple(raw.key)
     files = () if raw.files is UNSET else tuple(raw.files)
     if (raw.key is not UNSET and not key) or (raw.files is not UNSET and not files):
-        faults.add(path, "expected at least one entry in each list of `cache`: leave out what is empty")
+        faults.add(path, "`cache.key` and `cache.files` cannot be empty: add an entry or remove the field")
     for index, file in enumerate(files):
         if file != "." and not is_file_path(file.removesuffix("/")):
-            message = f"expected a file or directory from where you submit, as train.py or src, got {quote(file)}"
+            message = f"expected a path inside the directory you submit from, e.g. train.py or src, got {quote(file)}"
             faults.add((*path, "files", index), message)
         elif "${{" in file:
-            message = f"expected a fixed name, got {quote(file)}"
-            faults.add((*path, "files", index), message, hint="name the directory, or put the value into `cache.key`")
+            message = f"expected a path without expressions, got {quote(file)}"
+            faults.add(
+                (*path, "files", index),
+                message,
+                hint="list the parent directory, or move the expression to `cache.key`",
+            )
         elif "*" in file:
-            hint = "name the directory: all in it counts"
-            faults.add((*path, "files", index), f"expected a name, got the pattern {quote(file)}", hint=hint)
+            hint = "list the directory instead, which covers every file in it"
+            faults.add((*path, "files", index), f"expected a path, got the glob pattern {quote(file)}", hint=hint)
     ttl_ms = 0
     if raw.ttl is not UNSET:
         try:
             ttl_ms = duration_ms(raw.ttl)
-        except InvalidScalar as wrong:
-            faults.add((*path, "ttl"), wrong.message, hint=wrong.hint)
-    words = tuple([texts.text(name, word, (*path, "key", index)) for index, word in enumerate(key)])
-    return Cache(words, tuple(posixpath.normpath(file) for file in files), ttl_ms)
+        except InvalidScalar as error:
+            faults.add((*path, "ttl"), error.message, hint=error.hint)
+    key_parts = tuple([texts.text(name, word, (*path, "key", index)) for index, word in enumerate(key)])
+    return Cache(key_parts, tuple(posixpath.normpath(file) for file in files), ttl_ms)
 
 
 def files_named(spec: Spec) -> tuple[str, ...]:
-    """All of `cache.files`, once."""
+    """Return the paths that the workflow's tasks list in `cache.files`, without duplicates."""
     return tuple(dict.fromkeys(path for task in spec.tasks if task.cache is not None for path in task.cache.files))
 
 
 def tasks_with_files(spec: Spec) -> tuple[str, ...]:
-    """Those whose earlier results count only while their artifacts are there."""
+    """Return the names of the tasks whose cached results are valid only while their artifact files exist."""
     return tuple(task.name for task in spec.tasks if task.cache is not None and makes_files(task))
 
 
 def makes_files(task: Task) -> bool:
-    """Has it an artifact with a path?"""
+    """Return whether the task declares an artifact with a `path`."""
     return any(task.is_artifact(name) and not task.lies_elsewhere(name) for name in task.outputs)
 
 
-# ---------------------------------------------------------------------------------------- what is compared of a task
+# ----------------------------------------------------------------------------------------------------- Cache key inputs
 
 
 def sources(task: Task) -> Iterator[str]:
-    """Expressions in what is compared of it."""
+    """Yield the source of each expression that contributes to the task's cache key."""
     if task.cache is not None and task.cache.key:
-        yield from _within(task.cache.key)
+        yield from _expressions_in(task.cache.key)
         return
     yield from task.bindings.values()
-    yield from _within((*task.argv, *task.env.values(), *task.files.values(), *task.file_names.values(), task.workdir))
-    yield from _within_data(task.with_)
+    yield from _expressions_in(
+        (*task.argv, *task.env.values(), *task.files.values(), *task.file_names.values(), task.workdir)
+    )
+    yield from _expressions_in_data(task.with_)
     if task.checkpoint is not None:
-        yield from _within((task.checkpoint.path,))
+        yield from _expressions_in((task.checkpoint.path,))
 
 
-def _within(texts: Sequence[Text]) -> Iterator[str]:
+def _expressions_in(texts: Sequence[Text]) -> Iterator[str]:
     for text in texts:
         if isinstance(text, Template):
             yield from text.expressions
 
 
-def _within_data(value: Any) -> Iterator[str]:
+def _expressions_in_data(value: Any) -> Iterator[str]:
     if isinstance(value, dict):
         if set(value) == {"$cel"}:
             yield from value["$cel"][1::2]
         else:
             for child in value.values():
-                yield from _within_data(child)
+                yield from _expressions_in_data(child)
     elif isinstance(value, list):
         for child in value:
-            yield from _within_data(child)
+            yield from _expressions_in_data(child)
 
 
 def mentions(task: Task, variable: str) -> bool:
-    """Does what it runs name this variable, as far as the document tells?"""
+    """Return whether the task's script, arguments, environment, files or working directory mention the variable."""
     texts = (*task.argv, *task.env.values(), *task.files.values(), task.workdir)
     parts = (part for text in texts for part in ((text,) if isinstance(text, str) else text.parts[::2]))
     return variable in task.script or any(variable in part for part in parts)
 
 
 def names_used(task: Task) -> frozenset[str]:
-    """As `references` gives them. Only asked, never walked."""
+    """Return the expression variables, such as `params.lr`, that the task's cache key depends on.
+
+    Use the set only for membership tests, because its order is not deterministic.
+    """
     return frozenset(name for source in sources(task) for name in references(source))
 
 
 def counts_by_run(need: Need, task: Task, tasks: Mapping[str, Task]) -> bool:
-    """Must the very result of `need` be the same? Else only values that the task uses of it. A `uri` is no value: it
-    says where something is, not what."""
+    """Return whether a cache hit for `task` requires the very same result of the dependency `need`.
+
+    Otherwise it is enough that the output values that `task` reads are equal. Equal URIs are not enough, because the
+    data at a URI can change.
+    """
     parent = tasks[need.task]
     if parent.cache is not None:
         return True
-    each = task.foreach.expressions if isinstance(task.foreach, Template) else ()
-    used = {name for source in (*sources(task), *each) for name in references(source)}
+    foreach_sources = task.foreach.expressions if isinstance(task.foreach, Template) else ()
+    used = {name for source in (*sources(task), *foreach_sources) for name in references(source)}
     kinds = [kind for output, kind in parent.outputs.items() if f"tasks.{need.task}.outputs.{output}" in used]
     return not kinds or "uri" in kinds or any(name.startswith(f"tasks.{need.task}.artifacts.") for name in used)
 
 
-# --------------------------------------------------------------------------------------------------------- warnings
+# ------------------------------------------------------------------------------------------------------------- Warnings
 
 
 def check_caches(tasks: Sequence[Task], path: Path, faults: Faults) -> None:
-    """Where an earlier result would count although something is different, and where none ever would."""
+    """Warn about tasks that could reuse a stale cached result or can never get a cache hit."""
     if not any(task.cache is not None for task in tasks):
         return
     by_name = {task.name: task for task in tasks}
     for task in tasks:
         if task.cache is None:
             continue
-        where = (*path, task.name)
-        always = next((name for name in EACH_TIME if name in names_used(task)), "")
-        if always:
-            message = f"`cache` has no effect: `{always}`, which it uses, is another one in each workflow"
-            faults.add(where, message, hint="say with `cache.key` what counts", key=True, warning=True)
+        task_path = (*path, task.name)
+        per_run_name = next((name for name in EACH_TIME if name in names_used(task)), "")
+        if per_run_name:
+            message = f"`cache` has no effect because the task uses `{per_run_name}`, which is different in every run"
+            faults.add(
+                task_path,
+                message,
+                hint="set `cache.key` to the values that determine the result",
+                key=True,
+                warning=True,
+            )
         if task.cache.key:
             continue
         if mentions(task, RUN_DIR):
-            message = f"`cache` has no effect: what it leaves in {RUN_DIR} goes with its workflow"
-            hint = "leave it where it stays, or say with `cache.key` what counts"
-            faults.add(where, message, hint=hint, key=True, warning=True)
-        _check_needs(task, by_name, where, faults)
-        _check_files(task, where, faults)
+            message = f"`cache` has no effect because the task uses {RUN_DIR}, which is deleted with the workflow"
+            hint = "write results to a permanent location, or set `cache.key` to the values that determine the result"
+            faults.add(task_path, message, hint=hint, key=True, warning=True)
+        _check_needs(task, by_name, task_path, faults)
+        _check_files(task, task_path, faults)
 
 
 def _check_needs(task: Task, tasks: Mapping[str, Task], where: Path, faults: Faults) -> None:
@@ -167,29 +191,35 @@ def _check_needs(task: Task, tasks: Mapping[str, Task], where: Path, faults: Fau
 
 
 def has_uncached_dependency(need: Need, task: Task, tasks: Mapping[str, Task]) -> bool:
-    """Is no earlier result of `task` ever the same, because what it needs runs each time?"""
+    """Return whether `task` can never get a cache hit because its dependency `need` runs every time."""
     return tasks[need.task].cache is None and counts_by_run(need, task, tasks)
 
 
 def warn_of_need(task: Task, need: Need, where: Path, faults: Faults) -> None:
-    whose = "" if where[-1] == task.name else f" of `{task.name}`"
-    message = f"`cache`{whose} has no effect: `{need.task}`, which it needs, has none and runs each time"
-    hint = "write `cache: true` there, too, or say with `cache.key` what counts"
+    """Warn that an uncached dependency makes the task's `cache` setting ineffective."""
+    task_suffix = "" if where[-1] == task.name else f" on `{task.name}`"
+    message = (
+        f"`cache` has no effect{task_suffix} because the dependency `{need.task}` is not cached and runs every time"
+    )
+    hint = "add `cache: true` to the dependency, or set `cache.key` to the values that determine the result"
     faults.add(where, message, hint=hint, key=True, warning=True)
 
 
 def _check_files(task: Task, where: Path, faults: Faults) -> None:
-    """Programs that lie where it is submitted, as far as one can tell. What an image or `files` has counts already."""
+    """Warn if the task appears to use local scripts that are missing from `cache.files`.
+
+    The task's image and its `files` field are already part of the cache key.
+    """
     assert task.cache is not None
     if task.image:
         return
-    folder = task.workdir if isinstance(task.workdir, str) else ""
+    directory = task.workdir if isinstance(task.workdir, str) else ""
     names = [name for name in dict.fromkeys(_programs(task)) if name not in task.files]
-    paths = [posixpath.normpath(posixpath.join(folder, name)) for name in names]
+    paths = [posixpath.normpath(posixpath.join(directory, name)) for name in names]
     missing = [path for path in paths if path[0] not in "/." and not _is_covered(path, task.cache.files)][:3]
     if missing:
-        message = f"`cache` does not see what is in {' and '.join(missing)}: an earlier result counts though it changed"
-        hint = f"write cache: {{files: [{', '.join((*task.cache.files, *missing))}]}}, with all that they load"
+        message = f"changes to {' and '.join(missing)} will not invalidate this task's cached result"
+        hint = f"write cache: {{files: [{', '.join((*task.cache.files, *missing))}]}} and add any files that they load"
         faults.add(where, message, hint=hint, key=True, warning=True)
 
 
@@ -197,21 +227,23 @@ def _programs(task: Task) -> Iterator[str]:
     if task.function:
         yield _file_of(task.function.partition(":")[0])
         return
-    words = " ".join(word if isinstance(word, str) else "${{" for word in task.argv)
-    for text in (task.script, words):
-        for found in _PROGRAM.finditer(text):
-            if not _WRITTEN.search(text[max(0, found.start() - 6) : found.start()]):
-                yield posixpath.normpath(found[1])
-        yield from (_file_of(name) for name in _MODULE.findall(text) if name.partition(".")[0] not in _INSTALLED)
+    command_line = " ".join(word if isinstance(word, str) else "${{" for word in task.argv)
+    for text in (task.script, command_line):
+        for match in _PROGRAM.finditer(text):
+            if not _REDIRECTION.search(text[max(0, match.start() - 6) : match.start()]):
+                yield posixpath.normpath(match[1])
+        yield from (
+            _file_of(name) for name in _MODULE.findall(text) if name.partition(".")[0] not in _INSTALLED_MODULES
+        )
 
 
 def _file_of(module: str) -> str:
-    """Its file, or the directory of its package."""
+    """Return the file name of a top-level Python module, or the top-level package directory of a dotted module name."""
     first, _, more = module.partition(".")
     return first if more else f"{first}.py"
 
 
 def _is_covered(path: str, files: Sequence[str]) -> bool:
-    """A module may also be a directory."""
+    """Return whether `path` is in `files` or under one of its directories. A package `x` also covers `x.py`."""
     names = {path, path.removesuffix(".py")}
     return any(file == "." or name == file or name.startswith(f"{file}/") for file in files for name in names)

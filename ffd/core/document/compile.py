@@ -1,7 +1,7 @@
-"""The validator: a parsed mapping -> a `Spec`, or every fault at once. The table of contents of this room.
+"""Run the compiler passes that turn a parsed workflow file into a `Spec` or a list of errors.
 
-Pure: no clock, no file, no randomness. Same mapping, same answer. Linear in the size of the document, and bounded by
-`DocumentLimits`. Called by `ffd/source` (files, CLI, submitted text) and by the authoring API, which makes mappings.
+Compilation is deterministic and does no I/O. Its cost is linear in the size of the file and bounded by
+`DocumentLimits`. `_Compiler.compile` and `_Compiler.build` show the order of the passes.
 """
 
 from __future__ import annotations
@@ -49,11 +49,14 @@ def compile_document(
     given: Given | None = None,
     place: Place | None = None,
 ) -> Compiled:
-    """Validate a document given as plain maps, lists and scalars (never changed, may be shared).
+    """Validate and compile a parsed workflow file. Errors are returned in the result and never raised.
 
-    `locate` tells where things stand in the source; `default_name` names a document without `name`; `given` are the
-    params that it is submitted with; `place`: its file, and the documents that it may use. Never raises for what a
-    document can hold.
+    Args:
+        mapping: The workflow as plain dicts, lists and scalars. It is not modified and may be shared.
+        locate: Finds the source positions for error messages.
+        default_name: The workflow name to use if the file has no `name`.
+        given: The submitted parameter values.
+        place: The file's path and the sub-workflow files available to it.
     """
     limits = limits or DocumentLimits()
     faults = Faults(locate or Nowhere(), limits.faults_count)
@@ -62,7 +65,7 @@ def compile_document(
     try:
         spec = compiler.compile(default_name)
     except RecursionError:
-        faults.add((), "the document is nested too deeply", code="limit")
+        faults.add((), "the workflow file is nested too deeply", code="limit")
     except TooManyErrors:
         pass
     return Compiled(
@@ -77,8 +80,11 @@ def compile_raw(
     default_name: str = "workflow",
     locate: Locate | None = None,
 ) -> Spec | None:
-    """The Spec of a document that was decoded straight into its raw form, if there is nothing to complain about; else
-    None, and the caller gives it to `compile_document`, with positions. The document must not have `defaults`."""
+    """Compile a workflow that was decoded directly into a `RawDocument`. This is the fast path for JSON.
+
+    Return None at the first error or warning. The caller should then use `compile_document` to get messages with
+    positions. The workflow must not have `defaults`.
+    """
     limits = limits or DocumentLimits()
     locate = locate or Nowhere()
     compiler = _Compiler(None, Faults(locate, 1, is_strict=True), limits, locate)
@@ -89,7 +95,10 @@ def compile_raw(
 
 
 def refuse_count(raw: RawDocument, locate: Locate, limits: DocumentLimits) -> tuple[Fault, ...]:
-    """The fault of a document with too many tasks. Whoever asks first need not look for the places of any others."""
+    """Return an error if the workflow has too many tasks, and an empty tuple otherwise.
+
+    Call this first to avoid computing source positions for an oversized file.
+    """
     faults = Faults(locate, 1)
     compiler = _Compiler(None, faults, limits, locate)
     groups = (raw.tasks, raw.finally_, raw.on_exit)
@@ -117,15 +126,15 @@ class _Compiler:
 
     def compile(self, default_name: str) -> Spec | None:
         if not isinstance(self.mapping, dict):
-            hint = "a workflow needs at least one task: tasks: {hello: {run: echo hello}}"
+            hint = "a workflow needs at least one task, e.g. tasks: {hello: {run: echo hello}}"
             self.faults.add((), f"expected a map with `tasks`, got {quote(self.mapping)}", hint=hint)
             return None
         groups = [self.mapping.get(group) for group in ("tasks", "finally", "on_exit")]
         if self.too_many_tasks(sum(len(group) for group in groups if isinstance(group, dict))):
             return None
-        settler = SubmitTimeEvaluator(self.mapping, self.given, self.faults, self.limits)
-        self.mapping = settler.settled()
-        self.by_params = settler.has_expressions
+        evaluator = SubmitTimeEvaluator(self.mapping, self.given, self.faults, self.limits)
+        self.mapping = evaluator.settled()
+        self.by_params = evaluator.has_expressions
         raw = read_document(self._merged(), self.faults)
         return None if raw is None else self.build(raw, default_name)
 
@@ -136,7 +145,9 @@ class _Compiler:
         known = dict.fromkeys(self._names("tasks", raw.tasks), False)
         for name in self._names("finally" if raw.finally_ is not UNSET else "on_exit", finals):
             if name in known:
-                self.faults.add(self._final_path(raw, name), f"`{name}` is also a task under `tasks`", key=True)
+                self.faults.add(
+                    self._final_path(raw, name), f"a task named `{name}` is already defined under `tasks`", key=True
+                )
             known.setdefault(name, True)
         if not raw.tasks and not known:
             self.faults.add(("tasks",), "expected at least one task, got an empty map")
@@ -147,7 +158,8 @@ class _Compiler:
         reader.check_failures(raw.tasks, ("tasks",))
         reader.check_failures(finals, self._final_path(raw))
         if reader.edges_count > self.limits.edges_count:
-            self.faults.add((), f"more than {self.limits.edges_count} needs (limit edges_count)", code="limit")
+            message = f"the workflow has more than {self.limits.edges_count} dependencies (limit edges_count)"
+            self.faults.add((), message, code="limit")
             return None
         check_cycles(tasks, ("tasks",), self.faults)
         check_cycles(final_tasks, self._final_path(raw), self.faults)
@@ -155,51 +167,57 @@ class _Compiler:
         check_joins(final_tasks, self._final_path(raw), self.faults)
         check_caches(tasks, ("tasks",), self.faults)
         params = () if raw.params is UNSET else compile_params(raw.params, self.faults, self.limits)
-        uses = self._uses(raw, finals, params)
-        used: dict[str, Subworkflow] = {}
-        if uses is not None:
-            before = len(self.faults)
-            tasks, used = uses.read_all(tasks, raw.tasks, reader.texts.sites)
-            self.by_params |= uses.by_params
-            if len(self.faults) > before:
-                return None  # what reads their outputs is not to blame
+        subworkflow_reader = self._subworkflow_reader(raw, finals, params)
+        subworkflows: dict[str, Subworkflow] = {}
+        if subworkflow_reader is not None:
+            errors_before = len(self.faults)
+            tasks, subworkflows = subworkflow_reader.read_all(tasks, raw.tasks, reader.texts.sites)
+            self.by_params |= subworkflow_reader.by_params
+            if len(self.faults) > errors_before:
+                return None  # Avoid follow-on errors in expressions that read the sub-workflows' outputs.
         spec = self._spec(raw, default_name, tasks, final_tasks, params)
         self._check_header(raw, reader.texts)
         check_expressions(spec, reader.texts.sites, self.faults, self.limits)
-        if uses is not None and not len(self.faults):
-            uses.check_later(spec, used)
-        return spec if not used or len(self.faults) else with_used(spec, used, self.faults, self.limits)
+        if subworkflow_reader is not None and not len(self.faults):
+            subworkflow_reader.check_later(spec, subworkflows)
+        return spec if not subworkflows or len(self.faults) else with_used(spec, subworkflows, self.faults, self.limits)
 
-    def _uses(self, raw: RawDocument, finals: dict[str, RawTask], params: tuple[Param, ...]) -> UseReader | None:
-        """None: it uses no other workflow."""
+    def _subworkflow_reader(
+        self, raw: RawDocument, finals: dict[str, RawTask], params: tuple[Param, ...]
+    ) -> UseReader | None:
+        """Return a reader for the workflow's sub-workflows, or None if it has none. Reject `use` under `finally`."""
         for name in [name for name, task in finals.items() if task.use is not UNSET]:
-            hint = "write its tasks here, or use it under `tasks`"
-            self.faults.add(self._final_path(raw, name, "use"), "`use` is not for `finally`", hint=hint, key=True)
+            hint = "copy the sub-workflow's tasks here, or move this task to `tasks`"
+            message = "`use` is not allowed under `finally`"
+            self.faults.add(self._final_path(raw, name, "use"), message, hint=hint, key=True)
         if all(task.use is UNSET for task in raw.tasks.values()):
             return None
-        return UseReader(self.faults, self.limits, self.place, self.locate, params, self.given, self._compile_used)
+        return UseReader(
+            self.faults, self.limits, self.place, self.locate, params, self.given, self._compile_subworkflow
+        )
 
-    def _compile_used(self, document: Document, given: Given) -> Compiled:
+    def _compile_subworkflow(self, document: Document, given: Given) -> Compiled:
         text = document.text
         if text.mapping is None and text.faults:
-            return Compiled(None)  # it cannot be read, and they say why
+            return Compiled(None)  # Parsing failed, and the caller reports the parser's errors.
         return compile_document(text.mapping, locate=text.locate, limits=self.limits, given=given, place=document.place)
 
     # --- defaults -----------------------------------------------------------------------------------------------------
 
     def _merged(self) -> Any:
-        """The mapping with `defaults` merged under each task; faults then point to where a value was written."""
+        """Return the workflow with `defaults` merged into each task. Errors in inherited values point to `defaults`."""
         mapping = self.mapping
         defaults = mapping.get("defaults")
         if defaults is None and "defaults" not in mapping:
             return mapping
-        before = len(self.faults)
+        errors_before = len(self.faults)
         raw = read_as(RawTask, defaults, ("defaults",), self.faults)
         for field in ("needs", "when", "use"):
             if raw is not None and getattr(raw, field) is not UNSET:
-                self.faults.add(("defaults", field), f"`{field}` belongs to a task, not to `defaults`", key=True)
+                message = f"`{field}` is not allowed in `defaults`: set it on individual tasks"
+                self.faults.add(("defaults", field), message, key=True)
         merged = {key: value for key, value in mapping.items() if key != "defaults"}
-        if len(self.faults) > before or raw is None or not isinstance(defaults, dict):
+        if len(self.faults) > errors_before or raw is None or not isinstance(defaults, dict):
             return merged
         for group in ("tasks", "finally", "on_exit"):
             if isinstance(mapping.get(group), dict):
@@ -208,9 +226,9 @@ class _Compiler:
         return merged
 
     def _origin(self, path: Path) -> Path:
-        if len(path) > 2 and path[0] in ("tasks", "finally", "on_exit") and not _reaches(self.mapping, path[:3]):
+        if len(path) > 2 and path[0] in ("tasks", "finally", "on_exit") and not _has_path(self.mapping, path[:3]):
             return ("defaults", *path[2:])
-        if len(path) > 3 and not _reaches(self.mapping, path) and _reaches(self.mapping, ("defaults", *path[2:])):
+        if len(path) > 3 and not _has_path(self.mapping, path) and _has_path(self.mapping, ("defaults", *path[2:])):
             return ("defaults", *path[2:])
         return path
 
@@ -219,12 +237,13 @@ class _Compiler:
     def too_many_tasks(self, count: int) -> bool:
         if count > self.limits.tasks_count:
             limit = f"{self.limits.tasks_count} (limit tasks_count)"
-            self.faults.add(("tasks",), f"{count} tasks, at most {limit} are allowed", code="limit", key=True)
+            message = f"the workflow has {count} tasks, but the maximum is {limit}"
+            self.faults.add(("tasks",), message, code="limit", key=True)
         return count > self.limits.tasks_count
 
     def _finals(self, raw: RawDocument) -> dict[str, RawTask]:
         if raw.on_exit is not UNSET and raw.finally_ is not UNSET:
-            message = "`on_exit` is another word for `finally`: a document has one of them"
+            message = "`on_exit` is an alias for `finally`: use only one of them"
             self.faults.add(("on_exit",), message, key=True)
         if raw.finally_ is not UNSET:
             return raw.finally_
@@ -235,22 +254,25 @@ class _Compiler:
         return ("finally" if raw.finally_ is not UNSET else "on_exit", *names)
 
     def _names(self, group: str, tasks: dict[str, RawTask]) -> list[str]:
-        """All names that were written, also of tasks that could not be read: a need of one is not unknown."""
-        written = self.mapping.get(group) if isinstance(self.mapping, dict) else None
-        names = [name for name in written if isinstance(name, str)] if isinstance(written, dict) else list(tasks)
+        """Validate and return the task names in a section of the file.
+
+        Malformed tasks are included so that dependencies on them are not also reported as unknown.
+        """
+        section = self.mapping.get(group) if isinstance(self.mapping, dict) else None
+        names = [name for name in section if isinstance(name, str)] if isinstance(section, dict) else list(tasks)
         for name in names:
             if not NAME.fullmatch(name):
                 try:
                     check_name(name, "task")
-                except InvalidScalar as wrong:
-                    self.faults.add((group, name), wrong.message, hint=wrong.hint, code="name", key=True)
+                except InvalidScalar as error:
+                    self.faults.add((group, name), error.message, hint=error.hint, code="name", key=True)
         return names
 
     def _read_tasks(self, tasks: dict[str, RawTask], path: Path, reader: TaskReader) -> tuple[Task, ...]:
         lines = self.locate.lines(path)
         return tuple([reader.read(name, raw, (*path, name), lines.get(name, 0)) for name, raw in tasks.items()])
 
-    # --- the rest -----------------------------------------------------------------------------------------------------
+    # -------------------------------------------------------------------------------------------- workflow-level fields
 
     def _spec(
         self,
@@ -281,14 +303,14 @@ class _Compiler:
     def _name(self, raw: RawDocument, default_name: str) -> str:
         name = default_name if raw.name is UNSET else raw.name
         if not WORKFLOW_NAME.fullmatch(name):
-            message = "expected a name of lower-case letters, digits, `-` and `_`, starting with a letter, "
-            self.faults.add(("name",), f"{message}at most 63 characters, got {quote(name)}")
+            message = "expected a name that starts with a letter and has at most 63 lower-case letters, digits, "
+            self.faults.add(("name",), f"{message}`-` or `_`, got {quote(name)}")
         return name
 
     def _project(self, project: str) -> str:
         if project.count("/") >= PROJECT_LEVELS or len(project) > PROJECT_CHARS or not PROJECT.fullmatch(project):
-            path = f"a path of at most {PROJECT_LEVELS} names, such as research/llm"
-            hint = "a name holds letters, digits, `.`, `_` and `-`, and starts with a letter or a digit"
+            path = f"a project path with at most {PROJECT_LEVELS} levels, such as research/llm"
+            hint = "each level must start with a letter or digit and contain only letters, digits, `.`, `_` and `-`"
             self.faults.add(("project",), f"expected {path}, got {quote(project)}", hint=hint)
         return project
 
@@ -300,7 +322,7 @@ class _Compiler:
                 texts.check(value, ("labels", key))
 
     def _labels(self, raw: RawDocument) -> dict[str, str]:
-        labels = {} if raw.labels is UNSET else raw.labels  # texts are checked with the header
+        labels = {} if raw.labels is UNSET else raw.labels  # `_check_header` validates the values.
         return {key: self.faults.text_of(value, ("labels", key)) for key, value in labels.items()}
 
     def _ttl(self, raw: RawDocument) -> tuple[int, int]:
@@ -318,13 +340,13 @@ class _Compiler:
     def _duration(self, value: str, path: Path) -> int:
         try:
             return duration_ms(value)
-        except InvalidScalar as wrong:
-            self.faults.add(path, wrong.message, hint=wrong.hint)
+        except InvalidScalar as error:
+            self.faults.add(path, error.message, hint=error.hint)
             return 0
 
 
-def _reaches(value: Any, path: Path) -> bool:
-    """Whether the mapping holds something at the path."""
+def _has_path(value: Any, path: Path) -> bool:
+    """Return whether `path` exists in a nested structure of dicts and lists."""
     for step in path:
         if not (step in value if isinstance(value, dict) else isinstance(value, list) and step in range(len(value))):
             return False

@@ -1,6 +1,7 @@
-"""The graph of needs: is it one that can run? Finds cycles, without recursion, in time linear in the edges.
+"""Detect dependency cycles without recursion, in time linear in the number of edges.
 
-Called by `compile.py` once all tasks are read.
+A topological sort (Kahn's algorithm) removes every task that could run. Each remaining task depends on another
+remaining task, so following those dependencies always leads to a cycle.
 """
 
 from __future__ import annotations
@@ -15,26 +16,26 @@ _STEPS_SHOWN = 20
 
 
 def check_cycles(tasks: Sequence[Task], path: Path, faults: Faults) -> None:
-    """Add a fault for each independent cycle, `a -> b -> a` read as "a needs b"."""
+    """Report an error for each independent dependency cycle. In the message, `a -> b` means that a depends on b."""
     if _is_sorted(tasks):
         return
-    left = _unfinished(tasks)
-    if not left:
+    blocked = _blocked_tasks(tasks)
+    if not blocked:
         return
     parents = {
-        task.name: [need.task for need in task.needs if need.task in left] for task in tasks if task.name in left
+        task.name: [need.task for need in task.needs if need.task in blocked] for task in tasks if task.name in blocked
     }
     seen: set[str] = set()
-    shown = 0
+    reported_count = 0
     for start in parents:
-        cycle = _follow(start, parents, seen)
-        if cycle and shown < _CYCLES_SHOWN:
-            shown += 1
+        cycle = _find_cycle(start, parents, seen)
+        if cycle and reported_count < _CYCLES_SHOWN:
+            reported_count += 1
             _report(cycle, tasks, path, faults)
 
 
 def _is_sorted(tasks: Sequence[Task]) -> bool:
-    """Every need names an earlier task: the usual document, and then there is no cycle."""
+    """Return whether every task depends only on earlier tasks. This common case rules out cycles."""
     seen: set[str] = set()
     for task in tasks:
         for need in task.needs:
@@ -44,8 +45,8 @@ def _is_sorted(tasks: Sequence[Task]) -> bool:
     return True
 
 
-def _unfinished(tasks: Sequence[Task]) -> dict[str, bool]:
-    """Tasks that never become ready when each waits for all of its needs: those on cycles and those behind them."""
+def _blocked_tasks(tasks: Sequence[Task]) -> dict[str, bool]:
+    """Return the tasks that can never start because they are part of a cycle or downstream of one."""
     waiting = {task.name: len(task.needs) for task in tasks}
     children: dict[str, list[str]] = {}
     for task in tasks:
@@ -64,8 +65,11 @@ def _unfinished(tasks: Sequence[Task]) -> dict[str, bool]:
     return dict.fromkeys(waiting, True)
 
 
-def _follow(start: str, parents: dict[str, list[str]], seen: set[str]) -> list[str]:
-    """The cycle that the first needs lead into from `start`; [] when they lead to ground already covered."""
+def _find_cycle(start: str, parents: dict[str, list[str]], seen: set[str]) -> list[str]:
+    """Follow each task's first dependency from `start` and return the cycle that the walk reaches.
+
+    Return an empty list if the walk reaches a task that an earlier call visited.
+    """
     trail: dict[str, int] = {}
     name = start
     while name not in seen:
@@ -76,13 +80,13 @@ def _follow(start: str, parents: dict[str, list[str]], seen: set[str]) -> list[s
 
 
 def _report(cycle: list[str], tasks: Sequence[Task], path: Path, faults: Faults) -> None:
-    """Starts at the task that comes first in the document, so that the same cycle always reads the same."""
+    """Report a cycle, starting at its earliest task in the file so that the message is deterministic."""
     order = {task.name: index for index, task in enumerate(tasks)}
     lines = {task.name: task.line for task in tasks}
     first = cycle.index(min(cycle, key=order.__getitem__))
-    ring = [*cycle[first:], *cycle[:first]]
-    steps = [f"{name} (line {lines[name]})" if lines[name] else name for name in ring]
+    rotated = [*cycle[first:], *cycle[:first]]
+    steps = [f"{name} (line {lines[name]})" if lines[name] else name for name in rotated]
     if len(steps) > _STEPS_SHOWN:
         steps = [*steps[: _STEPS_SHOWN - 1], f"... {len(steps) - _STEPS_SHOWN + 1} more ..."]
-    message = "the tasks wait for each other: " + " -> ".join([*steps, ring[0]])
-    faults.add((*path, ring[0]), message, hint="remove one of these needs", code="cycle", key=True)
+    message = "dependency cycle: " + " -> ".join([*steps, rotated[0]])
+    faults.add((*path, rotated[0]), message, hint="remove one of these dependencies", code="cycle", key=True)

@@ -1,8 +1,7 @@
-"""Reads a mapping as `raw.RawDocument`: in one pass when its shape is right, else with every fault of shape at once.
+"""Decode a parsed workflow file into the structs of `raw.py`, reporting all structural errors at once.
 
-Shape is: known fields, right kinds of values, known words. What the values mean together is not looked at here.
-Called by `compile.py`; the parameter's long form, which hides behind a plain value, is read by `params.py` through
-`read_as`.
+Valid input is converted in a single pass. Invalid input is walked again to find every unknown field, wrong type and
+invalid enum value. Later passes check how the values relate to each other.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from ffd.core.expr import nearest
 
 T = TypeVar("T", bound=raw.Raw)
 
-_DROP = object()  # stands for a value that cannot be used
+_DROP = object()  # Sentinel for an invalid value that must be removed.
 _KINDS: dict[type, tuple[type, ...]] = {
     str: (inspect.StrType, inspect.LiteralType),
     bool: (inspect.BoolType,),
@@ -32,35 +31,35 @@ _KINDS: dict[type, tuple[type, ...]] = {
     dict: (inspect.DictType, inspect.StructType),
 }
 NUMBER = re.compile(r"[-+]?[0-9]{1,15}(\.[0-9]{1,15})?([eE][-+]?[0-9]{1,3})?", re.ASCII)
-_ELSEWHERE = {  # what other tools call it
+_FIELD_SYNONYMS = {  # Field names from other workflow tools, mapped to their ffd equivalents.
     "after": "needs", "dependencies": "needs", "depends": "needs", "depends_on": "needs", "requires": "needs",
     "cmd": "run", "script": "run", "shell": "run", "bash": "run", "environment": "env", "retries": "retry",
     "parameters": "params", "jobs": "tasks", "steps": "tasks", "working_dir": "workdir", "cwd": "workdir",
 }  # fmt: skip
-# Fields that people look for one level too high.
+# Nested fields that users often put one level too high, mapped to their parent field.
 _NESTED = {
     **dict.fromkeys(raw.RawResources.__struct_fields__, "resources"),
     **dict.fromkeys(("replicas", "topology", "launcher", "on_failure"), "gang"),
     **dict.fromkeys(("backoff", "causes", "max_backoff"), "retry"),
 }
-# Fields that are lists elsewhere.
-_NO_LISTS: dict[str | int, str] = {
-    "tasks": "write the names as keys, as in tasks: {hello: {run: echo hello}}",
-    "params": "write the names as keys, as in params: {steps: 1000}",
-    "env": "write the names as keys, as in env: {SEED: 1}",
-    "outputs": "write the names as keys, as in outputs: {loss: float}",
-    "artifacts": "write the names as keys, as in artifacts: {model: {path: model.bin}}",
-    "run": "write `run: |`, and one command per line",
+# Hints for fields that are lists in other workflow tools but not in ffd.
+_NOT_A_LIST_HINTS: dict[str | int, str] = {
+    "tasks": "use the task names as keys, e.g. tasks: {hello: {run: echo hello}}",
+    "params": "use the parameter names as keys, e.g. params: {steps: 1000}",
+    "env": "use the variable names as keys, e.g. env: {SEED: 1}",
+    "outputs": "use the output names as keys, e.g. outputs: {loss: float}",
+    "artifacts": "use the artifact names as keys, e.g. artifacts: {model: {path: model.bin}}",
+    "run": "write `run: |` followed by one command per line",
 }
 
 
 def read_document(mapping: Any, faults: Faults) -> raw.RawDocument | None:
-    """The document without what has a fault; None when nothing can be made of it."""
+    """Decode a workflow, reporting and omitting its invalid fields. Return None if the rest cannot be decoded."""
     return read_as(raw.RawDocument, mapping, (), faults)
 
 
 def read_as(kind: type[T], value: Any, path: Path, faults: Faults) -> T | None:
-    """`value` as a struct of `kind`. Faults are added for all that does not fit, and those parts are left out."""
+    """Convert `value` to the struct type `kind`, reporting and omitting invalid fields. Return None on failure."""
     try:
         return msgspec.convert(value, kind)
     except msgspec.ValidationError:
@@ -74,7 +73,7 @@ def read_as(kind: type[T], value: Any, path: Path, faults: Faults) -> T | None:
 
 
 class _Cleaner:
-    """Walks a value along its expected type; adds a fault for each misfit and drops it."""
+    """A visitor that checks a value against its expected type, and reports and removes invalid parts."""
 
     def __init__(self, faults: Faults) -> None:
         self.faults = faults
@@ -92,44 +91,47 @@ class _Cleaner:
             if isinstance(inner, inspect.AnyType):
                 return value
             if isinstance(inner, kinds):
-                return self._matching(value, inner, path)
-        if isinstance(value, float) and value.is_integer():  # 2.0 is how some programs write 2
+                return self._clean_contents(value, inner, path)
+        if isinstance(value, float) and value.is_integer():  # Some generators write the integer 2 as 2.0.
             return self.clean(int(value), info, path)
-        return self._misfit(value, options, parse, path)
+        return self._report_mismatch(value, options, parse, path)
 
-    def _misfit(self, value: Any, options: tuple[Any, ...], parse: Any, path: Path) -> Any:
-        hint = "give it a value, or leave it out" if value is None else ""
+    def _report_mismatch(self, value: Any, options: tuple[Any, ...], parse: Any, path: Path) -> Any:
+        hint = "provide a value, or remove the field" if value is None else ""
         message = f"expected {describe(options)}, got {quote(value)}"
         if parse is not None and value is not None:
             try:
                 parse(value)
-            except InvalidScalar as wrong:
-                message, hint = wrong.message, wrong.hint
+            except InvalidScalar as error:
+                message, hint = error.message, error.hint
         elif isinstance(value, str) and any(isinstance(option, inspect.ListType) for option in options):
-            hint = f"write [{value}]" if value.isidentifier() else "write a list, one entry per element"
+            hint = f"write [{value}]" if value.isidentifier() else "write the values as a list, e.g. [a, b]"
             if path[-1:] == ("command",):
-                hint = f"write `run: {value}`" if "\n" not in value else "write it under `run`"
+                hint = f"write `run: {value}`" if "\n" not in value else "use `run` for a shell script"
             if "${{" in value:
-                hint += "; only `foreach` takes an expression that yields one"
-        elif isinstance(value, str) and NUMBER.fullmatch(value) and "number" in message:
-            hint = f"write {value}, without quotes"
+                hint += "; only `foreach` accepts an expression in place of a list"
+        elif isinstance(value, str) and NUMBER.fullmatch(value) and ("number" in message or "integer" in message):
+            hint = f"write {value} without quotes"
         elif isinstance(value, dict) and any("${{" in str(key) for key in value):
-            hint = "a text that holds `: ` must stand in quotes, also inside of ${{ }}"
+            hint = "quote any string that contains `: `, even if the colon is inside ${{ }}"
         elif isinstance(value, dict) and path[-2:-1] == ("approve",):
-            hint = "write group:NAME, without a blank behind the colon"
+            hint = "write group:NAME without a space after the colon"
         elif isinstance(value, str) and path[-2:-1] == ("artifacts",):
             hint = f"write {{path: {value}}}"
         elif isinstance(value, list) and path:
-            hint = _NO_LISTS.get(path[-1], "")
+            hint = _NOT_A_LIST_HINTS.get(path[-1], "")
         self.faults.add(path, message, hint=hint)
         return _DROP
 
-    def _matching(self, value: Any, info: Any, path: Path) -> Any:
+    def _clean_contents(self, value: Any, info: Any, path: Path) -> Any:
         if isinstance(info, inspect.StructType):
             return self._struct(value, info, path)
         if isinstance(info, inspect.DictType):
-            pairs = ((key, self.clean(child, info.value_type, (*path, key))) for key, child in self._named(value, path))
-            if isinstance(info.value_type, inspect.ListType):  # its key stays known to expressions
+            pairs = (
+                (key, self.clean(child, info.value_type, (*path, key)))
+                for key, child in self._string_keyed_items(value, path)
+            )
+            if isinstance(info.value_type, inspect.ListType):  # Keep the keys, which expressions may refer to.
                 return {key: [] if child is _DROP else child for key, child in pairs}
             return {key: child for key, child in pairs if child is not _DROP}
         if isinstance(info, inspect.ListType):
@@ -145,23 +147,23 @@ class _Cleaner:
         if isinstance(info, inspect.IntType | inspect.FloatType) and (
             (info.ge is not None and value < info.ge) or (info.le is not None and value > info.le)
         ):
-            expected = "a whole number of at most 64 bits" if value > raw.LARGEST == info.le else describe((info,))
+            expected = "an integer that fits in 64 bits" if value > raw.LARGEST == info.le else describe((info,))
             self.faults.add(path, f"expected {expected}, got {quote(value)}")
             return _DROP
         return value
 
-    def _named(self, value: dict[Any, Any], path: Path) -> list[tuple[str, Any]]:
+    def _string_keyed_items(self, value: dict[Any, Any], path: Path) -> list[tuple[str, Any]]:
         for key in value:
             if not isinstance(key, str):
-                self.faults.add(path, f"expected text as a key, got {quote(key)}")
+                self.faults.add(path, f"expected a string key, got {quote(key)}")
         return [(key, child) for key, child in value.items() if isinstance(key, str)]
 
     def _struct(self, value: dict[Any, Any], info: inspect.StructType, path: Path) -> Any:
         fields = {field.encode_name: field for field in info.fields}
         cleaned: dict[str, Any] = {}
-        for key, child in self._named(value, path):
+        for key, child in self._string_keyed_items(value, path):
             if key not in fields:
-                self._unknown(key, info.cls, tuple(fields), path)
+                self._report_unknown_field(key, info.cls, tuple(fields), path)
                 continue
             result = self.clean(child, fields[key].type, (*path, key))
             if result is not _DROP:
@@ -169,36 +171,36 @@ class _Cleaner:
         for name, field in fields.items():
             if field.required and name not in cleaned:
                 if name not in value:
-                    self.faults.add(path, f"`{name}` is missing", hint=_missing_hint(name))
+                    self.faults.add(path, f"missing required field `{name}`", hint=_missing_hint(name))
                 return _DROP
         return cleaned
 
-    def _unknown(self, key: str, cls: type, known: tuple[str, ...], path: Path) -> None:
-        where = (*path, key)
+    def _report_unknown_field(self, key: str, cls: type, known: tuple[str, ...], path: Path) -> None:
+        field_path = (*path, key)
         if cls is raw.RawArtifact and key == "ttl":
-            message = "`ttl` of an artifact is not supported by this version: ffd never removes one"
-            self.faults.add(where, message, hint="leave it out", code="unsupported", key=True)
+            message = "artifacts do not support `ttl` in this version: ffd never deletes artifacts"
+            self.faults.add(field_path, message, hint="remove `ttl`", code="unsupported", key=True)
             return
         hint: str | Callable[[], str]
         if key == "<<":
-            hint = "merge keys are not read; what all tasks share goes under `defaults`"
+            hint = "YAML merge keys are not supported; put shared task fields under `defaults`"
         elif cls is raw.RawTask and key in _NESTED:
-            hint = f"write it under `{_NESTED[key]}`"
-        elif _ELSEWHERE.get(key) in known:
-            hint = f"did you mean `{_ELSEWHERE[key]}`?"
+            hint = f"move this field under `{_NESTED[key]}`"
+        elif _FIELD_SYNONYMS.get(key) in known:
+            hint = f"did you mean `{_FIELD_SYNONYMS[key]}`?"
         elif cls is raw.RawDocument and key in raw.RawTask.__struct_fields__:
-            hint = "write it under a task, or under `defaults` for all of them"
+            hint = "move this field into a task, or into `defaults` to apply it to all tasks"
         elif cls is raw.RawDocument and key in _NESTED:
-            hint = f"write it under `{_NESTED[key]}` of a task, or of `defaults` for all of them"
+            hint = f"move this field under a task's `{_NESTED[key]}`, or under `defaults.{_NESTED[key]}` for all tasks"
         elif cls is raw.RawTask and key == "name":
-            hint = "the key above it is the task's name"
+            hint = "remove `name`: a task is named by its key under `tasks`"
         elif cls is raw.RawTask and key == "params":
-            hint = "values for `use` and `call` go under `with`; the workflow's own params stand beside `tasks`"
+            hint = "pass values to `use` or `call` under `with`; declare the workflow's `params` at the top level"
         elif cls is raw.RawTask and key in raw.RawDocument.__struct_fields__:
-            hint = "it is of the whole workflow: write it at the top, beside `tasks`"
+            hint = "this field applies to the whole workflow: move it to the top level, next to `tasks`"
         else:
             hint = partial(_known_hint, key, known)
-        self.faults.add(where, f"unknown field {quote(key)}", hint=hint, code="unknown_field", key=True)
+        self.faults.add(field_path, f"unknown field {quote(key)}", hint=hint, code="unknown_field", key=True)
 
 
 def _known_hint(key: str, known: tuple[str, ...]) -> str:
@@ -206,41 +208,43 @@ def _known_hint(key: str, known: tuple[str, ...]) -> str:
 
 
 def _missing_hint(name: str) -> str:
-    return "a workflow needs at least one task: tasks: {hello: {run: echo hello}}" if name == "tasks" else ""
+    return "a workflow needs at least one task, e.g. tasks: {hello: {run: echo hello}}" if name == "tasks" else ""
 
 
 def describe(options: tuple[Any, ...]) -> str:
-    """`a whole number of at least 1, or a map`."""
+    """Describe the accepted types for an error message, e.g. "an integer of at least 1 or a map"."""
     words: list[str] = []
     for option in options:
         info = option.type if isinstance(option, inspect.Metadata) else option
-        named = (option.extra_json_schema or {}).get("description") if isinstance(option, inspect.Metadata) else None
-        if named:
-            words.append(named)
+        description = (
+            (option.extra_json_schema or {}).get("description") if isinstance(option, inspect.Metadata) else None
+        )
+        if description:
+            words.append(description)
         elif isinstance(info, inspect.LiteralType):
-            words.append(_either([str(word) for word in info.values]))
+            words.append(_join_with_or([str(word) for word in info.values]))
         elif isinstance(info, inspect.IntType | inspect.FloatType):
-            words.append(_number(info))
+            words.append(_describe_number(info))
         else:
-            words.append(_WORDS[type(info)])
-    return _either(list(dict.fromkeys(words)))
+            words.append(_TYPE_NAMES[type(info)])
+    return _join_with_or(list(dict.fromkeys(words)))
 
 
-_WORDS: dict[type, str] = {
-    inspect.StrType: "text",
-    inspect.BoolType: "true or false",
+_TYPE_NAMES: dict[type, str] = {
+    inspect.StrType: "a string",
+    inspect.BoolType: "a boolean (true or false)",
     inspect.ListType: "a list",
     inspect.DictType: "a map",
     inspect.StructType: "a map",
 }
 
 
-def _number(info: inspect.IntType | inspect.FloatType) -> str:
-    word = "a whole number" if isinstance(info, inspect.IntType) else "a number"
+def _describe_number(info: inspect.IntType | inspect.FloatType) -> str:
+    word = "an integer" if isinstance(info, inspect.IntType) else "a number"
     if info.ge is not None and info.le not in (None, raw.LARGEST):
         return f"{word} from {info.ge} to {info.le}"
     return word if info.ge is None else f"{word} of at least {info.ge}"
 
 
-def _either(words: list[str]) -> str:
+def _join_with_or(words: list[str]) -> str:
     return words[0] if len(words) == 1 else ", ".join(words[:-1]) + " or " + words[-1]

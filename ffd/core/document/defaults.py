@@ -1,7 +1,7 @@
-"""`defaults`: merged under each task before anything is read. Maps merge deeply, lists and values are replaced.
+"""Merge `defaults` into each task before the tasks are validated.
 
-A short form meets a long one as the map it stands for (`retry: 3` is `retry: {max: 3}`). Plain data in and out;
-called by `compile.py` only when the document has `defaults`.
+Maps are merged recursively, while lists and scalars are replaced. A shorthand is expanded before it is merged with a
+map, so `retry: 3` is treated as `retry: {max: 3}`.
 """
 
 from __future__ import annotations
@@ -16,8 +16,11 @@ _ACTION_FIELDS = (*_ACTIONS, "args", "with")
 
 
 def with_defaults(defaults: dict[str, Any], task: Any) -> Any:
-    """The task as if it had written the defaults itself. A task that says what it does drops the defaults' action. They
-    are not for a workflow that is used: it has its own."""
+    """Return the task with the workflow's defaults applied.
+
+    A task with its own `run`, `command` or `call` does not inherit any of those fields, nor `args` or `with`. A task
+    with `use` inherits nothing, because a sub-workflow has its own defaults.
+    """
     if not isinstance(task, dict) or "use" in task:
         return task
     if any(field in task for field in _ACTIONS):
@@ -25,42 +28,44 @@ def with_defaults(defaults: dict[str, Any], task: Any) -> Any:
     return _merge(defaults, task)
 
 
-def _merge(under: dict[str, Any], over: dict[str, Any]) -> dict[str, Any]:
-    merged = dict(under)
-    for key, value in over.items():
-        below = under.get(key)
-        if key in _SHORT_FORMS and (isinstance(below, dict) or isinstance(value, dict)):
-            below, value = _long(key, below), _long(key, value)
-        if key == "cache" and value is True and isinstance(below, dict):
-            value = below  # it has one, and says nothing else of it
+def _merge(defaults: dict[str, Any], overrides: dict[str, Any]) -> dict[str, Any]:
+    merged = dict(defaults)
+    for key, value in overrides.items():
+        inherited = defaults.get(key)
+        if key in _SHORT_FORMS and (isinstance(inherited, dict) or isinstance(value, dict)):
+            inherited, value = _expand_shorthand(key, inherited), _expand_shorthand(key, value)
+        if key == "cache" and value is True and isinstance(inherited, dict):
+            value = inherited  # `cache: true` keeps the default cache settings.
         if key == "resources":
-            below, value = _split_gpus(below), _split_gpus(value)
-            below = _still_meant(below, value)
-        merged[key] = _merge(below, value) if isinstance(below, dict) and isinstance(value, dict) else value
+            inherited, value = _split_gpus(inherited), _split_gpus(value)
+            inherited = _without_conflicts(inherited, value)
+        merged[key] = _merge(inherited, value) if isinstance(inherited, dict) and isinstance(value, dict) else value
     return merged
 
 
-def _still_meant(below: Any, over: Any) -> Any:
-    """Without what makes no sense beside the task's own words: a model where it wants no GPU, whole ones where it wants
-    slices, slices where it wants whole ones."""
-    if not isinstance(below, dict) or not isinstance(over, dict):
-        return below
+def _without_conflicts(inherited: Any, overrides: Any) -> Any:
+    """Remove default GPU settings that conflict with the task's own resources.
+
+    MIG slices and whole GPUs replace each other. `gpus: 0` also removes the default GPU model and GPU memory.
+    """
+    if not isinstance(inherited, dict) or not isinstance(overrides, dict):
+        return inherited
     dropped: tuple[str, ...] = ()
-    if "mig" in over:
+    if "mig" in overrides:
         dropped = ("gpus",)
-    elif "gpus" in over:
-        dropped = ("mig",) if over["gpus"] else ("mig", "gpu_type", "gpu_memory")
-    return {key: value for key, value in below.items() if key not in dropped}
+    elif "gpus" in overrides:
+        dropped = ("mig",) if overrides["gpus"] else ("mig", "gpu_type", "gpu_memory")
+    return {key: value for key, value in inherited.items() if key not in dropped}
 
 
-def _long(key: str, value: Any) -> Any:
+def _expand_shorthand(key: str, value: Any) -> Any:
     if value is None or isinstance(value, dict):
         return value
     return {_SHORT_FORMS[key]: value}
 
 
 def _split_gpus(resources: Any) -> Any:
-    """`gpus: H100:8` -> `gpus: 8, gpu_type: H100`, so that each half can be replaced."""
+    """Split `gpus: H100:8` into `gpus: 8` and `gpu_type: H100`, so that a task can override either part."""
     if not isinstance(resources, dict) or not isinstance(resources.get("gpus"), str) or "gpu_type" in resources:
         return resources
     try:

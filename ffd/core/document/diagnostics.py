@@ -1,7 +1,7 @@
-"""Faults of a document: how they are collected, where they point, how they are shown.
+"""Collect, locate and format the validation errors and warnings of a workflow file.
 
-A fault never carries a raw control byte or a regular expression; it says what was expected and what was got. Used by
-every module of this room; `render` is what `ffd lint` and a refused submit print.
+A message states what was expected and what was found. It must not contain raw control characters or the validator's own
+regular expressions. `render` produces the text that users see from `ffd lint` or when a submission is rejected.
 """
 
 from __future__ import annotations
@@ -20,12 +20,19 @@ from ffd.core.spec import Spec
 Path = tuple[str | int, ...]
 _SHOWN_COLUMNS = 120
 _COUNTED_PER_LISTED = 10
-_RESPELT = re.compile(r"[-+]?(0[0-9]+(\.[0-9]*)?|[0-9]*\.[0-9]+0)", re.ASCII)
+_ZERO_PADDED_NUMBER = re.compile(r"[-+]?(0[0-9]+(\.[0-9]*)?|[0-9]*\.[0-9]+0)", re.ASCII)
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """One thing wrong with a document. `line` and `column` count from 1; 0 = unknown. `code` is a stable word. `file`:
-    that of a workflow which the document uses; "" = the document itself."""
+    """A validation error or warning in a workflow file.
+
+    Attributes:
+        path: The affected field, e.g. `tasks.train.needs[0]`.
+        line: The line number, starting at 1, or 0 if unknown.
+        column: The column number, starting at 1, or 0 if unknown.
+        code: A stable, machine-readable error code.
+        file: The sub-workflow file that contains the error, or "" for the main file.
+    """
 
     message: str
     path: str = ""
@@ -37,28 +44,33 @@ class Fault(msgspec.Struct, frozen=True):
 
 
 class Locate(Protocol):
-    """Where something stands in the source. `(0, 0)` = unknown."""
+    """A lookup from field paths to positions in the source text. An unknown position is `(0, 0)`."""
 
     @property
     def is_respelt(self) -> bool:
-        """Does the source write some number as ffd would not, such as `1.10` or `007`?"""
+        """Whether the source has a number whose formatting is lost in parsing, such as `1.10` or `007`."""
 
     def __call__(
         self, path: Path, *, key: bool = False, text: str = "", offset: int = 0, template: int = 0
     ) -> tuple[int, int]:
-        """Line and column of the value at `path`; of its key if `key`; of character `offset` of the first occurrence of
-        `text` inside that value, if `text` is given: after its `template`-th `${{`, counted from 1, if that is
-        given."""
+        """Return the line and column of the value at `path`.
+
+        Args:
+            key: Locate the key instead of its value.
+            text: Locate the first occurrence of this substring in the value.
+            offset: Move the position this many characters into `text`.
+            template: Search for `text` after the Nth `${{` in the value, counting from 1.
+        """
 
     def lines(self, path: Path) -> Mapping[str, int]:
-        """Line of each key of the map at `path`; empty when that is not cheap to tell."""
+        """Return the line number of each key in the map at `path`, or an empty map if that would be expensive."""
 
     def written(self, path: Path) -> str:
-        """The number or bool at `path` as the source writes it, `1.10` or `007`; "" without a source."""
+        """Return the source text of the number or boolean at `path`, e.g. `1.10`, or "" if there is no source."""
 
 
 class Nowhere:
-    """The `Locate` of a document that has no source text."""
+    """A `Locate` for workflows without source text. It reports every position as unknown."""
 
     @property
     def is_respelt(self) -> bool:
@@ -77,12 +89,18 @@ class Nowhere:
 
 
 class TooManyErrors(Exception):
-    """So many faults that looking for more is pointless. Caught where the compilation started."""
+    """Raised to stop validation early after too many errors. The compiler's entry points catch it."""
 
 
 class Compiled(msgspec.Struct, frozen=True):
-    """`spec` is None exactly when there are faults. Faults and warnings are sorted by position. `by_params`: with other
-    params it may be another Spec."""
+    """The result of compiling a workflow file.
+
+    Attributes:
+        spec: The compiled workflow, or None if there are errors.
+        faults: The errors, sorted by position.
+        warnings: The warnings, sorted by position.
+        by_params: Whether different parameter values could produce a different `Spec`.
+    """
 
     spec: Spec | None
     faults: tuple[Fault, ...] = ()
@@ -91,10 +109,11 @@ class Compiled(msgspec.Struct, frozen=True):
 
 
 class Faults:
-    """Collects faults of one document; equal ones count once. Warnings go apart: they refuse nothing.
+    """A collector that deduplicates the errors and warnings of one workflow file.
 
-    Lists at most `limit_count`, counts ten times as many, then ends it all with Enough. `is_strict`: ends it at the
-    first fault or warning.
+    It keeps up to `limit_count` errors. It then counts up to ten times as many additional errors before it raises
+    `TooManyErrors`. Warnings are kept separately and do not make the file invalid. With `is_strict`, the first error or
+    warning raises `TooManyErrors`.
     """
 
     def __init__(self, locate: Locate, limit_count: int, *, is_strict: bool = False) -> None:
@@ -103,9 +122,9 @@ class Faults:
         self._is_strict = is_strict
         self._faults: dict[tuple[str, str, int, int], Fault] = {}
         self._warnings: dict[tuple[str, str, int, int], Fault] = {}
-        self._more_count = 0
+        self._omitted_count = 0
         self._repeated_count = 0
-        self.origin: Callable[[Path], Path] = _itself  # where a merged value was really written
+        self.origin: Callable[[Path], Path] = _identity  # Maps an inherited field to its path under `defaults`.
 
     def add(
         self,
@@ -120,51 +139,53 @@ class Faults:
         template: int = 0,
         warning: bool = False,
     ) -> None:
-        """`key`, `text`, `offset` and `template` choose the position, as `Locate` says. A hint that is dear to find
-        may come as a
-        function: it is called only if the fault is listed."""
+        """Record an error or warning for the field at `path`.
+
+        `key`, `text`, `offset` and `template` refine the position, as described in `Locate`. Pass an expensive hint as
+        a function, which is called only if the error will be displayed.
+        """
         if self._is_strict:
             raise TooManyErrors
         if not hint and "got `" in message and "${{" in message:
             hint = "`${{ }}` is not evaluated in this field"
         path = self.origin(path)
-        found = self._warnings if warning else self._faults
-        if len(found) >= self._limit_count:
-            self._count_more(warning)
+        recorded = self._warnings if warning else self._faults
+        if len(recorded) >= self._limit_count:
+            self._count_omitted(warning)
             return
-        shown = show_path(path)
+        path_text = show_path(path)
         line, column = self._locate(path, key=key, text=text, offset=offset, template=template)
-        same = (shown, message, line, column)
-        if same not in found:
-            told = hint if isinstance(hint, str) else hint()
-            found[same] = Fault(message, shown, line, column, told, code)
+        identity = (path_text, message, line, column)
+        if identity not in recorded:
+            hint_text = hint if isinstance(hint, str) else hint()
+            recorded[identity] = Fault(message, path_text, line, column, hint_text, code)
         else:
             self._repeated_count += 1
-            self._stop_if_enough()
+            self._stop_if_too_many()
 
     def include(self, fault: Fault, *, warning: bool = False) -> None:
-        """One of a document that this one uses, with its place."""
+        """Record an error or warning from a sub-workflow, keeping its original position."""
         if self._is_strict:
             raise TooManyErrors
-        found = self._warnings if warning else self._faults
-        if len(found) < self._limit_count:
-            found.setdefault((f"{fault.file}:{fault.path}", fault.message, fault.line, fault.column), fault)
+        recorded = self._warnings if warning else self._faults
+        if len(recorded) < self._limit_count:
+            recorded.setdefault((f"{fault.file}:{fault.path}", fault.message, fault.line, fault.column), fault)
         else:
-            self._count_more(warning)
+            self._count_omitted(warning)
 
     def text_of(self, value: str | int | float | bool, path: Path) -> str:
-        """A value where a text is wanted: a number stays as it is written (`1.10` is no 1.1)."""
+        """Convert a scalar to a string, keeping a number's source formatting so that `1.10` does not become `1.1`."""
         if isinstance(value, str):
             return value
         return (self._locate.written(self.origin(path)) if self._locate.is_respelt else "") or render_string(value)
 
     def warn_of_quotes(self, value: str, path: Path) -> None:
         if is_in_curly_quotes(value):
-            message = "the curly quotes are part of this text"
-            self.add(path, message, hint="write plain quotes, or none", warning=True)
+            message = "the curly quotes will be included in this string's value"
+            self.add(path, message, hint="replace them with straight quotes, or remove them", warning=True)
 
     def warn_of_numbers(self, value: Any, path: Path) -> None:
-        """Numbers in a value that may hold any, of which a person may have meant the text: `3.10`, `007`."""
+        """Warn about numbers anywhere in `value` that were probably meant as strings, such as `3.10` or `007`."""
         if not self._locate.is_respelt:
             return
         if isinstance(value, dict):
@@ -173,44 +194,47 @@ class Faults:
         elif isinstance(value, list):
             for index, child in enumerate(value):
                 self.warn_of_numbers(child, (*path, index))
-        elif isinstance(value, int | float) and _RESPELT.fullmatch(self._locate.written(self.origin(path))):
-            message = f"this is read as the number {render_string(value)}"
-            self.add(path, message, hint="put it in quotes if it is a text, such as a version", warning=True)
+        elif isinstance(value, int | float) and _ZERO_PADDED_NUMBER.fullmatch(self._locate.written(self.origin(path))):
+            message = f"this value is parsed as the number {render_string(value)}"
+            self.add(path, message, hint="quote the value if you meant a string, such as a version", warning=True)
 
-    def _count_more(self, warning: bool) -> None:
+    def _count_omitted(self, warning: bool) -> None:
         if not warning:
-            self._more_count += 1
-            self._stop_if_enough()
+            self._omitted_count += 1
+            self._stop_if_too_many()
 
-    def _stop_if_enough(self) -> None:
-        if self._more_count + self._repeated_count > _COUNTED_PER_LISTED * self._limit_count:
+    def _stop_if_too_many(self) -> None:
+        if self._omitted_count + self._repeated_count > _COUNTED_PER_LISTED * self._limit_count:
             raise TooManyErrors
 
     @property
     def is_full(self) -> bool:
-        """No more faults will be listed: a check that is dear may stop."""
+        """Whether the error limit has been reached, so that expensive checks can stop early."""
         return len(self._faults) >= self._limit_count
 
     def touches(self, path: Path) -> bool:
-        """Whether a fault was found at the path or under it."""
-        shown = show_path(path)
-        return any(at == shown or at.startswith((shown + ".", shown + "[")) for at, *_ in self._faults)
+        """Return whether an error was recorded for `path` or for a field nested under it."""
+        path_text = show_path(path)
+        return any(
+            error_path == path_text or error_path.startswith((path_text + ".", path_text + "["))
+            for error_path, *_ in self._faults
+        )
 
     def __len__(self) -> int:
         return len(self._faults)
 
     def sorted(self) -> tuple[Fault, ...]:
-        """By position; at the end, how many more were seen."""
+        """Return the errors in source order, followed by a note with the number of omitted errors, if any."""
         faults = _by_position(self._faults.values())
-        if self._more_count:
-            faults.append(Fault(f"and at least {self._more_count} more faults", code="more"))
+        if self._omitted_count:
+            faults.append(Fault(f"and at least {self._omitted_count} more errors", code="more"))
         return tuple(faults)
 
     def sorted_warnings(self) -> tuple[Fault, ...]:
         return tuple(_by_position(self._warnings.values()))
 
 
-def _itself(path: Path) -> Path:
+def _identity(path: Path) -> Path:
     return path
 
 
@@ -219,7 +243,7 @@ def _by_position(faults: Iterable[Fault]) -> list[Fault]:
 
 
 def show_path(path: Path) -> str:
-    """`tasks.train.needs[0]`."""
+    """Format a field path for display, e.g. `tasks.train.needs[0]`."""
     pieces: list[str] = []
     for step in path:
         pieces.append(f"[{step}]" if isinstance(step, int) else f".{clean(step)}")
@@ -227,57 +251,57 @@ def show_path(path: Path) -> str:
 
 
 def clean(text: str) -> str:
-    """The text with every control, format and surrogate character made visible, so that a terminal only shows it."""
+    """Escape control, format and surrogate characters so that the text is safe to print to a terminal."""
     if text.isascii() and text.isprintable():
         return text
     return "".join(
-        char if char == " " or unicodedata.category(char) not in ("Cc", "Cf", "Cs", "Zl", "Zp") else _visible(char)
+        char if char == " " or unicodedata.category(char) not in ("Cc", "Cf", "Cs", "Zl", "Zp") else _escape(char)
         for char in text
     )
 
 
-def _visible(char: str) -> str:
+def _escape(char: str) -> str:
     return f"\\x{ord(char):02x}" if ord(char) < 256 else f"\\u{ord(char):04x}"
 
 
 def quote(value: object, *, length: int = 40) -> str:
-    """A value from the document as a message shows it: short, in quotes when it is text, without control characters."""
+    """Format a value for an error message. Strings are escaped, truncated to `length` and wrapped in backticks."""
     if isinstance(value, str):
         text = clean(value)
         return f"`{text[:length]}...`" if len(text) > length else f"`{text}`"
     if isinstance(value, bool):
         return "true" if value else "false"
     if value is None:
-        return "nothing"
+        return "no value"
     if isinstance(value, int | float):
         return str(value) if abs(value) < 1e30 else f"{value:.6g}"
     return "a map" if isinstance(value, dict) else "a list"
 
 
 def render(fault: Fault, source_lines: Sequence[str] | None, filename: str) -> str:
-    """`file:line:column: path: message`, the line with a caret under the column, the hint. No colour, no final newline.
-    `source_lines` are those of the file that the fault is in.
+    """Format an error as `file:line:column: path: message`, followed by the source line, a caret and the hint.
 
-    Wide sources are cut around the caret; tabs and control characters of the source are made one column wide.
+    `source_lines` must come from the file that contains the error. Long lines are cropped around the caret, and each
+    tab or control character takes one column. The result has no color and no trailing newline.
     """
-    where = clean(fault.file or filename)
+    location = clean(fault.file or filename)
     if fault.line:
-        where += f":{fault.line}:{fault.column}"
+        location += f":{fault.line}:{fault.column}"
     path = f"{fault.path}: " if fault.path else ""
-    lines = [f"{where}: {path}{clean(fault.message)}"]
+    lines = [f"{location}: {path}{clean(fault.message)}"]
     if source_lines is not None and 0 < fault.line <= len(source_lines):
-        shown, caret = _window(source_lines[fault.line - 1], max(fault.column, 1) - 1)
+        excerpt, caret = _window(source_lines[fault.line - 1], max(fault.column, 1) - 1)
         number = str(fault.line)
-        lines += [f"  {number} | {shown}", f"  {' ' * len(number)} | {' ' * caret}^"]
+        lines += [f"  {number} | {excerpt}", f"  {' ' * len(number)} | {' ' * caret}^"]
     if fault.hint:
         lines.append(f"  hint: {clean(fault.hint)}")
     return "\n".join(lines)
 
 
 def _window(line: str, column: int) -> tuple[str, int]:
-    """The part of the line around `column` that is shown, one column per character, and where the caret goes."""
+    """Crop a source line around `column`, and return the printable excerpt and the caret's position in it."""
     start = 0 if len(line) <= _SHOWN_COLUMNS else max(0, min(column - _SHOWN_COLUMNS // 2, len(line) - _SHOWN_COLUMNS))
     part = line.rstrip("\r\n")[start : start + _SHOWN_COLUMNS]
-    shown = "".join(char if clean(char) == char else " " if char == "\t" else "?" for char in part)
-    caret = min(column - start, len(shown))
-    return ("..." + shown, caret + 3) if start else (shown, caret)
+    excerpt = "".join(char if clean(char) == char else " " if char == "\t" else "?" for char in part)
+    caret = min(column - start, len(excerpt))
+    return ("..." + excerpt, caret + 3) if start else (excerpt, caret)

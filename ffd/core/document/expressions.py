@@ -1,6 +1,6 @@
-"""Checks every expression of a document: names, types, and where in a shell script it stands.
+"""Check the names, types and shell quoting of every expression in a workflow file.
 
-Called by `compile.py` last, when params and outputs of all tasks are known.
+This pass runs after the parameters and the outputs of all tasks are known.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from ffd.core.expr import ExprError, Program, Scope, compile_expr, element_type,
 from ffd.core.spec import Spec, Task
 
 _WORD = re.compile(r"[A-Za-z0-9_./:=@%+,-]+", re.ASCII)
-_ONE_WORD = ("int", "float", "bool")
-Values = Mapping[str, tuple[object, ...]]  # by name: all that it can be
+_SINGLE_WORD_TYPES = ("int", "float", "bool")
+Values = Mapping[str, tuple[object, ...]]  # Maps a variable name to its possible values.
 
 
 def check_expressions(spec: Spec, sites: list[Site], faults: Faults, limits: DocumentLimits) -> None:
-    """Add a fault for each thing wrong with an expression, a warning where it would not do what is meant."""
+    """Report errors in the workflow's expressions, and warn about likely mistakes."""
     if not sites:
         return
     base = Scope.of_spec(spec)
@@ -52,7 +52,7 @@ def check_expressions(spec: Spec, sites: list[Site], faults: Faults, limits: Doc
                 )
             continue
         if site.place:
-            _check_place(site, program, task, base, enums, faults)
+            _check_quoting(site, program, task, base, enums, faults)
         _check_outputs(site, program, task, tasks, faults)
         if site.path[-1] == "when":
             _check_states(site, program, task, tasks, faults)
@@ -60,69 +60,75 @@ def check_expressions(spec: Spec, sites: list[Site], faults: Faults, limits: Doc
 
 
 def _check_states(site: Site, program: Program, task: Task, tasks: Mapping[str, Task], faults: Faults) -> None:
-    """A condition on how a need ended, which the need has decided already: a clean-up that would never run."""
-    words = {"success": "succeeded", "failed": "failed"}
-    known = {f"tasks.{need.task}.state": need for need in task.needs if need.outcome in words}
+    """Warn if `when` tests a dependency's state although `needs` already allows only one state.
+
+    A typical case is a cleanup task that tests for a failure but is skipped whenever its dependency fails.
+    """
+    states = {"success": "succeeded", "failed": "failed"}
+    needs_by_variable = {f"tasks.{need.task}.state": need for need in task.needs if need.outcome in states}
     for value in program.inputs:
-        need = known.get(value.name)
+        need = needs_by_variable.get(value.name)
         if need is not None and (need.outcome == "failed" or not tasks[need.task].allow_failure):
-            word = words[need.outcome]
+            state = states[need.outcome]
             faults.add(
                 site.path,
-                f"`{value.name}` is always `{word}` here: else the task is skipped before this is looked at",
-                hint=f"write needs: {{{need.task}: done}} to decide by how it ended",
+                f"`{value.name}` is always `{state}` here: any other outcome skips the task before `when` is checked",
+                hint=f"write needs: {{{need.task}: done}} to evaluate `when` however the dependency ends",
                 text=value.name,
                 warning=True,
             )
 
 
 def _check_outputs(site: Site, program: Program, task: Task, tasks: Mapping[str, Task], faults: Faults) -> None:
-    """Outputs of a task that need not have succeeded when this one runs. Without them this one fails, too: so the mail
-    about a failure is never sent."""
+    """Warn if an expression reads the outputs of a task that may not have succeeded.
+
+    A missing output fails the task that reads it, so a failure notification, for example, would never be sent.
+    """
     outcomes = {need.task: need.outcome for need in task.needs}
-    asked = program.names if site.path[-1] == "when" else (*program.names, task.when)
+    guards = program.names if site.path[-1] == "when" else (*program.names, task.when)
     for name in program.names:
         parent, _, rest = name.removeprefix("tasks.").partition(".")
         if not name.startswith("tasks.") or not rest.startswith(("outputs.", "artifacts.")) or parent == task.name:
             continue
-        outcome = outcomes.get(parent, "done")  # `finally` runs after whatever became of the others
+        outcome = outcomes.get(parent, "done")  # `finally` tasks run however the other tasks end.
         if outcome == "success" and not tasks[parent].allow_failure:
             continue
         state = f"tasks.{parent}.state"
-        if any(state in text or "run.state" in text for text in asked):
+        if any(state in text or "run.state" in text for text in guards):
             continue
-        how = {"failed": "has failed", "not-failed": "may have been skipped"}.get(outcome, "may have failed")
+        status = {"failed": "has failed", "not-failed": "may have been skipped"}.get(outcome, "may have failed")
         faults.add(
             site.path,
-            f"`{parent}` {how} when this is read, and then has no outputs: `{task.name}` would fail, too",
-            hint="" if outcome == "failed" else f'ask first: {state} == "succeeded" ? ... : ...',
+            f"`{parent}` {status} by this point, so `{task.name}` would fail when reading its missing outputs",
+            hint="" if outcome == "failed" else f'check the state first: {state} == "succeeded" ? ... : ...',
             text=name,
             warning=True,
         )
 
 
 def _check_constant(site: Site, program: Program, faults: Faults) -> None:
-    """A condition that names nothing is decided already: most often its braces are those of another engine."""
+    """Warn about a constant `when` condition, which often results from using another tool's template syntax."""
     if program.names:
         return
     try:
         is_true = evaluate(program, {})
     except ExprError as error:
-        faults.add(site.path, f"this can never be evaluated: {error.message}", text=site.source, code="expression")
+        message = f"this condition cannot be evaluated: {error.message}"
+        faults.add(site.path, message, text=site.source, code="expression")
         return
-    said = "true: it decides nothing" if is_true else "false: the task never runs"
-    hint = "" if "{{" in site.source else "name what it depends on, such as params.x, or write a plain true or false"
-    faults.add(site.path, f"this is always {said}", hint=hint, text=site.source, warning=True)
+    consequence = "true, so it has no effect" if is_true else "false, so the task never runs"
+    hint = "" if "{{" in site.source else "refer to a variable such as params.x, or write true or false without quotes"
+    faults.add(site.path, f"this condition is always {consequence}", hint=hint, text=site.source, warning=True)
 
 
-def _check_place(site: Site, program: Program, task: Task, base: Scope, enums: Values, faults: Faults) -> None:
-    shown = "${{ " + program.source + " }}"
+def _check_quoting(site: Site, program: Program, task: Task, base: Scope, enums: Values, faults: Faults) -> None:
+    expression = "${{ " + program.source + " }}"
     if site.place in ("single", "literal heredoc"):
-        quoted = "single quotes" if site.place == "single" else "a here-document with a quoted end word"
+        quoted = "single quotes" if site.place == "single" else "a here-document with a quoted delimiter"
         faults.add(
             site.path,
-            f"{shown} stands in {quoted}, where the shell replaces nothing: the task sees the name of a variable",
-            hint="use double quotes" if site.place == "single" else "write the end word without quotes",
+            f"{expression} is inside {quoted}, so the shell will not expand it and the task will see a variable name",
+            hint="use double quotes" if site.place == "single" else "remove the quotes from the delimiter",
             text=site.source,
             template=site.template,
             warning=True,
@@ -130,8 +136,8 @@ def _check_place(site: Site, program: Program, task: Task, base: Scope, enums: V
     elif site.place == "bare" and not _is_one_word(program, task, base, enums):
         faults.add(
             site.path,
-            f"{shown} stands outside quotes: the shell splits it at blanks and expands `*`",
-            hint='put it in double quotes: "' + shown + '"',
+            f"{expression} is unquoted, so the shell will split its value at spaces and expand `*`",
+            hint='wrap the expression in double quotes: "' + expression + '"',
             text=site.source,
             template=site.template,
             warning=True,
@@ -139,8 +145,11 @@ def _check_place(site: Site, program: Program, task: Task, base: Scope, enums: V
 
 
 def _is_one_word(program: Program, task: Task, base: Scope, enums: Values) -> bool:
-    """Known to be a single shell word whatever its value: a number, a bool, a state, fixed values without blanks."""
-    if program.type in _ONE_WORD:
+    """Return whether the expression always yields a single shell word, so that it needs no quotes.
+
+    This holds for numbers, booleans, states, and known values without spaces or special characters.
+    """
+    if program.type in _SINGLE_WORD_TYPES:
         return True
     if not program.only_slot or not program.inputs:
         return False
@@ -153,8 +162,8 @@ def _is_one_word(program: Program, task: Task, base: Scope, enums: Values) -> bo
     elif task.foreach is not None and name == "item":
         source = task.foreach.expressions[0]
         try:
-            return element_type(compile_expr(source, base.for_task_once(), expect="list").type) in _ONE_WORD
+            return element_type(compile_expr(source, base.for_task_once(), expect="list").type) in _SINGLE_WORD_TYPES
         except ExprError:
-            return True  # its own fault is enough
+            return True  # The invalid `foreach` is reported separately.
     values = fixed.get(name)
     return values is not None and all(isinstance(value, str) and _WORD.fullmatch(value) for value in values)

@@ -1,8 +1,9 @@
-"""A document as a text graph: what `ffd graph` prints. Up to some dozens of tasks, every task; beyond, groups of
-tasks whose
-names differ only by their number; when even those are too many, one line per layer.
+"""Render a workflow's dependency graph as text for `ffd graph`.
 
-Pure functions of a Spec. Names come from a validated document, so the text holds no control characters.
+A small graph shows every task. A larger graph groups tasks whose names differ only by a number. If there are too many
+groups, each layer of the graph is summarized on one line.
+
+Task names have been validated, so they contain no control characters.
 """
 
 from __future__ import annotations
@@ -24,18 +25,21 @@ _ASCII = str.maketrans("●│─├┤┼╰╯┴╮╭┬×…", "*|-++++++++
 
 
 def render_graph(spec: Spec, *, ascii_only: bool = False) -> str:
-    """The graph with a headline, without a final newline. Width follows the names; height is bounded by about 200."""
-    figures = summary(spec)
-    last = f" and {figures.finally_count} finally" if figures.finally_count else ""
+    """Render a summary line and the dependency graph, without a trailing newline.
+
+    The height is limited to about 200 lines. The width depends on the task names.
+    """
+    stats = summary(spec)
+    finally_text = f" and {stats.finally_count} finally" if stats.finally_count else ""
     headline = [
-        f"{spec.name}: {_count(figures.tasks_count, 'task')}{last}, {_count(figures.edges_count, 'edge')}",
-        f"{_count(figures.depth_count, 'layer')}",
+        f"{spec.name}: {_count(stats.tasks_count, 'task')}{finally_text}, {_count(stats.edges_count, 'edge')}",
+        f"{_count(stats.depth_count, 'layer')}",
     ]
-    if figures.gpus_count:
-        headline.append(f"{'' if figures.is_exact else 'at least '}{_count(figures.gpus_count, 'GPU')}")
-    lines = [", ".join(headline), "", *_part(spec.tasks)]
+    if stats.gpus_count:
+        headline.append(f"{'' if stats.is_exact else 'at least '}{_count(stats.gpus_count, 'GPU')}")
+    lines = [", ".join(headline), "", *_render_tasks(spec.tasks)]
     if spec.finally_tasks:
-        lines += ["", "finally:", *_part(spec.finally_tasks)]
+        lines += ["", "finally:", *_render_tasks(spec.finally_tasks)]
     text = "\n".join(lines)
     return text.translate(_ASCII) if ascii_only else text
 
@@ -44,7 +48,7 @@ def _count(count: int, noun: str) -> str:
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
-def _part(tasks: tuple[Task, ...]) -> list[str]:
+def _render_tasks(tasks: tuple[Task, ...]) -> list[str]:
     depth = layers(tasks)
     children: dict[str, list[str]] = {}
     for task in tasks:
@@ -74,7 +78,7 @@ _OUTCOMES = {"not-failed": "did not fail", "failed": "failed", "done": "ended"}
 def _notes(task: Task) -> list[str]:
     notes: list[str] = ["may fail"] if task.allow_failure else []
     if task.is_workflow:
-        notes.append("all of it")
+        notes.append("sub-workflow")
     elif task.is_fanout:
         count = items_count(task)
         notes.append("one item per element" if count is None else _count(count, "item"))
@@ -97,7 +101,10 @@ def _notes(task: Task) -> list[str]:
 
 
 def _grouped(tasks: tuple[Task, ...], order: Sequence[str], children: dict[str, list[str]]) -> list[str]:
-    """The graph of groups, `shard_0 … shard_249`; [] when groups would need each other in a ring, or are too many."""
+    """Draw the graph with similar tasks collapsed into groups, such as `shard_0 … shard_249`.
+
+    Return an empty list if the groups form a cycle or there are too many to draw.
+    """
     by_name = {task.name: task for task in tasks}
     group_of = {name: (_stem(name), *_notes(by_name[name])) for name in order}
     members: dict[tuple[str, ...], list[str]] = {}
@@ -105,22 +112,22 @@ def _grouped(tasks: tuple[Task, ...], order: Sequence[str], children: dict[str, 
         members.setdefault(group_of[name], []).append(name)
     if len(members) > _DRAWN_NODES:
         return []
-    named = {group: names[0] for group, names in members.items()}
-    edges: dict[str, list[str]] = {name: [] for name in named.values()}
-    inner: dict[str, int] = dict.fromkeys(named.values(), 0)
-    for parent, found in children.items():
-        for child in found:
-            above, below = named[group_of[parent]], named[group_of[child]]
-            if above == below:
-                inner[above] += 1
-            elif below not in edges[above]:
-                edges[above].append(below)
-    group_order = _sorted(edges)
+    representative = {group: names[0] for group, names in members.items()}
+    edges: dict[str, list[str]] = {name: [] for name in representative.values()}
+    internal_edges: dict[str, int] = dict.fromkeys(representative.values(), 0)
+    for parent, child_names in children.items():
+        for child in child_names:
+            parent_group, child_group = representative[group_of[parent]], representative[group_of[child]]
+            if parent_group == child_group:
+                internal_edges[parent_group] += 1
+            elif child_group not in edges[parent_group]:
+                edges[parent_group].append(child_group)
+    group_order = _topological_order(edges)
     if not group_order or width_count(group_order, edges) > _DRAWN_LANES:
         return []
     labels: dict[str, str] = {}
     for group, names in members.items():
-        labels[names[0]] = _group_label(names, list(group[1:]), inner[names[0]], by_name)
+        labels[names[0]] = _group_label(names, list(group[1:]), internal_edges[names[0]], by_name)
     return draw(group_order, edges, labels)
 
 
@@ -135,35 +142,35 @@ def _group_label(names: list[str], notes: list[str], inner_count: int, by_name: 
 
 
 def _stem(name: str) -> str:
-    """The name with each number replaced by one digit: `shard_17` and `shard_3` belong together."""
+    """Replace each number in a name with 0, so that `shard_17` and `shard_3` fall into the same group."""
     return re.sub(r"\d+", "0", name)
 
 
-def _sorted(edges: dict[str, list[str]]) -> list[str]:
-    """Parents first; [] when there is a ring."""
-    left = dict.fromkeys(edges, 0)
-    for found in edges.values():
-        for child in found:
-            left[child] += 1
-    ready = [name for name, count in left.items() if count == 0]
+def _topological_order(edges: dict[str, list[str]]) -> list[str]:
+    """Return the nodes in topological order, or an empty list if the graph has a cycle."""
+    in_degree = dict.fromkeys(edges, 0)
+    for children in edges.values():
+        for child in children:
+            in_degree[child] += 1
+    ready = [name for name, count in in_degree.items() if count == 0]
     ordered: list[str] = []
     while ready:
         name = ready.pop(0)
         ordered.append(name)
         for child in edges[name]:
-            left[child] -= 1
-            if left[child] == 0:
+            in_degree[child] -= 1
+            if in_degree[child] == 0:
                 ready.append(child)
     return ordered if len(ordered) == len(edges) else []
 
 
 def _layered(tasks: tuple[Task, ...], depth: dict[str, int]) -> list[str]:
-    """One line per layer, the middle left out when there are too many."""
-    found: dict[int, list[str]] = {}
+    """Summarize each layer of the graph on one line, omitting the middle layers if there are too many."""
+    names_by_layer: dict[int, list[str]] = {}
     for task in tasks:
-        found.setdefault(depth[task.name], []).append(task.name)
+        names_by_layer.setdefault(depth[task.name], []).append(task.name)
     lines: list[str] = []
-    for layer, names in sorted(found.items()):
+    for layer, names in sorted(names_by_layer.items()):
         shown = ", ".join(names[:_NAMES_SHOWN]) + (", …" if len(names) > _NAMES_SHOWN else "")
         lines.append(f"layer {layer + 1:>4}  {_count(len(names), 'task'):>12}: {shown}")
     if len(lines) > _LAYERS_SHOWN:

@@ -1,6 +1,6 @@
-"""Draws a directed acyclic graph as text, from top to bottom, one node per line, edges as lanes on the left.
+"""Draw a directed acyclic graph as text, in the style of `git log --graph`.
 
-Knows nothing of tasks: nodes are names with labels. Called by `graph.py`.
+Each node takes one line. Edges run from top to bottom in columns, called lanes, to the left of the labels.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ NODE = "\N{BLACK CIRCLE}"
 
 
 def draw(order: Sequence[str], children: Mapping[str, Sequence[str]], labels: Mapping[str, str]) -> list[str]:
-    """Lines of text. `order` holds every node after its parents; `children` may name only later nodes."""
+    """Return the lines of the drawing. `order` must list all nodes in topological order."""
     drawing = _Drawing()
     for name in order:
         drawing.node(name, labels[name])
@@ -20,7 +20,7 @@ def draw(order: Sequence[str], children: Mapping[str, Sequence[str]], labels: Ma
 
 
 def width_count(order: Sequence[str], children: Mapping[str, Sequence[str]]) -> int:
-    """Lanes that `draw` would need at most."""
+    """Return an upper bound on the number of edge columns that `draw` needs for this graph."""
     waiting: set[str] = set()
     widest = 0
     for name in order:
@@ -31,33 +31,38 @@ def width_count(order: Sequence[str], children: Mapping[str, Sequence[str]]) -> 
 
 
 class _Drawing:
-    """`lanes[i]` is the node that lane i leads down to, "" when the lane is free."""
+    """A partially drawn graph. `lanes[i]` is the node that the edge in column i leads to, or "" if there is none."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
         self.lanes: list[str] = []
-        self._at = -1  # lane of the node drawn last
-        self._ended = False  # nothing leads on from that node
+        self._current_lane = -1  # The column of the most recently drawn node.
+        self._is_leaf = False  # Whether that node has no children.
 
     def node(self, name: str, label: str) -> None:
         is_root = name not in self.lanes
-        above, self._at = self._at, self._lane_of(name)
-        if is_root and self._ended and above == self._at:  # a gap, or the node above would seem to lead here
+        above, self._current_lane = self._current_lane, self._lane_of(name)
+        if is_root and self._is_leaf and above == self._current_lane:  # Separate unconnected nodes.
             self.lines.append(" ".join("│" if target and target != name else " " for target in self.lanes).rstrip())
-        cells = [NODE if lane == self._at else "│" if target else " " for lane, target in enumerate(self.lanes)]
+        cells = [
+            NODE if lane == self._current_lane else "│" if target else " " for lane, target in enumerate(self.lanes)
+        ]
         self.lines.append(" ".join(cells).rstrip() + "  " + label)
-        self.lanes[self._at] = ""
+        self.lanes[self._current_lane] = ""
 
     def edges(self, children: Sequence[str]) -> None:
-        """The first child that has no lane yet continues below the node; the others turn off to the side."""
-        self._ended = not children
+        """Draw the edges from the current node to its children.
+
+        The first child without a column continues straight down. The other edges branch to the side.
+        """
+        self._is_leaf = not children
         before = list(self.lanes)
         known = [child for child in children if child in self.lanes]
         fresh = [child for child in children if child not in self.lanes]
         targets = [self.lanes.index(child) for child in known]
         if fresh:
-            self.lanes[self._at] = fresh[0]
-            before[self._at] = ""
+            self.lanes[self._current_lane] = fresh[0]
+            before[self._current_lane] = ""
             targets += [self._lane_of(child) for child in fresh[1:]]
         if targets:
             self._turn(targets, before, goes_down=bool(fresh))
@@ -75,13 +80,13 @@ class _Drawing:
         return len(self.lanes) - 1
 
     def _turn(self, targets: list[int], before: list[str], *, goes_down: bool) -> None:
-        """One line on which the node's edges reach the lanes in `targets`, over the lanes in between."""
-        left, right = min(*targets, self._at), max(*targets, self._at)
+        """Draw a horizontal line that connects the current node to the columns in `targets`."""
+        left, right = min(*targets, self._current_lane), max(*targets, self._current_lane)
         pieces: list[str] = []
         for lane in range(len(self.lanes)):
             is_old = lane < len(before) and bool(before[lane])
             inside = left <= lane <= right
-            if lane == self._at:
+            if lane == self._current_lane:
                 cell = _NODE_TURNS[(left < lane, right > lane, goes_down)]
             elif lane in targets:
                 cell = _TARGET_TURNS[(is_old, lane > left, lane < right)]
@@ -93,7 +98,7 @@ class _Drawing:
         self.lines.append("".join(pieces).rstrip())
 
 
-# What stands below a node: (an edge goes left, one goes right, one goes down).
+# The character below a node, keyed by whether it has an edge going (left, right, down).
 _NODE_TURNS = {
     (False, True, True): "├",
     (True, False, True): "┤",
@@ -103,7 +108,7 @@ _NODE_TURNS = {
     (True, True, False): "┴",
     (False, False, True): "│",
 }
-# What stands where an edge reaches a lane: (the lane was there before, the line comes from the left, goes on right).
+# The character where an edge joins a column, keyed by whether the junction connects (up, left, right).
 _TARGET_TURNS = {
     (True, True, False): "┤",
     (True, False, True): "├",

@@ -1,6 +1,6 @@
-"""Texts of a document: `${{ }}` cut out of scripts, arguments, variables and files, and noted down as `Site`s.
+"""Extract `${{ }}` expressions from scripts, arguments, environment variables and files.
 
-What the expressions mean is checked later, when all names are known (`expressions.py`). Called by `tasks.py`.
+Each expression is recorded as a `Site`. `expressions.py` type-checks them later, when all names are known.
 """
 
 from __future__ import annotations
@@ -18,20 +18,23 @@ from ffd.core.document.typography import misread_in
 from ffd.core.expr import Expect, ExprError, parse_text
 from ffd.core.spec import Template, Text
 
-_NOTHING: dict[str, Any] = {}
+_EMPTY: dict[str, Any] = {}
 OURS = ("params.", "tasks.", "matrix.", "run.", "item")
-# Expressions as Argo, OSMO and Airflow have them.
-_FOREIGN = re.compile(
+# Matches the `{{ }}` template syntax of Argo, OSMO and Airflow.
+_FOREIGN_TEMPLATE = re.compile(
     r"(?<!\$)\{\{-?\s*=?(?P<root>params\.|tasks\.|matrix\.|run\.|item\b|inputs\.|workflow\.|steps\.)[^}\n]{0,60}(\}\})?"
 )
-_SHELL = re.compile(r"#!.*\b[a-z]*sh\b")
+_SHELL_SHEBANG = re.compile(r"#!.*\b[a-z]*sh\b")
 
 
 class Site(NamedTuple):
-    """One expression of the document. `once`: evaluated once per task (`when`, `foreach`), else per item.
+    """One occurrence of an expression in a workflow file.
 
-    `template` counts the expressions of one text from 1; 0 = the text is the expression. `place` says where in a shell
-    script it stands; "" elsewhere.
+    Attributes:
+        expect: The required result type.
+        once: True if it is evaluated once per task (`when` and `foreach`), and False if once per item.
+        template: Its position among the string's `${{ }}` expressions, from 1, or 0 if it is the whole field.
+        place: Its quoting context in a shell script, or "" outside scripts.
     """
 
     task: str
@@ -44,7 +47,7 @@ class Site(NamedTuple):
 
 
 class TextReader:
-    """Collects the expressions of one document in `sites`, in the order in which they are read."""
+    """A reader that validates a workflow's strings and collects their expressions in `sites`, in reading order."""
 
     def __init__(self, faults: Faults, limits: DocumentLimits) -> None:
         self.faults = faults
@@ -52,7 +55,10 @@ class TextReader:
         self.sites: list[Site] = []
 
     def text(self, name: str, value: Scalar, path: Path) -> Text:
-        """A value that may hold `${{ }}`; numbers and booleans become text, as they are written (`1.10` is no 1.1)."""
+        """Parse a value that may contain `${{ }}` expressions.
+
+        Numbers and booleans become strings with their source formatting, so `1.10` does not become `1.1`.
+        """
         self.check(value, path)
         if not isinstance(value, str):
             return self.faults.text_of(value, path)
@@ -61,7 +67,7 @@ class TextReader:
         try:
             text = parse_text(value)
         except ExprError as error:
-            self._template_faults(error, value, path)
+            self._report_template_errors(error, value, path)
             return value
         if isinstance(text, Template):
             sources = enumerate(text.expressions, 1)
@@ -72,79 +78,82 @@ class TextReader:
         limit = self.limits.expressions_count
         if len(self.sites) < limit:
             return True
-        self.faults.add(path, f"more than {limit} expressions (limit expressions_count)", code="limit")
+        self.faults.add(path, f"the workflow has more than {limit} expressions (limit expressions_count)", code="limit")
         return False
 
     def check(self, value: Scalar, path: Path) -> None:
-        """What any text must be: not too long, no NUL, valid Unicode; a number in its place must be finite."""
+        """Report strings that are too long, contain NUL or are not valid Unicode, and numbers that are not finite."""
         if not isinstance(value, str):
             self._check_json(value, path)
             return
         if len(value) > self.limits.string_bytes:
             limit = f"{self.limits.string_bytes} bytes (limit string_bytes)"
-            self.faults.add(path, f"a text of {len(value)} characters, at most {limit} are allowed", code="limit")
+            self.faults.add(path, f"the string has {len(value)} characters, but the maximum is {limit}", code="limit")
         if "\0" in value:
-            self.faults.add(path, "the text holds a NUL character, which no process can be given")
+            self.faults.add(path, "the string contains a NUL character, which cannot be passed to a process")
         if not value.isascii():
             self._check_json(value, path)
             self.faults.warn_of_quotes(value, path)
-        if "{{" in value and (found := _FOREIGN.search(value)):
-            written = found.group()
-            right = f"${written}" if found["root"] in OURS else "${{ params.name }}"
-            hint = f"write {right.strip('${} ') if path[-1] == 'when' else right}"
-            message = f"`{written}` stands without `$`: it is plain text here"
-            self.faults.add(path, message, hint=hint, text=written, warning=True)
+        if "{{" in value and (match := _FOREIGN_TEMPLATE.search(value)):
+            original = match.group()
+            corrected = f"${original}" if match["root"] in OURS else "${{ params.name }}"
+            hint = f"write {corrected.strip('${} ') if path[-1] == 'when' else corrected}"
+            message = f"`{original}` has no leading `$`, so it is treated as plain text"
+            self.faults.add(path, message, hint=hint, text=original, warning=True)
 
-    def _template_faults(self, error: ExprError, source: str, path: Path) -> None:
+    def _report_template_errors(self, error: ExprError, source: str, path: Path) -> None:
         for problem in error.problems:
             text = source[max(problem.offset, 0) :].partition("\n")[0][:60]
             self.faults.add(path, problem.message, hint=problem.hint, text=text, code="expression")
 
     def expression(self, source: str, path: Path) -> str:
-        """The CEL source of a field that is an expression: bare, or wrapped in `${{ }}`."""
+        """Return the CEL source of a field such as `when`, removing the optional `${{ }}` around it."""
         self.check(source, path)
         try:
             text = parse_text(source.strip())
         except ExprError as error:
-            self._template_faults(error, source, path)
+            self._report_template_errors(error, source, path)
             return ""
         if isinstance(text, Template):
             if text.parts[0] or text.parts[2:] != ("",):
-                self.faults.add(path, "expected one expression, got a text around `${{ }}`", code="expression")
+                self.faults.add(
+                    path, "expected a single expression, but there is extra text outside `${{ }}`", code="expression"
+                )
                 return ""
             return text.parts[1]
         if not text:
-            self.faults.add(path, "expected an expression, got an empty text", code="expression")
+            self.faults.add(path, "expected an expression, got an empty string", code="expression")
         return text
 
     def script(self, name: str, source: str, path: Path) -> tuple[str, dict[str, str]]:
-        source = source.replace("\r\n", "\n")  # as programs and forms of web pages send it; to a shell \r is a letter
+        source = source.replace("\r\n", "\n")  # Web forms send CRLF, but the shell treats CR as part of a word.
         self.check(source, path)
         if not source.strip():
-            self.faults.add(path, "expected a shell script, got an empty text")
+            self.faults.add(path, "expected a shell script, got an empty string")
         if "\u00a0" in source:
-            message = "a no-break space stands in this script: the shell takes it for a letter"
-            self.faults.add(path, message, hint="write a plain blank", text="\u00a0", warning=True)
-        for misread in misread_in(source):
-            self.faults.add(path, misread.message, hint=misread.hint, text=misread.text, warning=True)
-        if source.startswith("#!") and not _SHELL.match(source):
-            message = "a shell runs this script, whatever its `#!` line says"
-            hint = "put the program into `files` or a file of its own, and run that"
+            message = "the script contains a non-breaking space, which the shell does not treat as whitespace"
+            self.faults.add(path, message, hint="replace it with a regular space", text="\u00a0", warning=True)
+        for lookalike in misread_in(source):
+            self.faults.add(path, lookalike.message, hint=lookalike.hint, text=lookalike.text, warning=True)
+        if source.startswith("#!") and not _SHELL_SHEBANG.match(source):
+            message = "the `#!` line is ignored, because `run` scripts are always executed by a shell"
+            hint = "move the program to `files` or a separate file, and call it from `run`"
             self.faults.add(path, message, hint=hint, warning=True)
         if "${{" not in source or not self._may_add_sites(path):
-            return source, _NOTHING
+            return source, _EMPTY
         try:
             script = compile_script(source)
         except ExprError as error:
-            self._template_faults(error, source, path)
-            return source, _NOTHING
+            self._report_template_errors(error, source, path)
+            return source, _EMPTY
         for number, use in enumerate(script.uses, 1):
             self.sites.append(Site(name, path, use.source, "any", False, number, use.place))
         return script.text, script.bindings
 
     def deep(self, name: str, value: dict[str, Any], path: Path) -> dict[str, Any]:
+        """Validate a nested map such as `with`, and parse the expressions in all of its string values."""
         if not self._check_json(value, path):
-            return _NOTHING
+            return _EMPTY
         self.faults.warn_of_numbers(value, path)
         return self._deep_map(name, value, path)
 
@@ -152,11 +161,11 @@ class TextReader:
         for key in value:
             if "${{" in key:
                 hint = "write the whole map as one expression: ${{ {params.key: 1} }}"
-                self.faults.add((*path, key), "a key is fixed, and takes no expression", hint=hint, key=True)
+                self.faults.add((*path, key), "expressions are not allowed in keys", hint=hint, key=True)
         return {key: self._deep_value(name, child, (*path, key)) for key, child in value.items()}
 
     def _deep_value(self, name: str, value: Any, path: Path) -> Any:
-        """Plain JSON, in which a text with `${{ }}` stands as {"$cel": parts}."""
+        """Return a copy of a JSON value in which each string with expressions is replaced by `{"$cel": parts}`."""
         if isinstance(value, str):
             text = self.text(name, value, path)
             return {"$cel": list(text.parts)} if isinstance(text, Template) else text
@@ -171,7 +180,7 @@ class TextReader:
     def _check_json(self, value: Any, path: Path) -> bool:
         try:
             check_json(value, self.limits.depth_count)
-        except InvalidScalar as wrong:
-            self.faults.add(path, wrong.message, hint=wrong.hint)
+        except InvalidScalar as error:
+            self.faults.add(path, error.message, hint=error.hint)
             return False
         return True

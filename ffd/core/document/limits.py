@@ -1,4 +1,7 @@
-"""The named limits of a document: what keeps validation cheap whatever is submitted. Numbers only."""
+"""Limits that bound the cost of validating a workflow file.
+
+The limits reference is generated from the trailing comments on the fields.
+"""
 
 from __future__ import annotations
 
@@ -8,25 +11,28 @@ from ffd.core.expr import LIMITS, ExprLimits
 
 
 class DocumentLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """Units end the names. A document beyond one is refused by the limit's name, in time that does not depend on how
-    far beyond it is."""
+    """Size limits for a workflow file. Each name ends with its unit.
 
-    source_bytes: int = 32 << 20  # as written, JSON
-    yaml_bytes: int = 8 << 20  # as written, YAML: ten times dearer to read
-    depth_count: int = 64  # maps in lists in maps
-    expanded_nodes_count: int = 2_000_000  # scalars, lists and maps after aliases are followed
-    tasks_count: int = 200_000
-    edges_count: int = 2_000_000  # needs of all tasks, written or inferred
-    expressions_count: int = 200_000  # `${{ }}`, `when` and `foreach` of all tasks
-    fanout_items_count: int = 100_000  # items of one task, where the document alone tells
-    params_count: int = 1_000
-    outputs_count: int = 1_000  # of one task
-    string_bytes: int = 1 << 20  # one string: a script, a file
-    retries_count: int = 100  # `retry.max` of one task
-    replicas_count: int = 100_000  # of one gang
-    param_bytes: int = 256 << 10  # all parameter values of one workflow, as JSON
-    uses_count: int = 1_000  # workflows that it uses (`use`), each item of a fan-out counted, and theirs
-    used_tasks_count: int = 20_000  # their tasks and params, counted in the same way: a short document may have many
-    use_depth_count: int = 8  # one that uses one that uses one
-    faults_count: int = 100  # more are counted, not listed
+    An error names the limit that was exceeded. The time to reject a file does not depend on how far it exceeds the
+    limit.
+    """
+
+    source_bytes: int = 32 << 20  # Size of a JSON workflow file.
+    yaml_bytes: int = 8 << 20  # Size of a YAML workflow file. YAML is ten times slower to parse than JSON.
+    depth_count: int = 64  # Nesting depth of maps and lists.
+    expanded_nodes_count: int = 2_000_000  # Total scalars, lists and maps after YAML aliases are expanded.
+    tasks_count: int = 200_000  # Tasks per workflow, including `finally` tasks.
+    edges_count: int = 2_000_000  # Dependencies per workflow, whether declared or inferred from expressions.
+    expressions_count: int = 200_000  # Expressions per workflow, counting each `${{ }}`, `when` and `foreach`.
+    fanout_items_count: int = 100_000  # Items per task from `matrix` or a literal `foreach` list.
+    params_count: int = 1_000  # Parameters per workflow file.
+    outputs_count: int = 1_000  # Declared outputs per task. Artifacts are counted separately.
+    string_bytes: int = 1 << 20  # Size of a single string, such as a script or an entry in `files`.
+    retries_count: int = 100  # Highest allowed value of `retry.max`.
+    replicas_count: int = 100_000  # Replicas per gang.
+    param_bytes: int = 256 << 10  # Total size of a workflow's parameter values, encoded as JSON.
+    uses_count: int = 1_000  # Sub-workflows per workflow, counting nested ones and each copy in a fan-out.
+    used_tasks_count: int = 20_000  # Total tasks and parameters in all copies of all sub-workflows.
+    use_depth_count: int = 8  # Nesting depth of sub-workflows.
+    faults_count: int = 100  # Validation errors to list. Further errors are only counted.
     expressions: ExprLimits = LIMITS

@@ -1,8 +1,7 @@
-"""Parameters: their declarations in a document, and the values of one submit held against them.
+"""Compile parameter declarations and validate submitted values against them.
 
-`compile_params` is called by `compile.py`; `resolve_params` by whoever submits (the CLI before it sends, the daemon
-before it accepts), with the same answer. A `pattern` is matched by the expressions' engine, whose time is linear in
-the text.
+The CLI and the daemon both call `resolve_params`, so they report the same errors. A `pattern` is matched by the CEL
+library's RE2 engine, which runs in linear time.
 """
 
 from __future__ import annotations
@@ -24,9 +23,9 @@ from ffd.errors import Refusal
 
 _INFERRED: dict[type, ParamType] = {bool: "bool", int: "int", float: "float", str: "string", list: "list", dict: "map"}
 _UNKNOWN_SHOWN = 10
-_EXPECTED = {
-    "string": "text",
-    "int": "a whole number",
+_TYPE_NAMES = {
+    "string": "a string",
+    "int": "an integer",
     "float": "a number",
     "bool": "true or false",
     "list": "a list",
@@ -35,17 +34,18 @@ _EXPECTED = {
 
 
 def compile_params(raw: dict[str, Any], faults: Faults, limits: DocumentLimits) -> tuple[Param, ...]:
-    """The declarations without faults, in document order."""
-    found: list[Param] = []
+    """Validate the parameter declarations and return them in file order."""
+    params: list[Param] = []
     if len(raw) > limits.params_count:
-        faults.add(("params",), f"more than {limits.params_count} params (limit params_count)", code="limit")
+        message = f"the workflow declares more than {limits.params_count} parameters (limit params_count)"
+        faults.add(("params",), message, code="limit")
         return ()
     for name, value in raw.items():
         path: Path = ("params", name)
         try:
-            check_name(name, "param")
-        except InvalidScalar as wrong:
-            faults.add(path, wrong.message, hint=wrong.hint, key=True)
+            check_name(name, "parameter")
+        except InvalidScalar as error:
+            faults.add(path, error.message, hint=error.hint, key=True)
             continue
         if not (isinstance(value, dict) and "type" in value):
             faults.warn_of_numbers(value, path)
@@ -53,14 +53,14 @@ def compile_params(raw: dict[str, Any], faults: Faults, limits: DocumentLimits) 
             param = _long_form(name, value, path, faults, limits)
         else:
             param = _short_form(name, value, path, faults, limits)
-        found.append(param or Param(name=name, type="json"))  # known all the same: expressions are not to blame
-    return tuple(found)
+        params.append(param or Param(name=name, type="json"))  # A placeholder avoids follow-on errors.
+    return tuple(params)
 
 
 def _short_form(name: str, value: Any, path: Path, faults: Faults, limits: DocumentLimits) -> Param | None:
     if value is None:
         hint = "write a default value, or {type: string, required: true}"
-        faults.add(path, "expected a default value or a declaration, got nothing", hint=hint)
+        faults.add(path, "the parameter needs a default value or a declaration", hint=hint)
         return None
     kind = _INFERRED[type(value)]
     return Param(name=name, type=kind, default=_default(value, kind, path, faults, limits))
@@ -68,7 +68,7 @@ def _short_form(name: str, value: Any, path: Path, faults: Faults, limits: Docum
 
 def _long_form(name: str, value: dict[str, Any], path: Path, faults: Faults, limits: DocumentLimits) -> Param | None:
     if value.get("type") == "secret":
-        faults.add((*path, "type"), "secret params are not supported by this version", code="unsupported")
+        faults.add((*path, "type"), "secret parameters are not supported in this version", code="unsupported")
         return None
     raw = read_as(RawParam, value, path, faults)
     if raw is None:
@@ -77,9 +77,11 @@ def _long_form(name: str, value: dict[str, Any], path: Path, faults: Faults, lim
     kind = _INFERRED.get(type(sample), "string") if raw.type is msgspec.UNSET else raw.type
     has_default = raw.default is not msgspec.UNSET
     if raw.required is True and has_default:
-        faults.add((*path, "required"), "a param with a default is never missing", hint="remove one of the two")
+        faults.add(
+            (*path, "required"), "a required parameter cannot have a default", hint="remove `required` or `default`"
+        )
     if raw.required is False and not has_default:
-        faults.add((*path, "required"), "a param that is not required needs a default")
+        faults.add((*path, "required"), "an optional parameter must have a default")
     param = Param(
         name=name,
         type=kind,
@@ -92,12 +94,12 @@ def _long_form(name: str, value: dict[str, Any], path: Path, faults: Faults, lim
         description="" if raw.description is msgspec.UNSET else raw.description,
     )
     if param.min is not None and param.max is not None and param.min > param.max:
-        faults.add((*path, "min"), f"min {param.min} is above max {param.max}")
+        faults.add((*path, "min"), f"`min` ({param.min}) cannot exceed `max` ({param.max})")
     elif has_default and param.default is not None:
         try:
             _check_constraints(param, param.default)
-        except InvalidScalar as wrong:
-            faults.add((*path, "default"), f"the default does not fit: {wrong.message}")
+        except InvalidScalar as error:
+            faults.add((*path, "default"), f"invalid default: {error.message}")
     return param
 
 
@@ -106,10 +108,10 @@ def _default(value: Any, kind: ParamType, path: Path, faults: Faults, limits: Do
         if isinstance(value, str):
             faults.warn_of_quotes(value, path)
         if isinstance(value, str) and "${{" in value:
-            raise InvalidScalar("a default is a fixed value, without ${{ }}")
-        return _typed(value, kind, limits)
-    except InvalidScalar as wrong:
-        faults.add(path, wrong.message, hint=wrong.hint)
+            raise InvalidScalar("a parameter declaration cannot contain ${{ }} expressions")
+        return _check_type(value, kind, limits)
+    except InvalidScalar as error:
+        faults.add(path, error.message, hint=error.hint)
         return None
 
 
@@ -125,7 +127,7 @@ def _bound(value: float | msgspec.UnsetType, field: str, kind: ParamType, path: 
     if value is msgspec.UNSET:
         return None
     if kind not in ("int", "float"):
-        faults.add((*path, field), f"`{field}` applies to int and float params, this one is {kind}", key=True)
+        faults.add((*path, field), f"`{field}` applies only to int and float parameters, not {kind}", key=True)
         return None
     return value
 
@@ -134,13 +136,13 @@ def _pattern(value: Any, kind: ParamType, path: Path, faults: Faults) -> str:
     if value is msgspec.UNSET:
         return ""
     if kind != "string":
-        faults.add((*path, "pattern"), f"`pattern` applies to string params, this one is {kind}", key=True)
+        faults.add((*path, "pattern"), f"`pattern` applies only to string parameters, not {kind}", key=True)
         return ""
     try:
         _matches("", str(value))
     except ExprError as error:
         reason = error.message.rpartition("regular expression: ")[2]
-        faults.add((*path, "pattern"), f"not a regular expression (RE2 syntax): {reason}")
+        faults.add((*path, "pattern"), f"invalid regular expression (RE2 syntax): {reason}")
         return ""
     return str(value)
 
@@ -151,40 +153,50 @@ def _pattern(value: Any, kind: ParamType, path: Path, faults: Faults) -> str:
 def resolve_params(
     spec: Spec, given: Mapping[str, Any], *, from_text: bool = False, limits: DocumentLimits | None = None
 ) -> dict[str, Any]:
-    """A value for each declared param, in document order: given ones checked, defaults for the rest.
+    """Validate the submitted parameter values, fill in defaults, and return all values in declaration order.
 
-    `from_text`: the given values are what a person typed and are read as the declared type says (JSON for json, list
-    and map). Raises Refusal that lists everything wrong; `field` is `params.<name>` when it is one thing.
+    With `from_text`, the values are strings that are parsed according to their declared types. The types json, list and
+    map are parsed as JSON.
+
+    Raises:
+        Refusal: Lists every invalid, missing or unknown parameter. For a single error, `field` is `params.<name>`.
     """
     limits = limits or DocumentLimits()
-    wrongs: list[tuple[str, str]] = []
+    errors: list[tuple[str, str]] = []
     declared = {param.name: param for param in spec.params}
     unknown = [name for name in given if name not in declared]
     for name in unknown[:_UNKNOWN_SHOWN]:
-        wrongs.append((name, f"unknown param {quote(name)}: {nearest(str(name), declared) or _known(declared)}"))
+        errors.append(
+            (name, f"unknown parameter {quote(name)}: {nearest(str(name), declared) or _declared_hint(declared)}")
+        )
     if len(unknown) > _UNKNOWN_SHOWN:
-        wrongs.append(("", f"and {len(unknown) - _UNKNOWN_SHOWN} more unknown params"))
+        errors.append(("", f"and {len(unknown) - _UNKNOWN_SHOWN} more unknown parameters"))
     values: dict[str, Any] = {}
     for name, param in declared.items():
         try:
             values[name] = value_of(param, given, from_text, limits)
-        except InvalidScalar as wrong:
-            wrongs.append((name, f"param `{name}`: {wrong.message}" + (f" ({wrong.hint})" if wrong.hint else "")))
-    if wrongs:
-        field = f"params.{wrongs[0][0]}" if len(wrongs) == 1 else "params"
-        lacks = any(param.required and name not in given for name, param in declared.items())
-        hint = "pass values as -p name=value" if lacks else ""
-        raise Refusal("; ".join(message for _, message in wrongs), field=field, hint=hint)
+        except InvalidScalar as error:
+            errors.append((name, f"parameter `{name}`: {error.message}" + (f" ({error.hint})" if error.hint else "")))
+    if errors:
+        field = f"params.{errors[0][0]}" if len(errors) == 1 else "params"
+        has_missing = any(param.required and name not in given for name, param in declared.items())
+        hint = "set parameters with -p name=value" if has_missing else ""
+        raise Refusal("; ".join(message for _, message in errors), field=field, hint=hint)
     size = len(msgspec.json.encode(values))
     if size > limits.param_bytes:
-        message = f"the params take {size} bytes as JSON, at most {limits.param_bytes} are allowed"
+        message = f"the parameter values total {size} bytes as JSON, but the maximum is {limits.param_bytes}"
         raise Refusal(message, code="limit", field="param_bytes")
     return values
 
 
 class Given(NamedTuple):
-    """Params of one submit: typed ones, and those that a person typed, to be read as the declared type says. `later`:
-    those of a workflow that another one uses, and whose values tasks of that one will make."""
+    """The parameter values supplied with a submission.
+
+    Attributes:
+        params: Values that already have their final type.
+        texts: Strings, e.g. from the command line, to parse according to the declared type.
+        later: Names of sub-workflow parameters whose values come from the parent workflow at run time.
+    """
 
     params: Mapping[str, Any] = {}
     texts: Mapping[str, str] = {}
@@ -192,38 +204,42 @@ class Given(NamedTuple):
 
 
 def known_values(declared: Iterable[Param], given: Given, limits: DocumentLimits) -> dict[str, Any]:
-    """Values of those params that have one now, given or by default. What is wrong with a given one `resolve_params`
-    says; until then it counts as not given."""
-    found = {}
+    """Return the parameter values that are known at submit time, including defaults.
+
+    An invalid value is treated as missing here. `resolve_params` reports it later.
+    """
+    resolved = {}
     for param in declared:
         if param.name in given.later:
             continue
         is_text = param.name in given.texts
         for values in (given.texts if is_text else given.params, {}):
             try:
-                found[param.name] = value_of(param, values, is_text, limits)
+                resolved[param.name] = value_of(param, values, is_text, limits)
                 break
             except InvalidScalar:
                 continue
-    return found
+    return resolved
 
 
-def _known(declared: Mapping[str, Param]) -> str:
+def _declared_hint(declared: Mapping[str, Param]) -> str:
     return (
-        "known params: " + ", ".join(list(declared)[:_UNKNOWN_SHOWN]) if declared else "the workflow declares no params"
+        "the workflow declares " + ", ".join(list(declared)[:_UNKNOWN_SHOWN])
+        if declared
+        else "the workflow declares no parameters"
     )
 
 
 def value_of(param: Param, given: Mapping[str, Any], from_text: bool, limits: DocumentLimits) -> Any:
-    """Wrong says why it has none."""
+    """Return a parameter's validated value or its default. Raise `InvalidScalar` if it is invalid or missing."""
     if param.name not in given:
         if param.required:
-            raise InvalidScalar(f"required, {_EXPECTED.get(param.type, 'a value')} is expected")
+            raise InvalidScalar(f"a value is required (expected {_TYPE_NAMES.get(param.type, 'a JSON value')})")
         return param.default
     value = given[param.name]
     if from_text:
         value = _from_text(str(value), param.type)
-    value = _typed(value, param.type, limits)
+    value = _check_type(value, param.type, limits)
     _check_constraints(param, value)
     return value
 
@@ -240,22 +256,22 @@ def _from_text(text: str, kind: ParamType) -> Any:
             return float(text)
         return msgspec.json.decode(text)
     except (ValueError, KeyError, RecursionError, msgspec.DecodeError):
-        expected = _EXPECTED.get(kind, "a JSON value")
+        expected = _TYPE_NAMES.get(kind, "a JSON value")
         as_json = " as JSON" if kind in ("list", "map") else ""
         raise InvalidScalar(f"expected {expected}{as_json}, got {quote(text)}") from None
 
 
-def _typed(value: Any, kind: ParamType, limits: DocumentLimits) -> Any:
-    """The value as its declared type wants it (an int becomes a float), or Wrong."""
+def _check_type(value: Any, kind: ParamType, limits: DocumentLimits) -> Any:
+    """Return the value if it has the declared type, or raise `InvalidScalar`. Convert an int to float if needed."""
     check_json(value, limits.depth_count)
     if kind == "float" and type(value) is int:
         return float(value)
-    wanted = {"string": str, "int": int, "float": float, "bool": bool, "list": list, "map": dict}.get(kind)
-    if wanted is not None and type(value) is not wanted:
-        hint = "put it in quotes" if kind == "string" and isinstance(value, int | float) else ""
+    expected_type = {"string": str, "int": int, "float": float, "bool": bool, "list": list, "map": dict}.get(kind)
+    if expected_type is not None and type(value) is not expected_type:
+        hint = "quote the value to make it a string" if kind == "string" and isinstance(value, int | float) else ""
         if kind in ("int", "float") and isinstance(value, str) and NUMBER.fullmatch(value):
-            hint = f"write {value}, without quotes"
-        raise InvalidScalar(f"expected {_EXPECTED[kind]}, got {quote(value)}", hint)
+            hint = f"write {value} without quotes"
+        raise InvalidScalar(f"expected {_TYPE_NAMES[kind]}, got {quote(value)}", hint)
     return value
 
 
@@ -272,11 +288,14 @@ def _check_constraints(param: Param, value: Any) -> None:
         except ExprError as error:
             raise InvalidScalar(error.message) from None
         if not matches:
-            raise InvalidScalar(f"expected text that matches {quote(param.pattern)}, got {quote(value)}")
+            raise InvalidScalar(f"expected a string that matches {quote(param.pattern)}, got {quote(value)}")
 
 
 def _matches(value: str, pattern: str) -> bool:
-    """The whole value matches. The pattern alone is compiled first, so that it cannot close the group around it."""
+    """Return whether the entire value matches the regular expression.
+
+    The pattern is first compiled on its own, so that an unbalanced `)` cannot escape the anchoring group.
+    """
     evaluate(_match_program(), {"params.value": "", "params.pattern": pattern})
     return bool(evaluate(_match_program(), {"params.value": value, "params.pattern": f"^(?:{pattern})$"}))
 

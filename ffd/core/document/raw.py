@@ -1,10 +1,9 @@
-"""The document as users may write it: field names and shapes, short forms included. The one place that lists them.
+"""The syntax of a workflow file: every field name and type, including shorthands.
 
-From these structs come the fast reading of a good document (`msgspec.convert`), the faults of a bad one (`shape.py`)
-and the JSON Schema (`schema.py`). What the values mean is decided elsewhere (`tasks.py` and its neighbours); there is
-no logic here.
+These structs drive decoding and structural error messages (`decoding.py`) and the JSON Schema (`schema.py`), where
+their docstrings are shown to users. They contain no logic. `tasks.py` and related modules interpret the values.
 
-Absent fields are UNSET; null is refused everywhere, so an empty `needs:` is a fault and not "none".
+An omitted field is UNSET. Null is not a substitute for omitting a field, so an empty `needs:` is an error.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ Duration = Annotated[
 Size = Annotated[
     str, Meta(description="a size: 512Gi, 64Mi, 4G", extra_json_schema={"pattern": _SIZE}, extra={"parse": size_bytes})
 ]
-LARGEST = (1 << 63) - 1  # what can be stored
+LARGEST = (1 << 63) - 1  # The largest integer that can be stored.
 Positive = Annotated[int, Meta(ge=1, le=LARGEST)]
 Count = Annotated[int, Meta(ge=0, le=LARGEST)]
 Env = dict[str, Scalar]
@@ -43,7 +42,7 @@ Topology = Literal["any", "same-node", "compact", "nvlink", "same-rack"]
 
 
 class Raw(msgspec.Struct, forbid_unknown_fields=True, frozen=True, gc=False):
-    """Common head. Structs hold no cycles, so they stay out of the garbage collector's sight."""
+    """Base class of the workflow file structs. They have no reference cycles, so garbage collector tracking is off."""
 
 
 class RawMig(Raw, frozen=True, gc=False):
@@ -52,7 +51,7 @@ class RawMig(Raw, frozen=True, gc=False):
 
 
 class RawResources(Raw, frozen=True, gc=False):
-    """What one replica asks for."""
+    """The resources that each replica requests."""
 
     gpus: int | float | str | UnsetType = UNSET
     gpu_type: str | list[str] | UnsetType = UNSET
@@ -107,7 +106,7 @@ class RawCheckpoint(Raw, frozen=True, gc=False):
 
 
 class RawCache(Raw, frozen=True, gc=False):
-    """When an earlier result counts: the task then succeeds with the outputs of then, and does not run."""
+    """Cache settings. On a cache hit, the task does not run and succeeds with the cached outputs."""
 
     key: list[Scalar] | UnsetType = UNSET
     files: list[str] | UnsetType = UNSET
@@ -115,14 +114,14 @@ class RawCache(Raw, frozen=True, gc=False):
 
 
 class RawArtifact(Raw, frozen=True, gc=False):
-    """What is registered when a task has succeeded: a file or directory, or the address of what lies elsewhere."""
+    """A file, directory or external URI that ffd records when the task succeeds."""
 
     path: str | UnsetType = UNSET
     uri: str | UnsetType = UNSET
 
 
 class RawVolume(Raw, frozen=True, gc=False):
-    """Data that outlives tasks: a volume claim of the cluster, and where tasks see it."""
+    """A persistent volume claim and the path where tasks mount it."""
 
     claim: str
     mount: str
@@ -131,7 +130,7 @@ class RawVolume(Raw, frozen=True, gc=False):
 
 
 class RawTask(Raw, frozen=True, gc=False, rename={"with_": "with"}):
-    """One task. Exactly one of `run`, `command`, `call` and `use` says what it does."""
+    """A step in a workflow. It must have exactly one of `run`, `command`, `call` or `use`."""
 
     needs: list[str] | dict[str, Outcome] | UnsetType = UNSET
     when: str | bool | UnsetType = UNSET
@@ -172,7 +171,7 @@ Tasks = Annotated[dict[str, RawTask], Meta(extra_json_schema={"propertyNames": _
 
 
 class RawDocument(Raw, frozen=True, gc=False, rename={"finally_": "finally"}):
-    """A workflow. Only `tasks` is needed."""
+    """A workflow definition. Only `tasks` is required."""
 
     tasks: Tasks
     version: Literal["ffd/v1"] | UnsetType = UNSET
@@ -193,7 +192,7 @@ class RawDocument(Raw, frozen=True, gc=False, rename={"finally_": "finally"}):
 
 
 class RawParam(Raw, frozen=True, gc=False):
-    """The long form of a parameter: any map under `params` is one."""
+    """A full parameter declaration. A map under `params` is always read as a declaration, not as a default value."""
 
     type: ParamKind | UnsetType = UNSET
     default: Any = UNSET

@@ -1,6 +1,6 @@
-"""What a task asks for and how it is tried: resources, gang, retry, timeouts. Raw forms in, spec structs out.
+"""Compile a task's `resources`, `gang`, `retry` and `timeout` fields.
 
-Equal structs are shared between tasks. Called by `tasks.py`.
+Tasks with equal settings share one struct instance to save memory.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ T = TypeVar("T")
 S = TypeVar("S", bound=msgspec.Struct)
 
 CAUSES = ("error", "oom", "timeout", "node-lost", "preempted", "evicted", "gpu-error", "image-pull", "launch")
-_RETRY = Retry()
+_DEFAULT_RETRY = Retry()
 
 
 class ResourceReader:
@@ -39,14 +39,14 @@ class ResourceReader:
         gpu_types: tuple[str, ...] = (model,) if model else ()
         if raw.gpu_type is not UNSET:
             if model:
-                message = f"the model stands twice: here and in `gpus: {raw.gpus}`"
+                message = f"the GPU model is set in both `gpu_type` and `gpus: {raw.gpus}`: remove one of them"
                 self.faults.add((*path, "gpu_type"), message, key=True)
             gpu_types = self._gpu_types(raw.gpu_type, (*path, "gpu_type"))
         mig_profile, mig_count = "", 0
         if raw.mig is not UNSET:
             mig_profile, mig_count = raw.mig.profile, 1 if raw.mig.count is UNSET else raw.mig.count
             if gpu_count:
-                self.faults.add((*path, "mig"), "a replica gets whole GPUs or MIG slices, not both", key=True)
+                self.faults.add((*path, "mig"), "a task can request `gpus` or `mig`, but not both", key=True)
         elif not gpu_count and (gpu_types or raw.gpu_memory is not UNSET):
             field = "gpu_type" if gpu_types else "gpu_memory"
             self.faults.add((*path, field), f"`{field}` has no effect without `gpus`", key=True)
@@ -69,14 +69,14 @@ class ResourceReader:
         )
 
     def warn_of_one_gpu(self, resources: Resources, gang: Gang, path: Path) -> None:
-        """What ffd places and CUDA or NCCL then cannot use."""
+        """Warn about GPU requests that ffd can schedule but CUDA or NCCL cannot fully use."""
         if resources.mig_count > 1:
-            message = f"a process can use one MIG slice, so it leaves {resources.mig_count - 1} of these idle"
-            hint = "ask for one larger slice, or start a process for each entry of CUDA_VISIBLE_DEVICES"
+            message = f"a process can use only one MIG slice, which would leave {resources.mig_count - 1} idle"
+            hint = "request one larger slice, or start one process for each entry in CUDA_VISIBLE_DEVICES"
             self.faults.add((*path, "resources", "mig"), message, hint=hint, warning=True)
         if gang.replicas > 1 and resources.gpu_millis < WHOLE_MILLIS:
-            message = "replicas of this gang may share a GPU, over which NCCL does not work"
-            hint = "ask for whole GPUs, or let the program use another backend, such as gloo"
+            message = "replicas of this gang may be placed on the same GPU, which NCCL does not support"
+            hint = "request whole GPUs, or use another communication backend such as gloo"
             self.faults.add((*path, "resources", "gpus"), message, hint=hint, warning=True)
 
     def _node_labels(self, raw: RawResources, path: Path) -> tuple[tuple[str, str], ...]:
@@ -88,19 +88,19 @@ class ResourceReader:
         replicas = raw if isinstance(raw, int) else 1 if raw.replicas is UNSET else raw.replicas
         if replicas > self.limits.replicas_count:
             limit = f"{self.limits.replicas_count} (limit replicas_count)"
-            self.faults.add(path, f"{replicas} replicas, at most {limit} are allowed", code="limit")
+            self.faults.add(path, f"the gang has {replicas} replicas, but the maximum is {limit}", code="limit")
         if isinstance(raw, int):
             return self._share(Gang(replicas=replicas))
         launcher = "none" if raw.launcher is UNSET else raw.launcher
-        least = 0 if raw.min is UNSET else raw.min
-        if least > replicas:
-            message = f"at least {least} of {replicas} replicas: `min` cannot exceed `replicas`"
+        min_replicas = 0 if raw.min is UNSET else raw.min
+        if min_replicas > replicas:
+            message = f"`min` ({min_replicas}) cannot exceed `replicas` ({replicas})"
             self.faults.add((*path, "min"), message)
         level, required, with_ = self._topology(name, raw, path, known)
         return self._share(
             Gang(
                 replicas=replicas,
-                min_replicas=least,
+                min_replicas=min_replicas,
                 topology=level,
                 topology_required=required,
                 topology_with=with_,
@@ -118,38 +118,40 @@ class ResourceReader:
         topology = raw.topology
         with_ = () if topology.with_ is UNSET else tuple(topology.with_)
         for index, other in enumerate(with_):
-            where = (*path, "topology", "with", index)
+            entry_path = (*path, "topology", "with", index)
             if other == name:
-                self.faults.add(where, f"`{name}` shares its place with itself")
+                self.faults.add(entry_path, f"task `{name}` cannot list itself in `topology.with`")
             elif other not in known:
                 hint = partial(nearest, other, known)
-                self.faults.add(where, f"unknown task {quote(other)}", hint=hint, code="unknown_task")
+                self.faults.add(entry_path, f"unknown task {quote(other)}", hint=hint, code="unknown_task")
         return ("any" if topology.level is UNSET else topology.level), topology.mode != "preferred", with_
 
     def retry(self, raw: int | RawRetry, path: Path) -> Retry:
         count = raw if isinstance(raw, int) else 1 if raw.max is UNSET else raw.max
         if count > self.limits.retries_count:
             limit = f"{self.limits.retries_count} (limit retries_count)"
-            self.faults.add(path, f"{count} retries, at most {limit} are allowed", code="limit")
+            self.faults.add(path, f"the task allows {count} retries, but the maximum is {limit}", code="limit")
         if isinstance(raw, int):
             return self._share(Retry(max_count=count))
-        backoff_ms = self._duration(raw.backoff, (*path, "backoff"), _RETRY.backoff_ms)
-        max_backoff_ms = self._duration(raw.max_backoff, (*path, "max_backoff"), max(_RETRY.max_backoff_ms, backoff_ms))
+        backoff_ms = self._duration(raw.backoff, (*path, "backoff"), _DEFAULT_RETRY.backoff_ms)
+        max_backoff_ms = self._duration(
+            raw.max_backoff, (*path, "max_backoff"), max(_DEFAULT_RETRY.max_backoff_ms, backoff_ms)
+        )
         if max_backoff_ms < backoff_ms:
-            self.faults.add((*path, "max_backoff"), "`max_backoff` is below `backoff`")
+            self.faults.add((*path, "max_backoff"), "`max_backoff` cannot be shorter than `backoff`")
         return self._share(
             Retry(
                 max_count=count,
                 backoff_ms=backoff_ms,
-                factor=_RETRY.factor if raw.factor is UNSET else raw.factor,
+                factor=_DEFAULT_RETRY.factor if raw.factor is UNSET else raw.factor,
                 max_backoff_ms=max_backoff_ms,
-                jitter=_RETRY.jitter if raw.jitter is UNSET else raw.jitter,
+                jitter=_DEFAULT_RETRY.jitter if raw.jitter is UNSET else raw.jitter,
                 causes=() if raw.causes is UNSET else self._causes(raw.causes, (*path, "causes")),
             )
         )
 
     def _causes(self, raw: list[str | int], path: Path) -> tuple[str, ...]:
-        found: list[str] = []
+        causes: list[str] = []
         for index, cause in enumerate(raw):
             text = str(cause)
             is_code = text.isascii() and text.isdigit() and 1 <= int(text) <= 255
@@ -157,8 +159,8 @@ class ResourceReader:
                 message = f"expected {', '.join(CAUSES)} or an exit code from 1 to 255, got {quote(cause)}"
                 self.faults.add((*path, index), message, hint=partial(nearest, text, CAUSES))
             else:
-                found.append(str(int(text)) if is_code else text)
-        return tuple(dict.fromkeys(found))
+                causes.append(str(int(text)) if is_code else text)
+        return tuple(dict.fromkeys(causes))
 
     def timeouts(self, raw: str | RawTimeout, path: Path) -> Timeouts:
         if isinstance(raw, str):
@@ -176,8 +178,8 @@ class ResourceReader:
         types = [raw] if isinstance(raw, str) else raw
         for index, name in enumerate(types):
             if not GPU_TYPE.fullmatch(name):
-                where = path if isinstance(raw, str) else (*path, index)
-                self.faults.add(where, f"expected a GPU model such as H100, got {quote(name)}")
+                entry_path = path if isinstance(raw, str) else (*path, index)
+                self.faults.add(entry_path, f"expected a GPU model such as H100, got {quote(name)}")
         if not types:
             self.faults.add(path, "expected at least one GPU model, got an empty list")
         return tuple(types)
@@ -191,10 +193,10 @@ class ResourceReader:
     def _read(self, parse: Callable[[Any], T], raw: Any, path: Path, default: T) -> T:
         try:
             return parse(raw)
-        except InvalidScalar as wrong:
-            self.faults.add(path, wrong.message, hint=wrong.hint)
+        except InvalidScalar as error:
+            self.faults.add(path, error.message, hint=error.hint)
             return default
 
     def _share(self, value: S) -> S:
-        known: S = self._shared.setdefault(value, value)
-        return known
+        shared: S = self._shared.setdefault(value, value)
+        return shared

@@ -1,6 +1,6 @@
-"""The JSON Schema (draft-07) of the document, made from `raw.py`: what `ffd schema` prints and editors read.
+"""Generate the JSON Schema (draft-07) of workflow files from `raw.py`, for `ffd schema` and editors.
 
-Unsupported fields are not in it. It is a little more lenient than the validator, never stricter.
+The schema omits unsupported fields. It may accept a file that the validator rejects, but never the reverse.
 """
 
 from __future__ import annotations
@@ -14,54 +14,54 @@ from ffd.core.document.submit_time_fields import DOCUMENT_FIELDS, TASK_FIELDS
 
 _DESCRIPTIONS = {
     "RawDocument": {
-        "version": "ffd/v1",
-        "name": "names its workflows: `name.N`",
-        "project": "whose it is: a path of tenants, as research/llm; default: from the context",
-        "params": "name: default value, or {type, default, enum, min, max, pattern, required, description}",
-        "defaults": "a task whose fields are merged under each task",
-        "max_parallel": "items of the whole workflow that run at once",
-        "fail_fast": "the first failure stops the rest (default true)",
-        "ttl": "how long an ended workflow stays readable",
-        "storage": "a volume that all tasks have",
-        "tasks": "name: task",
-        "finally": "tasks that run after all others, whatever happened",
-        "on_exit": "another word for `finally`",
+        "version": "The file format version, ffd/v1.",
+        "name": "The workflow name. Its runs are called `name.1`, `name.2` and so on.",
+        "project": "The project that owns the workflow, e.g. research/llm. Defaults to the client context's project.",
+        "params": "Inputs, each with a default or {type, default, enum, min, max, pattern, required, description}.",
+        "defaults": "Task fields that every task inherits unless it overrides them.",
+        "max_parallel": "The maximum number of items that run at once across the whole workflow.",
+        "fail_fast": "Whether the first failure stops the remaining tasks. Defaults to true.",
+        "ttl": "How long to keep the workflow after it finishes.",
+        "storage": "A volume to mount in every task.",
+        "tasks": "The workflow's tasks, keyed by name.",
+        "finally": "Tasks that run after all other tasks, regardless of their outcome.",
+        "on_exit": "An alias for `finally`.",
     },
     "RawTask": {
-        "needs": "tasks that must have succeeded, or {task: success | failed | done}",
-        "when": "CEL: false skips the task",
-        "run": "a shell script; ${{ cel }} becomes a variable",
-        "command": "program and arguments; ${{ cel }} is one argument",
-        "args": "more arguments for `command`",
-        "call": "Python `module:function`",
-        "with": "arguments for `call`",
-        "resources": "what one replica asks for",
-        "gang": "replicas that start together or not at all: a number or a map",
-        "matrix": "name: list of values; one item per combination",
-        "foreach": "a list, or CEL that yields one; one item per element",
-        "max_parallel": "items of this task that run at once",
-        "retry": "how often a failure is tried again: a number or a map",
-        "timeout": "a duration for the run, or {run, queue, start, idle}",
-        "outputs": "name: type, so that expressions can be checked",
-        "checkpoint": "true, or {path, grace}: the last saved checkpoint is given to the next attempt",
-        "volumes": "volume claims of the cluster, and where the task sees them",
-        "template": "how its pods are made: a name from the settings of the daemon",
-        "cache": "true, or {key, files, ttl}: an earlier result of the same counts, and the task does not run",
-        "approve": "who may let it start, as user:NAME or group:NAME; it waits for one of them",
-        "artifacts": "name: {path} of a file or directory that it makes, or {uri} of what lies elsewhere",
-        "secrets": "variable: the secret whose value it gets, as NAME or NAME/KEY",
+        "needs": "A list of tasks that must succeed first, or a map {task: success | not-failed | failed | done}.",
+        "when": "A CEL condition. The task is skipped if it is false.",
+        "run": "A shell script. Each ${{ }} expression is passed in through an environment variable.",
+        "command": "A program and its arguments. A ${{ }} expression is never split into several arguments.",
+        "args": "Additional arguments for `command`.",
+        "call": "The Python function to call, as `module:function`.",
+        "with": "Arguments for `call`, or parameter values for `use`.",
+        "resources": "The resources that each replica requests.",
+        "gang": "The number of replicas that must start together, or a map of gang settings.",
+        "matrix": "Named lists of values. The task runs one item per combination.",
+        "foreach": "A list, or a CEL expression that returns a list. The task runs one item per element.",
+        "max_parallel": "The maximum number of this task's items that run at once.",
+        "retry": "The number of retries after a failure, or a map of retry settings.",
+        "timeout": "The maximum run time, or separate timeouts as {run, queue, start, idle}.",
+        "outputs": "The name and type of each output, used to type-check expressions.",
+        "checkpoint": "Passes the last saved checkpoint to the next attempt. Set to true or {path, grace}.",
+        "volumes": "Persistent volume claims to mount in the task.",
+        "template": "The name of a pod template defined in the daemon's settings.",
+        "cache": "Reuses a cached result instead of running the task again. Set to true or {key, files, ttl}.",
+        "approve": "The approvers, as user:NAME or group:NAME. The task waits until one of them approves it.",
+        "artifacts": "Named results: {path} for a file or directory that the task writes, or {uri} for external data.",
+        "secrets": "Maps environment variables to the secrets that provide their values, as NAME or NAME/KEY.",
     },
     "RawResources": {
-        "gpus": "a number, 0.5 for half of one that is shared, or with the model: H100:8, H100:0.5",
-        "gpu_type": "one model or a list by preference",
-        "cpus": "4, 0.5 or 500m",
-        "labels": "labels that the node must have",
-        "tolerate": "taints of nodes that do not keep the task away",
+        "gpus": "A GPU count or a fraction of a shared GPU, with an optional model: 8, 0.5, H100:8 or H100:0.5.",
+        "gpu_type": "A GPU model, or a list of models in order of preference.",
+        "cpus": "The number of CPUs, e.g. 4, 0.5 or 500m.",
+        "labels": "Labels that the node must have.",
+        "tolerate": "Node taints that the task tolerates.",
     },
 }
 
 
-# Where an expression may stand for a value of another type: these fields, () = all of this struct.
+# Fields that accept a submit-time expression in place of their usual type. An empty tuple means all fields.
 SETTLED = {
     "RawDocument": DOCUMENT_FIELDS,
     "RawTask": TASK_FIELDS,
@@ -72,18 +72,18 @@ EXPRESSION = {"type": "string", "pattern": r"\$\{\{"}
 
 
 def json_schema() -> dict[str, Any]:
-    """A fresh schema; the caller may change it."""
+    """Build the JSON Schema for workflow files. Each call returns a new object that the caller may modify."""
     kinds = (raw.RawDocument, raw.RawParam)
     (_, param), components = msgspec.json.schema_components(kinds, ref_template="#/definitions/{name}")
     for struct, fields in _DESCRIPTIONS.items():
         for field, description in fields.items():
             properties = components[struct]["properties"]
-            properties[field] = {"description": description, **_without_ref(properties[field])}
+            properties[field] = {"description": description, **_wrap_ref(properties[field])}
     scalar = {"type": ["string", "integer", "number", "boolean", "array"]}
     components["RawDocument"]["properties"]["params"]["additionalProperties"] = {"anyOf": [scalar, param]}
-    for struct, settled in SETTLED.items():
+    for struct, expression_fields in SETTLED.items():
         properties = components[struct]["properties"]
-        for field in settled or properties:
+        for field in expression_fields or properties:
             described = {key: properties[field].pop(key) for key in ("description",) if key in properties[field]}
             properties[field] = {**described, "anyOf": [properties[field], EXPRESSION]}
     document = components.pop("RawDocument")
@@ -97,7 +97,7 @@ def json_schema() -> dict[str, Any]:
 
 
 def _public_names(schema: dict[str, Any]) -> dict[str, Any]:
-    """`RawTask` is our name for it; users read `task`."""
+    """Replace internal class names in the schema with user-facing names, e.g. `RawTask` with `task`."""
     text = msgspec.json.encode(schema).decode()
     for name in schema["definitions"]:
         public = name.removeprefix("Raw").lower()
@@ -106,6 +106,6 @@ def _public_names(schema: dict[str, Any]) -> dict[str, Any]:
     return decoded
 
 
-def _without_ref(schema: dict[str, Any]) -> dict[str, Any]:
-    """In draft-07 nothing beside a `$ref` counts, so a described reference is wrapped."""
+def _wrap_ref(schema: dict[str, Any]) -> dict[str, Any]:
+    """Wrap a `$ref` in `allOf` so that it can have a description. Draft-07 ignores keywords next to `$ref`."""
     return {"allOf": [schema]} if "$ref" in schema else schema

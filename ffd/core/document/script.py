@@ -1,7 +1,7 @@
-"""`run`: a shell script in which each `${{ cel }}` becomes a reference to an environment variable.
+"""Compile a `run` script by replacing each `${{ }}` expression with an environment variable reference.
 
-`${FFD_EXPR_0}` means the same bare, inside double quotes and in a here-document, and the value comes through the
-environment: it is never pasted into the script, so no value can become shell. Called by `tasks.py`.
+A reference such as `${FFD_EXPR_0}` works unquoted, in double quotes and in a here-document. Values are passed through
+the environment and never pasted into the script, which prevents shell injection.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ VARIABLE = "FFD_EXPR_"
 
 
 class Use(NamedTuple):
-    """One `${{ }}` of a script: its expression, its variable and where it stands."""
+    """One `${{ }}` expression in a script, with its environment variable and shell quoting context."""
 
     source: str
     variable: str
@@ -24,7 +24,13 @@ class Use(NamedTuple):
 
 
 class Script(NamedTuple):
-    """`bindings` maps each variable to its expression; equal expressions share one."""
+    """A compiled shell script.
+
+    Attributes:
+        text: The script with variable references in place of expressions.
+        bindings: Maps each environment variable to its expression. Identical expressions share a variable.
+        uses: Every occurrence of an expression, in source order.
+    """
 
     text: str
     bindings: dict[str, str]
@@ -32,7 +38,7 @@ class Script(NamedTuple):
 
 
 def compile_script(source: str) -> Script:
-    """Raises ExprError when a `${{` is empty or never closed."""
+    """Replace a script's expressions with variable references. Raise `ExprError` for an empty or unclosed `${{`."""
     parsed = parse_text(source)
     if not isinstance(parsed, Template):
         return Script(source, {}, ())
@@ -48,5 +54,5 @@ def compile_script(source: str) -> Script:
         variable = variables.setdefault(part, f"{VARIABLE}{len(variables)}")
         uses.append(Use(part, variable, reader.place))
         pieces.append(f"${{{variable}}}")
-        reader.feed("x")  # the value: a word character
+        reader.feed("x")  # A placeholder for the expression's value.
     return Script("".join(pieces), {variable: part for part, variable in variables.items()}, tuple(uses))

@@ -1,8 +1,7 @@
-"""Finds where in a shell script something stands: bare, in double quotes, in single quotes, in a here-document.
+"""Track the quoting context in a shell script, such as single quotes, double quotes or a here-document.
 
-A reader for warnings only: what a script does never depends on it (each `${{ }}` becomes `${FFD_EXPR_n}` wherever it
-stands, and its value comes through the environment). So it knows the common grammar and forgives the rest.
-Called by `script.py`.
+The result is used only for warnings and never changes how a script runs. The scanner therefore handles common shell
+syntax and ignores anything that it does not recognize.
 """
 
 from __future__ import annotations
@@ -12,26 +11,26 @@ from typing import Literal
 
 Place = Literal["bare", "assignment", "double", "single", "heredoc", "literal heredoc", "comment"]
 
-# The end of a script up to a value that is assigned: `v=`, `A=1 B=x/`. The shell splits no such value.
+# Matches text that ends inside an assignment, such as `v=` or `A=1 B=x/`, where the shell does no word splitting.
 _ASSIGNS = re.compile(
     r"(?:^|[\n;&|(]|\b(?:then|do|else)\b)[ \t]*(?:[A-Za-z_]\w*=[^\s;&|()]*[ \t]+)*[A-Za-z_]\w*\+?=[^\s;&|()]*$"
 )
-_BEFORE_CHARS = 300  # of a line that are looked at for that
+_LOOKBEHIND_CHARS = 300  # How far to look back for an assignment.
 _PLAIN = re.compile(r"[^\\'\"`$(){}#<\n]+")
 _HEREDOC = re.compile(r"<<(-?)[ \t]*(?:'([^'\n]*)'|\"([^\"\n]*)\"|\\?([A-Za-z0-9_.+-]+))")
 
 
 class ShellReader:
-    """Feed it the text between expressions; `place` then says where the next expression stands."""
+    """An incremental shell scanner. After each `feed`, `place` is the quoting context at the end of the text."""
 
     def __init__(self) -> None:
-        self._stack: list[str] = []  # open constructs: " ( ` { or (( for arithmetic
-        self._inside = ""  # what swallows everything up to its end: "'" or "#"
-        self._pending: list[tuple[str, bool]] = []  # here-documents announced on this line: (delimiter, literal)
+        self._stack: list[str] = []  # Open delimiters: " ( ` { or (( for arithmetic.
+        self._inside = ""  # "'" in single quotes, "#" in a comment, and "" otherwise.
+        self._pending_heredocs: list[tuple[str, bool]] = []  # (delimiter, is literal) per upcoming here-document.
         self._heredoc: tuple[str, bool] | None = None
-        self._line = ""  # of a here-document, so far
-        self._last = "\n"
-        self._before = ""
+        self._line = ""  # The current, incomplete line of a here-document.
+        self._last_char = "\n"
+        self._lookbehind = ""
 
     @property
     def place(self) -> Place:
@@ -41,48 +40,48 @@ class ShellReader:
             return "single" if self._inside == "'" else "comment"
         if '"' in self._stack[-1:] or self._stack[-2:] == ['"', "{"]:
             return "double"
-        return "assignment" if _ASSIGNS.search(self._before) else "bare"
+        return "assignment" if _ASSIGNS.search(self._lookbehind) else "bare"
 
     def feed(self, text: str) -> None:
-        self._before = (self._before + text)[-_BEFORE_CHARS:]
-        at = 0
-        while at < len(text):
+        self._lookbehind = (self._lookbehind + text)[-_LOOKBEHIND_CHARS:]
+        offset = 0
+        while offset < len(text):
             if self._heredoc:
-                at = self._read_heredoc(text, at)
+                offset = self._read_heredoc(text, offset)
             elif self._inside:
-                at = self._read_inside(text, at)
+                offset = self._read_inside(text, offset)
             else:
-                at = self._read_code(text, at)
+                offset = self._read_code(text, offset)
 
-    def _read_heredoc(self, text: str, at: int) -> int:
-        end = text.find("\n", at)
-        self._line += text[at:] if end < 0 else text[at:end]
+    def _read_heredoc(self, text: str, offset: int) -> int:
+        end = text.find("\n", offset)
+        self._line += text[offset:] if end < 0 else text[offset:end]
         if end < 0:
             return len(text)
         if self._heredoc and self._line.lstrip("\t") == self._heredoc[0]:
-            self._heredoc = self._pending.pop(0) if self._pending else None
+            self._heredoc = self._pending_heredocs.pop(0) if self._pending_heredocs else None
         self._line = ""
-        self._last = "\n"
+        self._last_char = "\n"
         return end + 1
 
-    def _read_inside(self, text: str, at: int) -> int:
-        end = text.find("'" if self._inside == "'" else "\n", at)
+    def _read_inside(self, text: str, offset: int) -> int:
+        end = text.find("'" if self._inside == "'" else "\n", offset)
         if end < 0:
             return len(text)
         is_comment = self._inside == "#"
         self._inside = ""
         return end if is_comment else end + 1
 
-    def _read_code(self, text: str, at: int) -> int:
-        plain = _PLAIN.match(text, at)
+    def _read_code(self, text: str, offset: int) -> int:
+        plain = _PLAIN.match(text, offset)
         if plain:
-            self._last = text[plain.end() - 1]
+            self._last_char = text[plain.end() - 1]
             return plain.end()
-        char = text[at]
-        last, self._last = self._last, char
+        char = text[offset]
+        last, self._last_char = self._last_char, char
         top = self._stack[-1] if self._stack else ""
         if char == "\\":
-            return at + 2
+            return offset + 2
         if char == '"':
             self._toggle('"')
         elif char == "`":
@@ -92,14 +91,14 @@ class ShellReader:
         elif char == "#" and top != '"' and last in " \t\n;(":
             self._inside = "#"
         elif char == "$" or (char == "(" and top != '"'):
-            return self._open(text, at, char)
+            return self._open(text, offset, char)
         elif char == "<" and top not in ('"', "(("):
-            return self._announce(text, at)
-        elif char == "\n" and self._pending:
-            self._heredoc = self._pending.pop(0)
+            return self._read_heredoc_operator(text, offset)
+        elif char == "\n" and self._pending_heredocs:
+            self._heredoc = self._pending_heredocs.pop(0)
         elif char in ")}":
-            self._close(char, text, at)
-        return at + 1
+            self._close(char, text, offset)
+        return offset + 1
 
     def _toggle(self, quote: str) -> None:
         if self._stack and self._stack[-1] == quote:
@@ -107,9 +106,9 @@ class ShellReader:
         else:
             self._stack.append(quote)
 
-    def _open(self, text: str, at: int, char: str) -> int:
-        """`$(`, `$((`, `${`, `((` and `(`; a lone `$` opens nothing."""
-        start = at + 1 if char == "$" else at
+    def _open(self, text: str, offset: int, char: str) -> int:
+        """Consume an opening `$(`, `$((`, `${`, `((` or `(`, or skip a lone `$`. Return the next offset."""
+        start = offset + 1 if char == "$" else offset
         if text.startswith("((", start):
             self._stack.append("((")
             return start + 2
@@ -119,24 +118,24 @@ class ShellReader:
         if char == "$" and text.startswith("{", start):
             self._stack.append("{")
             return start + 1
-        return max(start, at + 1)
+        return max(start, offset + 1)
 
-    def _close(self, char: str, text: str, at: int) -> None:
+    def _close(self, char: str, text: str, offset: int) -> None:
         if not self._stack:
             return
         top = self._stack[-1]
         if char == "}" and top == "{":
             self._stack.pop()
         elif char == ")" and top == "((":
-            self._stack[-1] = "("  # the second `)` closes it
+            self._stack[-1] = "("  # The second `)` ends the arithmetic expression.
         elif char == ")" and top == "(":
             self._stack.pop()
 
-    def _announce(self, text: str, at: int) -> int:
-        match = None if text.startswith("<<<", at) else _HEREDOC.match(text, at)
+    def _read_heredoc_operator(self, text: str, offset: int) -> int:
+        match = None if text.startswith("<<<", offset) else _HEREDOC.match(text, offset)
         if match is None:
-            return at + (3 if text.startswith("<<<", at) else 1)
+            return offset + (3 if text.startswith("<<<", offset) else 1)
         _, single, double, word = match.groups()
         literal = word is None or "\\" in match.group()
-        self._pending.append((next(part for part in (single, double, word) if part is not None), literal))
+        self._pending_heredocs.append((next(part for part in (single, double, word) if part is not None), literal))
         return match.end()

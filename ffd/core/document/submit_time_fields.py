@@ -1,14 +1,13 @@
-"""Fields that are settled when a workflow is submitted: `${{ }}` in them sees `params` and nothing else.
+"""Evaluate the expressions in fields that are fixed at submit time. These expressions can only use `params`.
 
     params: {gpu: H100, count: 8}
     tasks:
       train: {run: train.py, resources: {gpus: "${{ params.gpu }}:${{ params.count }}"}}
 
-is read as `gpus: H100:8`. Each expression is replaced by its value before anything else is checked, so every check, and
-all that comes later, sees values. Where a param has no value yet (`ffd lint`, and the param is required) only the
-expressions are checked, and the field is left out.
+Here `gpus` becomes `H100:8`. This is the first compiler pass, so later passes see only the resulting values. If a
+required parameter has no value, as in `ffd lint`, the expression is only type-checked and the field is omitted.
 
-Called by `compile.py`, first of all. Fields whose expressions are evaluated later are in `texts.py`.
+`interpolation.py` handles expressions that are evaluated at run time.
 """
 
 from __future__ import annotations
@@ -32,11 +31,15 @@ GROUPS = ("tasks", "finally", "on_exit")
 
 
 class NotYet(Exception):
-    """An expression has no value: it is wrong, or a param is not given yet."""
+    """Raised when an expression cannot be evaluated because it is invalid or a parameter has no value yet."""
 
 
 class SubmitTimeEvaluator:
-    """Of one document. `has_expressions`: what was settled depends on the params."""
+    """An evaluator for the submit-time expressions of one workflow file.
+
+    Attributes:
+        has_expressions: Whether any expression was found, in which case the result may depend on the parameters.
+    """
 
     def __init__(self, mapping: dict[str, Any], given: Given, faults: Faults, limits: DocumentLimits) -> None:
         self.mapping = mapping
@@ -46,62 +49,68 @@ class SubmitTimeEvaluator:
         self.has_expressions = False
 
     def settled(self) -> dict[str, Any]:
-        """The document with values for these expressions. What was given is not changed."""
-        found = dict(self._fields(self.mapping, DOCUMENT_FIELDS, ()))
-        if "defaults" in found:
-            found["defaults"] = self._fields(found["defaults"], TASK_FIELDS, ("defaults",))
+        """Return the workflow with submit-time expressions replaced by their values. The input is not modified."""
+        evaluated = dict(self._evaluate_fields(self.mapping, DOCUMENT_FIELDS, ()))
+        if "defaults" in evaluated:
+            evaluated["defaults"] = self._evaluate_fields(evaluated["defaults"], TASK_FIELDS, ("defaults",))
         for group in GROUPS:
-            tasks = found.get(group)
+            tasks = evaluated.get(group)
             if isinstance(tasks, dict):
-                found[group] = {name: self._fields(task, TASK_FIELDS, (group, name)) for name, task in tasks.items()}
-        return found
+                evaluated[group] = {
+                    name: self._evaluate_fields(task, TASK_FIELDS, (group, name)) for name, task in tasks.items()
+                }
+        return evaluated
 
-    def _fields(self, holder: Any, fields: Iterable[str], path: Path) -> Any:
-        """A map with values for the expressions in these fields; the same one where there are none, or what is no
-        map."""
-        if not isinstance(holder, dict):
-            return holder
-        found = holder
+    def _evaluate_fields(self, mapping: Any, fields: Iterable[str], path: Path) -> Any:
+        """Return a copy of a map with the expressions in `fields` evaluated.
+
+        Return the input itself if it is not a map or has no expressions in those fields.
+        """
+        if not isinstance(mapping, dict):
+            return mapping
+        evaluated = mapping
         for field in fields:
-            if field not in holder or not _mentions(holder[field]):
+            if field not in mapping or not _contains_expression(mapping[field]):
                 continue
             self.has_expressions = True
-            found = dict(found) if found is holder else found
+            evaluated = dict(evaluated) if evaluated is mapping else evaluated
             try:
-                found[field] = self._value(holder[field], (*path, field))
+                evaluated[field] = self._evaluate_value(mapping[field], (*path, field))
             except NotYet:
-                del found[field]
-        return found
+                del evaluated[field]
+        return evaluated
 
-    def _value(self, value: Any, path: Path) -> Any:
+    def _evaluate_value(self, value: Any, path: Path) -> Any:
         if isinstance(value, str):
-            return self._text(value, path) if "${{" in value else value
+            return self._evaluate_string(value, path) if "${{" in value else value
         if isinstance(value, list):
-            return self._all([(index, child) for index, child in enumerate(value)], path)
+            return self._evaluate_children([(index, child) for index, child in enumerate(value)], path)
         if isinstance(value, dict):
             for key in value:
                 if isinstance(key, str) and "${{" in key:
-                    self.faults.add((*path, key), "a key is fixed, and takes no expression", key=True)
-            return dict(zip(value, self._all(list(value.items()), path), strict=True))
+                    self.faults.add((*path, key), "expressions are not allowed in keys", key=True)
+            return dict(zip(value, self._evaluate_children(list(value.items()), path), strict=True))
         return value
 
-    def _all(self, children: list[tuple[Any, Any]], path: Path) -> list[Any]:
-        """Every one is checked before the first that has no value yet ends it."""
-        found, is_complete = [], True
+    def _evaluate_children(self, children: list[tuple[Any, Any]], path: Path) -> list[Any]:
+        """Evaluate every element of a list or map. If any cannot be evaluated, check the rest before raising an
+        exception.
+        """
+        evaluated, is_complete = [], True
         for step, child in children:
             try:
-                found.append(self._value(child, (*path, step)))
+                evaluated.append(self._evaluate_value(child, (*path, step)))
             except NotYet:
                 is_complete = False
         if not is_complete:
             raise NotYet
-        return found
+        return evaluated
 
-    def _text(self, source: str, path: Path) -> Any:
+    def _evaluate_string(self, source: str, path: Path) -> Any:
         try:
             text = parse_text(source)
         except ExprError as error:
-            self._say(error, path)
+            self._report(error, path)
             raise NotYet from None
         if isinstance(text, str):
             return text
@@ -110,21 +119,23 @@ class SubmitTimeEvaluator:
             try:
                 programs[expression] = compile_expr(expression, self._scope, limits=self.limits.expressions)
             except ExprError as error:
-                self._say(error, path, expression, number)
+                self._report(error, path, expression, number)
         names = [name for program in programs.values() for name in program.names]
         for name in names:
             if name.removeprefix("params.") in self.given.later:
-                message = f"`{name}` is not known yet: an output is passed for it, and this field is settled at submit"
-                self.faults.add(path, message, hint="pass a value, or an expression over `params`", text=name)
+                message = f"this field is evaluated at submit time, but `{name}` has no value until run time"
+                self.faults.add(
+                    path, message, hint="pass a constant, or an expression that uses only `params`", text=name
+                )
         if len(programs) < len(set(text.expressions)) or not all(name in self._values for name in names):
             raise NotYet
         try:
             return render_text(text, lambda expression: evaluate(programs[expression], self._values))
         except ExprError as error:
-            self._say(error, path)
+            self._report(error, path)
             raise NotYet from None
 
-    def _say(self, error: ExprError, path: Path, expression: str = "", number: int = 0) -> None:
+    def _report(self, error: ExprError, path: Path, expression: str = "", number: int = 0) -> None:
         for problem in error.problems:
             self.faults.add(
                 path,
@@ -138,13 +149,13 @@ class SubmitTimeEvaluator:
 
     @cached_property
     def _declared(self) -> tuple[Param, ...]:
-        written = self.mapping.get("params")
-        silent = Faults(Nowhere(), self.limits.faults_count)  # they are checked, and their faults told, in their turn
-        return compile_params(written, silent, self.limits) if isinstance(written, dict) else ()
+        declarations = self.mapping.get("params")
+        silent = Faults(Nowhere(), self.limits.faults_count)  # A later pass reports invalid declarations.
+        return compile_params(declarations, silent, self.limits) if isinstance(declarations, dict) else ()
 
     @cached_property
     def _values(self) -> dict[str, Any]:
-        """By the names that expressions use."""
+        """The known parameter values, keyed by `params.<name>`."""
         known = known_values(self._declared, self.given, self.limits)
         return {f"params.{name}": value for name, value in known.items()}
 
@@ -154,19 +165,19 @@ class SubmitTimeEvaluator:
 
 
 def is_settled(raw: RawDocument) -> bool:
-    """Is there nothing to settle in a document that was read without this module?"""
+    """Return whether the workflow has no expressions that must be evaluated at submit time."""
     tasks = [*raw.tasks.values()]
-    for more in (raw.finally_, raw.on_exit):
-        tasks += () if more is UNSET else more.values()
+    for section in (raw.finally_, raw.on_exit):
+        tasks += () if section is UNSET else section.values()
     values = [getattr(raw, field) for field in DOCUMENT_FIELDS]
     values += [getattr(task, field) for task in tasks for field in TASK_FIELDS]
     return not any("${{" in repr(value) for value in values if value is not UNSET)
 
 
-def _mentions(value: Any) -> bool:
-    """Does an expression stand anywhere in it?"""
+def _contains_expression(value: Any) -> bool:
+    """Return whether a value contains a `${{` expression at any depth."""
     if isinstance(value, str):
         return "${{" in value
     if isinstance(value, dict):
-        return any(_mentions(key) or _mentions(child) for key, child in value.items())
-    return isinstance(value, list) and any(map(_mentions, value))
+        return any(_contains_expression(key) or _contains_expression(child) for key, child in value.items())
+    return isinstance(value, list) and any(map(_contains_expression, value))

@@ -1,10 +1,13 @@
-"""`use`: the workflow that a task stands for. Finds its document, gives it its params, has it compiled.
+"""Resolve and compile the sub-workflows that tasks include with `use`.
 
     train: {use: ./train.yaml, with: {lr: "${{ params.lr }}", data: "${{ tasks.prepare.outputs.path }}"}}
 
-`lr` has its value when the workflow is submitted: it becomes a param `train__lr`. `data` has none yet: its expression
-takes the place of `params.data` in that document. A fan-out has a copy for each item. Called by `compile.py`, which
-then lets `inline.py` put the tasks into the graph. No file is read here: what a document uses comes along with it.
+The value of `lr` is known at submit time, so it becomes the parameter `train__lr` of the parent workflow. The value of
+`data` is only known at run time, so its expression replaces each `params.data` in the sub-workflow. A fan-out gets one
+copy of the sub-workflow per item.
+
+`subworkflow_inlining.py` then adds the tasks to the parent's graph. This module reads no files, because a submission
+includes all of its sub-workflow files.
 """
 
 from __future__ import annotations
@@ -29,19 +32,23 @@ from ffd.core.expr import ExprError, Scope, compile_expr, declared_type, evaluat
 from ffd.core.spec import JOINT, OutputType, Param, Spec, Task, Template
 
 ENDINGS = (".yaml", ".yml", ".json")
-_FIELDS = (  # what a task with `use` may have; the last three are refused already
+_ALLOWED_FIELDS = (  # Fields allowed with `use`. `TaskReader` has already rejected the last three.
     "use", "with_", "needs", "when", "foreach", "matrix", "run", "command", "call",
 )  # fmt: skip
-_INSTEAD = {  # of the others
-    "max_parallel": "`max_parallel` at the top of this document bounds all that runs at once",
-    "outputs": "what its tasks declare is read as tasks.{name}.outputs.OUTPUT",
-    "approve": "write it in a task that this one needs",
+_FIELD_HINTS = {  # Hints for fields that are not allowed with `use`.
+    "max_parallel": "set `max_parallel` at the top level of this file to limit all tasks together",
+    "outputs": "declare outputs in the sub-workflow's tasks, and read them as tasks.{name}.outputs.OUTPUT",
+    "approve": "put `approve` on a separate task that this task depends on",
 }
-_OF_ALL = ("max_parallel", "fail_fast", "timeout")  # what a document says of a whole workflow
+_WORKFLOW_WIDE_FIELDS = (
+    "max_parallel",
+    "fail_fast",
+    "timeout",
+)  # These top-level fields are ignored in a sub-workflow.
 
 
 class Readable(Protocol):
-    """The text of a document, as `ffd.source` reads it."""
+    """A parsed workflow file with its source positions and parser errors, as returned by `ffd.source`."""
 
     @property
     def mapping(self) -> Any: ...
@@ -54,22 +61,31 @@ class Readable(Protocol):
 
 
 class Library:
-    """The documents that came along with one, by path; and how much of them is used. `read` gives None for another."""
+    """The sub-workflow files of a submission, with counters that enforce the sub-workflow limits.
+
+    `read` parses the file at a path, or returns None if the submission does not include that file.
+    """
 
     def __init__(self, read: Callable[[str], Readable | None] = lambda path: None) -> None:
         self._read = read
-        self._known: dict[str, Readable | None] = {}
+        self._parsed: dict[str, Readable | None] = {}
         self.uses_count = 0
         self.tasks_count = 0
 
     def find(self, path: str) -> Readable | None:
-        if path not in self._known:
-            self._known[path] = self._read(path)
-        return self._known[path]
+        if path not in self._parsed:
+            self._parsed[path] = self._read(path)
+        return self._parsed[path]
 
 
 class Place(NamedTuple):
-    """Where a document stands: its file, and through which lines of which files it came to be used."""
+    """The location of a workflow file in a chain of `use` references.
+
+    Attributes:
+        library: The files available as sub-workflows.
+        file: The path of this file.
+        trail: The file and line of each `use` that led here, outermost first.
+    """
 
     library: Library
     file: str = ""
@@ -77,15 +93,23 @@ class Place(NamedTuple):
 
 
 class Document(NamedTuple):
-    """One that is used. `within`: where it stands in the one that uses it; () = in a file of its own."""
+    """A parsed sub-workflow.
+
+    Attributes:
+        within: The field path of an inline sub-workflow in its parent, or () if it has its own file.
+    """
 
     text: Readable
     place: Place
     within: Path = ()
 
 
-class _NotYet(Exception):
-    """No value can be told now. `is_later`: a task will make it; else it depends on a param that is not given."""
+class _Unresolved(Exception):
+    """Raised when an expression cannot be evaluated at submit time.
+
+    `is_later` is True if the value will be known at run time. Otherwise a parameter is missing or the expression is
+    invalid.
+    """
 
     def __init__(self, is_later: bool) -> None:
         super().__init__()
@@ -93,7 +117,11 @@ class _NotYet(Exception):
 
 
 class UseReader:
-    """Of one document. `by_params`: given other params, it may be other tasks that are used."""
+    """A compiler for the sub-workflows that one workflow file includes.
+
+    Attributes:
+        by_params: Whether different parameter values could produce different tasks.
+    """
 
     def __init__(
         self,
@@ -116,8 +144,8 @@ class UseReader:
         self._scope = Scope(params={param.name: declared_type(param.type) for param in params})
 
     def read(self, task: Task, raw: RawTask, path: Path) -> Subworkflow | None:
-        """None: there are faults."""
-        before = len(self.faults)
+        """Compile the sub-workflow that a task includes. Return None if there are errors."""
+        errors_before = len(self.faults)
         self._check_fields(task, raw, path)
         document = self._document(raw.use, (*path, "use"))
         bindings = self._bindings(task, path)
@@ -125,279 +153,321 @@ class UseReader:
             return None
         children: list[Child] = []
         compiled = None
-        for index, binding in enumerate(bindings or [{}]):  # one that is used for nothing is checked all the same
+        for index, binding in enumerate(bindings or [{}]):  # Validate the sub-workflow even for an empty fan-out.
             prefix = f"{task.name}_{index}{JOINT}" if task.is_fanout else f"{task.name}{JOINT}"
-            known, later = self._passed(task, binding, path)
+            known, deferred = self._split_arguments(task, binding, path)
             if compiled is None or compiled.by_params:
-                compiled = self._compile(document, self._given_to(prefix, known, later))
+                compiled = self._compile(document, self._child_params(prefix, known, deferred))
                 self.by_params |= compiled.by_params
-                self._tell(compiled, document)
+                self._include_diagnostics(compiled, document)
             spec = compiled.spec
-            if spec is None or len(self.faults) > before or not self._has_room(spec, path):
+            if spec is None or len(self.faults) > errors_before or not self._count_against_limits(spec, path):
                 return None
             if not index:
                 self._check_names(task, spec, path)
-                self._warn(spec, (*path, "use"))
-            children.append(Child(prefix, spec, self._checked(spec, known, later, path), later))
-            if len(self.faults) > before:
+                self._warn_of_ignored_fields(spec, (*path, "use"))
+            children.append(Child(prefix, spec, self._validate_params(spec, known, deferred, path), deferred))
+            if len(self.faults) > errors_before:
                 return None
-        return Subworkflow(tuple(children) if bindings else (), _outputs(children[0].spec), task.is_fanout)
+        return Subworkflow(tuple(children) if bindings else (), _output_producers(children[0].spec), task.is_fanout)
 
     def read_all(
         self, tasks: tuple[Task, ...], raws: Mapping[str, RawTask], sites: Iterable[Site]
     ) -> tuple[tuple[Task, ...], dict[str, Subworkflow]]:
-        """The tasks, those that use workflows with the outputs that others see of them; and what they use, by name."""
-        used = {}
+        """Compile all sub-workflows and check the references to them.
+
+        Return the tasks, where each `use` task now declares its sub-workflow's outputs, and the sub-workflows keyed by
+        task name.
+        """
+        subworkflows = {}
         for task in tasks:
-            found = None if raws[task.name].use is UNSET else self.read(task, raws[task.name], ("tasks", task.name))
-            if found is not None:
-                used[task.name] = found
-        outputs = {name: _types(one.outputs) for name, one in used.items()}
+            subworkflow = (
+                None if raws[task.name].use is UNSET else self.read(task, raws[task.name], ("tasks", task.name))
+            )
+            if subworkflow is not None:
+                subworkflows[task.name] = subworkflow
+        outputs = {name: _output_types(entry.outputs) for name, entry in subworkflows.items()}
         for site in sites:
             for name in references(site.source):
-                parent, _, what = name.removeprefix("tasks.").partition(".")
-                is_of_used = name.startswith("tasks.") and parent in used
-                if is_of_used and self._is_wrong(site, parent, what, used[parent]):
-                    outputs[parent].setdefault(what.partition(".")[2], "json")  # it is told already
+                parent, _, attribute = name.removeprefix("tasks.").partition(".")
+                reads_subworkflow = name.startswith("tasks.") and parent in subworkflows
+                if reads_subworkflow and self._report_invalid_reference(site, parent, attribute, subworkflows[parent]):
+                    outputs[parent].setdefault(attribute.partition(".")[2], "json")  # Avoid a duplicate error.
         for task in tasks:
             for need in task.needs:
-                if need.outcome == "failed" and need.task in used:
+                if need.outcome == "failed" and need.task in subworkflows:
                     hint = f'write needs: {{{need.task}: done}} and when: tasks.{need.task}.state == "failed"'
-                    message = f"`{need.task}` is a workflow: it cannot be needed as `failed`"
+                    message = f"`{need.task}` is a sub-workflow, so `needs` cannot use the condition `failed` for it"
                     self.faults.add(("tasks", task.name, "needs", need.task), message, hint=hint)
             for name in task.gang.topology_with:
-                if name in used:
-                    message = f"`{name}` is a workflow: its tasks run in several places"
+                if name in subworkflows:
+                    message = (
+                        f"`topology.with` cannot refer to sub-workflow `{name}`, whose tasks are placed separately"
+                    )
                     self.faults.add(("tasks", task.name, "gang", "topology", "with"), message)
-        return tuple([replace(one, outputs=outputs[one.name]) if one.name in used else one for one in tasks]), used
+        return tuple(
+            [replace(entry, outputs=outputs[entry.name]) if entry.name in subworkflows else entry for entry in tasks]
+        ), subworkflows
 
-    def _is_wrong(self, site: Site, parent: str, what: str, used: Subworkflow) -> bool:
-        output = what.split(".")[-1 if what in ("state", "attempts") else 1]
-        declared = [task.name for task in used.outputs.get(output, ())]
+    def _report_invalid_reference(self, site: Site, parent: str, attribute: str, subworkflow: Subworkflow) -> bool:
+        """Report an invalid reference to a sub-workflow's outputs or attempts. Return whether there was an error."""
+        output = attribute.split(".")[-1 if attribute in ("state", "attempts") else 1]
+        declared = [task.name for task in subworkflow.outputs.get(output, ())]
         message, hint = "", ""
-        if what == "attempts":
-            message = f"`{parent}` is a workflow: it has no `attempts`"
-        elif what != "state" and not declared:
-            message = f"no task of the workflow `{parent}` declares an output {quote(output)}"
-            hint = nearest(output, used.outputs)
+        if attribute == "attempts":
+            message = f"`{parent}` is a sub-workflow, so it has no `attempts`"
+        elif attribute != "state" and not declared:
+            message = f"no task in sub-workflow `{parent}` declares the output {quote(output)}"
+            hint = nearest(output, subworkflow.outputs)
         elif len(declared) > 1:
-            message = f"several tasks of the workflow `{parent}` declare {quote(output)}: {', '.join(declared[:5])}"
+            message = (
+                f"output {quote(output)} is ambiguous, because several tasks in sub-workflow `{parent}` "
+                f"declare it: {', '.join(declared[:5])}"
+            )
             hint = "give these outputs different names"
         if message:
             self.faults.add(site.path, message, hint=hint, text=site.source, template=site.template, code="expression")
         return bool(message)
 
     def check_later(self, spec: Spec, used: Mapping[str, Subworkflow]) -> None:
-        """Has each output that is passed to a param the type of that param?"""
+        """Check that each run-time value passed to a sub-workflow has the type of its parameter."""
         scope = Scope.of_spec(spec)
         for task in spec.tasks:
             children = used[task.name].children if task.name in used else ()
             for name, source in dict(children[0].later if children else {}).items():
-                wanted = next(declared_type(one.type) for one in children[0].spec.params if one.name == name)
+                expected = next(declared_type(param.type) for param in children[0].spec.params if param.name == name)
                 try:
-                    found = compile_expr(source, scope, limits=self.limits.expressions).type
+                    actual = compile_expr(source, scope, limits=self.limits.expressions).type
                 except ExprError as error:
                     self.faults.add(("tasks", task.name, "with", name), error.message, hint=error.hint)
                     continue
-                if (found, wanted) == ("int", "float"):
+                if (actual, expected) == ("int", "float"):
                     for child in children:
                         child.later[name] = f"double({child.later[name]})"
-                elif found != wanted and "dyn" not in (found, wanted) and (found[:5], wanted[:5]) != ("list<", "list<"):
-                    message = f"`{name}` is {wanted} there, and this yields {found}"
+                elif (
+                    actual != expected
+                    and "dyn" not in (actual, expected)
+                    and (actual[:5], expected[:5]) != ("list<", "list<")
+                ):
+                    message = f"the sub-workflow declares `{name}` as {expected}, but this expression returns {actual}"
                     self.faults.add(("tasks", task.name, "with", name), message)
 
     def _check_fields(self, task: Task, raw: RawTask, path: Path) -> None:
         for field in raw.__struct_fields__:
-            if field not in _FIELDS and getattr(raw, field) is not UNSET:
-                hint = _INSTEAD.get(field, "write it in the tasks of the workflow that is used").format(name=task.name)
-                self.faults.add((*path, field), f"`{field}` is not for a task with `use`", hint=hint, key=True)
+            if field not in _ALLOWED_FIELDS and getattr(raw, field) is not UNSET:
+                hint = _FIELD_HINTS.get(field, "set this field on the sub-workflow's tasks instead").format(
+                    name=task.name
+                )
+                self.faults.add((*path, field), f"`{field}` cannot be combined with `use`", hint=hint, key=True)
 
-    # --- its document -------------------------------------------------------------------------------------------------
+    # ----------------------------------------------------------------------------------------- loading the sub-workflow
 
     def _document(self, use: Any, path: Path) -> Document | None:
         line = self._locate(path, key=True)[0]
         trail = (*self._place.trail, (self._place.file, line))
         if len(trail) > self.limits.use_depth_count:
-            most = f"{self.limits.use_depth_count} (limit use_depth_count)"
-            self.faults.add(path, f"workflows use each other more than {most} deep", code="limit", key=True)
+            message = f"sub-workflows are nested more than {self.limits.use_depth_count} levels deep"
+            self.faults.add(path, f"{message} (limit use_depth_count)", code="limit", key=True)
             return None
         if isinstance(use, dict):
-            text = _Part(use, self._locate, path)
+            text = _InlineDocument(use, self._locate, path)
             return Document(text, self._place._replace(trail=trail), path)
         if "${{" in use or "://" in use or "\0" in use or not use.endswith(ENDINGS):
-            message = f"expected a workflow file, as ./train.yaml, or a whole workflow, got {quote(use)}"
-            hint = "the name has to end with .yaml, .yml or .json"
+            message = f"expected a workflow file such as ./train.yaml, or an inline workflow, got {quote(use)}"
+            hint = "the file name must end with .yaml, .yml or .json"
             if "${{" in use or "://" in use:
-                hint = "the name is fixed" if "${{" in use else "save the file here, and name that"
+                hint = (
+                    "the path cannot contain expressions"
+                    if "${{" in use
+                    else "download the file and use its local path"
+                )
             self.faults.add(path, message, hint=hint)
             return None
         file = posixpath.normpath(posixpath.join(posixpath.dirname(self._place.file), use))
-        files = [posixpath.normpath(one) for one, _ in trail]
+        files = [posixpath.normpath(ancestor) for ancestor, _ in trail]
         if file in files:
-            ring = [f"{one} (line {at})" if at else one for one, at in trail[files.index(file) :]]
-            message = f"these files use each other: {' -> '.join([*ring, file])}"
-            self.faults.add(path, message, hint="remove one of these uses", code="cycle")
+            cycle = [
+                f"{ancestor} (line {use_line})" if use_line else ancestor
+                for ancestor, use_line in trail[files.index(file) :]
+            ]
+            message = f"workflow files include each other in a cycle: {' -> '.join([*cycle, file])}"
+            self.faults.add(path, message, hint="remove one of these `use` references", code="cycle")
             return None
-        found = self._place.library.find(file)
-        if found is None:
-            hint = "the path starts at the file that names it; over HTTP and gRPC its text goes into `documents`"
+        parsed = self._place.library.find(file)
+        if parsed is None:
+            hint = "the path is relative to this file; HTTP and gRPC clients must send the contents in `documents`"
             if "\\" in use:
-                hint = "write / between directories"
-            self.faults.add(path, f"there is no file {quote(file, length=200)}", hint=hint, code="not_found")
+                hint = "use / as the path separator"
+            self.faults.add(
+                path, f"cannot find the sub-workflow file {quote(file, length=200)}", hint=hint, code="not_found"
+            )
             return None
-        return Document(found, Place(self._place.library, file, trail))
+        return Document(parsed, Place(self._place.library, file, trail))
 
-    def _tell(self, compiled: Compiled, document: Document) -> None:
-        """Its faults and warnings, with the file in which they are."""
+    def _include_diagnostics(self, compiled: Compiled, document: Document) -> None:
+        """Add a sub-workflow's errors and warnings to those of its parent, recording which file they are in."""
         for fault in (*document.text.faults, *compiled.faults):
-            self.faults.include(_placed(fault, document))
+            self.faults.include(_with_location(fault, document))
         for fault in (*document.text.warnings, *compiled.warnings):
-            self.faults.include(_placed(fault, document), warning=True)
+            self.faults.include(_with_location(fault, document), warning=True)
 
-    def _has_room(self, spec: Spec, path: Path) -> bool:
+    def _count_against_limits(self, spec: Spec, path: Path) -> bool:
+        """Count one copy of a sub-workflow against the limits. Report an error and return False if one is exceeded."""
         library = self._place.library
         library.uses_count += 1
         library.tasks_count += len(spec.tasks) + len(spec.finally_tasks) + len(spec.params)
-        for count, limit, what in (
-            (library.uses_count, "uses_count", "workflows are used"),
-            (library.tasks_count, "used_tasks_count", "tasks and params are in the workflows that are used"),
+        for count, limit, noun in (
+            (library.uses_count, "uses_count", "sub-workflows"),
+            (library.tasks_count, "used_tasks_count", "tasks and parameters in its sub-workflows"),
         ):
-            most = getattr(self.limits, limit)
-            if count > most:
-                self.faults.add(path, f"more than {most} {what} (limit {limit})", code="limit", key=True)
+            maximum = getattr(self.limits, limit)
+            if count > maximum:
+                self.faults.add(
+                    path, f"the workflow has more than {maximum} {noun} (limit {limit})", code="limit", key=True
+                )
                 return False
         return True
 
-    def _warn(self, spec: Spec, path: Path) -> None:
-        said = [field for field in _OF_ALL if _says(spec, field)]
-        if said:
-            fields = " and ".join(f"`{field}`" for field in said)
-            message = f"what this workflow says with {fields} has no effect where it is used"
-            self.faults.add(path, message, hint="write it at the top of this document, for all tasks", warning=True)
+    def _warn_of_ignored_fields(self, spec: Spec, path: Path) -> None:
+        ignored = [field for field in _WORKFLOW_WIDE_FIELDS if _is_set(spec, field)]
+        if ignored:
+            fields = " and ".join(f"`{field}`" for field in ignored)
+            message = f"setting {fields} at the top level of a sub-workflow has no effect"
+            hint = "move the setting to the top level of the main workflow, where it applies to all tasks"
+            self.faults.add(path, message, hint=hint, warning=True)
 
-    # --- what it is given ---------------------------------------------------------------------------------------------
+    # ----------------------------------------------------------------------------------------------- passing parameters
 
     def _bindings(self, task: Task, path: Path) -> list[dict[str, Any]] | None:
-        """What `item` and `matrix` are for each copy, in the order of all fan-outs. None: there are faults."""
-        lists = [[(f"matrix.{key}", value) for value in values] for key, values in task.matrix.items()]
+        """Return the `item` and `matrix` values for each copy of a sub-workflow in item order, or None on error."""
+        axes = [[(f"matrix.{key}", value) for value in values] for key, values in task.matrix.items()]
         if task.foreach is not None:
             items: Any = task.foreach
             if isinstance(items, Template):
                 try:
                     items = self._value(items.parts[1], {}, (*path, "foreach"), self._scope.for_task_once())
-                except _NotYet as not_yet:
-                    if not_yet.is_later:
-                        message = (
-                            "the list is not known yet: a workflow is put into the graph when this one is submitted"
-                        )
+                except _Unresolved as unresolved:
+                    if unresolved.is_later:
+                        message = "with `use`, the `foreach` list must be known at submit time"
                         hint = (
-                            "write a fixed list, or an expression over `params`; to go on with each item of another "
-                            "fan-out, put both steps into one workflow, and use that for each item"
+                            "write a literal list, or an expression that uses only `params`; to process each item "
+                            "of another fan-out, put both steps in one sub-workflow and fan out over that"
                         )
                         self.faults.add((*path, "foreach"), message, hint=hint)
                         return None
-                    return [{}]  # as an example
+                    return [{}]  # Compile one sample copy for validation.
             if not isinstance(items, list | tuple):
-                self.faults.add((*path, "foreach"), f"expected a list, the expression yields {quote(items)}")
+                self.faults.add((*path, "foreach"), f"expected a list, but the expression returned {quote(items)}")
                 return None
-            lists.insert(0, [("item", item) for item in items])
+            axes.insert(0, [("item", item) for item in items])
         count = 1
-        for one in lists:
-            count *= len(one)
+        for axis in axes:
+            count *= len(axis)
         if count > self.limits.uses_count:
-            most = f"{self.limits.uses_count} (limit uses_count)"
-            self.faults.add(path, f"{count} copies of a workflow, at most {most} are allowed", code="limit", key=True)
+            limit = f"{self.limits.uses_count} (limit uses_count)"
+            message = f"the task creates {count} copies of a sub-workflow, but the maximum is {limit}"
+            self.faults.add(path, message, code="limit", key=True)
             return None
-        return [dict(pairs) for pairs in itertools.product(*lists)]
+        return [dict(pairs) for pairs in itertools.product(*axes)]
 
-    def _passed(self, task: Task, binding: Mapping[str, Any], path: Path) -> tuple[dict[str, Any], dict[str, str]]:
-        """Values of `with`, and the expressions of those that are known later."""
+    def _split_arguments(
+        self, task: Task, binding: Mapping[str, Any], path: Path
+    ) -> tuple[dict[str, Any], dict[str, str]]:
+        """Split the task's `with` into values known at submit time and expressions to evaluate at run time."""
         known: dict[str, Any] = {}
-        later: dict[str, str] = {}
+        deferred: dict[str, str] = {}
         scope = self._scope.for_task(task)
         for name, value in task.with_.items():
             try:
-                known[name] = self._filled(value, binding, (*path, "with", name), scope)
-            except _NotYet as not_yet:
-                if not_yet.is_later:
-                    later[name] = as_cel(value, binding)
-        return known, later
+                known[name] = self._render(value, binding, (*path, "with", name), scope)
+            except _Unresolved as unresolved:
+                if unresolved.is_later:
+                    deferred[name] = as_cel(value, binding)
+        return known, deferred
 
-    def _filled(self, value: Any, binding: Mapping[str, Any], path: Path, scope: Scope) -> Any:
+    def _render(self, value: Any, binding: Mapping[str, Any], path: Path, scope: Scope) -> Any:
         if isinstance(value, dict) and set(value) == {"$cel"}:
-            return render_text(Template(tuple(value["$cel"])), lambda one: self._value(one, binding, path, scope))
+            return render_text(Template(tuple(value["$cel"])), lambda source: self._value(source, binding, path, scope))
         if isinstance(value, dict):
-            return {key: self._filled(child, binding, path, scope) for key, child in value.items()}
-        return [self._filled(child, binding, path, scope) for child in value] if isinstance(value, list) else value
+            return {key: self._render(child, binding, path, scope) for key, child in value.items()}
+        return [self._render(child, binding, path, scope) for child in value] if isinstance(value, list) else value
 
     def _value(self, source: str, binding: Mapping[str, Any], path: Path, scope: Scope) -> Any:
         names = references(source)
         if any(name.startswith(("tasks.", "run.")) or name[7:] in self._given.later for name in names):
-            raise _NotYet(is_later=True)
+            raise _Unresolved(is_later=True)
         self.by_params |= any(name.startswith("params.") for name in names)
         values = {**self._values, **binding}
         try:
             program = compile_expr(source, scope, limits=self.limits.expressions)
         except ExprError:
-            raise _NotYet(is_later=False) from None  # all expressions are checked, and their faults told, in their turn
+            raise _Unresolved(is_later=False) from None  # `check_expressions` reports the error later.
         if not all(name in values for name in names):
-            raise _NotYet(is_later=False)
+            raise _Unresolved(is_later=False)
         try:
             return evaluate(program, values)
         except ExprError as error:
             self.faults.add(path, error.message, hint=error.hint, code="expression", text=source)
-            raise _NotYet(is_later=False) from None
+            raise _Unresolved(is_later=False) from None
 
-    def _given_to(self, prefix: str, known: Mapping[str, Any], later: Iterable[str]) -> Given:
-        """With what was given for it by its full name, as `train__lr`, which wins."""
-        own, texts = (
+    def _child_params(self, prefix: str, known: Mapping[str, Any], deferred: Iterable[str]) -> Given:
+        """Build a sub-workflow's parameter values. A submitted value such as `train__lr` overrides `with`."""
+        overrides, texts = (
             {name.removeprefix(prefix): value for name, value in values.items() if name.startswith(prefix)}
             for values in (self._given.params, self._given.texts)
         )
-        return Given({**known, **own}, texts, tuple(later))
+        return Given({**known, **overrides}, texts, tuple(deferred))
 
     def _check_names(self, task: Task, spec: Spec, path: Path) -> None:
         declared = {param.name: param for param in spec.params}
         for name in task.with_:
             if name not in declared:
-                told = partial(_known, name, declared)
-                self.faults.add((*path, "with", name), f"it has no param {quote(name)}", hint=told, key=True)
+                suggest = partial(_param_hint, name, declared)
+                message = f"the sub-workflow has no parameter {quote(name)}"
+                self.faults.add((*path, "with", name), message, hint=suggest, key=True)
         missing = [name for name, param in declared.items() if param.required and name not in task.with_]
         if missing:
             hint = f"write with: {{{', '.join(f'{name}: ...' for name in missing)}}}"
-            self.faults.add((*path, "use"), f"it requires {' and '.join(map(quote, missing))}", hint=hint)
+            message = f"the sub-workflow requires a value for {' and '.join(map(quote, missing))}"
+            self.faults.add((*path, "use"), message, hint=hint)
 
-    def _checked(self, spec: Spec, known: Mapping[str, Any], later: Mapping[str, str], path: Path) -> dict[str, Any]:
-        """A value for each of its params that has one now."""
+    def _validate_params(
+        self, spec: Spec, known: Mapping[str, Any], deferred: Mapping[str, str], path: Path
+    ) -> dict[str, Any]:
+        """Validate and return the sub-workflow's parameter values that are known at submit time."""
         values = {}
         for param in spec.params:
-            where = (*path, "with", param.name)
-            if param.name in later:
+            param_path = (*path, "with", param.name)
+            if param.name in deferred:
                 if param.enum or param.pattern or param.min is not None or param.max is not None:
-                    message = f"`{param.name}` is bounded there, and an output is not known when that is checked"
-                    self.faults.add(where, message, hint="leave out `enum`, `min`, `max` and `pattern` of this param")
+                    message = (
+                        f"cannot check the constraints on `{param.name}`, because its value is not known until run time"
+                    )
+                    self.faults.add(
+                        param_path, message, hint="remove `enum`, `min`, `max` and `pattern` from the parameter"
+                    )
                 continue
             try:
                 values[param.name] = value_of(param, known, False, self.limits)
-            except InvalidScalar as wrong:
+            except InvalidScalar as error:
                 if param.name in known:
-                    self.faults.add(where, wrong.message, hint=wrong.hint)
+                    self.faults.add(param_path, error.message, hint=error.hint)
         return values
 
 
-class _Part:
-    """A document in line, as a text of its own."""
+class _InlineDocument:
+    """An inline sub-workflow, presented with the same interface as a parsed file."""
 
     faults: tuple[Fault, ...] = ()
     warnings: tuple[Fault, ...] = ()
 
     def __init__(self, mapping: Any, locate: Locate, path: Path) -> None:
         self.mapping = mapping
-        self.locate = _Within(locate, path)
+        self.locate = _InlineLocator(locate, path)
 
 
-class _Within:
-    """The `Locate` of a part of a document."""
+class _InlineLocator:
+    """A source position lookup for paths that are relative to an inline sub-workflow."""
 
     def __init__(self, whole: Locate, path: Path) -> None:
         self._whole = whole
@@ -419,7 +489,7 @@ class _Within:
         return self._whole.written((*self._path, *path))
 
 
-def _placed(fault: Fault, document: Document) -> Fault:
+def _with_location(fault: Fault, document: Document) -> Fault:
     if fault.file:
         return fault
     if not document.within:
@@ -427,27 +497,30 @@ def _placed(fault: Fault, document: Document) -> Fault:
     return replace(fault, path=".".join(filter(None, (show_path(document.within), fault.path))))
 
 
-def _known(name: str, declared: Iterable[str]) -> str:
-    return nearest(name, declared) or f"it has {', '.join(list(declared)[:10]) or 'none'}"
+def _param_hint(name: str, declared: Iterable[str]) -> str:
+    return nearest(name, declared) or f"declared parameters: {', '.join(list(declared)[:10]) or 'none'}"
 
 
-def _types(outputs: Mapping[str, list[Task]]) -> dict[str, OutputType]:
-    """As others see them. That of a fan-out is a list, of which no output is declared."""
-    found: dict[str, OutputType] = {}
+def _output_types(outputs: Mapping[str, list[Task]]) -> dict[str, OutputType]:
+    """Return a sub-workflow's output types as its parent sees them.
+
+    The outputs of a fan-out are lists. They get the type `json`, because there is no list type for outputs.
+    """
+    types: dict[str, OutputType] = {}
     for output, (task, *_) in outputs.items():
         kinds = {output: task.outputs[output], **(task.types_of(output) if task.is_artifact(output) else {})}
-        found |= dict.fromkeys(kinds, "json") if task.is_fanout else kinds
-    return found
+        types |= dict.fromkeys(kinds, "json") if task.is_fanout else kinds
+    return types
 
 
-def _says(spec: Spec, field: str) -> bool:
+def _is_set(spec: Spec, field: str) -> bool:
     value = getattr(spec, "timeout_ms" if field == "timeout" else field)
     return not value if field == "fail_fast" else bool(value)
 
 
-def _outputs(spec: Spec) -> dict[str, list[Task]]:
-    found: dict[str, list[Task]] = {}
+def _output_producers(spec: Spec) -> dict[str, list[Task]]:
+    producers: dict[str, list[Task]] = {}
     for task in spec.tasks:
         for output in task.outputs:
-            found.setdefault(output, []).append(task)
-    return found
+            producers.setdefault(output, []).append(task)
+    return producers

@@ -1,14 +1,18 @@
-"""Puts the tasks of workflows that are used into the graph of the one that uses them.
+"""Inline the tasks of validated sub-workflows into the parent workflow's dependency graph.
 
-    train: {use: ./train.yaml, needs: [prepare]}      train__load needs prepare; train__fit needs train__load;
-                                                      train needs train__fit, has no items, and so runs nothing
+    train: {use: ./train.yaml, needs: [prepare]}
 
-`train` itself stays: what needs it waits for all of that workflow, and its state says how that went. Who has to run
-after a failure, too, needs each task: with `fail_fast`, only what needs the failed one as `done` still starts.
+If train.yaml has the tasks `load` and `fit`, the result runs in this order:
 
-    report: {needs: {train: done}}                    report needs train, train__load and train__fit, each as `done`
+    prepare -> train__load -> train__fit -> train
 
-Names in expressions follow. Called by `compile.py` when all is checked; pure, from one `Spec` to another.
+`train` remains as a join task that has no items and runs nothing. Downstream tasks wait for the whole sub-workflow
+through it, and its state gives the outcome. References in expressions are rewritten to the new names.
+
+    report: {needs: {train: done}}
+
+Here `report` gets a `done` dependency on each of `train`, `train__load` and `train__fit`. It needs these direct
+dependencies because `fail_fast` would otherwise prevent it from starting after one of those tasks fails.
 """
 
 from __future__ import annotations
@@ -32,8 +36,13 @@ _NAME = re.compile(r"[\w.]+")
 
 
 class Child(NamedTuple):
-    """One use of a workflow. `prefix` begins the names of its tasks and params. `later`: params whose values tasks will
-    make, with the expressions that yield them."""
+    """One copy of a sub-workflow.
+
+    Attributes:
+        prefix: The prefix for its task and parameter names, e.g. `train__`.
+        values: The parameter values that are known at submit time.
+        later: The expression for each parameter whose value is only known at run time.
+    """
 
     prefix: str
     spec: Spec
@@ -42,7 +51,12 @@ class Child(NamedTuple):
 
 
 class Subworkflow(NamedTuple):
-    """What a task with `use` stands for. `outputs`: name -> the tasks of the workflow that declare it."""
+    """The compiled sub-workflow of a task with `use`.
+
+    Attributes:
+        children: One copy per item of the task.
+        outputs: Maps each output name to the sub-workflow tasks that declare it.
+    """
 
     children: tuple[Child, ...]
     outputs: Mapping[str, list[Task]]
@@ -50,63 +64,70 @@ class Subworkflow(NamedTuple):
 
 
 def with_used(spec: Spec, used: Mapping[str, Subworkflow], faults: Faults, limits: DocumentLimits) -> Spec:
-    """`used`: by the names of the tasks that use them. Faults: what does not fit into one graph."""
+    """Return `spec` with its sub-workflows inlined, reporting name conflicts and exceeded limits.
+
+    `used` maps the name of each `use` task to its sub-workflow.
+    """
     try:
-        found = _with_used(spec, used, _Names(used, limits.edges_count))
+        inlined = _inline_all(spec, used, _Rewriter(used, limits.edges_count))
     except ExprError as error:
         faults.add(("tasks",), error.message, hint=error.hint, code="limit")
         return spec
     _check_names(spec, used, faults)
-    _check_caches(found, used, faults)
-    count = len(found.tasks) + len(found.finally_tasks)
+    _check_caches(inlined, used, faults)
+    count = len(inlined.tasks) + len(inlined.finally_tasks)
     if count > limits.tasks_count:
-        message = f"{count} tasks with those of the workflows that are used, at most {limits.tasks_count} are allowed"
+        message = f"the workflow has {count} tasks including sub-workflows, but the maximum is {limits.tasks_count}"
         faults.add(("tasks",), f"{message} (limit tasks_count)", code="limit", key=True)
-    return found
+    return inlined
 
 
 def _check_names(spec: Spec, used: Mapping[str, Subworkflow], faults: Faults) -> None:
-    """Each is another one, and is a name."""
-    taken = {one.name for one in (*spec.tasks, *spec.finally_tasks)}
-    params = {one.name for one in spec.params}
-    for user, one in used.items():
-        for child in one.children:
+    """Check that task and parameter names are unique and short enough once they have their sub-workflow prefix."""
+    task_names = {entry.name for entry in (*spec.tasks, *spec.finally_tasks)}
+    params = {entry.name for entry in spec.params}
+    for use_task, entry in used.items():
+        for child in entry.children:
             tasks = [child.prefix + task.name for task in (*child.spec.tasks, *child.spec.finally_tasks)]
-            passed = [child.prefix + param.name for param in child.spec.params]
-            for kind, names, others in (("task", tasks, taken), ("param", passed, params)):
+            child_params = [child.prefix + param.name for param in child.spec.params]
+            for kind, names, existing in (("task", tasks, task_names), ("parameter", child_params, params)):
                 for name in names:
                     if not NAME.fullmatch(name):
-                        message = f"the {kind} {quote(name, length=140)} of it has a name of more than 63 characters"
-                        faults.add(("tasks", user), message, hint="give one of these a shorter name", key=True)
+                        message = f"the prefixed {kind} name {quote(name, length=140)} is longer than 63 characters"
+                        hint = f"shorten the name of this task or of the sub-workflow's {kind}"
+                        faults.add(("tasks", use_task), message, hint=hint, key=True)
                         return
-                    if name in others:
-                        message = f"there is another {kind} {quote(name)}, as one of it is called"
-                        faults.add(("tasks", user), message, hint="rename one of them", key=True)
+                    if name in existing:
+                        message = f"the sub-workflow's {kind} {quote(name)} has the same name as another {kind}"
+                        faults.add(("tasks", use_task), message, hint="rename one of them", key=True)
                         return
-                others.update(names)
+                existing.update(names)
 
 
-def _check_caches(found: Spec, used: Mapping[str, Subworkflow], faults: Faults) -> None:
-    """Warn of `cache` that has no effect because of a task in another document. `check_caches` does so within one."""
-    tasks = {task.name: task for task in found.tasks}
-    users = {
-        child.prefix + task.name: (user, child.prefix)
-        for user, one in used.items()
-        for child in one.children
+def _check_caches(inlined: Spec, used: Mapping[str, Subworkflow], faults: Faults) -> None:
+    """Warn if an uncached dependency in another workflow file makes a task's `cache` ineffective.
+
+    `check_caches` covers dependencies within one file.
+    """
+    tasks = {task.name: task for task in inlined.tasks}
+    owners = {
+        child.prefix + task.name: (use_task, child.prefix)
+        for use_task, subworkflow in used.items()
+        for child in subworkflow.children
         for task in child.spec.tasks
     }
-    for task in found.tasks:
+    for task in inlined.tasks:
         if task.cache is None or task.cache.key:
             continue
-        home = users.get(task.name)
+        owner = owners.get(task.name)
         for need in task.needs:
-            is_other = users.get(need.task) != home and not tasks[need.task].is_workflow
-            if is_other and has_uncached_dependency(need, task, tasks):
-                warn_of_need(task, need, ("tasks", home[0] if home else task.name), faults)
+            crosses_files = owners.get(need.task) != owner and not tasks[need.task].is_workflow
+            if crosses_files and has_uncached_dependency(need, task, tasks):
+                warn_of_need(task, need, ("tasks", owner[0] if owner else task.name), faults)
                 break
 
 
-def _with_used(spec: Spec, used: Mapping[str, Subworkflow], names: _Names) -> Spec:
+def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -> Spec:
     tasks: list[Task] = []
     finals: list[Task] = []
     params = list(spec.params)
@@ -117,106 +138,122 @@ def _with_used(spec: Spec, used: Mapping[str, Subworkflow], names: _Names) -> Sp
             continue
         ends: list[Need] = []
         for child in used[task.name].children:
-            inner, last = _placed(child, outer, names)
-            tasks += inner
-            finals += last
-            params += [_passed(param, child) for param in child.spec.params if param.name not in child.later]
-            ends += [Need(child.prefix + name, "not-failed") for name in _ends(child.spec.tasks)]
+            child_tasks, child_finals = _inline_child(child, outer, names)
+            tasks += child_tasks
+            finals += child_finals
+            params += [_prefixed_param(param, child) for param in child.spec.params if param.name not in child.later]
+            ends += [Need(child.prefix + name, "not-failed") for name in _exit_tasks(child.spec.tasks)]
         tasks.append(Task(task.name, "run", (*outer.needs, *ends), outer.when, foreach=(), line=task.line))
     finals += [_renamed(task, names.of) for task in spec.finally_tasks]
     return replace(spec, tasks=tuple(tasks), finally_tasks=tuple(finals), params=tuple(params))
 
 
-class _Names:
-    """Turns names of one document into those of the whole graph. `needs_count`: so many needs may be added to it."""
+class _Rewriter:
+    """A rewriter that redirects references and dependencies from `use` tasks to the inlined tasks.
+
+    It allows at most `needs_count` dependencies to be added.
+    """
 
     def __init__(self, used: Mapping[str, Subworkflow], needs_count: int) -> None:
         self._used = used
-        self._limit = self._left = needs_count
+        self._limit = self._remaining = needs_count
 
     def take(self, needs_count: int) -> None:
-        """Count what is added. ExprError: it is too much."""
-        self._left -= needs_count
-        if self._left < 0:
-            raise ExprError(f"with the workflows that are used, more than {self._limit} needs (limit edges_count)")
+        """Count newly added dependencies, and raise `ExprError` if they exceed the limit."""
+        self._remaining -= needs_count
+        if self._remaining < 0:
+            raise ExprError(f"the sub-workflows add more than {self._limit} dependencies (limit edges_count)")
 
     def of(self, name: str) -> str:
+        """Return the expression that replaces the variable `name` after inlining."""
         root, _, rest = name.partition(".")
-        task, _, what = rest.partition(".")
+        task, _, attribute = rest.partition(".")
         if root != "tasks" or task not in self._used:
             return name
         used = self._used[task]
-        if what == "state":
-            return _state(task, used.children)
-        output = what.split(".")[1]
-        found = [f"tasks.{child.prefix}{used.outputs[output][0].name}.{what}" for child in used.children]
-        return f"[{', '.join(found)}]" if used.is_fanout else found[0]
+        if attribute == "state":
+            return _state_expression(task, used.children)
+        output = attribute.split(".")[1]
+        variables = [f"tasks.{child.prefix}{used.outputs[output][0].name}.{attribute}" for child in used.children]
+        return f"[{', '.join(variables)}]" if used.is_fanout else variables[0]
 
     def needs(self, task: Task) -> tuple[Need, ...]:
-        """Those of the document, and tasks of the workflows that it needs: all of them where it needs one as `done`
-        (see above). With `cache` those whose outputs it reads, or all: when they are others, so is its result."""
-        found = list(task.needs)
+        """Return the task's dependencies, plus any direct dependencies that it needs on tasks inside sub-workflows.
+
+        A `done` dependency on a sub-workflow extends to all of its tasks. A cached task depends on the tasks whose
+        outputs it reads, or on all of them if it reads none, so that their results affect its cache key.
+        """
+        dependencies = list(task.needs)
         for need in task.needs:
             if need.task not in self._used or (need.outcome != "done" and task.cache is None):
                 continue
             used = self._used[need.task]
-            names = [one.name for one in used.children[0].spec.tasks] if used.children else []
+            names = [child_task.name for child_task in used.children[0].spec.tasks] if used.children else []
             if need.outcome != "done":
-                starts = (f"tasks.{need.task}.outputs.", f"tasks.{need.task}.artifacts.")
-                read = {name.split(".")[3] for name in names_used(task) if name.startswith(starts)}
+                prefixes = (f"tasks.{need.task}.outputs.", f"tasks.{need.task}.artifacts.")
+                read = {name.split(".")[3] for name in names_used(task) if name.startswith(prefixes)}
                 names = sorted({used.outputs[output][0].name for output in read}) or names
             self.take(len(used.children) * len(names))
             outcome: NeedOutcome = "done" if need.outcome == "done" else "not-failed"
-            found += [Need(child.prefix + name, outcome) for child in used.children for name in names]
-        return tuple(found)
+            dependencies += [Need(child.prefix + name, outcome) for child in used.children for name in names]
+        return tuple(dependencies)
 
 
-def _state(task: str, children: Iterable[Child]) -> str:
-    """`failed` when one of its tasks has failed that has no `allow_failure`: `train` itself is only skipped then."""
+def _state_expression(task: str, children: Iterable[Child]) -> str:
+    """Build the expression for a sub-workflow's state.
+
+    The state is `failed` if any task without `allow_failure` has failed. The join task's own state would only be
+    `skipped` in that case.
+    """
     states = [
-        f"tasks.{child.prefix}{one.name}.state"
+        f"tasks.{child.prefix}{child_task.name}.state"
         for child in children
-        for one in child.spec.tasks
-        if not one.allow_failure
+        for child_task in child.spec.tasks
+        if not child_task.allow_failure
     ]
     return f'("failed" in [{", ".join(states)}] ? "failed" : tasks.{task}.state)' if states else f"tasks.{task}.state"
 
 
-def _placed(child: Child, outer: Task, names: _Names) -> tuple[list[Task], list[Task]]:
-    """Its tasks, and its `finally` tasks. `outer`: the task that uses it. What could start before all others has its
-    `needs` and `when`, too; the rest follows. `finally` tasks run unless all of those were skipped."""
-    later = {name: _enclosed(renamed(source, names.of)) for name, source in child.later.items()}
+def _inline_child(child: Child, outer: Task, names: _Rewriter) -> tuple[list[Task], list[Task]]:
+    """Return a sub-workflow's main tasks and `finally` tasks, rewritten for the parent's graph.
+
+    Entry tasks, which do not wait for another task to succeed, inherit `needs` and `when` from the `use` task `outer`.
+    The `finally` tasks run unless all entry tasks were skipped.
+    """
+    deferred = {name: _parenthesized(renamed(source, names.of)) for name, source in child.later.items()}
     reads_outer = False
 
     def rename(name: str) -> str:
         nonlocal reads_outer
         root, _, rest = name.partition(".")
-        if root == "params" and rest in later:
+        if root == "params" and rest in deferred:
             reads_outer = True
-            return later[rest]
+            return deferred[rest]
         return f"{root}.{child.prefix}{rest}" if root in ("params", "tasks") else name
 
     tasks = []
-    firsts = []
+    entry_names = []
     for task in child.spec.tasks:
         reads_outer = False
-        moved = _moved(task, child.prefix, rename)
-        is_first = all(need.outcome != "success" for need in task.needs)
-        if is_first:
-            firsts.append(moved.name)
-            moved = replace(moved, when=_both(outer.when, moved.when))
-        if is_first or reads_outer:
+        prefixed = _prefixed_task(task, child.prefix, rename)
+        is_entry = all(need.outcome != "success" for need in task.needs)
+        if is_entry:
+            entry_names.append(prefixed.name)
+            prefixed = replace(prefixed, when=_conjunction(outer.when, prefixed.when))
+        if is_entry or reads_outer:
             names.take(len(outer.needs))
-            moved = replace(moved, needs=(*moved.needs, *outer.needs))
-        tasks.append(moved)
-    sure = [child.prefix + task.name for task in child.spec.tasks if not (task.needs or task.when)][:1]
-    is_certain = not (outer.needs or outer.when)
-    begun = "" if is_certain else " || ".join(f'tasks.{name}.state != "skipped"' for name in sure or firsts)
-    finals = [_moved(task, child.prefix, rename) for task in child.spec.finally_tasks]
-    return tasks, [replace(task, when=_both(begun, task.when)) for task in finals]
+            prefixed = replace(prefixed, needs=(*prefixed.needs, *outer.needs))
+        tasks.append(prefixed)
+    unconditional = [child.prefix + task.name for task in child.spec.tasks if not (task.needs or task.when)][:1]
+    always_runs = not (outer.needs or outer.when)
+    has_started = (
+        "" if always_runs else " || ".join(f'tasks.{name}.state != "skipped"' for name in unconditional or entry_names)
+    )
+    finals = [_prefixed_task(task, child.prefix, rename) for task in child.spec.finally_tasks]
+    return tasks, [replace(task, when=_conjunction(has_started, task.when)) for task in finals]
 
 
-def _moved(task: Task, prefix: str, rename: Rename) -> Task:
+def _prefixed_task(task: Task, prefix: str, rename: Rename) -> Task:
     gang = task.gang
     if gang.topology_with:
         gang = replace(gang, topology_with=tuple(prefix + name for name in gang.topology_with))
@@ -224,13 +261,16 @@ def _moved(task: Task, prefix: str, rename: Rename) -> Task:
     return replace(_renamed(task, rename), name=prefix + task.name, needs=needs, gang=gang, line=0)
 
 
-def _passed(param: Param, child: Child) -> Param:
-    """With the value that it is given as its default: what is said of it at submit wins."""
+def _prefixed_param(param: Param, child: Child) -> Param:
+    """Convert a sub-workflow parameter to a prefixed parameter of the parent.
+
+    The value from `with` becomes the default, so that a submission can override it.
+    """
     return replace(param, name=child.prefix + param.name, required=False, default=child.values.get(param.name))
 
 
-def _ends(tasks: Iterable[Task]) -> list[str]:
-    """Those whose failure would skip no other task."""
+def _exit_tasks(tasks: Iterable[Task]) -> list[str]:
+    """Return the names of the tasks whose failure would not cause any other task to be skipped."""
     tasks = tuple(tasks)
     needed = {need.task for task in tasks for need in task.needs if need.outcome in ("success", "not-failed")}
     return [task.name for task in tasks if task.name not in needed]
@@ -240,10 +280,10 @@ def _ends(tasks: Iterable[Task]) -> list[str]:
 
 
 def _renamed(task: Task, rename: Rename) -> Task:
-    """With other names in all expressions that are evaluated later."""
+    """Return a copy of the task with `rename` applied to the variables in all of its run-time expressions."""
 
     def parts(value: Sequence[str]) -> list[str]:
-        return [_source(part, rename) if at % 2 else part for at, part in enumerate(value)]
+        return [_rewrite_expression(part, rename) if index % 2 else part for index, part in enumerate(value)]
 
     def text(value: Text) -> Text:
         return value if isinstance(value, str) else Template(tuple(parts(value.parts)))
@@ -258,8 +298,8 @@ def _renamed(task: Task, rename: Rename) -> Task:
     checkpoint, cache = task.checkpoint, task.cache
     return replace(
         task,
-        when=_source(task.when, rename),
-        bindings={name: _source(source, rename) for name, source in task.bindings.items()},
+        when=_rewrite_expression(task.when, rename),
+        bindings={name: _rewrite_expression(source, rename) for name, source in task.bindings.items()},
         argv=tuple(map(text, task.argv)),
         with_=deep(task.with_),
         env={name: text(value) for name, value in task.env.items()},
@@ -272,38 +312,42 @@ def _renamed(task: Task, rename: Rename) -> Task:
     )
 
 
-def _source(source: str, rename: Rename) -> str:
-    found = renamed(source, rename)
-    return source if found == source else _bounded(found, source)
+def _rewrite_expression(source: str, rename: Rename) -> str:
+    expanded = renamed(source, rename)
+    return source if expanded == source else _check_size(expanded, source)
 
 
-def _bounded(found: str, written: str) -> str:
-    """ExprError for one that got too large."""
-    if len(found) > LIMITS.source_bytes or len(references(found)) > LIMITS.references:
-        message = f"`{written:.100}` gets too large with what it stands for: it reads too many tasks, or a long value"
-        raise ExprError(message, hint=f"at most {LIMITS.references} names and {LIMITS.source_bytes} bytes")
-    return found
+def _check_size(expanded: str, original: str) -> str:
+    """Return the expanded expression, or raise `ExprError` if it exceeds the limits on length or references."""
+    if len(expanded) > LIMITS.source_bytes or len(references(expanded)) > LIMITS.references:
+        message = (
+            f"`{original:.100}` is too large after sub-workflows are expanded: "
+            "it refers to too many tasks or to a long value"
+        )
+        hint = f"an expression is limited to {LIMITS.references} variables and {LIMITS.source_bytes} bytes"
+        raise ExprError(message, hint=hint)
+    return expanded
 
 
-def _both(one: str, other: str) -> str:
-    found = f"({one}) && ({other})" if one and other else one or other
-    return _bounded(found, other or one)
+def _conjunction(left: str, right: str) -> str:
+    combined = f"({left}) && ({right})" if left and right else left or right
+    return _check_size(combined, right or left)
 
 
-def _enclosed(source: str) -> str:
+def _parenthesized(source: str) -> str:
     return source if _NAME.fullmatch(source) else f"({source})"
 
 
 def as_cel(value: Any, binding: Mapping[str, Any]) -> str:
-    """An expression that yields a value of `with`, in which `item` and `matrix` are those of one copy."""
+    """Convert a `with` value to a CEL expression, substituting the `item` and `matrix` values from `binding`."""
     if isinstance(value, dict) and set(value) == {"$cel"}:
         parts = [
-            renamed(part, lambda name: _literal(binding[name]) if name in binding else name) if at % 2 else part
-            for at, part in enumerate(value["$cel"])
+            renamed(part, lambda name: _literal(binding[name]) if name in binding else name) if index % 2 else part
+            for index, part in enumerate(value["$cel"])
         ]
         if len(parts) == 3 and not parts[0] and not parts[2]:
             return parts[1]
-        texts = (f"string({part})" if at % 2 else _literal(part) for at, part in enumerate(parts) if part)
+        texts = (f"string({part})" if index % 2 else _literal(part) for index, part in enumerate(parts) if part)
         return " + ".join(texts)
     if isinstance(value, dict):
         return f"{{{', '.join(f'{_literal(key)}: {as_cel(child, binding)}' for key, child in value.items())}}}"
@@ -313,6 +357,6 @@ def as_cel(value: Any, binding: Mapping[str, Any]) -> str:
 
 
 def _literal(value: Any) -> str:
-    """JSON is CEL, but for the sign of a number, which binds less than what follows."""
+    """Format a JSON value as a CEL literal. Negative numbers get parentheses to preserve operator precedence."""
     text = msgspec.json.encode(value).decode()
     return f"({text})" if text.startswith("-") else text

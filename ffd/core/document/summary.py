@@ -1,7 +1,4 @@
-"""A document in figures: tasks, edges, items, GPUs, the largest gang. What `ffd explain` shows above the graph.
-
-Pure functions of a Spec. Called by the CLI and by `graph.py`.
-"""
+"""Compute workflow statistics, such as task and GPU counts, for `ffd explain` and `ffd graph`."""
 
 from __future__ import annotations
 
@@ -12,13 +9,17 @@ from ffd.core.spec import Spec, Task
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """GPUs are counted as if every item of every task ran at once. `is_exact` is false when a `foreach` depends on
-    params or outputs: its task then counts as one item."""
+    """Size statistics of a workflow.
+
+    Attributes:
+        gpus_count: The GPUs needed to run every item of every task at once.
+        is_exact: False if a `foreach` depends on parameters or outputs. Such a task is counted as one item.
+    """
 
     tasks_count: int
     finally_count: int
     edges_count: int
-    depth_count: int  # tasks on the longest path
+    depth_count: int  # The number of tasks on the longest dependency path.
     items_count: int
     gpus_count: int
     largest_gang_task: str
@@ -55,7 +56,7 @@ def _or_one(count: int | None) -> int:
 
 
 def items_count(task: Task) -> int | None:
-    """Items of the task as far as the document tells; None when only a run can tell."""
+    """Return the number of items that the task fans out to, or None if that is only known at run time."""
     count = 1
     for values in task.matrix.values():
         count *= len(values)
@@ -71,25 +72,27 @@ def items_count(task: Task) -> int | None:
 
 
 def layers(tasks: tuple[Task, ...]) -> dict[str, int]:
-    """Layer of each task, from 0: one more than the deepest task it needs. In an order where parents come first, and
-    which is the document's order as far as that allows."""
+    """Return each task's depth in the dependency graph. A task without dependencies has depth 0.
+
+    The result is in topological order and follows the file order where possible.
+    """
     by_name = {task.name: task for task in tasks}
-    left = {task.name: sum(1 for need in task.needs if need.task in by_name) for task in tasks}
+    in_degree = {task.name: sum(1 for need in task.needs if need.task in by_name) for task in tasks}
     children: dict[str, list[str]] = {}
     for task in tasks:
         for need in task.needs:
             children.setdefault(need.task, []).append(task.name)
-    found: dict[str, int] = {}
+    depths: dict[str, int] = {}
     for task in tasks:
-        ready = [task.name] if left[task.name] == 0 and task.name not in found else []
+        ready = [task.name] if in_degree[task.name] == 0 and task.name not in depths else []
         while ready:
             name = ready.pop()
-            parents = [found[need.task] for need in by_name[name].needs if need.task in by_name]
-            found[name] = max(parents, default=-1) + 1
-            later: list[str] = []
+            parents = [depths[need.task] for need in by_name[name].needs if need.task in by_name]
+            depths[name] = max(parents, default=-1) + 1
+            unblocked: list[str] = []
             for child in children.get(name, ()):
-                left[child] -= 1
-                if left[child] == 0:
-                    later.append(child)
-            ready += reversed(later)
-    return found
+                in_degree[child] -= 1
+                if in_degree[child] == 0:
+                    unblocked.append(child)
+            ready += reversed(unblocked)
+    return depths

@@ -1,8 +1,7 @@
-"""One raw task -> one `spec.Task`: short forms expanded, units read, texts cut into parts, edges inferred.
+"""Compile each `RawTask` to a `Task`: expand shorthands, parse units and templates, and infer dependencies.
 
-`TaskReader` reads all tasks of one document. Equal sub-structs are shared, and a plain task touches nothing it does not
-name: this runs for every task of a 100,000-task document. What expressions mean is checked later (`expressions.py`):
-here they are only found, as `Site`s (`texts.py`). Called by `compile.py`.
+This is a hot path, since a workflow can have 100,000 tasks. Equal structs are shared, and omitted fields are skipped.
+Expressions are only collected here (see `interpolation.py`). `expressions.py` checks them later.
 """
 
 from __future__ import annotations
@@ -40,10 +39,10 @@ from ffd.core.spec import (
     Volume,
 )
 
-_NOTHING: dict[str, Any] = {}
+_EMPTY: dict[str, Any] = {}
 _RESOURCES, _GANG, _RETRY, _TIMEOUTS = Resources(), Gang(), Retry(), Timeouts()
-SDK_DEADLINE = "FFD_SDK_DEADLINE_S"  # how long calls of the SDK wait for a daemon: the one FFD_* that is the user's
-_VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)")  # as a shell would replace it
+SDK_DEADLINE = "FFD_SDK_DEADLINE_S"  # How long the SDK waits for the daemon. Users may set no other FFD_*.
+_VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)")  # A shell variable reference.
 _TEMPLATE = re.compile(r"[\w.-]{1,63}", re.ASCII)
 _SECRET = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?(/(?!\.)[\w.-]{1,253})?", re.ASCII)
 _APPROVER = re.compile(r"(user|group):[^\s:](.{0,198}\S)?")
@@ -51,8 +50,12 @@ _CALL = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*(\.[A-Za-z_]\w*)*
 
 
 class TaskReader:
-    """`known` maps every task name of the document to True when it stands under `finally`. `storage`: a volume that
-    all tasks have."""
+    """A compiler for the tasks of one workflow file.
+
+    Args:
+        known: Maps every task name to whether the task is under `finally`.
+        storage: The volume that every task mounts, if any.
+    """
 
     def __init__(
         self, faults: Faults, limits: DocumentLimits, known: Mapping[str, bool], storage: Volume | None = None
@@ -63,24 +66,24 @@ class TaskReader:
         self.texts = TextReader(faults, limits)
         self.edges_count = 0
         self._storage = storage
-        self._volumes = () if storage is None else (storage,)  # of a task that names no others
+        self._volumes = () if storage is None else (storage,)  # Shared by tasks without `volumes`.
         self._resources = ResourceReader(faults, limits)
-        self._needs: dict[tuple[str, NeedOutcome], Need] = {}  # all there are
+        self._needs: dict[tuple[str, NeedOutcome], Need] = {}  # One instance of each distinct dependency.
 
     def read(self, name: str, raw: RawTask, path: Path, line: int) -> Task:
-        """Never raises: what has a fault is left at its default, as the document is refused anyway."""
+        """Compile one task. An invalid field is reported and left at its default instead of raising an exception."""
         first_site = len(self.texts.sites)
         when = "" if raw.when is UNSET else self._when(name, raw.when, path)
         foreach = None if raw.foreach is UNSET else self._foreach(name, raw.foreach, (*path, "foreach"))
-        matrix = _NOTHING if raw.matrix is UNSET else self._matrix(raw.matrix, (*path, "matrix"))
+        matrix = _EMPTY if raw.matrix is UNSET else self._matrix(raw.matrix, (*path, "matrix"))
         kind, script, bindings, argv, function, with_ = self._action(name, raw, path)
-        env = _NOTHING if raw.env is UNSET else self._env(name, raw.env, (*path, "env"))
-        outputs = _NOTHING if raw.outputs is UNSET else self._outputs(raw.outputs, (*path, "outputs"))
+        env = _EMPTY if raw.env is UNSET else self._env(name, raw.env, (*path, "env"))
+        outputs = _EMPTY if raw.outputs is UNSET else self._outputs(raw.outputs, (*path, "outputs"))
         if raw.artifacts is not UNSET:
             artifacts = read_artifacts(name, raw.artifacts, (*path, "artifacts"), self.texts)
             env, outputs = {**env, **artifacts}, self._with_artifacts(outputs, raw.artifacts, (*path, "artifacts"))
-        files = _NOTHING if raw.files is UNSET else self._files(name, raw.files, (*path, "files"))
-        file_names = _NOTHING if raw.files is UNSET else self._file_names(name, raw.files, (*path, "files"))
+        files = _EMPTY if raw.files is UNSET else self._files(name, raw.files, (*path, "files"))
+        file_names = _EMPTY if raw.files is UNSET else self._file_names(name, raw.files, (*path, "files"))
         workdir = "" if raw.workdir is UNSET else self.texts.text(name, raw.workdir, (*path, "workdir"))
         checkpoint = None if raw.checkpoint is UNSET else self._checkpoint(name, raw.checkpoint, (*path, "checkpoint"))
         cache = None if raw.cache is UNSET else self._cache(name, raw.cache, (*path, "cache"))
@@ -126,53 +129,53 @@ class TaskReader:
             if raw.volumes is UNSET
             else read_volumes(self._storage, raw.volumes, (*path, "volumes"), self.faults),
             "" if raw.template is UNSET else self._template(raw.template, (*path, "template")),
-            _NOTHING if raw.secrets is UNSET else self._secrets(raw.secrets, env, (*path, "secrets")),
+            _EMPTY if raw.secrets is UNSET else self._secrets(raw.secrets, env, (*path, "secrets")),
             cache,
             () if raw.approve is UNSET else self._approve(name, raw.approve, (*path, "approve")),
         )
 
-    # --- what the task does -------------------------------------------------------------------------------------------
+    # --------------------------------------------------------------------------------------- run, command, call and use
 
     def _action(
         self, name: str, raw: RawTask, path: Path
     ) -> tuple[TaskKind, str, dict[str, str], tuple[Text, ...], str, dict[str, Any]]:
-        given = [
+        actions = [
             field
             for field, value in (("run", raw.run), ("command", raw.command), ("call", raw.call), ("use", raw.use))
             if value is not UNSET
         ]
-        if len(given) != 1:
-            self._wrong_actions(given, path)
+        if len(actions) != 1:
+            self._report_action_count(actions, path)
         if raw.args is not UNSET and raw.command is UNSET:
-            self.faults.add((*path, "args"), "`args` goes with `command`", key=True)
+            self.faults.add((*path, "args"), "`args` can only be used with `command`", key=True)
         if raw.with_ is not UNSET and raw.call is UNSET and raw.use is UNSET:
-            self.faults.add((*path, "with"), "`with` goes with `call` or `use`", key=True)
+            self.faults.add((*path, "with"), "`with` can only be used together with `call` or `use`", key=True)
         if raw.command is not UNSET:
-            return "command", "", _NOTHING, self._argv(name, raw, path), "", _NOTHING
+            return "command", "", _EMPTY, self._argv(name, raw, path), "", _EMPTY
         if raw.call is not UNSET:
             if not _CALL.fullmatch(raw.call):
                 self.faults.add((*path, "call"), f"expected module:function, got {quote(raw.call)}")
-            with_ = _NOTHING if raw.with_ is UNSET else self.texts.deep(name, raw.with_, (*path, "with"))
-            return "call", "", _NOTHING, (), raw.call, with_
-        if raw.use is not UNSET:  # until `inline.py` puts the workflow in its place
-            with_ = _NOTHING if raw.with_ is UNSET else self.texts.deep(name, raw.with_, (*path, "with"))
-            return "run", "", _NOTHING, (), "", with_
-        script, bindings = ("", _NOTHING) if raw.run is UNSET else self.texts.script(name, raw.run, (*path, "run"))
-        return "run", script, bindings, (), "", _NOTHING
+            with_ = _EMPTY if raw.with_ is UNSET else self.texts.deep(name, raw.with_, (*path, "with"))
+            return "call", "", _EMPTY, (), raw.call, with_
+        if raw.use is not UNSET:  # Return a placeholder until the sub-workflow is inlined.
+            with_ = _EMPTY if raw.with_ is UNSET else self.texts.deep(name, raw.with_, (*path, "with"))
+            return "run", "", _EMPTY, (), "", with_
+        script, bindings = ("", _EMPTY) if raw.run is UNSET else self.texts.script(name, raw.run, (*path, "run"))
+        return "run", script, bindings, (), "", _EMPTY
 
-    def _wrong_actions(self, given: list[str], path: Path) -> None:
-        if given:
-            named = " and ".join(f"`{field}`" for field in given)
-            message = f"expected one of `run`, `command`, `call` and `use`, got {named}"
-            self.faults.add((*path, given[1]), message, key=True)
+    def _report_action_count(self, actions: list[str], path: Path) -> None:
+        if actions:
+            field_names = " and ".join(f"`{field}`" for field in actions)
+            message = f"expected only one of `run`, `command`, `call` or `use`, got {field_names}"
+            self.faults.add((*path, actions[1]), message, key=True)
         elif not self.faults.touches(path):
-            hint = "add `run:` with a shell script, or `command:` with a list"
-            self.faults.add(path, "the task does nothing", hint=hint, code="no_action", key=True)
+            hint = "add `run:` with a shell script, or `command:` with a list of arguments"
+            self.faults.add(path, "the task has nothing to run", hint=hint, code="no_action", key=True)
 
     def _argv(self, name: str, raw: RawTask, path: Path) -> tuple[Text, ...]:
         command = raw.command if raw.command is not UNSET else []
         if not command:
-            self.faults.add((*path, "command"), "expected at least one word, got an empty list")
+            self.faults.add((*path, "command"), "expected a program and its arguments, got an empty list")
         argv = [self.texts.text(name, word, (*path, "command", index)) for index, word in enumerate(command)]
         if raw.args is not UNSET:
             argv += [self.texts.text(name, word, (*path, "args", index)) for index, word in enumerate(raw.args)]
@@ -194,18 +197,18 @@ class TaskReader:
             if source:
                 self.texts.sites.append(Site(name, path, source, "list", True))
             return Template(("", source, ""))
-        return self._fixed_list(value, path)
+        return self._literal_list(value, path)
 
-    def _fixed_list(self, values: list[Any], path: Path) -> tuple[Any, ...]:
+    def _literal_list(self, values: list[Any], path: Path) -> tuple[Any, ...]:
         self.faults.warn_of_numbers(values, path)
         for index, value in enumerate(values):
             try:
                 check_json(value, self.limits.depth_count)
-            except InvalidScalar as wrong:
-                self.faults.add((*path, index), wrong.message, hint=wrong.hint)
+            except InvalidScalar as error:
+                self.faults.add((*path, index), error.message, hint=error.hint)
             if isinstance(value, str) and "${{" in value:
                 hint = "write the whole list as one expression: foreach: ${{ [params.a, params.b] }}"
-                self.faults.add((*path, index), "expected a fixed value, got an expression", hint=hint)
+                self.faults.add((*path, index), "expected a literal value, got an expression", hint=hint)
         return tuple(values)
 
     def _matrix(self, value: dict[str, list[Any]], path: Path) -> dict[str, tuple[Any, ...]]:
@@ -213,7 +216,7 @@ class TaskReader:
             self.faults.add(path, "expected at least one key, got an empty map")
         for key in value:
             self._check_name(key, "matrix key", (*path, key))
-        return {key: self._fixed_list(values, (*path, key)) for key, values in value.items()}
+        return {key: self._literal_list(values, (*path, key)) for key, values in value.items()}
 
     def _check_fanout(self, foreach: Any, matrix: dict[str, tuple[Any, ...]], path: Path) -> None:
         count = len(foreach) if isinstance(foreach, tuple) else 1
@@ -221,68 +224,73 @@ class TaskReader:
             count *= len(values)
         if count > self.limits.fanout_items_count:
             limit = f"{self.limits.fanout_items_count} (limit fanout_items_count)"
-            self.faults.add(path, f"the task fans out to {count} items, more than {limit}", code="limit", key=True)
+            self.faults.add(
+                path, f"the task fans out to {count} items, but the maximum is {limit}", code="limit", key=True
+            )
 
     def _warn_max_parallel(self, path: Path) -> None:
-        if self.faults.origin(path) == path:  # in `defaults` it is meant for the tasks that do fan out
+        if self.faults.origin(path) == path:  # A value inherited from `defaults` is meant for fan-out tasks.
             message = "`max_parallel` has no effect: the task has neither `foreach` nor `matrix`"
             self.faults.add(path, message, key=True, warning=True)
 
     def _image(self, value: str, path: Path) -> str:
         if "${{" in value or not value.strip() or value.split() != [value]:
-            self.faults.add(path, f"expected an image name, fixed and without blanks, got {quote(value)}")
+            self.faults.add(path, f"expected an image name without spaces or expressions, got {quote(value)}")
         return value
 
     def _template(self, value: str, path: Path) -> str:
         if not _TEMPLATE.fullmatch(value):
-            self.faults.add(path, f"expected the name of a template of the daemon's operator, got {quote(value)}")
+            self.faults.add(path, f"expected the name of a pod template in the daemon's settings, got {quote(value)}")
         return value
 
     def _secrets(self, value: dict[str, str], env: dict[str, Text], path: Path) -> dict[str, str]:
-        """Without a key, that of the variable's name."""
-        found = {}
+        """Validate `secrets` and normalize each entry to NAME/KEY. The key defaults to the variable's name."""
+        secrets = {}
         for key, secret in value.items():
             self._check_variable(key, (*path, key))
             if key in env:
-                self.faults.add((*path, key), f"`env` sets {key}, too: leave out one of the two", key=True)
+                self.faults.add((*path, key), f"{key} is set in both `env` and `secrets`: remove one of them", key=True)
             if not _SECRET.fullmatch(secret):
-                message = f"expected the name of a secret, as wandb or wandb/api-key, got {quote(secret)}"
-                self.faults.add((*path, key), message, hint="its value never stands in a document")
-            found[key] = secret if "/" in secret else f"{secret}/{key}"
-        return found
+                message = f"expected the name of a secret, such as wandb or wandb/api-key, got {quote(secret)}"
+                self.faults.add((*path, key), message, hint="do not put the secret's value in a workflow file")
+            secrets[key] = secret if "/" in secret else f"{secret}/{key}"
+        return secrets
 
     def _cache(self, name: str, value: bool | RawCache, path: Path) -> Cache | None:
         if not self.known.get(name):
             return read_cache(name, value, path, self.texts)
-        if value is not False and self.faults.origin(path) == path:  # in `defaults` it is meant for the other tasks
-            self.faults.add(path, "a task under `finally` always runs: `cache` is not for it", key=True)
+        if value is not False and self.faults.origin(path) == path:  # Ignore a value inherited from `defaults`.
+            self.faults.add(path, "`cache` is not allowed under `finally`, because those tasks always run", key=True)
         return None
 
     def _approve(self, name: str, value: list[str], path: Path) -> tuple[str, ...]:
         if self.known.get(name):
-            if value and self.faults.origin(path) == path:  # in `defaults` it is meant for the other tasks
-                self.faults.add(path, "a task under `finally` always runs: `approve` is not for it", key=True)
+            if value and self.faults.origin(path) == path:  # Ignore a value inherited from `defaults`.
+                self.faults.add(
+                    path, "`approve` is not allowed under `finally`, because those tasks always run", key=True
+                )
             return ()
-        for index, one in enumerate(value):
-            if not _APPROVER.fullmatch(one):
-                message = f"expected user:NAME or group:NAME, got {quote(one)}"
-                self.faults.add((*path, index), message, hint="`ffd whoami` shows both")
+        for index, approver in enumerate(value):
+            if not _APPROVER.fullmatch(approver):
+                message = f"expected user:NAME or group:NAME, got {quote(approver)}"
+                self.faults.add((*path, index), message, hint="run `ffd whoami` to see your user name and groups")
         return tuple(dict.fromkeys(value))
 
     def _check_variable(self, key: str, path: Path) -> None:
         if not ENV_NAME.fullmatch(key):
-            message = f"{quote(key)} is not a variable name: expected letters, digits and `_`"
+            message = f"{quote(key)} is not a valid variable name: use letters, digits and `_`, with no leading digit"
             self.faults.add(path, message, key=True)
         elif key.startswith("FFD_") and key != SDK_DEADLINE:
-            self.faults.add(path, f"{quote(key)} is reserved: ffd sets the variables FFD_*", key=True)
+            self.faults.add(path, f"{quote(key)} is reserved: choose a name that does not start with FFD_", key=True)
 
     def _env(self, name: str, value: dict[str, Scalar], path: Path) -> dict[str, Text]:
         for key in value:
             self._check_variable(key, (*path, key))
-            others = [found for found in _VARIABLE.findall(str(value[key])) if found != key]
+            others = [variable for variable in _VARIABLE.findall(str(value[key])) if variable != key]
             if others:
-                message = f"${others[0]} is not replaced here: only `${key}` stands for what {key} was"
-                self.faults.add((*path, key), message, hint="set it in `run`, or write its value", warning=True)
+                message = f"${others[0]} is not expanded in `env`: {key} can only refer to its previous value, `${key}`"
+                hint = "set the variable in the `run` script, or write out the full value"
+                self.faults.add((*path, key), message, hint=hint, warning=True)
         return {key: self.texts.text(name, child, (*path, key)) for key, child in value.items()}
 
     def _files(self, name: str, value: dict[str, str], path: Path) -> dict[str, Text]:
@@ -293,9 +301,9 @@ class TaskReader:
         return {key: self.texts.text(name, child, (*path, key)) for key, child in value.items()}
 
     def _file_names(self, name: str, files: dict[str, str], path: Path) -> dict[str, Template]:
-        """Paths with expressions: what they yield is checked when an item starts."""
-        found = {key: self.texts.text(name, key, (*path, key)) for key in files if "${{" in key}
-        return {key: text for key, text in found.items() if isinstance(text, Template)}
+        """Parse the paths in `files` that contain expressions. The resulting paths are validated at launch."""
+        parsed = {key: self.texts.text(name, key, (*path, key)) for key in files if "${{" in key}
+        return {key: text for key, text in parsed.items() if isinstance(text, Template)}
 
     def _checkpoint(self, name: str, value: Any, path: Path) -> Checkpoint | None:
         if value is False:
@@ -306,38 +314,39 @@ class TaskReader:
         if value.grace is not UNSET:
             try:
                 grace_ms = duration_ms(value.grace)
-            except InvalidScalar as wrong:
-                self.faults.add((*path, "grace"), wrong.message, hint=wrong.hint)
+            except InvalidScalar as error:
+                self.faults.add((*path, "grace"), error.message, hint=error.hint)
         return Checkpoint("" if value.path is UNSET else self.texts.text(name, value.path, (*path, "path")), grace_ms)
 
     def _outputs(self, value: dict[str, Any], path: Path, kind: str = "output") -> dict[str, Any]:
         if len(value) > self.limits.outputs_count:
-            self.faults.add(path, f"more than {self.limits.outputs_count} {kind}s (limit outputs_count)", code="limit")
+            message = f"the task declares more than {self.limits.outputs_count} {kind}s (limit outputs_count)"
+            self.faults.add(path, message, code="limit")
         for key in value:
             self._check_name(key, kind, (*path, key))
         return value
 
     def _with_artifacts(self, outputs: dict[str, Any], artifacts: Mapping[str, Any], path: Path) -> dict[str, Any]:
-        """Each artifact is an output, too."""
+        """Return the task's outputs with an additional `json` output for each artifact."""
         for key in artifacts:
             if key in outputs:
-                message = f"`outputs` has a {key}, too, and an artifact is an output: give one of them another name"
+                message = f"`{key}` is declared as both an output and an artifact: rename one of them"
                 self.faults.add((*path, key), message, key=True)
         return {**outputs, **self._outputs(dict.fromkeys(artifacts, "json"), path, "artifact")}
 
     def _check_name(self, name: str, kind: str, path: Path) -> None:
         try:
             check_name(name, kind)
-        except InvalidScalar as wrong:
-            self.faults.add(path, wrong.message, hint=wrong.hint, key=True)
+        except InvalidScalar as error:
+            self.faults.add(path, error.message, hint=error.hint, key=True)
 
-    # --- edges --------------------------------------------------------------------------------------------------------
+    # ----------------------------------------------------------------------------------------------------- dependencies
 
     def _edges(
         self, name: str, raw: list[str] | dict[str, NeedOutcome] | UnsetType, path: Path, first_site: int
     ) -> tuple[Need, ...]:
-        """Declared needs, then those that expressions imply, each parent once."""
-        if first_site == len(self.texts.sites):  # the usual task: no expressions
+        """Return the task's declared dependencies, followed by those inferred from expressions, without duplicates."""
+        if first_site == len(self.texts.sites):  # Fast path for a task without expressions.
             if raw is UNSET:
                 return ()
             if (
@@ -348,34 +357,37 @@ class TaskReader:
             ):
                 self.edges_count += 1
                 return (self._need(raw[0], "success"),)
-        found: dict[str, NeedOutcome] = {}
+        outcomes: dict[str, NeedOutcome] = {}
         if isinstance(raw, dict):
-            found.update(raw)
+            outcomes.update(raw)
         elif raw is not UNSET:
-            found = dict.fromkeys(raw, "success")
-        if found:
+            outcomes = dict.fromkeys(raw, "success")
+        if outcomes:
             self._check_needs(name, raw, path)
         for site in self.texts.sites[first_site:]:
             for reference in references(site.source):
                 root, _, rest = reference.partition(".")
                 if root == "tasks":
-                    self._infer(name, rest.partition(".")[0], site, found)
-        self.edges_count += len(found)
-        found.pop(name, None)  # a fault of its own
-        return tuple([self._need(parent, outcome) for parent, outcome in found.items() if parent in self.known])
+                    self._infer_dependency(name, rest.partition(".")[0], site, outcomes)
+        self.edges_count += len(outcomes)
+        outcomes.pop(name, None)  # A dependency on the task itself has already been reported.
+        return tuple([self._need(parent, outcome) for parent, outcome in outcomes.items() if parent in self.known])
 
     def _need(self, task: str, outcome: NeedOutcome) -> Need:
-        found = self._needs.get((task, outcome))
-        if found is None:
-            found = self._needs[(task, outcome)] = Need(task, outcome)
-        return found
+        need = self._needs.get((task, outcome))
+        if need is None:
+            need = self._needs[(task, outcome)] = Need(task, outcome)
+        return need
 
     def check_failures(self, raws: Mapping[str, RawTask], path: Path) -> None:
-        """Whoever writes what runs after a failure may think that this excuses it: the task itself must say so."""
-        hint = "write `allow_failure: true` if it may succeed all the same, else `allow_failure: false`"
+        """Warn about tasks that have a failure handler but do not set `allow_failure`.
+
+        Users may assume that handling a failure with a `failed` or `done` dependency lets the workflow succeed.
+        """
+        hint = "set `allow_failure: true` to let the workflow succeed, or `allow_failure: false` to hide this warning"
         for name in dict.fromkeys(name for name, outcome in self._needs if outcome in ("failed", "done")):
             if name in raws and raws[name].allow_failure is UNSET and raws[name].use is UNSET:
-                message = f"a failure of `{name}` fails the workflow, whatever runs because of it"
+                message = f"if `{name}` fails, the workflow fails even though another task handles the failure"
                 self.faults.add((*path, name), message, hint=hint, code="failure", key=True, warning=True)
 
     def _check_needs(self, name: str, raw: Any, path: Path) -> None:
@@ -384,30 +396,30 @@ class TaskReader:
             final_parent = self.known.get(parent)
             if final_parent is is_final and parent != name:
                 continue
-            where = (*path, "needs", parent if isinstance(raw, dict) else index)
+            need_path = (*path, "needs", parent if isinstance(raw, dict) else index)
             is_key = isinstance(raw, dict)
             if final_parent is None:
                 message = f"unknown task {quote(parent)}"
                 self.faults.add(
-                    where, message, hint=partial(nearest, parent, self.known), code="unknown_task", key=is_key
+                    need_path, message, hint=partial(nearest, parent, self.known), code="unknown_task", key=is_key
                 )
             elif parent == name:
-                self.faults.add(where, f"`{name}` needs itself", code="cycle", key=is_key)
+                self.faults.add(need_path, f"task `{name}` cannot depend on itself", code="cycle", key=is_key)
             elif is_final:
-                message = f"`{parent}` need not be named: tasks under `finally` run after all others"
-                self.faults.add(where, message, key=is_key)
+                message = f"remove `{parent}` from `needs`: tasks under `finally` already run after all main tasks"
+                self.faults.add(need_path, message, key=is_key)
             else:
-                message = f"`{parent}` stands under `finally` and runs after all others, so nothing can wait for it"
-                self.faults.add(where, message, key=is_key)
+                message = f"cannot depend on `{parent}`, because tasks under `finally` run after all main tasks"
+                self.faults.add(need_path, message, key=is_key)
 
-    def _infer(self, name: str, parent: str, site: Site, found: dict[str, NeedOutcome]) -> None:
-        """An edge for a task that an expression names. Unknown names are left to the check of the expression."""
+    def _infer_dependency(self, name: str, parent: str, site: Site, outcomes: dict[str, NeedOutcome]) -> None:
+        """Add a dependency on a task that an expression refers to. The expression checker reports unknown tasks."""
         is_final, final_parent = self.known[name], self.known.get(parent)
         if parent == name:
-            message = "the expression reads the task it belongs to"
+            message = "an expression cannot refer to its own task"
             self.faults.add(site.path, message, text=site.source, template=site.template, code="cycle")
         elif final_parent and not is_final:
-            message = f"`{parent}` stands under `finally` and runs after all others, so nothing can read it"
+            message = f"cannot refer to `{parent}`, because tasks under `finally` run after all main tasks"
             self.faults.add(site.path, message, text=site.source, template=site.template, code="expression")
         elif final_parent is is_final:
-            found.setdefault(parent, "success")
+            outcomes.setdefault(parent, "success")

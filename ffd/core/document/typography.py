@@ -1,10 +1,9 @@
-"""Characters that look like others and mean something else to a shell: they come with what is copied from web pages,
-chats and word processors.
+"""Detect curly quotes and long dashes in scripts that were copied from web pages, chats or word processors.
 
-    echo “hello  world”     two words, and the quotes are printed: nothing is quoted
-    ls –la                  no option: a file of that name
+    echo “hello  world”     passes two unquoted arguments and prints the quotes
+    ls –la                  looks for a file named –la
 
-Called by `texts.py`. No-break spaces in keys and indentation are found where YAML is read.
+The YAML parser separately detects non-breaking spaces in keys and indentation.
 """
 
 from __future__ import annotations
@@ -14,16 +13,16 @@ from typing import NamedTuple
 
 from ffd.core.document.shell import ShellReader
 
-# A curly quote (but for the one of `don’t`), or a long dash where an option begins.
-_MISREAD = re.compile(r"[“”„‟]|(?<!\w)[‘’‚]|[‘’‚](?!\w)|(?<=\s)[–—]+(?=\w)")
+# Matches a curly quote, except for an apostrophe inside a word, or a long dash at the start of an option.
+_LOOKALIKE = re.compile(r"[“”„‟]|(?<!\w)[‘’‚]|[‘’‚](?!\w)|(?<=\s)[–—]+(?=\w)")
 _QUOTED = re.compile(r"[“„].*[”“]|[‘‚].*[’‘]", re.DOTALL)
 
-_QUOTE = ("a curly quote stands in this script: the shell takes it for a letter", "write a plain quote: \" or '")
-_DASH = ("a long dash stands in this script: no option begins with it", "write - or --")
+_QUOTE = ("the script contains a curly quote, which the shell does not treat as a quote", "replace it with \" or '")
+_DASH = ("the script contains a long dash, which does not start a command-line option", "replace it with - or --")
 
 
 class Misread(NamedTuple):
-    """`text`: what stands there, to find its place."""
+    """A warning about a lookalike character. `text` is an excerpt of the script that locates the character."""
 
     message: str
     hint: str
@@ -31,18 +30,18 @@ class Misread(NamedTuple):
 
 
 def misread_in(script: str) -> list[Misread]:
-    """The first quote and the first dash that the shell sees: not in its own quotes, nor in a comment."""
-    found: dict[str, Misread] = {}
+    """Return warnings for the first curly quote and the first long dash outside shell quotes and comments."""
+    warnings: dict[str, Misread] = {}
     reader, end = ShellReader(), 0
-    for match in () if script.isascii() else _MISREAD.finditer(script):
+    for match in () if script.isascii() else _LOOKALIKE.finditer(script):
         reader.feed(script[end : match.start()])
         end = match.start()
         if reader.place in ("bare", "assignment"):
             message, hint = _DASH if match.group()[0] in "–—" else _QUOTE
-            found.setdefault(message, Misread(message, hint, script[end : end + 20].partition("\n")[0]))
-    return list(found.values())
+            warnings.setdefault(message, Misread(message, hint, script[end : end + 20].partition("\n")[0]))
+    return list(warnings.values())
 
 
 def is_in_curly_quotes(value: str) -> bool:
-    """Whoever writes `“fast”` means the word."""
+    """Return whether the whole string is wrapped in curly quotes, as in `“fast”`."""
     return len(value) > 1 and not value.isascii() and _QUOTED.fullmatch(value) is not None
