@@ -1,9 +1,8 @@
-"""A document's text -> `Compiled`: reads YAML or JSON, then lets `core.document` decide. Used by the CLI, the
-daemon and `ffd simulate`.
+"""Parse YAML or JSON workflow files and compile them with `ffd.core.document`.
 
-`compile_source(data, filename=...)` does it all; `parse_source` stops at the plain mapping. Both are pure functions
-of their arguments and take seconds at most (10 MB of YAML): call them in a thread where an event loop must not wait.
-`source_lines(data)` are the lines that `core.document.render` wants. Nothing here reads a file.
+`compile_source` parses and compiles, while `parse_source` only parses. Neither does any I/O. A large YAML file can take
+several seconds, so async code should call them in a thread. `source_lines` provides the lines that
+`ffd.core.document.render` needs to display an error.
 """
 
 from __future__ import annotations
@@ -36,14 +35,21 @@ from ffd.source.json_text import RootKeys, has_duplicate_keys, read_json, syntax
 from ffd.source.tree import Builder, Positions, TooMuch
 from ffd.source.yaml_text import read_yaml
 
-_RESPELT = re.compile(rb"[0-9]\.[0-9]+0[\s,}\]]|[0-9][eE][-+]?[0-9]+[\s,}\]]|[^0-9]0\.0000")  # 1.10, 1e-05, 0.00001
+# Matches numbers whose formatting is lost in parsing, such as 1.10, 1e-05 and 0.00001.
+_NONCANONICAL_NUMBER = re.compile(rb"[0-9]\.[0-9]+0[\s,}\]]|[0-9][eE][-+]?[0-9]+[\s,}\]]|[^0-9]0\.0000")
 
-_ENDING = re.compile(r"(\.(ya?ml|json|txt|j2))+$")
+_EXTENSION = re.compile(r"(\.(ya?ml|json|txt|j2))+$")
 
 
 class Parsed(msgspec.Struct, frozen=True):
-    """`mapping` is meaningless when `is_readable` is false: then `faults` say why. Faults of a readable text (a key
-    that stands twice) are to be shown together with those of the validator."""
+    """The result of parsing a workflow file.
+
+    Attributes:
+        mapping: The parsed value. It is only meaningful if `is_readable` is True.
+        locate: Finds the source position of a field.
+        faults: Parser errors. Show non-fatal ones, such as duplicate keys, together with the validator's errors.
+        is_readable: False if a fatal error stopped the parser.
+    """
 
     mapping: Any
     locate: Locate
@@ -61,9 +67,14 @@ def compile_source(
     given: Given | None = None,
     documents: Mapping[str, bytes] | None = None,
 ) -> Compiled:
-    """Every fault of a document, or its Spec. A document without `name` is named after its file. `given`: the params
-    that it is submitted with. `documents`: those that it may use, by path, which is that of the file that names them
-    with theirs."""
+    """Parse and compile a workflow file, returning either its `Spec` or all of its errors.
+
+    Args:
+        filename: The file's path. It also provides the workflow name if the file has no `name`.
+        format: "auto", "yaml" or "json".
+        given: The submitted parameter values.
+        documents: Sub-workflow files, each keyed by its `use` path joined to the including file's directory.
+    """
     limits = limits or DocumentLimits()
     data, name = as_utf8(data), name_of(filename)
     if chosen_format(data, filename, format) == "json" and len(data) <= limits.source_bytes:
@@ -91,30 +102,35 @@ def compile_source(
     return Compiled(None if faults else compiled.spec, faults, warnings, compiled.by_params)
 
 
-def _merged(some: tuple[Fault, ...], others: tuple[Fault, ...]) -> tuple[Fault, ...]:
-    return tuple(sorted((*some, *others), key=lambda fault: (fault.file, fault.line, fault.column)))
+def _merged(first: tuple[Fault, ...], second: tuple[Fault, ...]) -> tuple[Fault, ...]:
+    return tuple(sorted((*first, *second), key=lambda fault: (fault.file, fault.line, fault.column)))
 
 
 def parse_source(
     data: bytes, filename: str = "", format: str = "auto", *, limits: DocumentLimits | None = None
 ) -> Parsed:
-    """The plain mapping with positions. `auto`: by the file's ending, else JSON if the text starts with `{`, else YAML
-    (a text that starts with `{` and is not JSON is tried as YAML)."""
+    """Parse a workflow file into plain values with source positions.
+
+    With `format="auto"`, the file extension selects the parser. Without a known extension, text that starts with `{` is
+    tried as JSON first, and everything else is parsed as YAML.
+    """
     limits = limits or DocumentLimits()
     data = as_utf8(data)
     chosen = chosen_format(data, filename, format)
     limit = limits.source_bytes if chosen == "json" else limits.yaml_bytes
     if len(data) > limit:
-        named = "source_bytes" if chosen == "json" else "yaml_bytes"
-        hint = "" if chosen == "json" else f"as JSON, up to {limits.source_bytes} bytes are read"
-        message = f"the document takes {len(data)} bytes, at most {limit} are allowed (limit {named})"
-        return _unreadable(Fault(message, hint=hint, code="limit"))
+        limit_name = "source_bytes" if chosen == "json" else "yaml_bytes"
+        hint = "" if chosen == "json" else f"convert it to JSON, which allows up to {limits.source_bytes} bytes"
+        message = f"the workflow file is {len(data)} bytes, but the maximum is {limit} (limit {limit_name})"
+        return _parse_failure(Fault(message, hint=hint, code="limit"))
     try:
         text = data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
         before = data[: error.start].decode("utf-8", "replace")
         line, column = Positions(before + " ").at(len(before))
-        return _unreadable(Fault("the text is not UTF-8", "", line, column, "save the file as UTF-8", "syntax"))
+        return _parse_failure(
+            Fault("the file is not valid UTF-8", "", line, column, "save the file as UTF-8", "syntax")
+        )
     if chosen == "json":
         parsed = _parse_json(data.removeprefix(b"\xef\xbb\xbf"), text, limits)
         if parsed.is_readable or format == "json" or filename.endswith(".json"):
@@ -123,12 +139,12 @@ def parse_source(
 
 
 def source_lines(data: bytes) -> list[str]:
-    """The lines of the text as positions count them; never fails."""
+    """Split a file into lines that match the line numbers in errors. Undecodable bytes are replaced."""
     return re.split(r"\r?\n", as_utf8(data).decode("utf-8-sig", "replace"))
 
 
 def as_utf8(data: bytes) -> bytes:
-    """A text in UTF-16 that says so by its byte-order mark (Notepad: "Unicode") in UTF-8; any other as it is."""
+    """Convert UTF-16 with a byte order mark (Notepad's "Unicode") to UTF-8. Return any other data unchanged."""
     if data[:2] not in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE):
         return data
     try:
@@ -138,7 +154,7 @@ def as_utf8(data: bytes) -> bytes:
 
 
 def chosen_format(data: bytes, filename: str, format: str) -> Literal["yaml", "json"]:
-    """`format` is auto, yaml or json."""
+    """Return the format to parse. If `format` is "auto", detect it from the file extension or the first character."""
     if format != "auto" or filename.endswith(".json"):
         return "yaml" if format == "yaml" else "json"
     is_named_yaml = filename.endswith((".yaml", ".yml"))
@@ -146,18 +162,22 @@ def chosen_format(data: bytes, filename: str, format: str) -> Literal["yaml", "j
 
 
 def name_of(filename: str) -> str:
-    """A workflow name made from a file name: `configs/2026-08 My Run.yaml` -> `my-run`, `lr0.1.yaml` -> `lr0-1`;
-    `workflow` when nothing is left."""
-    stem = _ENDING.sub("", re.split(r"[/\\]", filename)[-1].lower())
+    """Derive a workflow name from a file name, falling back to `workflow`.
+
+    For example, `configs/2026-08 My Run.yaml` becomes `my-run`, and `lr0.1.yaml` becomes `lr0-1`.
+    """
+    stem = _EXTENSION.sub("", re.split(r"[/\\]", filename)[-1].lower())
     name = re.sub(r"[^a-z0-9_-]+", "-", stem).lstrip("0123456789-_").rstrip("-_")
     return name[:63] or "workflow"
 
 
 def _compile_json(data: bytes, limits: DocumentLimits, name: str) -> Compiled | None:
-    """The whole way in C and one pass, for a document with nothing to complain about but the number of its tasks; None
-    for any other."""
+    """Try the fast path, which decodes JSON directly into structs without tracking positions.
+
+    Return None if the file needs the full parser. The only error that this path reports is too many tasks.
+    """
     if data.count(b",") + data.count(b":") > limits.expanded_nodes_count:
-        return None  # maybe too many values: they are counted exactly where positions are kept
+        return None  # The file may have too many values. The full parser counts them exactly.
     try:
         raw = msgspec.json.decode(data, type=RawDocument)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -166,23 +186,25 @@ def _compile_json(data: bytes, limits: DocumentLimits, name: str) -> Compiled | 
     if faults:
         return Compiled(None, faults)
     if b'"use"' in data and any(task.use is not msgspec.UNSET for task in raw.tasks.values()):
-        return None  # its faults may be in other documents
+        return None  # Sub-workflows need the full parser, since errors may be in other files.
     if raw.defaults is not msgspec.UNSET or has_duplicate_keys(data, raw) or (b"${{" in data and not is_settled(raw)):
         return None
-    spec = compile_raw(raw, limits=limits, default_name=name, locate=_Decoded(data))
+    spec = compile_raw(raw, limits=limits, default_name=name, locate=_FastPathLocator(data))
     return None if spec is None else Compiled(spec)
 
 
-class _Decoded(Nowhere):
-    """Of a text that was decoded without positions. Where a number of it is not written as ffd would write it, only
-    positions can tell how."""
+class _FastPathLocator(Nowhere):
+    """The position lookup for the JSON fast path, which tracks no positions.
+
+    It aborts the fast path if the compiler needs the original formatting of a number such as `1.10`.
+    """
 
     def __init__(self, data: bytes) -> None:
         self._data = data
 
     @cached_property
     def is_respelt(self) -> bool:
-        if _RESPELT.search(self._data):
+        if _NONCANONICAL_NUMBER.search(self._data):
             raise TooManyErrors
         return False
 
@@ -193,14 +215,16 @@ def _parse_json(data: bytes, text: str, limits: DocumentLimits) -> Parsed:
         msgspec.json.decode(data)
         read_json(text, builder)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        problem = error if isinstance(error, msgspec.DecodeError) else msgspec.DecodeError("invalid text in a string")
+        problem = (
+            error if isinstance(error, msgspec.DecodeError) else msgspec.DecodeError("invalid Unicode in a string")
+        )
         syntax_fault(data, text, problem, builder)
-        return _unreadable(*builder.faults)
+        return _parse_failure(*builder.faults)
     except RecursionError:
-        return _unreadable(Fault("the document is nested too deeply (limit depth_count)", code="limit"))
+        return _parse_failure(Fault("the workflow file is nested too deeply (limit depth_count)", code="limit"))
     except TooMuch as error:
         builder.fault(error.message, error.offset, code="limit")
-        return _unreadable(*builder.faults)
+        return _parse_failure(*builder.faults)
     return Parsed(builder.positions.root, builder.positions, tuple(builder.faults), True)
 
 
@@ -210,13 +234,13 @@ def _parse_yaml(text: str, limits: DocumentLimits) -> Parsed:
         read_yaml(text, builder)
     except TooMuch as error:
         builder.fault(error.message, error.offset, code="limit")
-        return _unreadable(*builder.faults)
+        return _parse_failure(*builder.faults)
     if any(fault.code == "syntax" for fault in builder.faults):
-        return _unreadable(*builder.faults)
+        return _parse_failure(*builder.faults)
     return Parsed(builder.positions.root, builder.positions, tuple(builder.faults), True, tuple(builder.warnings))
 
 
-def _unreadable(*faults: Fault) -> Parsed:
+def _parse_failure(*faults: Fault) -> Parsed:
     return Parsed(None, Positions(""), faults, False)
 
 

@@ -1,10 +1,7 @@
-"""Compiling a large document in a process of its own, so that the daemon has its interpreter lock, its memory and its
-processors for others meanwhile.
+"""Compile a large workflow file in a subprocess, so that it does not tie up the daemon's GIL, memory and CPU time.
 
-    daemon   question(data, ...)  ──stdin──►   answer_to   compiles it, as everywhere
-             Answer.spec()        ◄─stdout──               gives it in pieces, each quick to decode
-
-Called by `api.submission`, which says how many there are at once.
+The daemon writes the result of `encode_request` to the worker's stdin and reads an `Answer` from its stdout. The tasks
+are returned in chunks that are each quick to decode. `ffd.api.submission` limits the number of workers.
 """
 
 from __future__ import annotations
@@ -23,14 +20,20 @@ from ffd.source import compile_source
 
 COMMAND = (sys.executable, "-P", "-m", "ffd.source.compile_worker")
 NICE = 10
-PIECE_COUNT = 500  # tasks that are decoded at once, without letting others go on
+PIECE_COUNT = 500  # Tasks per chunk. Decoding a chunk holds the GIL.
 
 _decode_tasks = msgspec.msgpack.Decoder(tuple[Task, ...]).decode
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """`row` is the encoded Spec, b"" when there are faults. `rest` and `pieces` are the same once more; `pieces`: its
-    main tasks, and its finally tasks."""
+    """The response of a compile worker process.
+
+    Attributes:
+        by_params: Whether different parameter values could produce a different `Spec`.
+        row: The complete `Spec` encoded for storage, or b"" if there are errors.
+        rest: The same `Spec` without its tasks.
+        pieces: The encoded chunks of the main tasks and of the `finally` tasks.
+    """
 
     faults: tuple[Fault, ...]
     warnings: tuple[Fault, ...]
@@ -40,15 +43,18 @@ class Answer(msgspec.Struct, frozen=True):
     pieces: tuple[tuple[bytes, ...], tuple[bytes, ...]] = ((), ())
 
     def spec(self) -> Spec | None:
-        """To be called in a thread: it takes a while, but never holds the interpreter lock for long."""
+        """Reassemble the `Spec` from its chunks, or return None if compilation failed.
+
+        Call this in a thread. It can be slow, but it never holds the GIL for long.
+        """
         if self.rest is None:
             return None
-        tasks, finals = ([task for piece in group for task in _shared(piece)] for group in self.pieces)
+        tasks, finals = ([task for piece in group for task in _decode_chunk(piece)] for group in self.pieces)
         return replace(self.rest, tasks=tuple(tasks), finally_tasks=tuple(finals))
 
 
-def _shared(piece: bytes) -> tuple[Task, ...]:
-    """What equal parts took before they became one is free again for the next piece."""
+def _decode_chunk(piece: bytes) -> tuple[Task, ...]:
+    """Decode a chunk of tasks and deduplicate their equal parts, which frees memory for the next chunk."""
     tasks = _decode_tasks(piece)
     share_parts(tasks)
     return tasks
@@ -57,30 +63,30 @@ def _shared(piece: bytes) -> tuple[Task, ...]:
 def question(
     data: bytes, filename: str, format: str, given: Given, documents: Mapping[str, bytes] | None = None
 ) -> bytes:
-    """What the process reads."""
+    """Encode a compile request for the worker's stdin."""
     return msgspec.msgpack.encode((data, filename, format, given, documents or {}))
 
 
 def answer_to(asked: bytes) -> bytes:
-    """What it writes: an encoded `Answer`."""
-    asked_type = tuple[bytes, str, str, Given, dict[str, bytes]]
-    data, filename, format, given, documents = msgspec.msgpack.decode(asked, type=asked_type)
+    """Compile the workflow in an encoded request and return the encoded `Answer`."""
+    request_type = tuple[bytes, str, str, Given, dict[str, bytes]]
+    data, filename, format, given, documents = msgspec.msgpack.decode(asked, type=request_type)
     compiled = compile_source(data, filename, format, given=given, documents=documents)
     spec = compiled.spec
     if spec is None:
         return msgspec.msgpack.encode(Answer(compiled.faults, compiled.warnings, compiled.by_params))
-    pieces = tuple(_pieces(spec.tasks)), tuple(_pieces(spec.finally_tasks))
+    chunks = tuple(_encode_chunks(spec.tasks)), tuple(_encode_chunks(spec.finally_tasks))
     rest = replace(spec, tasks=(), finally_tasks=())
     return msgspec.msgpack.encode(
-        Answer((), compiled.warnings, compiled.by_params, msgspec.msgpack.encode(spec), rest, pieces)
+        Answer((), compiled.warnings, compiled.by_params, msgspec.msgpack.encode(spec), rest, chunks)
     )
 
 
-def _pieces(tasks: tuple[Task, ...]) -> Iterable[bytes]:
-    return (msgspec.msgpack.encode(tasks[at : at + PIECE_COUNT]) for at in range(0, len(tasks), PIECE_COUNT))
+def _encode_chunks(tasks: tuple[Task, ...]) -> Iterable[bytes]:
+    return (msgspec.msgpack.encode(tasks[start : start + PIECE_COUNT]) for start in range(0, len(tasks), PIECE_COUNT))
 
 
 if __name__ == "__main__":
     os.nice(NICE)
-    gc.disable()  # it ends before that would pay
+    gc.disable()  # The process is too short-lived to benefit from garbage collection.
     sys.stdout.buffer.write(answer_to(sys.stdin.buffer.read()))

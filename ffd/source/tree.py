@@ -1,8 +1,7 @@
-"""Plain maps and lists built step by step from a text, together with where each part stands in it.
+"""Build plain dicts and lists from parser events, and record the source position of each value.
 
-`Builder` is fed by the YAML and the JSON reader; it refuses duplicate keys, too much depth and too many nodes as they
-come, so a hostile text costs no more than the part that was read. `Positions` answers the validator's "where is
-that?".
+The YAML and JSON parsers both feed a `Builder`. It checks for duplicate keys, excessive depth and too many values as it
+goes, so parsing stops as soon as a file exceeds a limit. The validator uses `Positions` to locate its errors.
 """
 
 from __future__ import annotations
@@ -17,7 +16,13 @@ from ffd.core.document import DocumentLimits, Fault, Path, show_path
 
 
 class Mark(msgspec.Struct, frozen=True, gc=False):
-    """Offsets in characters: of the key (or -1), of the value, and of the end of a scalar (else of its start)."""
+    """The character offsets of a value in the source text.
+
+    Attributes:
+        key: The start of the value's key, or -1 for a list element.
+        start: The start of the value.
+        end: The end of a scalar. For a map or list, it equals `start`.
+    """
 
     key: int
     start: int
@@ -25,7 +30,7 @@ class Mark(msgspec.Struct, frozen=True, gc=False):
 
 
 class TooMuch(Exception):
-    """The text exceeds a limit; reading stops here."""
+    """Raised to stop parsing when the file exceeds a limit or has an unsupported structure."""
 
     def __init__(self, message: str, offset: int) -> None:
         super().__init__(message)
@@ -34,19 +39,22 @@ class TooMuch(Exception):
 
 
 class Positions:
-    """Where the parts of one text stand: the `Locate` of the validator. Lines and columns count from 1."""
+    """The source positions of all values in a file. It implements `Locate`, with lines and columns starting at 1."""
 
     def __init__(self, text: str) -> None:
         self._text = text
         self._line_starts: list[int] = []
-        self._maps: dict[int, dict[str, Mark]] = {}  # id of a map -> its entries
-        self._lists: dict[int, list[Mark]] = {}  # id of a list -> its elements
+        self._maps: dict[int, dict[str, Mark]] = {}  # Entry positions, keyed by the dict's id().
+        self._lists: dict[int, list[Mark]] = {}  # Element positions, keyed by the list's id().
         self.root: Any = None
-        self.is_respelt = False  # some number is not written as ffd writes it
-        self.anchored: dict[int, str] = {}  # offset of an alias -> the scalar that it stands for, as it is written
+        self.is_respelt = False  # Whether parsing lost the formatting of a number such as 1.10.
+        self.anchored: dict[int, str] = {}  # Maps a YAML alias's offset to the source text of its scalar.
 
     def open_map(self, container: dict[str, Any]) -> dict[str, Mark]:
-        """The marks of a new map, to be filled. Containers live as long as `root` does, so ids stay unique."""
+        """Register a map and return an empty dict for the positions of its entries.
+
+        `root` keeps the containers alive, so their `id()` values stay unique.
+        """
         marks: dict[str, Mark] = {}
         self._maps[id(container)] = marks
         return marks
@@ -58,11 +66,12 @@ class Positions:
 
     def _entry(self, value: Any, step: str | int) -> Mark | None:
         if isinstance(step, int):
-            found = self._lists.get(id(value), [])
-            return found[step] if step < len(found) else None
+            marks = self._lists.get(id(value), [])
+            return marks[step] if step < len(marks) else None
         return self._maps.get(id(value), {}).get(step)
 
     def at(self, offset: int) -> tuple[int, int]:
+        """Convert a character offset to a line and column."""
         if not self._line_starts:
             self._line_starts = line_starts(self._text)
         line = bisect_right(self._line_starts, offset)
@@ -71,23 +80,23 @@ class Positions:
     def __call__(
         self, path: Path, *, key: bool = False, text: str = "", offset: int = 0, template: int = 0
     ) -> tuple[int, int]:
-        """The nearest enclosing part stands in for what is not there, such as a missing field."""
+        """Return the line and column of the value at `path`, or of its closest ancestor if the path does not exist."""
         value: Any = self.root
         mark = Mark(0, 0, 0)
         for step in path:
-            found = self._entry(value, step)
-            if found is None:
+            entry = self._entry(value, step)
+            if entry is None:
                 key = True
                 break
-            mark, value = found, value[step]
+            mark, value = entry, value[step]
         else:
-            found_at = self._inside(mark, text, template) if text else -1
-            if found_at >= 0:
-                return self.at(found_at + offset)
+            text_offset = self._find_in_value(mark, text, template) if text else -1
+            if text_offset >= 0:
+                return self.at(text_offset + offset)
         return self.at(mark.key if key and mark.key >= 0 else mark.start)
 
-    def _inside(self, mark: Mark, text: str, template: int) -> int:
-        """Offset of `text` in the value, -1 when it is written another way there (with escapes, over several lines)."""
+    def _find_in_value(self, mark: Mark, text: str, template: int) -> int:
+        """Return the offset of `text` in a value's source, or -1 if escapes or line folding prevent a match."""
         start = mark.start
         for _ in range(template):
             start = self._text.find("${{", start, mark.end) + 1
@@ -107,24 +116,24 @@ class Positions:
         value: Any = self.root
         mark = Mark(0, 0, 0)
         for step in path:
-            found = self._entry(value, step)
-            if found is None:
+            entry = self._entry(value, step)
+            if entry is None:
                 return ""
-            mark, value = found, value[step]
+            mark, value = entry, value[step]
         return self.anchored.get(mark.start) or self._text[mark.start : mark.end]
 
 
 def line_starts(text: str) -> list[int]:
     starts = [0]
-    at = text.find("\n")
-    while at >= 0:
-        starts.append(at + 1)
-        at = text.find("\n", at + 1)
+    offset = text.find("\n")
+    while offset >= 0:
+        starts.append(offset + 1)
+        offset = text.find("\n", offset + 1)
     return starts
 
 
-class _Open(NamedTuple):
-    """A map or a list that is being read. `container` and `marks` are of one kind: dict and dict, or list and list."""
+class _OpenContainer(NamedTuple):
+    """A map or list that is still being parsed. `container` and `marks` are either both dicts or both lists."""
 
     container: Any
     marks: Any
@@ -133,7 +142,7 @@ class _Open(NamedTuple):
 
 
 class Builder:
-    """Builds one value. Scalars and containers come in the order of the text; in a map, keys and values alternate."""
+    """A builder that assembles a value from parser events in source order. In a map, keys and values alternate."""
 
     def __init__(self, text: str, limits: DocumentLimits) -> None:
         self.positions = Positions(text)
@@ -142,13 +151,13 @@ class Builder:
         self.limits = limits
         self._text = text
         self.nodes_count = 0
-        self._stack: list[_Open] = []
+        self._stack: list[_OpenContainer] = []
         self._key: str | None = None
         self._key_offset = -1
 
     @property
     def wants_key(self) -> bool:
-        """True when the next scalar is a key of the map that is open."""
+        """Whether the next scalar is a map key."""
         return self._key is None and bool(self._stack) and self._stack[-1].is_map
 
     def key(self, name: str, offset: int) -> None:
@@ -159,33 +168,33 @@ class Builder:
         if isinstance(value, int | float):
             text = msgspec.json.encode(value).decode() if isinstance(value, float) else str(value).lower()
             self.positions.is_respelt |= text != self._text[start:end]
-        self._place(value, start, end)
+        self._insert(value, start, end)
 
     def open_map(self, start: int) -> None:
         container: dict[str, Any] = {}
         self._enter(container, start)
-        self._stack.append(_Open(container, self.positions.open_map(container), True, self.nodes_count))
+        self._stack.append(_OpenContainer(container, self.positions.open_map(container), True, self.nodes_count))
 
     def open_list(self, start: int) -> None:
         container: list[Any] = []
         self._enter(container, start)
-        self._stack.append(_Open(container, self.positions.open_list(container), False, self.nodes_count))
+        self._stack.append(_OpenContainer(container, self.positions.open_list(container), False, self.nodes_count))
 
     def close(self) -> tuple[Any, int]:
-        """End the innermost container; the container and the nodes in it, itself included."""
+        """Close the innermost map or list. Return it and its node count, which includes the container itself."""
         opened = self._stack.pop()
         return opened.container, self.nodes_count - opened.nodes_before + 1
 
     def shared(self, value: Any, nodes_count: int, start: int, end: int) -> None:
-        """Place a value that stands elsewhere already (an alias): the same object, counted again."""
+        """Insert the target of a YAML alias without copying it. Its nodes count toward the size limit again."""
         self.count(nodes_count, start)
-        self._place(value, start, end)
+        self._insert(value, start, end)
 
     def count(self, nodes_count: int, offset: int) -> None:
         self.nodes_count += nodes_count
         if self.nodes_count > self.limits.expanded_nodes_count:
             limit = f"{self.limits.expanded_nodes_count} values (limit expanded_nodes_count)"
-            raise TooMuch(f"the document holds more than {limit}, aliases followed", offset)
+            raise TooMuch(f"with aliases expanded, the workflow file has more than {limit}", offset)
 
     def fault(self, message: str, offset: int, hint: str = "", code: str = "syntax") -> None:
         line, column = self.positions.at(offset)
@@ -193,15 +202,15 @@ class Builder:
 
     def too_deep(self, offset: int) -> TooMuch:
         limit = f"{self.limits.depth_count} levels (limit depth_count)"
-        return TooMuch(f"the document is nested deeper than {limit}", offset)
+        return TooMuch(f"the workflow file is nested deeper than {limit}", offset)
 
     def _enter(self, container: Any, start: int) -> None:
         self.count(1, start)
         if len(self._stack) >= self.limits.depth_count:
             raise self.too_deep(start)
-        self._place(container, start, start)
+        self._insert(container, start, start)
 
-    def _place(self, value: Any, start: int, end: int) -> None:
+    def _insert(self, value: Any, start: int, end: int) -> None:
         if not self._stack:
             self.positions.root = value
             return
@@ -212,23 +221,25 @@ class Builder:
             return
         key, self._key = self._key, None
         if key in marks:
-            self._duplicate(key or "", marks[key])
+            self._report_duplicate(key or "", marks[key])
             return
         container[key] = value
         marks[key] = Mark(self._key_offset, start, end)
         if key == "run" and "\n" in self._text[start:end] and self._text[start] not in "|>":
-            self._joined(start)
+            self._warn_of_folded_script(start)
 
-    def _joined(self, start: int) -> None:
-        """A script whose commands YAML makes one line of: the second would be arguments of the first."""
+    def _warn_of_folded_script(self, start: int) -> None:
+        """Warn that YAML folds a script into one line, turning later commands into arguments of the first."""
         if len(self.warnings) < self.limits.faults_count:
-            hint = "write `run: |` to keep them apart, or `run: >` when one line is meant"
-            self.warnings.append(Fault("YAML joins these lines into one", "", *self.positions.at(start), hint))
+            hint = "write `run: |` to keep the line breaks, or `run: >` if you meant a single line"
+            self.warnings.append(
+                Fault("YAML joins the lines of this script into one", "", *self.positions.at(start), hint)
+            )
 
-    def _duplicate(self, key: str, first: Mark) -> None:
+    def _report_duplicate(self, key: str, first: Mark) -> None:
         if len(self.faults) >= self.limits.faults_count:
             return
         line, column = self.positions.at(self._key_offset)
         first_line = self.positions.at(first.key)[0]
-        message = f"the key `{show_path((key,))}` stands twice in the same map; first on line {first_line}"
+        message = f"duplicate key `{show_path((key,))}`, first defined on line {first_line}"
         self.faults.append(Fault(message, "", line, column, "remove or rename one of them", "duplicate_key"))

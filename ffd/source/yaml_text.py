@@ -1,8 +1,9 @@
-"""YAML -> plain values with positions: libyaml's events, scalars by the YAML 1.2 core schema.
+"""Parse YAML with source positions, using libyaml's event stream and the YAML 1.2 core schema.
 
-So `no`, `on`, `12:30` and `2026-01-01` are texts, `010` is ten, `0o10` is eight, `1e3` is a number. Aliases are
-followed by sharing, tags other than the core ones and merge keys are not read, keys are always text. Never builds an
-object of any class, never recurses. Called by `ffd.source` only; PyYAML is imported on first use.
+In this schema, `no`, `on`, `12:30` and `2026-01-01` are strings, `010` is ten, `0o10` is eight, and `1e3` is a number.
+Keys are always strings, and an alias shares the object of its anchor. Merge keys and non-core tags are not supported.
+
+The parser never recurses or constructs arbitrary objects. PyYAML is imported on first use.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ _INT = re.compile(r"[-+]?[0-9]+", re.ASCII)
 _OCTAL = re.compile(r"0o[0-7]+", re.ASCII)
 _HEX = re.compile(r"0x[0-9a-fA-F]+", re.ASCII)
 _FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?", re.ASCII)
-_WORDS: dict[str, Any] = {
+_KEYWORDS: dict[str, Any] = {
     **dict.fromkeys(("", "~", "null", "Null", "NULL")),
     **dict.fromkeys(("true", "True", "TRUE"), True),
     **dict.fromkeys(("false", "False", "FALSE"), False),
@@ -25,36 +26,38 @@ _WORDS: dict[str, Any] = {
     **dict.fromkeys((".nan", ".NaN", ".NAN"), float("nan")),
 }
 _NUMBER_STARTS = frozenset("0123456789+-.")
-_LONGEST_NUMBER = 400
+_MAX_NUMBER_CHARS = 400
 _TAG = "tag:yaml.org,2002:"
 _CORE_TAGS = ("str", "int", "float", "bool", "null", "map", "seq")
 
 _HINTS = (
-    ("did not find expected ',' or", "inside { } and [ ], a text with `{`, `}`, `[`, `]` or `,` must stand in quotes"),
+    ("did not find expected ',' or", "inside { } or [ ], quote any string that contains `{`, `}`, `[`, `]` or `,`"),
     (
         "mapping values are not allowed",
-        "a text that holds `: ` must stand in quotes; or the line before lacks its `:`; or the indentation is off",
+        "quote the string if it contains `: `, or check for wrong indentation or a missing `:` on the previous line",
     ),
-    ("could not find expected ':'", "a `:` is missing; or the lines of a text behind `|` must stand further in"),
-    ("expected alphabetic or numeric", "a text that starts with `*` or `&` must stand in quotes"),
-    ("cannot start any token", "a text that starts with this character must stand in quotes"),
-    ("unexpected end of stream", "a quote is never closed"),
-    ("did not find expected key", "check the indentation of this line and the one before"),
-    ("did not find expected '-' indicator", "a list and a map cannot stand at the same indentation"),
+    ("could not find expected ':'", "add the missing `:`, or indent this line further if it belongs to a `|` block"),
+    ("expected alphabetic or numeric", "quote any string that starts with `*` or `&`"),
+    ("cannot start any token", "quote any string that starts with this character"),
+    ("unexpected end of stream", "add the missing closing quote"),
+    ("did not find expected key", "check the indentation of this line and the previous line"),
+    ("did not find expected '-' indicator", "list items and map keys cannot be mixed at the same indentation"),
 )
-_BEGUN_BEFORE = ("could not find expected ':'", "unexpected end of stream")  # the fault is where it began, not here
-NO_BREAK = "not YAML: a no-break space stands here"
-_NO_BREAK = re.compile(r"(^ *|[:-])\u00a0", re.MULTILINE)  # looks like a blank; comes with what is copied from a page
-_LINE_ENDS = re.compile("[\u0085\u2028\u2029]")  # of YAML 1.1; they come with what is copied from a page, too
-_BEHIND_QUOTES = re.compile(r"""[^"'#\n]*:[ \t]+("[^"\n]*"|'[^'\n]*')[ \t]*[^\s#,}\]]""")
+# For these errors, point to the start of the construct instead of the position where the parser gave up.
+_REPORT_AT_START = ("could not find expected ':'", "unexpected end of stream")
+NO_BREAK = "invalid YAML: found a non-breaking space"
+# Non-breaking spaces and YAML 1.1's Unicode line breaks often come from text that was copied from a web page.
+_NO_BREAK = re.compile(r"(^ *|[:-])\u00a0", re.MULTILINE)
+_LINE_ENDS = re.compile("[\u0085\u2028\u2029]")
+_TEXT_AFTER_QUOTES = re.compile(r"""[^"'#\n]*:[ \t]+("[^"\n]*"|'[^'\n]*')[ \t]*[^\s#,}\]]""")
 _COLON_IN_EXPRESSION = re.compile(r"""[ \t]*(- |[\w-]+:[ \t]+)?[^"'\s|>{\[][^\n]*\$\{\{[^\n]*:[ \t]""")
 
 
 def core_scalar(text: str) -> Any:
-    """A plain (unquoted) scalar by the YAML 1.2 core schema."""
-    if text in _WORDS:
-        return _WORDS[text]
-    if text[0] not in _NUMBER_STARTS or len(text) > _LONGEST_NUMBER:
+    """Convert an unquoted scalar to a Python value according to the YAML 1.2 core schema."""
+    if text in _KEYWORDS:
+        return _KEYWORDS[text]
+    if text[0] not in _NUMBER_STARTS or len(text) > _MAX_NUMBER_CHARS:
         return text
     if _INT.fullmatch(text):
         return int(text)
@@ -66,45 +69,45 @@ def core_scalar(text: str) -> Any:
 
 
 def read_yaml(text: str, builder: Builder) -> None:
-    """Feed `text` to the builder, faults included. Raises TooMuch when a limit is exceeded."""
+    """Parse YAML and send its values and errors to the builder. Raise `ParseAborted` if a limit is exceeded."""
     import yaml
 
     reader = _Reader(text, builder)
     try:
         reader.read()
     except yaml.reader.ReaderError as error:
-        offset = len(text.encode()[: error.position].decode("utf-8", "ignore"))  # libyaml counts bytes here
+        offset = len(text.encode()[: error.position].decode("utf-8", "ignore"))  # libyaml reports a byte offset.
         builder.fault(f"the character \\x{ord(text[offset]):02x} is not allowed", offset)
     except yaml.MarkedYAMLError as error:
-        problem = error.problem or "not readable"
+        problem = error.problem or "syntax error"
         mark = error.problem_mark or error.context_mark
-        if error.context_mark and any(words in problem for words in _BEGUN_BEFORE):
+        if error.context_mark and any(fragment in problem for fragment in _REPORT_AT_START):
             mark = error.context_mark
         offset = mark.index if mark else 0
         if text[offset : offset + 1] == "\t":
-            builder.fault("not YAML: a tab stands in the indentation", offset, "indent with blanks")
+            builder.fault("invalid YAML: tabs cannot be used for indentation", offset, "indent with spaces")
             return
         end = text.find("\n", offset)
-        if copied := _NO_BREAK.search(text, 0, end if end >= 0 else len(text)):
-            builder.fault(NO_BREAK, copied.end() - 1, "write a plain blank")
+        if match := _NO_BREAK.search(text, 0, end if end >= 0 else len(text)):
+            builder.fault(NO_BREAK, match.end() - 1, "replace it with a regular space")
             return
-        if copied := _LINE_ENDS.search(text, text.rfind("\n", 0, offset) + 1, offset + 1):
-            message = f"not YAML: an invisible line end (U+{ord(copied[0]):04X}) stands here"
-            builder.fault(message, copied.start(), "delete it, and write the line again")
+        if match := _LINE_ENDS.search(text, text.rfind("\n", 0, offset) + 1, offset + 1):
+            message = f"invalid YAML: found an invisible line break (U+{ord(match[0]):04X})"
+            builder.fault(message, match.start(), "delete the line and retype it")
             return
         if "nesting depth" in problem:
-            raise builder.too_deep(offset) from None  # libyaml's own bound: it looks ahead
+            raise builder.too_deep(offset) from None  # libyaml reads ahead and can reach its own limit first.
         context = f" {error.context}" if error.context else ""
         hint = next((hint for start, hint in _HINTS if start in problem), "")
         if _COLON_IN_EXPRESSION.match(text, text.rfind("\n", 0, offset) + 1):
-            hint = "a text that holds `: ` must stand in quotes, also inside of ${{ }}"
-        elif _BEHIND_QUOTES.match(text, text.rfind("\n", 0, offset) + 1):
-            hint = "a text ends with its closing quote: write `run: |`, and the command on the lines below"
-        builder.fault(f"not YAML: {problem}{context}", offset, hint)
+            hint = "quote any string that contains `: `, even if the colon is inside ${{ }}"
+        elif _TEXT_AFTER_QUOTES.match(text, text.rfind("\n", 0, offset) + 1):
+            hint = "a YAML string ends at its closing quote: write `run: |` and put the command on the next line"
+        builder.fault(f"invalid YAML: {problem}{context}", offset, hint)
 
 
 class _Reader:
-    """One pass over the events. `anchors` holds finished values and how many nodes each has."""
+    """A single-pass reader of YAML events. `anchors` maps each anchor name to its value and node count."""
 
     def __init__(self, text: str, builder: Builder) -> None:
         import yaml
@@ -112,7 +115,7 @@ class _Reader:
         self.builder = builder
         self._text = text
         self.anchors: dict[str, tuple[Any, int] | None] = {}
-        self._written: dict[str, str] = {}  # scalars with an anchor, as they are written
+        self._anchor_sources: dict[str, str] = {}  # The source text of each anchored scalar.
         self._open_anchors: list[str | None] = []
         self._loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)(text)
         self._documents = 0
@@ -125,7 +128,7 @@ class _Reader:
             yaml.AliasEvent: self._alias,
             yaml.DocumentStartEvent: self._document,
         }
-        self._last = yaml.StreamEndEvent
+        self._stream_end = yaml.StreamEndEvent
 
     def read(self) -> None:
         handlers, next_event = self._handlers, self._loader.get_event
@@ -136,7 +139,7 @@ class _Reader:
                 handler = handlers.get(kind)
                 if handler is not None:
                     handler(event)
-                elif kind is self._last:
+                elif kind is self._stream_end:
                     return
         finally:
             self._loader.dispose()
@@ -144,7 +147,9 @@ class _Reader:
     def _document(self, event: Any) -> None:
         self._documents += 1
         if self._documents > 1:
-            raise TooMuch("a file holds one document, but here a second one starts", event.start_mark.index)
+            raise TooMuch(
+                "found a second YAML document, but a workflow file can contain only one", event.start_mark.index
+            )
 
     def _scalar(self, event: Any) -> None:
         builder = self.builder
@@ -152,8 +157,8 @@ class _Reader:
         value = event.value
         if builder.wants_key:
             if value.strip("\u00a0") != value:
-                at = self._text.find("\u00a0", self._text.rfind("\n", 0, start) + 1)
-                builder.fault(NO_BREAK, at, "write a plain blank")
+                offset = self._text.find("\u00a0", self._text.rfind("\n", 0, start) + 1)
+                builder.fault(NO_BREAK, offset, "replace it with a regular space")
             builder.key(value, start)
             return
         tag = event.tag
@@ -164,11 +169,11 @@ class _Reader:
             value = self._tagged(value, tag, start)
         end = event.end_mark.index
         if (event.anchor or tag) and not isinstance(value, str):
-            start = end - len(event.value)  # behind `&name` and `!!float`
+            start = end - len(event.value)  # Skip a prefix such as `&name` or `!!float`.
         builder.scalar(value, start, end)
         if event.anchor:
             self.anchors[event.anchor] = (value, 1)
-            self._written[event.anchor] = event.value
+            self._anchor_sources[event.anchor] = event.value
 
     def _tagged(self, value: str, tag: str, start: int) -> Any:
         self._check_tag(tag, start)
@@ -176,7 +181,7 @@ class _Reader:
 
     def _check_tag(self, tag: str | None, start: int) -> None:
         if tag not in (None, "!") and str(tag).removeprefix(_TAG) not in _CORE_TAGS:
-            self.builder.fault("tags are not read here", start, "write the plain value")
+            self.builder.fault("this YAML tag is not supported", start, "remove the tag")
 
     def _mapping(self, event: Any) -> None:
         self.builder.open_map(self._start(event))
@@ -187,10 +192,10 @@ class _Reader:
     def _start(self, event: Any) -> int:
         start: int = event.start_mark.index
         if self.builder.wants_key:
-            raise TooMuch("a key must be text, not a map or a list", start)
+            raise TooMuch("a key must be a string, not a map or a list", start)
         self._check_tag(event.tag, start)
         if event.anchor:
-            self.anchors[event.anchor] = None  # not finished: an alias to it now would be a value inside itself
+            self.anchors[event.anchor] = None  # Mark the value as incomplete to detect recursive aliases.
         self._open_anchors.append(event.anchor)
         return start
 
@@ -203,17 +208,21 @@ class _Reader:
     def _alias(self, event: Any) -> None:
         builder = self.builder
         start, name = event.start_mark.index, event.anchor
-        known = self.anchors.get(name)
-        if known is None:
-            message = f"`*{name}` stands inside the value it names" if name in self.anchors else f"no anchor `&{name}`"
+        target = self.anchors.get(name)
+        if target is None:
+            message = (
+                f"alias `*{name}` refers to a value that contains it"
+                if name in self.anchors
+                else f"undefined anchor `&{name}`"
+            )
             builder.fault(message, start)
-            known = ("", 1)
-        value, nodes_count = known
+            target = ("", 1)
+        value, nodes_count = target
         if builder.wants_key:
             if not isinstance(value, str):
-                raise TooMuch("a key must be text", start)
+                raise TooMuch("a key must be a string", start)
             builder.key(value, start)
             return
-        if name in self._written:
-            builder.positions.anchored[start] = self._written[name]
+        if name in self._anchor_sources:
+            builder.positions.anchored[start] = self._anchor_sources[name]
         builder.shared(value, nodes_count, start, event.end_mark.index)

@@ -1,19 +1,21 @@
-"""Expressions (CEL): compile, type-check, evaluate within a bounded cost; `${{ }}` texts and how values become strings.
+"""Compile, type-check and evaluate Common Expression Language (CEL) expressions and `${{ }}` templates.
 
-`compile_expr(source, scope)` -> `Program`; `evaluate(program, values)` -> plain JSON value; both raise `ExprError`.
-Functions beyond CEL's own, over a list:
+`compile_expr` returns a `Program`, and `evaluate` computes its JSON value at a bounded cost. Both raise `ExprError`.
+Expressions can read `params`, `tasks`, `item`, `matrix` and `run`, but not the environment, the clock or files.
 
-- `range(n)`: [0, 1, ..., n - 1]; n from 0 to `limits.range_items`.
-- `sum(list)`: an int for ints, else a float; `sum([])` is 0. More than 64 bits is an error.
-- `min(list)`, `max(list)`: of numbers or of strings; of an empty list, an error.
-- `avg(list)`: always a float; of an empty list, an error.
-- `size(x)`: items of a list or map, characters of a string (CEL's own; also over lists of any length).
+ffd implements these functions itself:
 
-They take one argument, are computed before the expression around them, and so cannot use a loop variable; an error in
-one counts only if the expression really needs it. `map` and `filter` go over lists only, as the order of a map is not
-defined. Expressions see `params`, `tasks`, `item`, `matrix`, `run`: no environment, no clock, no files.
+- `range(n)` returns [0, 1, ..., n - 1], for n from 0 to `limits.range_items`.
+- `sum(list)` returns an int for ints and a float otherwise. `sum([])` is 0. A 64-bit overflow is an error.
+- `min(list)` and `max(list)` accept numbers or strings. An empty list is an error.
+- `avg(list)` always returns a float. An empty list is an error.
+- `size(x)` returns the length of a list, map or string as in CEL, but also accepts variables of any size.
 
-Called by `core/document` and by the stages that evaluate. The CEL library is named here and nowhere else.
+Each function takes one argument and is computed before the surrounding expression, so it cannot use a loop variable.
+Its errors are raised only if the expression needs its result. `map` and `filter` accept only lists, because maps have
+no defined order.
+
+Only this package may import the CEL library.
 """
 
 from ffd.core.expr.cost import Meter

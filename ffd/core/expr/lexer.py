@@ -1,8 +1,7 @@
-"""Reads a CEL source as tokens: which names of ours it uses, which list functions it calls, which loops it runs.
+"""Scan a CEL expression for workflow variables, list function calls and loops.
 
-It does not parse CEL; the library does that. It finds only what the library cannot tell us: the names to fetch before
-an evaluation, the calls that we compute ourselves, and how much a loop could build. Pure text in, plain records out.
-Called by `program.py` (compile), `text.py` (where a `${{ }}` ends) and, through `references`, by `core/document`.
+The CEL library does the actual parsing. This lexer finds the information that the library does not expose: the
+variables to fetch before evaluation, the calls that ffd computes in Python, and the loop structure for cost estimates.
 """
 
 from __future__ import annotations
@@ -15,11 +14,12 @@ import msgspec
 
 from ffd.core.expr.limits import Problem
 
-FUNCTIONS = ("sum", "min", "max", "avg", "range")  # ours; each takes one argument
-LOOPS = ("all", "exists", "exists_one", "map", "filter")  # CEL's own macros
+FUNCTIONS = ("sum", "min", "max", "avg", "range")  # Implemented by ffd. Each takes one argument.
+LOOPS = ("all", "exists", "exists_one", "map", "filter")  # CEL's built-in macros.
 BUILDING_LOOPS = ("map", "filter")
 ROOTS = ("params", "tasks", "item", "matrix", "run")
-READ_OF_TASKS = {"outputs": 3, "artifacts": 4, "state": 2, "attempts": 2}  # and how many names follow `tasks` then
+# The task attributes that expressions can read, each with the number of path segments that follow `tasks`.
+READ_OF_TASKS = {"outputs": 3, "artifacts": 4, "state": 2, "attempts": 2}
 
 _CLOSER = {"(": ")", "[": "]", "{": "}"}
 
@@ -45,7 +45,7 @@ class Token(msgspec.Struct, frozen=True, gc=False):
 
 
 class Reference(msgspec.Struct, frozen=True, gc=False):
-    """A use of a name of ours, such as `tasks.train.outputs.loss`, `params.steps` or `item`, at [start, end)."""
+    """An occurrence of a workflow variable, such as `params.steps` or `item`, at the offsets [start, end)."""
 
     name: str
     start: int
@@ -53,7 +53,10 @@ class Reference(msgspec.Struct, frozen=True, gc=False):
 
 
 class Call(msgspec.Struct, frozen=True, gc=False):
-    """A call of one of FUNCTIONS, or of `size` over a bare reference, at [start, end); its argument at [inner_*)."""
+    """A call that ffd computes in Python: one of `FUNCTIONS`, or `size` applied directly to a variable.
+
+    The call spans the offsets [start, end), and its argument spans [inner_start, inner_end).
+    """
 
     function: str
     start: int
@@ -63,9 +66,13 @@ class Call(msgspec.Struct, frozen=True, gc=False):
 
 
 class Loop(msgspec.Struct, frozen=True, gc=False):
-    """One macro. `target` is where the list that it goes over starts and ends; `uses` counts its variable in the body.
+    """A use of a CEL loop macro, such as `target.map(variable, body)`.
 
-    `direct`: the target is a name (maybe with fields), a call of ours or another loop, so each step sees one item.
+    Attributes:
+        target_start, target_end: The offsets of the list that the loop iterates over.
+        uses: How often the loop variable appears in the body.
+        direct: Whether the target is a variable, a field of one, an ffd function call or another loop.
+            If so, each iteration sees a single element of an input.
     """
 
     macro: str
@@ -79,8 +86,15 @@ class Loop(msgspec.Struct, frozen=True, gc=False):
 
 
 class Reading(msgspec.Struct, frozen=True):
-    """All that we know of one source. `references` and `loops` are those outside of `calls`; `names` and `nesting` are
-    of the whole source, `names` distinct and in order."""
+    """The result of scanning an expression.
+
+    Attributes:
+        references: The variable occurrences outside of `calls`.
+        calls: The outermost calls that ffd computes in Python.
+        loops: The loops outside of `calls`.
+        names: The distinct variables in the whole expression, in source order.
+        nesting: The maximum loop nesting depth in the whole expression.
+    """
 
     references: tuple[Reference, ...]
     calls: tuple[Call, ...]
@@ -91,7 +105,7 @@ class Reading(msgspec.Struct, frozen=True):
 
 
 def tokenize(source: str) -> list[Token]:
-    """Tokens without white space and comments."""
+    """Split an expression into tokens, dropping whitespace and comments."""
     return [
         Token(match.lastgroup, match.group(), match.start(), match.end())
         for match in TOKEN.finditer(source)
@@ -101,24 +115,27 @@ def tokenize(source: str) -> list[Token]:
 
 @lru_cache(maxsize=4096)
 def read(source: str) -> Reading:
-    """Never raises: what it cannot make sense of stands in `problems`."""
+    """Scan an expression. Errors are returned in `problems` and never raised."""
     return _Reader(source).read()
 
 
 def references(source: str) -> tuple[str, ...]:
-    """Distinct names of ours that the source uses, in order: `params.x`, `tasks.t.outputs.o`,
-    `tasks.t.artifacts.a.uri`, `tasks.t.state`, `tasks.t.attempts`, `item`, `matrix.k`, `run.f`."""
+    """Return the distinct workflow variables that an expression uses, in source order.
+
+    The possible forms are `params.x`, `tasks.t.outputs.o`, `tasks.t.artifacts.a.uri`, `tasks.t.state`,
+    `tasks.t.attempts`, `item`, `matrix.k` and `run.f`.
+    """
     return read(source).names
 
 
 def renamed(source: str, new: Callable[[str], str]) -> str:
-    """The source with `new(name)` in place of each name of ours."""
+    """Return the expression with each workflow variable replaced by `new(name)`."""
     pieces: list[str] = []
-    at = 0
+    position = 0
     for reference in _Reader(source).all_references():
-        pieces += [source[at : reference.start], new(reference.name)]
-        at = reference.end
-    return "".join([*pieces, source[at:]])
+        pieces += [source[position : reference.start], new(reference.name)]
+        position = reference.end
+    return "".join([*pieces, source[position:]])
 
 
 class _Reader:
@@ -129,19 +146,19 @@ class _Reader:
         self.problems: list[Problem] = []
 
     def read(self) -> Reading:
-        found = self.all_references()
+        refs = self.all_references()
         loops = self._loops()
-        calls = self._calls(found)
+        calls = self._calls(refs)
         self._check_calls(calls, loops)
 
         def outside(start: int) -> bool:
             return not any(call.start <= start < call.end for call in calls)
 
         return Reading(
-            references=tuple(ref for ref in found if outside(ref.start)),
+            references=tuple(ref for ref in refs if outside(ref.start)),
             calls=tuple(calls),
             loops=tuple(loop for loop in loops if outside(loop.body_start)),
-            names=tuple(dict.fromkeys(ref.name for ref in found)),
+            names=tuple(dict.fromkeys(ref.name for ref in refs)),
             problems=tuple(self.problems),
             nesting=_nesting(loops),
         )
@@ -150,36 +167,38 @@ class _Reader:
         return self.tokens[index].text if 0 <= index < len(self.tokens) else ""
 
     def _name(self, index: int) -> str:
-        """The identifier at `index`, "" when another kind of token stands there."""
+        """Return the identifier at token position `index`, or "" if that token is not an identifier."""
         if 0 <= index < len(self.tokens) and self.tokens[index].kind == "name":
             return self.tokens[index].text
         return ""
 
     def all_references(self) -> list[Reference]:
-        found: list[Reference] = []
+        refs: list[Reference] = []
         for index, token in enumerate(self.tokens):
             if token.kind != "name" or self._text(index - 1) == ".":
                 continue
             if token.text.startswith("_"):
-                self.problems.append(Problem(f"unknown name `{token.text}`: names start with a letter", token.start))
+                self.problems.append(
+                    Problem(f"unknown name `{token.text}`: names must start with a letter", token.start)
+                )
             elif token.text in ROOTS:
                 reference = self._reference(index)
                 if reference is not None:
-                    found.append(reference)
-        return found
+                    refs.append(reference)
+        return refs
 
     def _reference(self, index: int) -> Reference | None:
         token = self.tokens[index]
         root = token.text
         if root == "item":
             return Reference(root, token.start, token.end)
-        steps = [self._name(index + 2 * k) for k in (1, 2, 3, 4) if self._text(index + 2 * k - 1) == "."]
+        segments = [self._name(index + 2 * k) for k in (1, 2, 3, 4) if self._text(index + 2 * k - 1) == "."]
         if root == "tasks":
-            wanted = READ_OF_TASKS.get(steps[1], 0) if len(steps) > 1 else 0
-            if not wanted or len(steps) < wanted or not all(steps[:wanted]):
+            segment_count = READ_OF_TASKS.get(segments[1], 0) if len(segments) > 1 else 0
+            if not segment_count or len(segments) < segment_count or not all(segments[:segment_count]):
                 self.problems.append(
                     Problem(
-                        "`tasks` must be followed by a task and what to read of it",
+                        "`tasks` must be followed by a task name and one of its attributes",
                         token.start,
                         "write tasks.<task>.outputs.<output>, tasks.<task>.artifacts.<artifact>.uri, "
                         "tasks.<task>.state or tasks.<task>.attempts",
@@ -187,16 +206,16 @@ class _Reader:
                 )
                 return None
         else:
-            wanted = 1
-            if not steps or not steps[0]:
-                hint = f"write {root}.<name>; a loop variable needs another name"
+            segment_count = 1
+            if not segments or not segments[0]:
+                hint = f"write {root}.<name>, or choose another name if this is a loop variable"
                 self.problems.append(Problem(f"`{root}` must be followed by a name", token.start, hint))
                 return None
-        end = self.tokens[index + 2 * wanted].end
-        return Reference(".".join([root, *steps[:wanted]]), token.start, end)
+        end = self.tokens[index + 2 * segment_count].end
+        return Reference(".".join([root, *segments[:segment_count]]), token.start, end)
 
-    def _calls(self, found: list[Reference]) -> list[Call]:
-        """Outermost calls only: what stands in their arguments is read again when the argument is compiled."""
+    def _calls(self, refs: list[Reference]) -> list[Call]:
+        """Find the outermost calls that ffd computes in Python. Nested calls are found when an argument is compiled."""
         calls: list[Call] = []
         for index, token in enumerate(self.tokens):
             if token.kind != "name" or self._text(index + 1) != "(" or self._text(index - 1) == ".":
@@ -207,7 +226,7 @@ class _Reader:
             inner_start, inner_end = self.tokens[index + 1].end, self.tokens[closing].start
             if token.text == "size":
                 first, last = self.tokens[index + 2], self.tokens[closing - 1]
-                if not any(ref.start == first.start and ref.end == last.end for ref in found):
+                if not any(ref.start == first.start and ref.end == last.end for ref in refs):
                     continue
             elif token.text not in FUNCTIONS:
                 continue
@@ -215,7 +234,10 @@ class _Reader:
         return calls
 
     def _check_calls(self, calls: list[Call], loops: list[Loop]) -> None:
-        """Calls are computed before the expression, so they cannot see the variable of a loop around them."""
+        """Report list function calls that have several arguments or use a loop variable.
+
+        These calls are computed before the rest of the expression, when loop variables have no value.
+        """
         for call in calls:
             depth = 0
             for token in self.tokens:
@@ -224,14 +246,14 @@ class _Reader:
                 depth += (token.text in _CLOSER) - (token.text in ")]}")
                 if token.text == "," and depth == 0:
                     hint = f"write {call.function}([a, b])"
-                    self.problems.append(Problem(f"`{call.function}` takes one list", call.start, hint))
+                    self.problems.append(Problem(f"`{call.function}` takes a single argument", call.start, hint))
                     break
             for loop in loops:
                 if loop.body_start <= call.start < loop.body_end and self._mentions(loop.variable, call):
                     self.problems.append(
                         Problem(
                             f"`{call.function}` cannot use the loop variable `{loop.variable}`: "
-                            "it is computed once, before the loop",
+                            "the function is evaluated only once, before the loop starts",
                             call.start,
                         )
                     )
@@ -250,10 +272,12 @@ class _Reader:
                 continue
             closing, variable = self.match.get(index + 1), self._name(index + 2)
             if closing is None or not variable or self._text(index + 3) != ",":
-                continue  # not the shape of a macro: the library will say so
+                continue  # The CEL library reports the malformed macro.
             start, direct = self._target(index - 2)
             body = range(index + 4, closing)
-            uses = sum(1 for at in body if self.tokens[at].text == variable and self._text(at - 1) != ".")
+            uses = sum(
+                1 for position in body if self.tokens[position].text == variable and self._text(position - 1) != "."
+            )
             loops.append(
                 Loop(
                     macro=token.text,
@@ -269,10 +293,9 @@ class _Reader:
         return loops
 
     def _target(self, index: int) -> tuple[int, bool]:
-        """First token of the operand that ends at `index`: walks back over `.name`, `(...)` and `[...]`.
+        """Find the start of a loop's target by walking back from `index` over `.name`, `(...)` and `[...]`.
 
-        True when it is a plain name of ours or of a loop variable, with fields, or what a loop or a function of ours
-        yields.
+        Return the index of the target's first token and the value for `Loop.direct`.
         """
         direct = True
         while index >= 0:
@@ -298,7 +321,7 @@ class _Reader:
 
 
 def _match_brackets(tokens: list[Token]) -> dict[int, int]:
-    """Index of each bracket -> index of its partner, both ways; unmatched ones are absent."""
+    """Map the token index of each opening or closing bracket to its partner's index, omitting unmatched brackets."""
     stack: list[int] = []
     match: dict[int, int] = {}
     for index, token in enumerate(tokens):

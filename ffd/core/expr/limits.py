@@ -1,6 +1,6 @@
-"""The named limits of expressions: what keeps a hostile or careless one cheap in time and in memory.
+"""Time and memory limits for expressions, and the error types of this package.
 
-Read by the other modules of `core/expr` and by `core/document`. Holds numbers and the one error of this room; no code.
+The limits reference is generated from the trailing comments on the fields of `ExprLimits`.
 """
 
 from __future__ import annotations
@@ -15,28 +15,31 @@ Expect = Literal["any", "bool", "list"]
 
 
 class ExprLimits(msgspec.Struct, frozen=True):
-    """Units are in the names. The CEL library adds its own: nesting of 32 and 10,000 loop steps per evaluation."""
+    """Limits on the size and cost of expressions.
 
-    source_bytes: int = 4_096
-    loop_nesting: int = 2
-    references: int = 64  # distinct names of ours in one expression
-    input_bytes: int = 1 << 20  # values handed to one evaluation, counted once per mention
-    input_depth: int = 64  # lists in maps in lists of one value
-    list_loop_items: int = 1_000  # items that `map` and `filter` may go over: the library copies the list at each step
-    loop_steps: int = 10_000  # what the library stops at; used to estimate, not to enforce
-    loop_work_bytes: int = 32 << 20  # worst-case bytes that the loops of one evaluation may build
-    burst_bytes: int = 128 << 20  # `when` and `foreach` of all tasks that open at once: input and loop work together
-    range_items: int = 100_000
-    result_nodes: int = 200_000
-    text_bytes: int = 128 * 1024 - 1_024  # one rendered text: the kernel takes 128 KiB per argument or variable
-    files_bytes: int = 16 << 20  # contents of all `files` of one attempt
+    The CEL library also enforces 32 levels of nesting and 10,000 loop iterations per evaluation.
+    """
+
+    source_bytes: int = 4_096  # Length of one expression.
+    loop_nesting: int = 2  # Nesting depth of loops such as `map` and `filter`.
+    references: int = 64  # Distinct variables, such as `params.x`, in one expression.
+    input_bytes: int = 1 << 20  # Total size of the values that one expression reads, counted once per reference.
+    input_depth: int = 64  # Nesting depth of lists and maps in one value.
+    list_loop_items: int = 1_000  # Length of a list passed to `map` or `filter`, which copy it in every iteration.
+    loop_steps: int = 10_000  # Loop iterations per evaluation. The CEL library enforces this fixed limit.
+    loop_work_bytes: int = 32 << 20  # Estimated worst-case memory that the loops of one evaluation allocate.
+    burst_bytes: int = 128 << 20  # Total input and loop cost of `when` and `foreach` for tasks unblocked together.
+    range_items: int = 100_000  # Length of the list that `range` returns.
+    result_nodes: int = 200_000  # Total scalars, lists and maps in the result of one expression.
+    text_bytes: int = 128 * 1024 - 1_024  # Size of one rendered argument or variable. Linux allows 128 KiB.
+    files_bytes: int = 16 << 20  # Total size of the rendered `files` of one attempt.
 
 
 LIMITS = ExprLimits()
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """One thing wrong with an expression; `offset` counts characters from its start, -1 = nowhere in particular."""
+    """One error in an expression. `offset` is its character position in the expression, or -1 if unknown."""
 
     message: str
     offset: int = -1
@@ -44,11 +47,11 @@ class Problem(msgspec.Struct, frozen=True):
 
 
 class NoValue(KeyError):
-    """A name that an expression uses has no value; the message says why."""
+    """Raised when a variable in an expression has no value. The message gives the reason."""
 
 
 class ExprError(Refusal):
-    """An expression that does not compile, or whose evaluation failed. `problems` lists all that is known."""
+    """Raised when an expression fails to compile or evaluate. `problems` lists all errors that were found."""
 
     code = "expression"
 

@@ -1,15 +1,19 @@
-"""Compiles an expression: names of ours become typed slots, our list functions become sub-programs, the rest is CEL's.
+"""Compile and type-check an expression with the CEL library.
 
-The CEL library works on a fixed set of variables, the slots: `_i0` is the first int, `_S2` the third list of strings.
-Before it compiles, each name (`tasks.train.outputs.loss`) is overwritten by a slot of its type, padded with blanks so
-that columns in its messages stay right. So one environment serves all documents, and equal expressions share a program.
+The CEL environment declares a fixed set of typed placeholder variables, called slots. For example, `_i0` is the first
+int and `_S2` is the third list of strings. Before compilation, each workflow variable and list function call is
+replaced by a slot and padded with spaces, so that error columns stay correct:
 
-Three facts about cel-expr-python 0.1.3 shape this room; each has a test that fails when it is forgotten:
-- turning a null into a Python object drops a reference to None that it does not own: in the end the process aborts;
-- a function written in Python leaks its arguments, so `sum` and friends are computed here, before the expression;
-- maps have a random order, so `map` and `filter` are compiled as `(target + []).map(...)`, which a map cannot satisfy.
+    params.steps > sum(tasks.a.outputs.count)
+    _i0          > _i1
 
-Called by `core/document` (to check) and by the stages that evaluate. Never evaluates: see `evaluate.py`.
+One environment therefore serves all workflows, and identical expressions share a program.
+
+This package works around three behaviors of cel-expr-python 0.1.3, each covered by a test:
+
+- Converting a CEL null to Python wrongly decrements the reference count of None, which eventually aborts the process.
+- Custom Python functions leak their arguments, so ffd computes functions such as `sum` before calling the library.
+- Maps iterate in random order, so `map` and `filter` are compiled as `(target + []).map(...)`, which rejects maps.
 """
 
 from __future__ import annotations
@@ -38,9 +42,9 @@ _SLOT_LETTERS = {
     "list<dyn>": "D",
     "map": "M",
 }
-_SLOTS_PER_TYPE = 100  # two digits: `_d99` still fits where `item` stood
+_SLOTS_PER_TYPE = 100  # A slot name such as `_d99` must be no longer than the shortest variable, `item`.
 
-# What the library calls the types that an expression may yield.
+# Maps the CEL library's result type names to ffd's type names.
 _RESULT_TYPES = {
     "INT": "int",
     "UINT": "int",
@@ -55,14 +59,20 @@ _RESULT_TYPES = {
     "LIST<BOOL>": "list<bool>",
 }
 _NUMERIC = ("int", "float", "dyn")
-_INDEXED = re.compile(r"\s*(?:\[|\.\s*[A-Za-z_]\w*\s*(?![\w\s(]))")  # one element of a value, not a method of all of it
+_INDEXED = re.compile(r"\s*(?:\[|\.\s*[A-Za-z_]\w*\s*(?![\w\s(]))")  # Index or field access, but no method call.
 
 
 _ELEMENT = re.compile(r"(_\w\d+)\s*\[\s*(_\w\d+|\d{1,9})\s*\]((?:\s*\.\s*\w+)*)")
 
 
 class Element(msgspec.Struct, frozen=True):
-    """`rows[item].path`: the slot of the list, the slot of the index or the number itself, and fields in fields."""
+    """A simple list lookup such as `rows[item].path`, which can be evaluated without the CEL library.
+
+    Attributes:
+        slot: The placeholder variable that holds the list.
+        index: The placeholder variable that holds the index, or a literal number.
+        fields: The chain of fields to read from the element.
+    """
 
     slot: str
     index: str
@@ -70,8 +80,14 @@ class Element(msgspec.Struct, frozen=True):
 
 
 class Input(msgspec.Struct, frozen=True, gc=False):
-    """A name to fetch before an evaluation and the slot that carries it. `in_loops` counts its mentions in bodies of
-    loops, `indexed` those of them that take one element at once."""
+    """A workflow variable that must be fetched before an expression is evaluated.
+
+    Attributes:
+        slot: The placeholder variable that passes the value to the CEL library.
+        mentions: How often the variable appears in the expression.
+        in_loops: How many of those occurrences are in loop bodies.
+        indexed: How many of the occurrences in loops read only one element or field.
+    """
 
     slot: str
     name: str
@@ -82,7 +98,7 @@ class Input(msgspec.Struct, frozen=True, gc=False):
 
 
 class Computed(msgspec.Struct, frozen=True):
-    """A list function, computed before the expression; its result travels in `slot`."""
+    """A list function call that ffd computes in advance and passes to CEL in the placeholder variable `slot`."""
 
     slot: str
     function: str
@@ -91,8 +107,14 @@ class Computed(msgspec.Struct, frozen=True):
 
 
 class Program(msgspec.Struct, frozen=True):
-    """A compiled expression; `type` is what it yields. When the whole expression is one slot, `only_slot` names it and
-    `cel` is None: nothing is left for the library to do. `element`: it takes one element of a list and no more."""
+    """A compiled expression.
+
+    Attributes:
+        type: The result type.
+        only_slot: The placeholder's name if the whole expression is one variable or one list function call.
+        cel: The CEL library's program, or None if `only_slot` is set.
+        element: Set if the whole expression is a simple list lookup.
+    """
 
     source: str
     type: str
@@ -107,7 +129,7 @@ class Program(msgspec.Struct, frozen=True):
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Every name of ours that an evaluation may fetch."""
+        """The workflow variables that the expression may read."""
         return read(self.source).names
 
     @property
@@ -116,26 +138,26 @@ class Program(msgspec.Struct, frozen=True):
 
 
 def compile_expr(source: str, scope: Scope, *, expect: Expect = "any", limits: ExprLimits = LIMITS) -> Program:
-    """Compile and type-check. Equal sources over equal types give the same program, from a bounded cache.
+    """Compile and type-check an expression, or raise an `ExprError` that lists all errors.
 
-    `expect` "bool" or "list": refuse an expression known to yield something else (one of type `dyn` is checked when it
-    runs). Raises ExprError with all problems.
+    If `expect` is "bool" or "list", any other result type is an error. A `dyn` result is checked during evaluation.
+    Programs are kept in a bounded cache, keyed by their source and variable types.
     """
     if len(source) > limits.source_bytes or _size_bytes(source) > limits.source_bytes:
         raise ExprError(f"the expression is longer than {limits.source_bytes} bytes", field="source_bytes")
     reading = read(source)
     problems = list(reading.problems)
     if reading.nesting > limits.loop_nesting:
-        problems.append(Problem(f"loops are nested more than {limits.loop_nesting} deep"))
+        problems.append(Problem(f"loops are nested more than {limits.loop_nesting} levels deep"))
     if len(reading.names) > limits.references:
-        problems.append(Problem(f"the expression uses more than {limits.references} different names"))
+        problems.append(Problem(f"the expression uses more than {limits.references} different variables"))
     types: dict[str, str] = {}
     for name in reading.names:
-        found = scope.type_of(name)
-        if isinstance(found, Problem):
-            problems.append(msgspec.structs.replace(found, offset=_offset_of(name, source)))
+        resolved = scope.type_of(name)
+        if isinstance(resolved, Problem):
+            problems.append(msgspec.structs.replace(resolved, offset=_offset_of(name, source)))
         else:
-            types[name] = found
+            types[name] = resolved
     if problems:
         raise ExprError.of(problems)
     return _compile(source, tuple(types.items()), expect)
@@ -161,15 +183,15 @@ def _compile(source: str, types: tuple[tuple[str, str], ...], expect: Expect) ->
     slotted = builder.slotted()
     stripped = slotted.strip()
     if stripped in builder.slot_types:
-        cel, yielded, only_slot = None, builder.slot_types[stripped], stripped
+        cel, result_type, only_slot = None, builder.slot_types[stripped], stripped
     else:
-        cel, yielded, only_slot = *_library_compile(source, slotted, reading), ""
-    if expect != "any" and yielded != "dyn" and not yielded.startswith(expect):
-        wanted = "true or false" if expect == "bool" else "a list"
-        raise ExprError(f"expected an expression that yields {wanted}, this one yields {yielded}")
+        cel, result_type, only_slot = *_library_compile(source, slotted, reading), ""
+    if expect != "any" and result_type != "dyn" and not result_type.startswith(expect):
+        expected = "true or false" if expect == "bool" else "a list"
+        raise ExprError(f"the expression must return {expected}, but it returns {result_type}")
     return Program(
         source=source,
-        type=yielded,
+        type=result_type,
         expect=expect,
         inputs=builder.inputs(),
         computed=tuple(builder.computed),
@@ -187,19 +209,19 @@ def _element_of(slotted: str) -> Element | None:
 
 
 class _Builder:
-    """Replaces names and calls of one source by slots."""
+    """A rewriter that replaces an expression's variables and list function calls with typed placeholders (slots)."""
 
     def __init__(self, source: str, reading: Reading, types: dict[str, str]) -> None:
         self.source = source
         self.reading = reading
         self.types = types
-        self.slots: dict[str, str] = {}  # name -> slot
+        self.slots: dict[str, str] = {}  # Maps each variable name to its slot.
         self.slot_types: dict[str, str] = {}
         self.computed: list[Computed] = []
-        self._used: dict[str, int] = {}
+        self._slot_counts: dict[str, int] = {}
 
     def slotted(self) -> str:
-        """The source with every name and call overwritten by its slot, at the same columns."""
+        """Return the source with variables and calls replaced by placeholders, padded to preserve column positions."""
         spans: list[tuple[int, int, str]] = []
         for ref in self.reading.references:
             if ref.name not in self.slots:
@@ -207,12 +229,12 @@ class _Builder:
             spans.append((ref.start, ref.end, self.slots[ref.name]))
         spans.extend((call.start, call.end, self._compute(call)) for call in self.reading.calls)
         pieces: list[str] = []
-        at = 0
+        cursor = 0
         for start, end, slot in sorted(spans):
             padding = "".join(c if c == "\n" else " " for c in self.source[start + len(slot) : end])
-            pieces += [self.source[at:start], slot, padding]
-            at = end
-        return "".join([*pieces, self.source[at:]])
+            pieces += [self.source[cursor:start], slot, padding]
+            cursor = end
+        return "".join([*pieces, self.source[cursor:]])
 
     def inputs(self) -> tuple[Input, ...]:
         return tuple(self._input(name, slot) for name, slot in self.slots.items())
@@ -225,10 +247,10 @@ class _Builder:
 
     def _new_slot(self, kind: str) -> str:
         letter = _SLOT_LETTERS[kind]
-        number = self._used.get(letter, 0)
+        number = self._slot_counts.get(letter, 0)
         if number >= _SLOTS_PER_TYPE:
-            raise ExprError("the expression uses too many names and list functions", field="references")
-        self._used[letter] = number + 1
+            raise ExprError("the expression uses too many variables and list functions", field="references")
+        self._slot_counts[letter] = number + 1
         slot = f"_{letter}{number}"
         self.slot_types[slot] = kind
         return slot
@@ -243,7 +265,7 @@ class _Builder:
         names = read(inner).names
         try:
             argument = _compile(inner, tuple((name, self.types[name]) for name in names), "any")
-            kind = _result_of(call.function, argument.type)
+            kind = _result_type(call.function, argument.type)
         except ExprError as error:
             raise ExprError.of(
                 [
@@ -256,15 +278,15 @@ class _Builder:
         return slot
 
 
-def _result_of(function: str, argument: str) -> str:
-    """Type that one of `lexer.FUNCTIONS` (or `size`) yields over an argument of the given type."""
+def _result_type(function: str, argument: str) -> str:
+    """Return a list function's result type for the given argument type, or raise `ExprError` if they do not match."""
     if function == "size":
         if argument in ("int", "float", "bool"):
             raise ExprError(f"`size` takes a list, a map or a string, not {argument}")
         return "int"
     if function == "range":
         if argument not in ("int", "dyn"):
-            raise ExprError(f"`range` takes a whole number, not {argument}", hint="range(3) yields [0, 1, 2]")
+            raise ExprError(f"`range` takes an integer, not {argument}", hint="range(3) returns [0, 1, 2]")
         return "list<int>"
     element = element_type(argument)
     if not element:
@@ -277,7 +299,7 @@ def _result_of(function: str, argument: str) -> str:
 
 @cache
 def _environment() -> Any:
-    """The one CEL environment of the process: variables are immutable declarations, so sharing it is safe."""
+    """Return the process-wide CEL environment. It is safe to share because its declarations are immutable."""
     from cel_expr_python import cel
 
     kinds = {"int": cel.Type.INT, "float": cel.Type.DOUBLE, "string": cel.Type.STRING, "bool": cel.Type.BOOL}
@@ -297,45 +319,48 @@ def _environment() -> Any:
 
 
 def _library_compile(source: str, slotted: str, reading: Reading) -> tuple[Any, str]:
-    """Program and type of result. Compiled once as written, for messages; once more with guarded targets if it builds
-    lists by loops."""
+    """Compile an expression with the CEL library, and return the program and its result type.
+
+    An expression with `map` or `filter` is compiled twice: first unchanged, for accurate error positions, and then with
+    guards that reject maps.
+    """
     try:
         checked = _environment().compile(slotted)
     except RuntimeError as error:
         raise ExprError.of(explain(str(error), source)) from None
     library_type = checked.return_type().name()
-    yielded = _RESULT_TYPES.get(library_type)
-    if yielded is None:
-        yielded = {"L": "list<dyn>", "M": "map"}.get(library_type[0]) if "<" in library_type else None
-    if yielded is None or library_type.startswith("TYPE"):
+    result_type = _RESULT_TYPES.get(library_type)
+    if result_type is None:
+        result_type = {"L": "list<dyn>", "M": "map"}.get(library_type[0]) if "<" in library_type else None
+    if result_type is None or library_type.startswith("TYPE"):
         raise ExprError(
-            f"the expression yields a {library_type.lower()}, which is not a JSON value",
-            hint="convert it with string(...) or int(...)",
+            f"the expression returns a {library_type.lower()}, which is not a JSON value",
+            hint="convert the result with string(...) or int(...)",
         )
     guarded = _guard_targets(slotted, reading.loops)
     if guarded == slotted:
-        return checked, yielded
+        return checked, result_type
     try:
-        return _environment().compile(guarded), yielded
+        return _environment().compile(guarded), result_type
     except RuntimeError as error:
         if "recursion" in str(error):
             raise ExprError("the expression is nested too deeply (the limit is 32)") from None
         raise ExprError(
-            "`map` and `filter` go over lists only: the order of a map is not defined",
+            "`map` and `filter` require a list, because maps have no defined order",
             hint="`all`, `exists` and `exists_one` accept a map",
         ) from None
 
 
 def _guard_targets(slotted: str, loops: tuple[Loop, ...]) -> str:
-    """`X.map(v, e)` -> `(X+[]).map(v, e)`: the same list, and an error for a map."""
+    """Rewrite `X.map(v, e)` as `(X+[]).map(v, e)`, and likewise `filter`, so that CEL raises an error if X is a map."""
     inserts: list[tuple[int, int, str]] = []
     for order, loop in enumerate(loops):
         if loop.macro in BUILDING_LOOPS:
             inserts.append((loop.target_start, -order, "("))
             inserts.append((loop.target_end, order, "+[])"))
     pieces: list[str] = []
-    at = 0
+    cursor = 0
     for position, _, text in sorted(inserts):
-        pieces += [slotted[at:position], text]
-        at = position
-    return "".join([*pieces, slotted[at:]])
+        pieces += [slotted[cursor:position], text]
+        cursor = position
+    return "".join([*pieces, slotted[cursor:]])

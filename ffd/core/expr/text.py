@@ -1,7 +1,7 @@
-"""Texts that hold `${{ cel }}`: cutting them into parts, and joining the values back.
+"""Parse and render string templates that contain `${{ }}` expressions.
 
-A template is data all the way: a value is never read again as an expression, nor as shell (see `shell.py` for scripts).
-Called by `core/document` (parse) and by the stages that evaluate (render).
+A substituted value is never interpreted again as an expression or as shell code. `ffd.core.document.script` handles
+expressions in shell scripts.
 """
 
 from __future__ import annotations
@@ -19,99 +19,104 @@ OPEN, CLOSE = "${{", "}}"
 
 
 def parse_text(source: str) -> Text:
-    """The text itself when it holds no `${{`, else a Template whose expressions are stripped of blanks.
+    """Parse a string into a `Template`, or return it unchanged if it contains no `${{`.
 
-    Quotes and braces inside an expression are understood: `${{ "}}" }}` and `${{ {"a": {"b": 1}}.a.b }}` are each one
-    expression. Raises ExprError with the offset of a `${{` that is empty or never closed. To write a literal `${{`, let
-    an expression yield it: `${{ "${{" }}`.
+    Whitespace around each expression is stripped. Expressions may contain quotes and braces, as in `${{ "}}" }}` and
+    `${{ {"a": {"b": 1}}.a.b }}`. To produce a literal `${{`, write `${{ "${{" }}`.
+
+    Raises:
+        ExprError: An expression is empty or unclosed. The error includes its offset.
     """
-    at = source.find(OPEN)
-    if at < 0:
+    offset = source.find(OPEN)
+    if offset < 0:
         return source
     parts: list[str] = []
-    done = 0
-    while at >= 0:
-        end = _closing(source, at + len(OPEN))
-        if end < 0 and len(source) - at > LIMITS.source_bytes:
+    consumed = 0
+    while offset >= 0:
+        end = _find_closing(source, offset + len(OPEN))
+        if end < 0 and len(source) - offset > LIMITS.source_bytes:
             raise ExprError.of(
-                [Problem(f"the expression is never closed, or longer than {LIMITS.source_bytes} bytes", at)]
+                [Problem(f"the expression is never closed or is longer than {LIMITS.source_bytes} bytes", offset)]
             )
         if end < 0:
-            hint = f"every {OPEN} needs a {CLOSE}; quotes and brackets inside it must be closed too"
-            raise ExprError.of([Problem(f"`{OPEN}` is never closed", at, hint)])
-        expression = source[at + len(OPEN) : end].strip()
+            hint = f"add the closing {CLOSE}, and check for unclosed quotes or brackets in the expression"
+            raise ExprError.of([Problem(f"`{OPEN}` is never closed", offset, hint)])
+        expression = source[offset + len(OPEN) : end].strip()
         if not expression:
-            raise ExprError.of([Problem(f"`{OPEN} {CLOSE}` holds no expression", at)])
-        parts += [source[done:at], expression]
-        done = end + len(CLOSE)
-        at = source.find(OPEN, done)
-    return Template((*parts, source[done:]))
+            raise ExprError.of([Problem(f"`{OPEN} {CLOSE}` must contain an expression", offset)])
+        parts += [source[consumed:offset], expression]
+        consumed = end + len(CLOSE)
+        offset = source.find(OPEN, consumed)
+    return Template((*parts, source[consumed:]))
 
 
-def _closing(source: str, start: int) -> int:
-    """Offset of the `}}` that ends the expression at `start`, -1 when there is none within the longest expression."""
+def _find_closing(source: str, start: int) -> int:
+    """Return the offset of the `}}` that closes an expression, or -1 if there is none within the length limit."""
     depth = 0
-    at = start
+    offset = start
     last = min(len(source), start + LIMITS.source_bytes + len(CLOSE))
-    while at < last:
-        match = TOKEN.match(source, at, last)
+    while offset < last:
+        match = TOKEN.match(source, offset, last)
         if match is None:
             return -1
         text = match.group()
         if text.startswith("//"):
-            at += 2  # a comment may hold the end: `${{ a // why }}`
+            offset += 2  # Keep scanning, because the closing braces may be in a comment: `${{ a // why }}`.
             continue
         if text == "{":
             depth += 1
         elif text == "}":
             if depth == 0:
-                return at if source.startswith(CLOSE, at) else -1
+                return offset if source.startswith(CLOSE, offset) else -1
             depth -= 1
-        at = match.end()
+        offset = match.end()
     return -1
 
 
 def render_text(text: Text, evaluate: Callable[[str], Any], *, limit_bytes: int = LIMITS.text_bytes) -> Any:
-    """The text with each expression replaced by what `evaluate(source)` gives.
+    """Render a template, calling `evaluate(source)` for each expression.
 
-    A text that is exactly one expression keeps the value's type; any other becomes a string, bounded by `limit_bytes`.
+    A template that consists of a single expression keeps the value's type. Any other template produces a string of at
+    most `limit_bytes`.
     """
     if isinstance(text, str):
         return text
     if len(text.parts) == 3 and not text.parts[0] and not text.parts[2]:
         return evaluate(text.parts[1])
     pieces = [part if index % 2 == 0 else render_string(evaluate(part)) for index, part in enumerate(text.parts)]
-    return _bounded("".join(pieces), limit_bytes)
+    return _check_string("".join(pieces), limit_bytes)
 
 
 def render_content(text: Text, evaluate: Callable[[str], Any]) -> str:
-    """The text as a file will hold it: of any length, and any characters."""
+    """Render a template as file contents, with no restrictions on length or characters."""
     if isinstance(text, str):
         return text
     return "".join(part if index % 2 == 0 else written(evaluate(part)) for index, part in enumerate(text.parts))
 
 
 def render_string(value: Any, *, limit_bytes: int = LIMITS.text_bytes) -> str:
-    """How a value looks in a command or a variable.
+    """Convert a value to a string for use as a command-line argument or environment variable.
 
-    Raises ExprError when it is longer than `limit_bytes` or holds a NUL, which arguments and variables cannot carry.
+    Raise `ExprError` if the string is longer than `limit_bytes` or contains a NUL character.
     """
-    return _bounded(written(value), limit_bytes)
+    return _check_string(written(value), limit_bytes)
 
 
 def written(value: Any) -> str:
-    """How a value is written anywhere: a string as it is, anything else as compact JSON."""
+    """Return a string unchanged, and encode any other value as compact JSON."""
     if isinstance(value, str):
         return value
     try:
         return msgspec.json.encode(value).decode()
     except UnicodeEncodeError:
-        raise ExprError("a value holds text that is not valid Unicode") from None
+        raise ExprError("the value contains a string that is not valid Unicode") from None
 
 
-def _bounded(text: str, limit_bytes: int) -> str:
+def _check_string(text: str, limit_bytes: int) -> str:
     if "\0" in text:
-        raise ExprError("a text holds a NUL character, which arguments and variables cannot carry")
+        raise ExprError("arguments and environment variables cannot contain a NUL character")
     if len(text) > limit_bytes or len(text.encode("utf-8", "replace")) > limit_bytes:
-        raise ExprError(f"a text is longer than {limit_bytes} bytes (limit text_bytes)", field="text_bytes")
+        raise ExprError(
+            f"the rendered string is longer than {limit_bytes} bytes (limit text_bytes)", field="text_bytes"
+        )
     return text
