@@ -1,7 +1,14 @@
-"""What is free on each node: an index over nodes and reservations, exact at all times (S7), and trials on it.
+"""The capacity index, which tracks the free resources on every node.
 
-Taken and given back by `State.apply` only; read by `core.schedule`. A *trial* (a plan, a what-if) takes and gives on
-the same books and leaves no trace. Never here: where to place something.
+The index always equals the node inventory minus the allocations (invariant S7). Only `State.apply` changes it
+permanently. The scheduler tests hypothetical changes in a dry run (`Trial`), which modifies the index in place and then
+restores it:
+
+    with space.trial() as trial:
+        trial.give(victim_places, victim_request)  # Pretend that a running attempt has ended.
+        places = find_places(space, request, gang, replicas)
+
+A bounded change log records which nodes were modified, so that the scheduler can update its caches incrementally.
 """
 
 from __future__ import annotations
@@ -20,21 +27,28 @@ from ffd.core.spec import Resources
 
 __all__ = ["ClusterCapacity", "NodeSpace", "Trial", "could_host", "misfit"]
 
-CHANGES_LEAST_COUNT = 1024  # changes that are remembered for those who follow, at least
+CHANGES_LEAST_COUNT = 1024  # minimum capacity of the change log
 
 
 class ClusterCapacity:
-    """All nodes by name, in the order of the inventory. `version` grows whenever something may have become free.
+    """An index of the free resources on all nodes.
 
-    `closed` says why a node takes nothing new; it may name nodes that are not there (yet). `ending`: nodes that have an
-    end; `unwell`: those with `Node.conditions`. `memo` belongs to the finder of places: what it keeps from one search
-    to the next. `mix`: what is asked for these days. `verdicts`: of this inventory, empty, by request (explain)."""
+    Attributes:
+        nodes: Each node's free resources by node name, in inventory order.
+        version: A counter that increases whenever resources may have become free.
+        closed: The reason why each closed node accepts no new work. May include nodes that are not in the inventory.
+        expiring: The nodes that have an expiry time.
+        unhealthy: The nodes that report `Node.conditions`.
+        memo: The cache that `scheduler.fit_index` keeps between placement searches.
+        mix: The distribution of recent GPU requests.
+        feasibility_cache: For each request, the reason why it would not fit on the empty cluster, or "" if it would.
+    """
 
     __slots__ = (
         "_changes",
-        "_changes_most_count",
         "_dropped_count",
         "_emptied",
+        "_max_changes",
         "_trials",
         "closed",
         "ending",
@@ -53,25 +67,26 @@ class ClusterCapacity:
     def __init__(self, policy: Policy | None = None) -> None:
         self.policy = policy or Policy()
         self.nodes: dict[str, NodeSpace] = {}
-        self.order: list[NodeSpace] = []  # the same, by index
+        self.order: list[NodeSpace] = []  # the values of `nodes`, by `NodeSpace.index`
         self.ending: list[NodeSpace] = []
         self.unwell: list[NodeSpace] = []
         self.closed: dict[str, str] = {}
         self.topology = Topology((), self.policy.levels)
         self.version = 0
-        self.inventory_version = 0  # grows when other nodes may be used than before
+        self.inventory_version = 0  # increases when the inventory changes or a node reopens
         self.memo: Any = None
         self.mix = Mix()
         self.verdicts: dict[Hashable, str] = {}
         self._emptied: ClusterCapacity | None = None
         self._trials: list[Trial] = []
-        self._changes: list[int] = []  # indices of nodes, oldest change first
+        self._changes: list[int] = []  # change log: indices of modified nodes, oldest first
         self._dropped_count = 0
-        self._changes_most_count = CHANGES_LEAST_COUNT
+        self._max_changes = CHANGES_LEAST_COUNT
 
-    # ------------------------------------------------------------------------------------------------------ writing
+    # ---------------------------------------------------------------------------------------------------------- Updates
 
     def take(self, places: tuple[Place, ...], ask: Resources) -> None:
+        """Allocate the resources `ask` at each placement, skipping nodes that are not in the inventory."""
         for place in places:
             space = self.nodes.get(place.node)
             if space is not None:
@@ -79,6 +94,7 @@ class ClusterCapacity:
                 space.take(place, ask)
 
     def give(self, places: tuple[Place, ...], ask: Resources) -> None:
+        """Release the resources `ask` at each placement, skipping nodes that are not in the inventory."""
         for place in places:
             space = self.nodes.get(place.node)
             if space is not None:
@@ -87,33 +103,36 @@ class ClusterCapacity:
         self.version += 1
 
     def close(self, name: str, why: str) -> None:
-        """The node takes nothing new; what is there stays."""
-        self._keep_closed()
+        """Mark a node as unschedulable. Its existing allocations are not affected."""
+        self._save_closed()
         self.closed[name] = why
-        self._mark([name])
+        self._sync_closed([name])
 
     def open(self, name: str) -> None:
-        self._keep_closed()
+        self._save_closed()
         if self.closed.pop(name, None) is not None:
-            self._mark([name])
+            self._sync_closed([name])
             self.version += 1
             self.inventory_version += 1
 
     def replace(self, nodes: tuple[Node, ...]) -> frozenset[str]:
-        """A new inventory. A node that is as it was keeps its books. Returns those (only to be asked) that are new or
-        otherwise: everything is free there, and the caller takes what is reserved again. Not within a trial."""
-        assert not self._trials, "the inventory changed within a trial"
+        """Replace the node inventory, and return the names of the new or changed nodes.
+
+        Unchanged nodes keep their allocations. The returned nodes start out empty, so the caller must reapply their
+        allocations. Use the result only for membership tests. This method must not be called during a dry run.
+        """
+        assert not self._trials, "the node inventory must not change during a dry run"
         before = self.nodes
-        order = [self._books(before.get(node.name), node, index) for index, node in enumerate(nodes)]
-        self._set_order(order, {one.node.name: one for one in order})
-        return frozenset(one.node.name for one in self.order if before.get(one.node.name) is not one)
+        order = [self._reuse_or_create(before.get(node.name), node, index) for index, node in enumerate(nodes)]
+        self._set_order(order, {space.node.name: space for space in order})
+        return frozenset(space.node.name for space in self.order if before.get(space.node.name) is not space)
 
     def _set_order(self, order: list[NodeSpace], by_name: dict[str, NodeSpace]) -> None:
-        """These books are the inventory from now on, each at its index."""
-        nodes = [one.node for one in order]
+        """Install a new node list, and reset everything that is derived from the inventory."""
+        nodes = [space.node for space in order]
         self.order, self.nodes = order, by_name
-        self.ending = [one for one in order if one.node.ends_at_ms]
-        self.unwell = [one for one in order if one.node.conditions]
+        self.ending = [space for space in order if space.node.ends_at_ms]
+        self.unwell = [space for space in order if space.node.conditions]
         self.topology = Topology(nodes, self.policy.levels)
         self.memo = None
         self.verdicts = {}
@@ -121,135 +140,151 @@ class ClusterCapacity:
             self._emptied.replace(tuple(map(without_others, nodes)))
         self._dropped_count += len(self._changes)
         self._changes = []
-        self._changes_most_count = CHANGES_LEAST_COUNT + 4 * len(nodes)
+        self._max_changes = CHANGES_LEAST_COUNT + 4 * len(nodes)
         self.version += 1
         self.inventory_version += 1
 
     def update(self, nodes: tuple[Node, ...], removed: tuple[str, ...]) -> frozenset[str]:
-        """These nodes came or are otherwise now, those are gone, all others are as they were. Returns what `replace`
-        does. Mostly others use another part of some nodes: that costs no more than these."""
-        assert not self._trials, "the inventory changed within a trial"
-        known = self.nodes
-        if not removed and all(one.name in known and known[one.name].is_same_machine(one) for one in nodes):
+        """Add or update `nodes`, and delete the nodes named in `removed`.
+
+        Like `replace`, this returns the names of the nodes whose allocations the caller must reapply. Usually only the
+        usage by external workloads has changed, and then the nodes are updated in place without rebuilding the index.
+        """
+        assert not self._trials, "the node inventory must not change during a dry run"
+        current = self.nodes
+        if not removed and all(space.name in current and current[space.name].is_same_machine(space) for space in nodes):
             for node in nodes:
-                self._touch(known[node.name])
-                known[node.name].adopt(node)
-            self.ending = [one for one in self.order if one.node.ends_at_ms]
+                self._touch(current[node.name])
+                current[node.name].adopt(node)
+            self.ending = [space for space in self.order if space.node.ends_at_ms]
             self.version += 1
             return frozenset()
-        order, by_name = list(self.order), dict(known)
-        for index in sorted((known[name].index for name in removed if name in known), reverse=True):
+        order, by_name = list(self.order), dict(current)
+        for index in sorted((current[name].index for name in removed if name in current), reverse=True):
             del by_name[order.pop(index).node.name]
-        came = False
+        has_new_nodes = False
         for node in nodes:
-            one = self._books(None, node, 0)
-            at = bisect_left(order, node.name, key=_name_of)
-            if at < len(order) and order[at].node.name == node.name:
-                order[at] = by_name[node.name] = one
+            space = self._reuse_or_create(None, node, 0)
+            position = bisect_left(order, node.name, key=_name_of)
+            if position < len(order) and order[position].node.name == node.name:
+                order[position] = by_name[node.name] = space
             else:
-                order.insert(at, one)
-                came = True
-        if came:
-            by_name = {one.node.name: one for one in order}
-        for index, one in enumerate(order):
-            one.index = index
+                order.insert(position, space)
+                has_new_nodes = True
+        if has_new_nodes:
+            by_name = {space.node.name: space for space in order}
+        for index, space in enumerate(order):
+            space.index = index
         self._set_order(order, by_name)
         return frozenset(node.name for node in nodes)
 
-    def _books(self, known: NodeSpace | None, node: Node, index: int) -> NodeSpace:
-        if known is None or (known.node is not node and known.node != node):
-            known = NodeSpace(node, index)
-            known.is_closed = node.name in self.closed
-        known.node, known.index = node, index
-        return known
+    def _reuse_or_create(self, space: NodeSpace | None, node: Node, index: int) -> NodeSpace:
+        if space is None or (space.node is not node and space.node != node):
+            space = NodeSpace(node, index)
+            space.is_closed = node.name in self.closed
+        space.node, space.index = node, index
+        return space
 
     def with_more(self, nodes: tuple[Node, ...]) -> ClusterCapacity:
-        """The same books for a larger cluster, for a what-if: to be written in a trial of its own only."""
+        """Return a capacity index with additional nodes, for a what-if query.
+
+        The result shares the existing nodes with this index, so modify it only inside its own `trial()`.
+        """
         larger = ClusterCapacity(self.policy)
         larger.closed, larger.mix = dict(self.closed), self.mix
-        more = [larger._books(None, node, len(self.order) + k) for k, node in enumerate(nodes)]
-        larger.order = [*self.order, *more]
+        added = [larger._reuse_or_create(None, node, len(self.order) + k) for k, node in enumerate(nodes)]
+        larger.order = [*self.order, *added]
         larger.ending, larger.unwell = self.ending, self.unwell
-        larger.nodes = {**self.nodes, **{one.node.name: one for one in more}}
-        larger.topology = Topology([one.node for one in larger.order], self.policy.levels)
-        larger.verdicts = {request: why for request, why in self.verdicts.items() if not why}  # they fit still
+        larger.nodes = {**self.nodes, **{space.node.name: space for space in added}}
+        larger.topology = Topology([space.node for space in larger.order], self.policy.levels)
+        # A request that fits the current cluster also fits a larger one.
+        larger.verdicts = {request: reason for request, reason in self.verdicts.items() if not reason}
         larger._emptied = self._emptied and self._emptied.with_more(nodes)
-        larger._changes_most_count = CHANGES_LEAST_COUNT + 4 * len(larger.order)
+        larger._max_changes = CHANGES_LEAST_COUNT + 4 * len(larger.order)
         larger.version, larger.inventory_version = self.version + 1, self.inventory_version + 1
         return larger
 
     def _touch(self, space: NodeSpace) -> None:
-        """What is free on this node is about to change."""
+        """Log a node as changed, and save its state if a dry run is active. Call this before modifying the node."""
         if self._trials:
             self._trials[-1].keep(space)
         changes = self._changes
         changes.append(space.index)
-        if len(changes) > self._changes_most_count:
+        if len(changes) > self._max_changes:
             self._dropped_count += len(changes)
             self._changes = []
 
-    def _touch_again(self, indices: list[int]) -> None:
-        """These are again as they were: also a change for those who follow, but nothing for a trial to keep."""
+    def _log_restored(self, indices: list[int]) -> None:
+        """Add nodes to the change log after a dry run has restored them."""
         self._changes += indices
 
-    def _mark(self, names: Iterable[str]) -> None:
-        """Whether these are closed is another now."""
+    def _sync_closed(self, names: Iterable[str]) -> None:
+        """Update the `is_closed` flag of these nodes, and log them as changed."""
         for name in names:
             space = self.nodes.get(name)
             if space is not None:
                 space.is_closed = name in self.closed
                 self._changes.append(space.index)
 
-    def _keep_closed(self) -> None:
+    def _save_closed(self) -> None:
         if self._trials:
             self._trials[-1].keep_closed()
 
-    # ------------------------------------------------------------------------------------------------------ reading
+    # ---------------------------------------------------------------------------------------------------------- Queries
 
     @property
     def shut_count(self) -> int:
-        """Nodes that take nothing new, whoever says so."""
-        return len({*self.closed, *(one.node.name for one in self.unwell)})
+        """The number of nodes that accept no new work because they are closed or unhealthy."""
+        return len({*self.closed, *(space.node.name for space in self.unwell)})
 
     @property
     def change_count(self) -> int:
-        """How often a node changed so far: where one who follows the changes stands."""
+        """The total number of node changes so far, for use as a cursor with `changed_since`."""
         return self._dropped_count + len(self._changes)
 
     def changed_since(self, count: int) -> list[int] | None:
-        """Indices of the nodes that changed after `change_count` was `count` (some more than once); None = not known
-        any more: any may have."""
-        at = count - self._dropped_count
-        return self._changes[at:] if at >= 0 else None
+        """Return the indices of the nodes modified since `change_count` was `count`, possibly with duplicates.
+
+        Return None if the change log no longer goes back that far. The caller must then assume that every node changed.
+        """
+        offset = count - self._dropped_count
+        return self._changes[offset:] if offset >= 0 else None
 
     def domain(self, name: str, word: str) -> str:
-        """The domain of a node at a topology level; see `topology.domain_of`."""
+        """Return the named node's domain at the topology level `word`. See `topology.domain_of`."""
         return domain_of(self.nodes[name].node, word, self.policy.levels)
 
     def emptied(self) -> ClusterCapacity:
-        """The same inventory with everything free and open: for what could ever fit. Made once; not to be written."""
+        """Return a copy of the cluster in which every node is empty and schedulable, for feasibility checks.
+
+        The copy is cached, so callers must not modify it outside a dry run.
+        """
         if self._emptied is None:
             self._emptied = ClusterCapacity(self.policy)
-            self._emptied.replace(tuple(without_others(one.node) for one in self.order))
+            self._emptied.replace(tuple(without_others(space.node) for space in self.order))
         return self._emptied
 
     def fits(self, places: tuple[Place, ...], ask: Resources) -> str:
-        """Why these replicas do not fit now, where they say; "" when they do. Exact: closed nodes, taints, indices,
-        fractions."""
+        """Return the reason why a placement is not possible now, or "" if it is possible.
+
+        The check is exact. It covers closed nodes, taints, GPU indices and GPU fractions.
+        """
         if len(places) == 1:
-            return self._fits_there(places[0].node, list(places), ask)
+            return self._error_on_node(places[0].node, list(places), ask)
         by_node: dict[str, list[Place]] = {}
         for place in places:
             by_node.setdefault(place.node, []).append(place)
-        return next(filter(None, (self._fits_there(name, there, ask) for name, there in by_node.items())), "")
+        return next(
+            filter(None, (self._error_on_node(name, node_places, ask) for name, node_places in by_node.items())), ""
+        )
 
-    def _fits_there(self, name: str, places: list[Place], ask: Resources) -> str:
+    def _error_on_node(self, name: str, places: list[Place], request: Resources) -> str:
         space = self.nodes.get(name)
-        reason = "is not in the inventory" if space is None else space.lacks(places, ask)
+        reason = "is not in the inventory" if space is None else space.lacks(places, request)
         return f"{name} {reason}" if reason else ""
 
     def trial(self) -> Trial:
-        """`with space.trial() as trial:` what is taken, given, closed and opened inside is undone at its end."""
+        """Return a context manager for a dry run, which undoes all `take`, `give`, `close` and `open` calls on exit."""
         return Trial(self)
 
 
@@ -258,8 +293,10 @@ def _name_of(space: NodeSpace) -> str:
 
 
 class Trial:
-    """Changes that are undone, exactly; trials nest. Books are remembered as they were when first touched; which nodes
-    were closed, once for all."""
+    """A dry run that restores the capacity index on exit. Dry runs can be nested.
+
+    Each node's state is saved before its first change, and so is the set of closed nodes.
+    """
 
     __slots__ = ("_closed", "_saved", "_space", "_versions", "close", "give", "open", "take")
 
@@ -287,11 +324,15 @@ class Trial:
     ) -> None:
         space = self._space
         innermost = space._trials.pop()
-        assert innermost is self, "trials end in the reverse order of their beginning"
+        assert innermost is self, "a nested dry run must end before the dry run that contains it"
         for index, free in self._saved.items():
             space.order[index].restore(free)
-        space._touch_again(list(self._saved))
+        space._log_restored(list(self._saved))
         if self._closed is not None:
-            inside, space.closed = space.closed, self._closed
-            space._mark(name for name in {**inside, **space.closed} if (name in inside) != (name in space.closed))
+            closed_in_trial, space.closed = space.closed, self._closed
+            space._sync_closed(
+                name
+                for name in {**closed_in_trial, **space.closed}
+                if (name in closed_in_trial) != (name in space.closed)
+            )
         space.version, space.inventory_version = self._versions

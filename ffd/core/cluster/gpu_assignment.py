@@ -1,7 +1,7 @@
-"""Which GPUs of one node a replica gets: whole ones near each other, the fullest shared one, the first MIG slices.
+"""Assign GPUs to replicas on a node that the scheduler has already chosen.
 
-Pure functions over what is free on a node. Called by `core.schedule` for the node that was chosen. Never here: which
-node, and the books themselves (`core.cluster.node_capacity`).
+Whole GPUs come from as few NUMA nodes as possible. By default, a fractional request goes to the fullest GPU on which it
+fits. MIG slices are assigned in index order. These functions do not modify the node's free capacity.
 """
 
 from __future__ import annotations
@@ -12,16 +12,17 @@ from ffd.core.cluster.node_capacity import NodeSpace
 from ffd.core.model import Place
 from ffd.core.spec import WHOLE_MILLIS, Resources
 
-ChooseShared = Callable[[NodeSpace, Sequence[int], Resources], int]  # (node, free millis by GPU, ask) -> GPU index
+# Chooses the GPU for a fractional request: (node, free milli-GPUs per GPU, request) -> GPU index.
+ChooseShared = Callable[[NodeSpace, Sequence[int], Resources], int]
 
 
 def tightest_shared(space: NodeSpace, free_millis: Sequence[int], ask: Resources) -> int:
-    """The GPU with the least room that holds the fraction, the first of them."""
+    """Return the index of the fullest GPU that fits a fractional request. The lowest index wins a tie."""
     return min((free, index) for index, free in enumerate(free_millis) if free >= ask.gpu_millis)[1]
 
 
 def assign(space: NodeSpace, ask: Resources, replicas: int, shared: ChooseShared = tightest_shared) -> Sequence[Place]:
-    """Places for so many replicas on this node; they must fit (`NodeSpace.room`)."""
+    """Choose GPUs or MIG slices for each replica on a node. The caller must check that the replicas fit."""
     name = space.node.name
     if ask.gpu_count:
         if ask.gpu_millis < WHOLE_MILLIS:
@@ -41,8 +42,11 @@ def assign(space: NodeSpace, ask: Resources, replicas: int, shared: ChooseShared
 
 
 def place_on(space: NodeSpace | None, told: Place, ask: Resources) -> Place:
-    """Where a replica is that a runtime placed itself: with the GPUs or slices that it names, if it names as many as
-    are asked for; else with those of which most is free. Never fails: what runs there runs there."""
+    """Complete the placement `told`, which a runtime reported after choosing the node itself.
+
+    The reported GPUs or MIG slices are kept if their number matches the request. Otherwise the least used devices are
+    assumed. This succeeds even on a full or unknown node, because the replica is already there.
+    """
     gpus, mig = told.gpus, told.mig
     if ask.gpu_count and len(set(gpus)) != ask.gpu_count:
         free = space.gpu_millis if space is not None else []
@@ -55,18 +59,20 @@ def place_on(space: NodeSpace | None, told: Place, ask: Resources) -> Place:
     return Place(told.node, gpus if ask.gpu_count else (), ask.gpu_millis, mig if ask.mig_count else ())
 
 
-def _shared_places(space: NodeSpace, ask: Resources, replicas: int, shared: ChooseShared) -> list[Place]:
+def _shared_places(space: NodeSpace, request: Resources, replicas: int, choose_gpu: ChooseShared) -> list[Place]:
     free, places = list(space.gpu_millis), []
     for _ in range(replicas):
-        index = shared(space, free, ask)
-        free[index] -= ask.gpu_millis
-        places.append(Place(space.node.name, (index,), ask.gpu_millis))
+        index = choose_gpu(space, free, request)
+        free[index] -= request.gpu_millis
+        places.append(Place(space.node.name, (index,), request.gpu_millis))
     return places
 
 
 def near(free: Sequence[int], numa: Sequence[int], count: int) -> tuple[int, ...]:
-    """`count` of the free indices from as few NUMA nodes as can be: from the fullest one that has enough, else from
-    the emptiest ones together. Ascending."""
+    """Choose `count` free GPUs from as few NUMA nodes as possible, and return their indices in ascending order.
+
+    Use the fullest NUMA node that has enough free GPUs. If there is none, combine NUMA nodes, emptiest first.
+    """
     if not numa or count == len(free):
         return tuple(free[:count])
     groups: dict[int, list[int]] = {}

@@ -1,12 +1,11 @@
-"""The books of one node: what is free on it, exactly; and why a node can never host a request.
+"""Track the free resources on one node, and check whether a node can host a request.
 
-What others use of a node is as if it were not there. Of GPUs and slices only their number is known, not which: so all
-indices may be given out, but fewer at once.
+Resources used by external workloads (`Node.others`) are subtracted from the node's capacity. ffd knows how many GPUs
+and MIG slices those workloads use, but not which ones. External usage therefore limits the number of devices that ffd
+can assign without excluding any index.
 
-    8 GPUs, others use 2, ours hold 0 and 1   ->   4 may be given out, of the indices 2 to 7
-
-Kept by `core.cluster.capacity`, read by everyone who looks for room. Never here: more than one node, or which GPU is
-the best.
+For example, a node has 8 GPUs, external workloads use 2, and ffd has allocated GPUs 0 and 1. ffd can then assign any 4
+of the indices 2 to 7.
 """
 
 from __future__ import annotations
@@ -21,10 +20,20 @@ from ffd.core.spec import WHOLE_MILLIS, Resources
 
 
 class NodeSpace:
-    """One node and what is free on it; less than nothing when it shrank under what is reserved there. `index` is its
-    place in the inventory. `kind`: nodes of one kind are alike in all that is static, but for labels. A closed node
-    takes nothing new and keeps what it holds. `gpu_shifts` grows when something about its GPUs or slices changes.
-    `bare`: the place of one that asks for none of them. `whole_count`: GPUs that are wholly free and not others'."""
+    """The free resources on one node.
+
+    Amounts can be negative if the node has shrunk below its existing allocations.
+
+    Attributes:
+        index: The node's position in the inventory.
+        kind: A key shared by nodes that have the same static properties, ignoring labels.
+        is_closed: Whether the node rejects new work. Existing allocations are not affected.
+        slots: The number of additional replicas that the node may run.
+        gpu_slots: The number of slots occupied by replicas that use GPUs or MIG slices.
+        gpu_version: A counter that increases whenever the state of the GPUs or MIG slices changes.
+        bare: A reusable placement for one replica without GPUs or MIG slices.
+        whole_count: The number of completely free GPUs, excluding those used by external workloads.
+    """
 
     __slots__ = (
         "bare",
@@ -69,31 +78,32 @@ class NodeSpace:
         self.disk_bytes = node.disk_bytes - others.disk_bytes
         self.gpu_millis = [WHOLE_MILLIS] * node.gpu_count  # free thousandths of each GPU
         self.whole_count = node.gpu_count - others.gpu_count
-        self.mig = {profile: list(range(count)) for profile, count in node.mig.items()}  # free slices, ascending
+        # profile -> free slice indices in ascending order
+        self.mig = {profile: list(range(count)) for profile, count in node.mig.items()}
 
     def is_same_machine(self, node: Node) -> bool:
-        """Does `node` differ in nothing but what others use of it, and when it ends?"""
-        now = self.node
-        return replace(node, others=now.others, ends_at_ms=now.ends_at_ms) == now
+        """Return whether `node` equals this node except for its external usage and expiry time."""
+        current = self.node
+        return replace(node, others=current.others, ends_at_ms=current.ends_at_ms) == current
 
     def adopt(self, node: Node) -> None:
-        """The same machine, of which others use another part now."""
-        before, now = self.node.others, node.others
-        self.slots += before.slot_count - now.slot_count
-        self.cpu_millis += before.cpu_millis - now.cpu_millis
-        self.memory_bytes += before.memory_bytes - now.memory_bytes
-        self.disk_bytes += before.disk_bytes - now.disk_bytes
-        self.whole_count += before.gpu_count - now.gpu_count
+        """Update the node's external usage and expiry time from `node`, keeping the existing allocations."""
+        before, after = self.node.others, node.others
+        self.slots += before.slot_count - after.slot_count
+        self.cpu_millis += before.cpu_millis - after.cpu_millis
+        self.memory_bytes += before.memory_bytes - after.memory_bytes
+        self.disk_bytes += before.disk_bytes - after.disk_bytes
+        self.whole_count += before.gpu_count - after.gpu_count
         self.gpu_shifts += 1
         self.node = node
 
     def free_slices_count(self, profile: str) -> int:
-        """MIG slices that may be given out."""
+        """Return how many MIG slices of a profile are available for allocation."""
         return len(self.mig.get(profile, ())) - self.node.others.mig.get(profile, 0)
 
     @property
     def gpus(self) -> list[int]:
-        """Indices of the GPUs that are wholly free, ascending."""
+        """The indices of the completely free GPUs, in ascending order."""
         return [index for index, free in enumerate(self.gpu_millis) if free == WHOLE_MILLIS]
 
     @property
@@ -101,7 +111,10 @@ class NodeSpace:
         return bool(self.gpu_millis or self.mig)
 
     def room(self, ask: Resources) -> int:
-        """How many replicas of `ask` fit beside what is there now; 0 on a closed node. Static demands: `misfit`."""
+        """Return how many more replicas with the request `ask` fit on the node, or 0 if the node is closed.
+
+        This compares amounts only. Use `mismatch_reason` to check constraints such as labels and the GPU model.
+        """
         if self.is_closed:
             return 0
         count = self.slots
@@ -112,51 +125,56 @@ class NodeSpace:
         if ask.disk_bytes:
             count = min(count, self.disk_bytes // ask.disk_bytes)
         if ask.gpu_count:
-            count = min(count, self._gpu_room(ask))
+            count = min(count, self._gpu_fit_count(ask))
         if ask.mig_count:
             count = min(count, self.free_slices_count(ask.mig_profile) // ask.mig_count)
         return max(count, 0)
 
-    def _gpu_room(self, ask: Resources) -> int:
-        if ask.gpu_millis == WHOLE_MILLIS:
-            return self.whole_count // ask.gpu_count
-        each = WHOLE_MILLIS // ask.gpu_millis
-        return sum(free // ask.gpu_millis for free in self.gpu_millis if free > 0) - self.node.others.gpu_count * each
+    def _gpu_fit_count(self, request: Resources) -> int:
+        if request.gpu_millis == WHOLE_MILLIS:
+            return self.whole_count // request.gpu_count
+        replicas_per_gpu = WHOLE_MILLIS // request.gpu_millis
+        return (
+            sum(free // request.gpu_millis for free in self.gpu_millis if free > 0)
+            - self.node.others.gpu_count * replicas_per_gpu
+        )
 
     def take(self, place: Place, ask: Resources) -> None:
-        """Reserve; what `place` names must be free."""
-        self._shift(ask, -1)
+        """Allocate resources for one replica. The GPUs and MIG slices in `place` must be free."""
+        self._adjust(ask, -1)
         if ask.gpu_count or ask.mig_count:
             self.gpu_slots += 1
             self.gpu_shifts += 1
         if place.gpus:
-            self._shift_gpus(place, -place.gpu_millis)
+            self._adjust_gpus(place, -place.gpu_millis)
         if place.mig:
             free, taken = self.mig.get(ask.mig_profile, []), place.mig
             self.mig[ask.mig_profile] = [index for index in free if index not in taken]
 
     def give(self, place: Place, ask: Resources) -> None:
-        self._shift(ask, 1)
+        """Release the resources of one replica."""
+        self._adjust(ask, 1)
         if ask.gpu_count or ask.mig_count:
             self.gpu_slots -= 1
             self.gpu_shifts += 1
         if place.gpus:
-            self._shift_gpus(place, place.gpu_millis)
-        if place.mig:  # the node may have come back with fewer
-            there = [index for index in place.mig if index < self.node.mig.get(ask.mig_profile, 0)]
-            self.mig[ask.mig_profile] = sorted({*self.mig.get(ask.mig_profile, ()), *there})
+            self._adjust_gpus(place, place.gpu_millis)
+        if place.mig:  # The node may have rejoined with fewer slices.
+            existing = [index for index in place.mig if index < self.node.mig.get(ask.mig_profile, 0)]
+            self.mig[ask.mig_profile] = sorted({*self.mig.get(ask.mig_profile, ()), *existing})
 
-    def _shift(self, ask: Resources, sign: int) -> None:
+    def _adjust(self, request: Resources, sign: int) -> None:
         self.slots += sign
-        self.cpu_millis += sign * ask.cpu_millis
-        self.memory_bytes += sign * (ask.memory_bytes + ask.shm_bytes)
-        self.disk_bytes += sign * ask.disk_bytes
+        self.cpu_millis += sign * request.cpu_millis
+        self.memory_bytes += sign * (request.memory_bytes + request.shm_bytes)
+        self.disk_bytes += sign * request.disk_bytes
 
-    def _shift_gpus(self, place: Place, millis: int) -> None:
+    def _adjust_gpus(self, place: Place, millis: int) -> None:
         free = self.gpu_millis
-        is_whole = len(place.gpus) == len(free) and place.gpus[-1] < len(free)  # the node may have come back with fewer
-        if is_whole and abs(millis) == WHOLE_MILLIS and self._is_all_alike(millis < 0):
-            # a whole node: what the loop below comes to
+        # Check the highest index too, because the node may have rejoined with fewer GPUs.
+        is_whole = len(place.gpus) == len(free) and place.gpus[-1] < len(free)
+        if is_whole and abs(millis) == WHOLE_MILLIS and self._all_gpus_match(millis < 0):
+            # Fast path for allocating or releasing all GPUs. It is equivalent to the loop below.
             self.whole_count += -len(free) if millis < 0 else len(free)
             self.gpu_millis = [0 if millis < 0 else WHOLE_MILLIS] * len(free)
             return
@@ -166,11 +184,11 @@ class NodeSpace:
                 free[index] = before + millis
                 self.whole_count += (before + millis == WHOLE_MILLIS) - (before == WHOLE_MILLIS)
 
-    def _is_all_alike(self, is_free: bool) -> bool:
+    def _all_gpus_match(self, is_free: bool) -> bool:
         return self.whole_count == len(self.gpu_millis) if is_free else not any(self.gpu_millis)
 
     def free(self) -> tuple[Any, ...]:
-        """All that is free, as one value: to compare, and to `restore` later."""
+        """Return a snapshot of the free resources that can be compared or passed to `restore`."""
         mig = {profile: tuple(slices) for profile, slices in self.mig.items()} if self.mig else {}
         return (
             self.slots,
@@ -185,7 +203,7 @@ class NodeSpace:
         )
 
     def restore(self, free: tuple[Any, ...]) -> None:
-        """Exactly as it was when `free` was asked."""
+        """Restore the free resources from a snapshot."""
         (
             self.slots,
             self.cpu_millis,
@@ -202,73 +220,78 @@ class NodeSpace:
         self.mig = {profile: list(slices) for profile, slices in mig.items()}
 
     def lacks(self, places: list[Place], ask: Resources) -> str:
-        """Why these replicas do not fit on this node now; "" when they do."""
+        """Return the reason why these replicas do not fit on the node now, or "" if they fit."""
         if self.is_closed:
-            return "takes nothing new"
+            return "is not accepting new work"
         reason = unsuited(self.node, ask)
         if reason:
             return reason
         if self.room(ask) < len(places):
-            reason = self._short_of(len(places), ask)
+            reason = self._shortage_error(len(places), ask)
             if reason:
                 return reason
         for place in places:
             if ask.gpu_count or ask.mig_count or place.gpus or place.mig:
-                reason = self._lacks_gpus(places, ask)
+                reason = self._gpu_error(places, ask)
                 is_short = not reason and self.node.others is not NOTHING_USED and self.room(ask) < len(places)
-                return "has GPUs that others use" if is_short else reason
+                return "has too few free GPUs because other workloads use them" if is_short else reason
         return ""
 
-    def _short_of(self, count: int, ask: Resources) -> str:
-        for wanted, there, what in (
+    def _shortage_error(self, count: int, request: Resources) -> str:
+        for requested, available, resource in (
             (count, self.slots, "slots"),
-            (count * ask.cpu_millis, self.cpu_millis, "cpu"),
-            (count * ask.held_memory_bytes, self.memory_bytes, "memory"),
-            (count * ask.disk_bytes, self.disk_bytes, "disk"),
+            (count * request.cpu_millis, self.cpu_millis, "cpu"),
+            (count * request.held_memory_bytes, self.memory_bytes, "memory"),
+            (count * request.disk_bytes, self.disk_bytes, "disk"),
         ):
-            if wanted > max(there, 0):
-                return f"has {max(there, 0)} of {what} free, {wanted} are asked"
+            if requested > max(available, 0):
+                return f"has insufficient {resource}: {max(available, 0)} free, {requested} requested"
         return ""
 
-    def _lacks_gpus(self, places: list[Place], ask: Resources) -> str:
-        free, slices = list(self.gpu_millis), list(self.mig.get(ask.mig_profile, ()))
+    def _gpu_error(self, places: list[Place], request: Resources) -> str:
+        free, slices = list(self.gpu_millis), list(self.mig.get(request.mig_profile, ()))
         for place in places:
-            if len(set(place.gpus)) != ask.gpu_count or len(set(place.mig)) != ask.mig_count:
-                return f"is asked for GPUs {place.gpus} and slices {place.mig}: not what a replica gets"
-            if ask.gpu_count and place.gpu_millis != ask.gpu_millis:
-                return f"is asked for {place.gpu_millis} thousandths of a GPU where a replica gets {ask.gpu_millis}"
+            if len(set(place.gpus)) != request.gpu_count or len(set(place.mig)) != request.mig_count:
+                return f"cannot assign GPUs {place.gpus} and slices {place.mig}: the counts do not match the request"
+            if request.gpu_count and place.gpu_millis != request.gpu_millis:
+                return (
+                    f"cannot assign {place.gpu_millis} thousandths of a GPU: the replica requests {request.gpu_millis}"
+                )
             for index in place.gpus:
                 if not 0 <= index < len(free) or free[index] < place.gpu_millis:
                     return f"has GPU {index} in use"
                 free[index] -= place.gpu_millis
             for index in place.mig:
                 if index not in slices:
-                    return f"has slice {index} of {ask.mig_profile} in use"
+                    return f"has slice {index} of {request.mig_profile} in use"
                 slices.remove(index)
         return ""
 
 
 def without_others(node: Node) -> Node:
-    """The node as if nobody else used it, and it were well: for what could ever fit."""
+    """Return the node without its external usage and health conditions, for feasibility checks."""
     node = node if node.others == NOTHING_USED else replace(node, others=NOTHING_USED)
     if not node.conditions:
         return node
-    lasting = tuple(taint for taint in node.taints if taint not in node.conditions)
-    return replace(node, taints=lasting, conditions={})
+    permanent = tuple(taint for taint in node.taints if taint not in node.conditions)
+    return replace(node, taints=permanent, conditions={})
 
 
 def condition_text(node: Node, tolerate: Collection[str] = ()) -> str:
-    """How the node is, where that keeps work away which does not tolerate it; "" when nothing does."""
-    return "; ".join([words for taint, words in node.conditions.items() if taint not in tolerate])
+    """Describe the node's health conditions that are not listed in `tolerate`. Return "" if there are none."""
+    return "; ".join([description for taint, description in node.conditions.items() if taint not in tolerate])
 
 
 def could_host(node: Node, ask: Resources) -> bool:
-    """Would `node`, empty, take one replica of `ask`? Static: model, GPU memory, rdma, MIG, labels, taints, sizes."""
+    """Return whether the node could host one replica if it were empty.
+
+    This checks the GPU model, GPU memory, RDMA, MIG profiles, labels, taints and total capacity.
+    """
     return misfit(node, ask) == ""
 
 
 def unsuited(node: Node, ask: Resources) -> str:
-    """What about the kind of `node`, whatever its size, keeps a replica of `ask` away; "" when nothing does."""
+    """Describe the first label, taint, RDMA, GPU model or GPU memory constraint that the node fails, or return ""."""
     for key, value in ask.node_labels:
         if node.labels.get(key) != value:
             return f"has no label {key}={value}"
@@ -285,19 +308,19 @@ def unsuited(node: Node, ask: Resources) -> str:
 
 
 def misfit(node: Node, ask: Resources) -> str:
-    """The first static reason why `node` can never host a replica of `ask`; "" when it can."""
+    """Return the first reason why the node could not host a replica even when empty, or "" if it could."""
     reason = unsuited(node, ask)
     if reason:
         return reason
     if ask.mig_count and node.mig.get(ask.mig_profile, 0) < ask.mig_count:
         return f"offers too few slices {ask.mig_profile}" if node.mig else "offers no MIG profiles"
-    for wanted, there, what in (
+    for requested, available, resource in (
         (ask.gpu_count, node.gpu_count, "GPUs"),
         (ask.cpu_millis, node.cpu_millis, "cpu"),
         (ask.held_memory_bytes, node.memory_bytes, "memory"),
         (ask.disk_bytes, node.disk_bytes, "disk"),
         (1, node.slot_count, "slots"),
     ):
-        if wanted > there:
-            return f"has too few {what}" if what in ("GPUs", "slots") else f"has too little {what}"
+        if requested > available:
+            return f"has too few {resource}" if resource in ("GPUs", "slots") else f"has too little {resource}"
     return ""

@@ -1,12 +1,15 @@
-"""Node health: what is known of each node beyond its inventory, and the rules that follow from it. Pure.
+"""Node health: cordon, drain, and automatic quarantine after repeated failures.
 
-    open ── cordon ──► cordoned ── uncordon ──► open          by a person; `drain` cordons and stops what runs there
-    open ── failures ──► quarantined ── time ──► on probation ── one success ──► open
-                              ▲                       │
-                              └── one failure, twice the time
+    open ── cordon ──► cordoned ── uncordon ──► open
+    open ── failures ──► quarantined ── timeout ──► on probation ── one success ──► open
+                              ▲                          │
+                              └────── one failure ───────┘
 
-A mark belongs to a name: a node that was lost and comes back has it still. An index of State, written by `State.apply`
-and by loading only. Never here: who is stopped by a drain (core.nodes), what is free (space).
+Each repeated quarantine lasts twice as long as the previous one. Operators cordon nodes manually. A drain cordons a
+node and also stops its tasks (see `core.handlers.nodes`).
+
+Health records are keyed by node name, so a lost node still has its record when it rejoins. The records change only when
+the state is loaded or an event is applied.
 """
 
 from __future__ import annotations
@@ -20,32 +23,32 @@ from msgspec.structs import replace
 from ffd.core.model import NODE_CAUSES, Attempt, AttemptId, Cause, Timer
 from ffd.core.policy import Policy
 
-MARKS_COUNT = 100_000  # nodes with a mark
-FAILURES_COUNT = 100  # failures that are kept of one node; no policy may ask for more
-DOUBLINGS_COUNT = 20  # a quarantine doubles at most so often
+MARKS_COUNT = 100_000  # maximum number of health records
+FAILURES_COUNT = 100  # Failures remembered per node. The quarantine threshold must not exceed this.
+DOUBLINGS_COUNT = 20  # maximum number of times that the quarantine duration doubles
 
 
 class NodeMark(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The health of one node; NodeMark() = nothing is known against it, and it has no row.
+    """The health record of one node. The default value describes a healthy node and is not stored.
 
-    Closed by a person (`cordoned`, `by`, `why`), or by its failures (`quarantine`): the two are independent of each
-    other, and a node takes work only while neither holds."""
+    Cordon and quarantine are independent. A node accepts work only while it is neither cordoned nor quarantined.
+    """
 
     cordoned: bool = False
-    draining: bool = False  # what ran there was told to go
-    by: str = ""
-    why: str = ""
+    draining: bool = False  # whether the node's tasks were asked to stop
+    by: str = ""  # the user who cordoned the node
+    why: str = ""  # the reason for the cordon
     cordoned_at_ms: int = 0
     quarantine: Literal["", "closed", "probation"] = ""
-    until_at_ms: int = 0  # end of a quarantine
-    rounds_count: int = 0  # quarantines in a row, without a success in between
-    failures: tuple[int, ...] = ()  # instants, oldest first
-    lost_at_ms: int = 0  # when it was lost last
-    last: str = ""  # the kind of its last failure
+    until_at_ms: int = 0  # when the quarantine ends
+    rounds_count: int = 0  # consecutive quarantines without a success in between
+    failures: tuple[int, ...] = ()  # timestamps, oldest first
+    lost_at_ms: int = 0  # when the node was last lost
+    last: str = ""  # the kind of the most recent failure
 
     @property
     def is_closed(self) -> bool:
-        """Does it take no work?"""
+        """Whether the node is cordoned or quarantined, and so accepts no new work."""
         return self.cordoned or self.quarantine == "closed"
 
 
@@ -53,7 +56,7 @@ UNMARKED = NodeMark()
 
 
 class Health:
-    """The marks by name; nodes that are not there have none against them."""
+    """The health records by node name. A node without a record is healthy."""
 
     __slots__ = ("marks",)
 
@@ -64,8 +67,11 @@ class Health:
         return self.marks.get(node, UNMARKED)
 
     def set(self, node: str, mark: NodeMark) -> tuple[str, ...]:
-        """Keep this mark. Returns whose marks changed: with more than MARKS_COUNT nodes (names of a cloud are not used
-        twice) the open one whose last failure lies furthest back is forgotten."""
+        """Store a node's health record, and return the names of the nodes whose records changed.
+
+        Clouds do not reuse node names, so the number of records is limited to `MAX_HEALTH_RECORDS`. Above the limit,
+        this evicts the record of the schedulable node that failed least recently.
+        """
         if mark == UNMARKED:
             self.marks.pop(node, None)
             return (node,)
@@ -73,19 +79,19 @@ class Health:
         self.marks[node] = mark
         if not is_new or len(self.marks) <= MARKS_COUNT:
             return (node,)
-        idle = (found for found in self.marks.items() if not found[1].is_closed)
-        oldest = min(idle, key=lambda found: (found[1].failures[-1:], found[0]), default=None)
+        evictable = (record for record in self.marks.items() if not record[1].is_closed)
+        oldest = min(evictable, key=lambda record: (record[1].failures[-1:], record[0]), default=None)
         if oldest is None:
             return (node,)
         del self.marks[oldest[0]]
         return (node, oldest[0])
 
     def quarantined(self) -> list[str]:
-        """Nodes that are closed by their failures, in the order of their first marks."""
+        """Return the names of the quarantined nodes, in the order in which their records were created."""
         return [node for node, mark in self.marks.items() if mark.quarantine == "closed"]
 
 
-# ---------------------------------------------------------------------------------------------------- how marks change
+# ---------------------------------------------------------------------------------------------------- State transitions
 
 
 def cordoned(mark: NodeMark, by: str, why: str, is_draining: bool, at_ms: int) -> NodeMark:
@@ -108,16 +114,18 @@ def on_probation(mark: NodeMark) -> NodeMark:
 
 
 def proven(mark: NodeMark) -> NodeMark:
-    """Work succeeded there: its failures are forgotten; what a person decided stays."""
+    """Return the record with its failures and quarantine cleared after a successful attempt. A cordon is kept."""
     return replace(mark, quarantine="", until_at_ms=0, rounds_count=0, failures=(), lost_at_ms=0, last="")
 
 
-# --------------------------------------------------------------------------------------------------------- the rules
+# ----------------------------------------------------------------------------------------------------- Quarantine rules
 
 
 def blamed_node(health: Health, attempt: Attempt, cause: Cause) -> str:
-    """The node that this end of an attempt speaks against; "" = none. What runs on a lost node is lost together: that
-    is one failure, however many attempts it cost."""
+    """Return the name of the node that is responsible for an attempt's failure, or "" if no node is.
+
+    The loss of a node counts as one failure, regardless of how many attempts were running on it.
+    """
     if cause.kind not in NODE_CAUSES or not cause.node:
         return ""
     if cause.kind == "node-lost" and attempt.admitted_at_ms < health.mark(cause.node).lost_at_ms:
@@ -126,16 +134,17 @@ def blamed_node(health: Health, attempt: Attempt, cause: Cause) -> str:
 
 
 def proven_nodes(health: Health, attempt: Attempt) -> list[str]:
-    """Nodes on probation that this attempt, which succeeded, ran on."""
+    """Return the nodes of a successful attempt that are on probation after a quarantine."""
     nodes = dict.fromkeys(place.node for place in attempt.places)
     return [node for node in nodes if health.mark(node).quarantine == "probation"]
 
 
 def quarantine_ms(health: Health, node: str, inventory: Collection[str], policy: Policy, at_ms: int) -> int:
-    """For how long the node is to be closed after the failure it just had; 0 = it stays as it is.
+    """Return how long to quarantine a node that has just failed, or 0 to leave its state unchanged.
 
-    When a large share of all nodes fails, the cause is hardly in the nodes (an image, a disk they share): then the rest
-    stays open, so that a cluster never closes itself."""
+    At most `quarantine_nodes_percent` of the nodes are quarantined, so the cluster cannot shut itself down. When more
+    nodes fail, the likely cause is something that they share, such as an image or a disk.
+    """
     mark = health.mark(node)
     if mark.quarantine == "closed":
         return 0
@@ -149,21 +158,25 @@ def quarantine_ms(health: Health, node: str, inventory: Collection[str], policy:
 
 
 def longest_ms(policy: Policy) -> int:
-    """No quarantine lasts longer; an end that lies further ahead was stored under a clock that was set back since."""
+    """Return the maximum duration of a quarantine."""
     return max(policy.quarantine_ms, policy.quarantine_max_ms)
 
 
 def end_at_ms(mark: NodeMark, policy: Policy, now_ms: int) -> int:
-    """When the quarantine ends, as it looks now; in the past = it is over."""
+    """Return when a node's quarantine ends, which may be in the past.
+
+    If the stored time is further away than the maximum duration, the clock must have been set back. The quarantine then
+    ends immediately.
+    """
     return mark.until_at_ms if mark.until_at_ms <= now_ms + longest_ms(policy) else now_ms
 
 
 def closed_text(mark: NodeMark) -> str:
-    """Why the node takes no work, for people; "" when it does."""
+    """Describe why a node is cordoned or quarantined, or return "" if it accepts work."""
     reasons = []
     if mark.cordoned:
-        word = "drained" if mark.draining else "cordoned"
-        reasons.append(word + (f" by {mark.by}" if mark.by else "") + (f": {mark.why}" if mark.why else ""))
+        status = "drained" if mark.draining else "cordoned"
+        reasons.append(status + (f" by {mark.by}" if mark.by else "") + (f": {mark.why}" if mark.why else ""))
     if mark.quarantine == "closed":
         reasons.append(f"quarantined after {failures_text(mark)}")
     return "; ".join(reasons)
@@ -171,9 +184,12 @@ def closed_text(mark: NodeMark) -> str:
 
 def failures_text(mark: NodeMark) -> str:
     count = len(mark.failures)
-    return f"{count} infrastructure failure{'' if count == 1 else 's'}, the last: {mark.last}"
+    return f"{count} infrastructure failure{'' if count == 1 else 's'} (most recent: {mark.last})"
 
 
 def quarantine_timer(node: str) -> Timer:
-    """Not of item -1: that would name all timers of workflow 0, hence of all nodes."""
+    """Return the timer that ends a node's quarantine.
+
+    The timer uses item 0 because item -1 is a wildcard, which would match the timers of all nodes (workflow 0).
+    """
     return Timer("quarantine", AttemptId(0, node, 0, 0))

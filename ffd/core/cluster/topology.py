@@ -1,6 +1,7 @@
-"""Levels of the cluster (nvlink, rack, block, zone): which node lies in which domain, as numbers.
+"""Cluster topology: group nodes into domains according to their labels.
 
-Built from node labels by `core.cluster.capacity`, read by `core.schedule`. Never here: what is free.
+A level is a way to partition the cluster, such as by NVLink group, rack, block or zone. A domain is one part, such as a
+specific rack. Domains are numbered so that placement can process them as arrays.
 """
 
 from __future__ import annotations
@@ -16,16 +17,24 @@ SAME_NODE = "same-node"
 
 
 def domain_of(node: Node, word: str, levels: Mapping[str, str]) -> str:
-    """The domain of `node` at the level that a document calls `word`. `levels`: word -> node label; a word that is not
-    there is itself the label. A node without the label is a domain of its own."""
+    """Return the name of the node's domain at the topology level `word`, such as its rack for `same-rack`.
+
+    `levels` maps the level names used in workflow files to node labels. An unlisted name is used as the label itself. A
+    node without the label forms its own domain.
+    """
     if word == SAME_NODE:
         return node.name
     return node.labels.get(levels.get(word, word)) or f"node:{node.name}"
 
 
 class Level:
-    """One level. Domains are numbered in the order of their names; `ids[k]` is the domain of node k, `members` the
-    nodes of a domain in inventory order."""
+    """One topology level, such as racks, with its domains numbered in name order.
+
+    Attributes:
+        word: The level's name in workflow files.
+        names: The sorted domain names.
+        ids: Each node's domain number, by node index.
+    """
 
     __slots__ = ("_members", "ids", "names", "word")
 
@@ -33,12 +42,12 @@ class Level:
         self.word = word
         label = levels.get(word, word)
         if word == SAME_NODE:
-            of_node = [node.name for node in nodes]
-        else:  # as `domain_of`, without a call for each of many nodes
-            of_node = [node.labels.get(label) or f"node:{node.name}" for node in nodes]
-        self.names = sorted(dict.fromkeys(of_node))
-        number = {name: k for k, name in enumerate(self.names)}
-        self.ids: NDArray[np.int64] = np.array([number[name] for name in of_node], dtype=np.int64)
+            node_domains = [node.name for node in nodes]
+        else:  # This inlines `domain_of` to avoid a function call per node.
+            node_domains = [node.labels.get(label) or f"node:{node.name}" for node in nodes]
+        self.names = sorted(dict.fromkeys(node_domains))
+        id_by_name = {name: k for k, name in enumerate(self.names)}
+        self.ids: NDArray[np.int64] = np.array([id_by_name[name] for name in node_domains], dtype=np.int64)
         self._members: dict[int, NDArray[np.int64]] = {}
 
     @property
@@ -47,36 +56,40 @@ class Level:
 
     @property
     def is_labelled(self) -> bool:
-        """Some node says where it lies."""
+        """Whether at least one node has the label for this level."""
         return not all(name.startswith("node:") for name in self.names)
 
     def members(self, domain: int) -> NDArray[np.int64]:
-        found = self._members.get(domain)
-        if found is None:
-            found = self._members[domain] = np.flatnonzero(self.ids == domain)
-        return found
+        """Return the indices of a domain's nodes, in inventory order."""
+        indices = self._members.get(domain)
+        if indices is None:
+            indices = self._members[domain] = np.flatnonzero(self.ids == domain)
+        return indices
 
 
 class Topology:
-    """The levels of one inventory, made when first asked for."""
+    """The topology levels of a node inventory, each built on first use."""
 
-    __slots__ = ("_levels", "_nodes", "_useful", "_words")
+    __slots__ = ("_labels", "_levels", "_nodes", "_useful")
 
     def __init__(self, nodes: Sequence[Node], words: Mapping[str, str]) -> None:
-        self._nodes, self._words = nodes, words
+        self._nodes, self._labels = nodes, words
         self._levels: dict[str, Level] = {}
         self._useful: list[Level] | None = None
 
     def level(self, word: str) -> Level:
-        found = self._levels.get(word)
-        if found is None:
-            found = self._levels[word] = Level(word, self._nodes, self._words)
-        return found
+        level = self._levels.get(word)
+        if level is None:
+            level = self._levels[word] = Level(word, self._nodes, self._labels)
+        return level
 
     def useful(self) -> list[Level]:
-        """Named levels that part the cluster at all, from the narrowest (most domains) to the widest."""
+        """Return the configured levels that matter for placement, from the narrowest (most domains) to the widest.
+
+        A level is omitted if all nodes share one domain or every node has its own.
+        """
         if self._useful is None:
-            levels = [self.level(word) for word in self._words]
-            parting = [level for level in levels if 1 < level.count < len(self._nodes)]
-            self._useful = sorted(parting, key=lambda level: -level.count)
+            levels = [self.level(word) for word in self._labels]
+            nontrivial = [level for level in levels if 1 < level.count < len(self._nodes)]
+            self._useful = sorted(nontrivial, key=lambda level: -level.count)
         return self._useful

@@ -1,14 +1,16 @@
-"""What is still to do of large workflows. One step opens, queues and settles so much of them, then others have their
-turn: one document stalls nobody.
+"""Process large workflows incrementally, so that one workflow cannot stall the others.
 
-    submit   a task of 100,000 items opens; the first of them enter the queue        `queue` has the others
-    cancel   the verdict is decided and answered; the first 1,000 items are settled  `settle` says where to go on
-    cache    it is looked up of which items a result is known, of the first ones     `recall` has the others
-    retry    all is decided; the first items of what runs again are ready             `again` has the others
-    end      the workflow leaves memory; the last of its objects are freed           `DeferredFrees` has the others
+Each step handles a limited batch of items and records the remainder here:
 
-An index of State: filled by it and by the stages that ran out of `Work.room`, worked off by `finish.go_on`. All of it
-follows from rows, so a crash between two portions loses nothing: loading finds it again.
+    Operation   Done in the first step                                Remainder
+    submit      Enqueue the first items of a large fan-out.           `DeferredWork.queue`
+    cancel      Record the result, respond, and finalize one batch.   `DeferredWork.finalize_from`
+    cache       Look up cached results for one batch of items.        `DeferredWork.cache_lookups`
+    retry       Plan the retry and make one batch of items ready.     `DeferredWork.retries`
+    end         Remove the workflow from the state.                   `DeferredFrees`
+
+The state and the handlers add work when a step's budget runs out, and `handlers.completion` resumes it in later steps.
+Loading the stored rows reconstructs the deferred work, so a crash between batches loses nothing.
 """
 
 from __future__ import annotations
@@ -17,16 +19,21 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final
 
-FREED_COUNT: Final = 20_000  # objects that are freed in one step, about 0.2 us each
-FEW_COUNT: Final = 1_000  # objects of one list that are not worth to be put off
+FREED_COUNT: Final = 20_000  # Freeing one object takes about 0.2 microseconds.
+FEW_COUNT: Final = 1_000  # Lists up to this length are freed immediately.
 
 
 class DeferredWork:
-    """Of one workflow. `again`: tasks that a retry opened again, and the item from which on what had not succeeded
-    is to become ready. `judge`: waiting tasks for which all, or enough, of what they need is settled. `queue`: ready
-    items that are not in the queue yet, by task. `recall`: ready items of tasks with `cache`, of which a result may be
-    known: until that is looked up they are nowhere else. `settle`: it is doomed, and all before this (place of the
-    task, item) is settled or being stopped."""
+    """The processing that one workflow has deferred to later steps.
+
+    Attributes:
+        retries: (task, next item index) for each retried task whose unsuccessful items must still be made ready.
+        evaluations: Waiting tasks that can be evaluated because enough of their dependencies have finished.
+        queue: (task, item indices) for ready items that have not been added to the ready queue yet.
+        cache_lookups: (task, item indices) for ready items that need a cache lookup before they can be queued.
+        finalize_from: The (task index, item index) at which to resume aborting the workflow, or None. All earlier items
+            have finished or are stopping.
+    """
 
     __slots__ = ("again", "judge", "queue", "recall", "settle")
 
@@ -41,16 +48,16 @@ class DeferredWork:
         return bool(self.again or self.judge or self.queue or self.recall or self.settle is not None)
 
     def is_queued(self, name: str, number: int) -> bool:
-        """Is this ready item in the queue already?"""
+        """Return whether a ready item has already been added to the ready queue."""
         return not any(name == task and number in numbers for task, numbers in (*self.queue, *self.recall))
 
     def recalled(self, name: str) -> frozenset[int]:
-        """Items of this task of which it is still to be looked up whether a result is known."""
+        """Return the indices of the task's items that still need a cache lookup."""
         return frozenset(number for task, numbers in self.recall if task == name for number in numbers)
 
 
 class DeferredFrees:
-    """Lists of what left memory. An object is freed with the last reference to it, and a million take a while."""
+    """Unused objects that are freed in batches, because freeing a million objects at once would stall a step."""
 
     __slots__ = ("_lists",)
 
@@ -61,17 +68,17 @@ class DeferredFrees:
         return bool(self._lists)
 
     def add(self, objects: Sequence[Any]) -> None:
-        """A list is emptied itself, so it must not be in use any more."""
+        """Schedule objects to be freed. A list is emptied in place, so the caller must not use it afterward."""
         if len(objects) > FEW_COUNT:
             self._lists.append(objects if isinstance(objects, list) else list(objects))
 
     def free(self) -> None:
-        """A portion of it."""
-        left = FREED_COUNT
-        while self._lists and left > 0:
+        """Free one batch of objects."""
+        budget = FREED_COUNT
+        while self._lists and budget > 0:
             last = self._lists[-1]
-            count = min(left, len(last))
+            count = min(budget, len(last))
             del last[len(last) - count :]
-            left -= count
+            budget -= count
             if not last:
                 self._lists.pop()

@@ -1,13 +1,22 @@
-"""What waits, in groups: what is blocked costs what its few groups cost, and in each group the order is fair.
+"""The data structures of the ready queue: shapes, kinds, lanes and branches.
 
-    Shape   what is asked of space: fits now, or does not fit, for all alike
-    Kind    a shape and how long it will take (within a factor): all alike to a reservation, too
-    Lane    the ready items of one kind and one project, most urgent first
-    Branch  for one kind: a node of the tenant tree with lanes below it, its children in the order of their shares
+Similar pending items are grouped so that one check can rule out a whole group:
 
-Made and kept by `core.queue.ready_queue`; read by `core.admit` and `core.schedule`. Entries are dropped lazily: `State`
-says which
-are still true. Never here: what a share is (core.admit.share), or where a gang fits.
+    SHAPE                    KIND                     LANE
+    same resource request    + similar duration       + same project
+
+    2 replicas x 8 GPUs ──┬── about 1 hour ────────┬── research/llm      tune[0] ... tune[9999]
+                          │                        └── research/vision   finetune[0]
+                          └── about 8 hours ────────── research/llm      pretrain[0]
+
+If `tune[0]` does not fit, the scheduler skips all 10,002 items of the shape until capacity is released. If
+`pretrain[0]` fits but runs too long to backfill, the scheduler skips only the 8-hour kind.
+
+Each kind arranges its lanes in a tree of branches that mirrors the tenant tree. A branch orders its children by fair
+share, and a lane orders its items by priority.
+
+Entries are deleted lazily. When an item is admitted or cancelled, its entry becomes stale and usually stays in the lane
+until it reaches the head. `State.is_eligible` decides whether an entry is still valid.
 """
 
 from __future__ import annotations
@@ -25,10 +34,12 @@ from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import amounts
 from ffd.core.spec import Gang, Resources
 
-NOWHERE: Final = 1 << 62  # behind every task
-MANY_COUNT: Final = 64  # entries in a row that did not hold: there may be a million more of that workflow
-EXACT_COUNT: Final = 10_000  # entries of a lane that are looked at one by one; of more, whole workflows are dropped
-COMPACT_COUNT: Final = 1024  # a heap below this is never searched for entries that do not hold
+NOWHERE: Final = 1 << 62  # larger than any task index
+# After this many consecutive stale entries, check whether their whole workflow has stopped and can be dropped in bulk.
+MANY_COUNT: Final = 64
+# Compaction checks every entry in lanes up to this size. In larger lanes, it drops only stopped workflows.
+EXACT_COUNT: Final = 10_000
+COMPACT_COUNT: Final = 1024  # Smaller lanes are never compacted.
 
 # A queue entry describes one ready item, and the smallest entry is scheduled first. Entries are plain tuples for speed.
 # Fields after ENTRY_ITEM never affect the order of two different items.
@@ -47,7 +58,7 @@ ANY_STAMP: Final = -2
 
 
 class EligibilitySource(ABC):
-    """Who knows which entries still hold: State."""
+    """The interface through which the queue asks `State` whether its entries are still valid."""
 
     @abstractmethod
     def is_eligible(self, entry: Entry, lane: Lane) -> bool: ...
@@ -56,8 +67,7 @@ class EligibilitySource(ABC):
 
     @abstractmethod
     def runs_from(self, workflow: int) -> int:
-        """The place, among its tasks, of the first of which anything may be scheduled: none before it is eligible.
-        NOWHERE: of none."""
+        """Return the index of the workflow's first task that may still be scheduled, or `NOWHERE` if there is none."""
 
 
 def item_key(entry: Entry) -> tuple[int, int, int]:
@@ -66,8 +76,15 @@ def item_key(entry: Entry) -> tuple[int, int, int]:
 
 
 class AgingBonus:
-    """What waiting earned an entry: a point for each `every_count` later admissions of its project, of which there were
-    `so_far_count` by now. Counted in admissions, not in time: no clock orders anything (S18)."""
+    """The priority points that pending items gain by waiting (priority aging).
+
+    Waiting is measured in admissions instead of time, so that the clock cannot reorder the queue (invariant S18).
+
+    Attributes:
+        so_far_count: The project's current admission count.
+        every_count: The number of admissions in the project that earn a pending item one point.
+        most: The maximum bonus.
+    """
 
     __slots__ = ("every_count", "most", "so_far_count")
 
@@ -81,7 +98,7 @@ class AgingBonus:
 
 
 class UndoLog:
-    """What a trial does to lanes, to be undone at its end; silent while there is none."""
+    """The actions that undo a dry run's changes to the ready queue. Nothing is recorded outside a dry run."""
 
     __slots__ = ("is_open", "undo")
 
@@ -90,26 +107,41 @@ class UndoLog:
         self.undo: list[Callable[[], None]] = []
 
     def dropped(self, lane: Lane, entry: Entry) -> None:
-        """This entry left the lane. To be told while a trial is open only: it happens too often."""
+        """Record that an entry was removed from a lane. For speed, the caller must check `is_open` first."""
         self.undo.append(partial(lane.put_back, entry))
 
     def changes(self, marked: object, field: str) -> None:
-        """This field of a shape, a lane or a tenant is about to change."""
+        """Save an attribute of a shape, lane or tenant before it is modified, if a dry run is active."""
         if self.is_open:
             self.undo.append(partial(setattr, marked, field, getattr(marked, field)))
 
     def shuts(self, branch: Branch) -> None:
-        """`branch` is about to be passed over from now on. Afterwards it is looked at again: it may come to nothing."""
+        """Arrange for a branch that a dry run skips to be reopened when the dry run ends."""
         if self.is_open:
             self.undo.append(branch.reopen)
 
 
 class Shape:
-    """`blocked_at`: the Space.version at which it was found not to fit. `follows`: the workflow whose task it follows
-    (`with`), else 0. `is_small`: an elastic gang that waited for its full size: fewer replicas will do. `asked`: what a
-    gang of the least size that will do holds, of these `resources`. `in_vain`: (tenant, priority) for whom nobody could
-    be stopped at `vain_at`, and the stamp of all holders for which that is right (`ANY_STAMP`: whatever else changes);
-    `patient`: until when nobody is, because they are to start by themselves."""
+    """A group of pending items with the same resource request and gang settings.
+
+    The shape caches scheduling results that apply to all of its items. Results of searches for preemption victims are
+    keyed by (tenant path, priority). They are validated against a version tuple of (GPU allocations, inventory, tenant
+    settings).
+
+    Attributes:
+        ask: The resources that one replica requests.
+        follows: The workflow ID if the items must run near another task (`with`), and otherwise 0.
+        is_small: Whether the items are elastic gangs that have waited long enough to accept fewer replicas.
+        asked: The total resources of a gang at its smallest acceptable size.
+        resources: The resource names in `asked`.
+        blocked_at: The `ClusterCapacity.version` at which the shape did not fit.
+        infeasible_at: The `ClusterCapacity.inventory_version` at which the shape did not fit even the empty cluster.
+        failed_searches: For each failed victim search, the version of all allocations at that time. `ANY_STAMP` means
+            that allocations without GPUs cannot affect the result.
+        failed_search_versions: The version tuple for which `failed_searches` is valid.
+        deferred_searches: (deadline, inventory version, tenant settings version) for each victim search that was
+            deferred because the gang is expected to start soon.
+    """
 
     __slots__ = (
         "ask",
@@ -132,22 +164,28 @@ class Shape:
         self.follows = follows
         self.is_small = is_small
         self.asked = amounts(ask, self.sizes()[-1])
-        self.resources = frozenset(self.asked)  # only asked
+        self.resources = frozenset(self.asked)  # membership tests only
         self.blocked_at = NEVER
-        self.hopeless_at = NEVER  # Space.inventory_version at which even the empty cluster could not take it
+        self.hopeless_at = NEVER
         self.kinds_count = 0
         self.in_vain: dict[tuple[str, int], int] = {}
         self.patient: dict[tuple[str, int], tuple[int, int, int]] = {}
         self.vain_at = (NEVER, NEVER, NEVER)
 
     def was_in_vain(self, who: tuple[str, int], now: tuple[int, int, int], stamp: int) -> bool:
-        """Was it found out, as things still are, that nobody can be stopped for such a gang?"""
+        """Return whether a search for preemption victims has already failed and would fail again.
+
+        Args:
+            who: The tenant path and priority of the pending gang.
+            now: The current versions of the GPU allocations, the inventory and the tenant settings.
+            stamp: The current version of all allocations.
+        """
         return self.vain_at == now and self.in_vain.get(who) in (ANY_STAMP, stamp)
 
     def is_patient(self, who: tuple[str, int], now: tuple[int, int, int], now_ms: int) -> bool:
-        """Is it still to wait for what ends by itself?"""
-        until_ms, *known = self.patient.get(who, (0, NEVER, NEVER))
-        return now_ms < until_ms and tuple(known) == now[1:]
+        """Return whether the search for preemption victims is still deferred for `who`, a (tenant, priority) pair."""
+        until_ms, *versions = self.patient.get(who, (0, NEVER, NEVER))
+        return now_ms < until_ms and tuple(versions) == now[1:]
 
     def give_up_for(self, who: tuple[str, int], now: tuple[int, int, int], stamp: int) -> None:
         if self.vain_at != now:
@@ -155,18 +193,28 @@ class Shape:
         self.in_vain[who] = stamp
 
     def wait_for(self, who: tuple[str, int], until_ms: int, now: tuple[int, int, int]) -> None:
-        """Until then, as long as nodes and rules are the same, whoever ends, or goes ahead, meanwhile."""
+        """Defer the search for preemption victims for `who`, a (tenant, priority) pair, until `until_ms`.
+
+        A change to the nodes or tenant settings ends the wait early, but a change in allocations does not.
+        """
         self.patient[who] = (until_ms, *now[1:])
 
     def sizes(self) -> range:
-        """Numbers of replicas to try, largest first."""
-        least = self.gang.min_replicas if self.is_small else self.gang.replicas
-        return range(self.gang.replicas, least - 1, -1)
+        """Return the replica counts to try, largest first."""
+        min_size = self.gang.min_replicas if self.is_small else self.gang.replicas
+        return range(self.gang.replicas, min_size - 1, -1)
 
 
 class Lane:
-    """Ready items of one kind and one project, by priority level: within a level a heap. `blocked_at`: the version of
-    space at which there was no room where its quota lets it. `emptied`: where it puts itself when nothing is left."""
+    """A priority queue of one project's pending items with the same request and a similar duration.
+
+    Attributes:
+        levels: A heap of entries for each priority level.
+        blocked_at: The `ClusterCapacity.version` at which the items did not fit on the nodes that this lane may use.
+            GPU model quotas and node expiry can restrict those nodes.
+        blocked_in_cycle: The number of the cycle that last set `blocked_at`.
+        emptied: The ready queue's cleanup list, to which the lane adds itself when it becomes empty.
+    """
 
     __slots__ = (
         "blocked_at",
@@ -189,12 +237,14 @@ class Lane:
         self.levels: dict[int, list[Entry]] = {}
         self.looked_in_cycle = NEVER
         self.blocked_at = NEVER
-        self.count = 0  # entries, true or not
+        self.count = 0  # number of entries, including stale ones
         self.compact_at_count = COMPACT_COUNT
 
     def push(self, entries: list[Entry], truth: EligibilitySource) -> None:
-        """All of one level. A lane that doubled is rid of the entries that do not hold, so that dropped work
-        does not pile up behind a blocked head."""
+        """Add entries that all have the same priority.
+
+        The lane is compacted whenever it doubles in size, so that stale entries cannot pile up behind a blocked item.
+        """
         heap = self.levels.setdefault(entries[0][ENTRY_RANK], [])
         if len(entries) * 8 < len(heap):
             for entry in entries:
@@ -210,20 +260,23 @@ class Lane:
                 self.drop_stopped(truth)
 
     def drop_stopped(self, truth: EligibilitySource) -> None:
-        """Drop the entries of workflows, or main DAGs, of which nothing may be scheduled: quick, however many."""
+        """Drop the entries of workflows that have stopped, except for tasks that may still run, such as `finally`.
+
+        This is fast even for a large lane, because it queries the state once per workflow instead of once per entry.
+        """
         self.compact_at_count = 2 * self.count
         workflows = dict.fromkeys(chain.from_iterable(map(WORKFLOW, heap) for heap in self.levels.values()))
-        first = {workflow: truth.runs_from(workflow) for workflow in workflows}
-        if not any(first.values()):
+        first_runnable = {workflow: truth.runs_from(workflow) for workflow in workflows}
+        if not any(first_runnable.values()):
             return
         for heap in self.levels.values():
             truth.leaving.add(heap)
-        if min(first.values()) == NOWHERE:
+        if min(first_runnable.values()) == NOWHERE:
             self.levels.clear()
-        self.keep(lambda entry: entry[ENTRY_TASK] >= first[entry[ENTRY_WORKFLOW]])
+        self.keep(lambda entry: entry[ENTRY_TASK] >= first_runnable[entry[ENTRY_WORKFLOW]])
 
     def keep(self, is_wanted: Callable[[Entry], bool]) -> None:
-        """Drop every entry that is not wanted, wherever it lies."""
+        """Remove every entry for which `is_wanted` returns False."""
         for level, heap in list(self.levels.items()):
             kept = [entry for entry in heap if is_wanted(entry)]
             heapify(kept)
@@ -236,7 +289,7 @@ class Lane:
             self.emptied.append(self)
 
     def take(self, tasks: Container[tuple[int, int]]) -> dict[tuple[int, int], list[Entry]]:
-        """Take out all entries, true or not, of these (workflow, order of the task)."""
+        """Remove and return all entries, including stale ones, for the given (workflow ID, task index) pairs."""
         taken: dict[tuple[int, int], list[Entry]] = {}
         for entry in self.entries():
             key = entry[ENTRY_WORKFLOW], entry[ENTRY_TASK]
@@ -249,7 +302,10 @@ class Lane:
         return taken
 
     def head(self, truth: EligibilitySource, bonus: AgingBonus | None) -> tuple[int, Entry] | None:
-        """(rank less what waiting earned, entry) of the most urgent one that still holds; drops those that do not."""
+        """Return (rank after aging, entry) for the most urgent valid entry, or None if there is none.
+
+        Stale entries at the front of the lane are removed.
+        """
         best: tuple[int, Entry] | None = None
         levels = self.levels
         for level in tuple(levels) if len(levels) == 1 else sorted(levels):
@@ -266,16 +322,16 @@ class Lane:
                     heap = levels.get(level, [])
             if heap:
                 first = heap[0]
-                found = (level if bonus is None else level - bonus.of(first), first)
-                if best is None or found < best:
-                    best = found
+                candidate = (level if bonus is None else level - bonus.of(first), first)
+                if best is None or candidate < best:
+                    best = candidate
         if best is None and levels:
             levels.clear()
             self.emptied.append(self)
         return best
 
     def put_back(self, entry: Entry) -> None:
-        """It had been dropped."""
+        """Put a removed entry back into the lane."""
         heappush(self.levels.setdefault(entry[ENTRY_RANK], []), entry)
         self.count += 1
         self.branch.offer()
@@ -285,34 +341,45 @@ class Lane:
             yield from heap
 
     def ahead(self, urgency: tuple[int, Entry], bonus: AgingBonus | None, most: int) -> Iterator[Entry]:
-        """Entries, true or not, that go before one of this (rank less what waiting earned, entry), in no order; at most
-        `most`. What comes later in a heap is not walked."""
-        left = most
+        """Yield up to `most` entries that sort before `urgency`, which is a (rank after aging, entry) pair.
+
+        The entries are unordered and may be stale. Heap subtrees that sort after `urgency` are not visited.
+        """
+        remaining = most
         for level, heap in self.levels.items():
-            places = [0]
-            while places and left:
-                at = places.pop()
-                if at < len(heap) and (level - bonus.of(heap[at]) if bonus else level, heap[at]) < urgency:
-                    left -= 1
-                    places += (2 * at + 1, 2 * at + 2)
-                    yield heap[at]
+            stack = [0]
+            while stack and remaining:
+                index = stack.pop()
+                if index < len(heap) and (level - bonus.of(heap[index]) if bonus else level, heap[index]) < urgency:
+                    remaining -= 1
+                    stack += (2 * index + 1, 2 * index + 2)
+                    yield heap[index]
 
 
-# borrows, share, admissions before its last one (of equals the one goes first that was served longest ago), path
-Key = tuple[Any, ...]  # not of fixed length: compiled code would take it apart whenever it is handed on (decision 14)
+# The sort key of a branch: (must borrow, share, admission count at the last admission, tenant path). Among tenants with
+# equal shares, the least recently served tenant goes first.
+# The type has no fixed length, because compiled code would unpack a fixed-length tuple on every call (decision 14).
+Key = tuple[Any, ...]
 KEY_BORROWS: Final = 0
 KEY_SHARE: Final = 1
 
 
 class Branch:
-    """A node of the tenant tree as one kind sees it. `heap` holds (key, child) of the children with something ready, as
-    `core.scheduler.queue_order` sorts them; an item whose key is not the child's own any more is old. `fresh`: children
-    that wait
-    for their key, the `is_stale` ones for another: it is worked out when somebody looks at what is below their parent,
-    for most of what changes is of no consequence to most kinds. `is_known`: something was found out about it (its key,
-    what is closed) since its tenant changed last. `is_closed`: a quota refused this kind here. `closed_pool`: it has
-    nothing of this to lend to children that borrow ("" = it may have), `is_own_closed`: nothing for its own lane.
-    `refused`: branches below that are closed, or their own lanes, until something changes here.
+    """A tenant's node in the tree that orders the lanes of one `Kind` by fair share.
+
+    Sort keys are computed lazily, when the scheduler visits the parent, because most tenant changes are irrelevant to
+    most kinds.
+
+    Attributes:
+        lane: The tenant's own pending items, if it has any.
+        heap: (key, child) for each child with pending items. An entry is outdated if its key differs from `child.key`.
+        fresh: The children whose keys must be computed before the heap is used.
+        is_stale: Whether the branch is in its parent's heap with a key that must be recomputed.
+        is_known: Whether a key or a quota result has been cached since the tenant last changed.
+        is_closed: Whether a quota blocks this kind in the whole subtree.
+        is_own_closed: Whether a quota blocks the tenant's own lane.
+        closed_pool: A resource that the children cannot borrow any more of, or "" if none is known.
+        refused: The descendants that this tenant's quota has blocked. They are reopened when the tenant changes.
     """
 
     __slots__ = (
@@ -342,7 +409,7 @@ class Branch:
         self.fresh: list[Branch] = []
         self.lane: Lane | None = None
         self.key: Key | None = None
-        self.is_queued = False  # in the heap of its parent, or fresh there
+        self.is_queued = False  # whether the branch is in its parent's `heap` or `fresh` list
         self.is_stale = False
         self.is_known = True
         self.is_closed = False
@@ -351,7 +418,7 @@ class Branch:
         self.refused: list[Branch] = []
 
     def offer(self) -> None:
-        """There is something here: it, and all above it, are to be looked at."""
+        """Make this branch visible to the scheduler by queuing it and each ancestor in its parent."""
         branch = self
         while branch.parent is not None:
             if not branch.is_queued:
@@ -360,8 +427,10 @@ class Branch:
             branch = branch.parent
 
     def renew(self) -> None:
-        """Something about its tenant is otherwise: what a quota closed is looked at again, and its place among those
-        beside it may be another. Needed only if it `is_known`."""
+        """Discard the cached sort key and quota results after the tenant has changed.
+
+        The call is needed only if `is_known` is set.
+        """
         self.is_known = False
         self.open()
         if self.parent is None:
@@ -373,7 +442,7 @@ class Branch:
             self.parent.fresh.append(self)
 
     def open(self) -> None:
-        """What a quota closed here is looked at again."""
+        """Clear the cached quota failures of this branch and of the descendants that its quota blocked."""
         self.is_closed = self.is_own_closed = False
         self.closed_pool = ""
         if self.refused:
@@ -383,8 +452,10 @@ class Branch:
                 child.offer()
 
     def forget(self) -> None:
-        """Nothing is below it any more. What is left of it in the heap of its parent is old; its own is emptied now,
-        else all that was in it would wait for the collector of circles."""
+        """Reset a branch that is being removed, which invalidates its entries in the parent's heap.
+
+        Clearing the lists breaks reference cycles, so their contents are freed without the garbage collector.
+        """
         self.is_queued = self.is_stale = False
         self.key = None
         self.heap, self.fresh, self.refused = [], [], []
@@ -398,8 +469,14 @@ class Branch:
 
 
 class Kind:
-    """Lanes of one shape and one class of duration, as a tree of tenants. `duration_ms`: about, that of the first one;
-    0 = unknown. `held_at`: (version of space, stamp of the lanes) at which it fitted, but would have delayed others."""
+    """A group of pending items with the same resource request and a similar expected duration.
+
+    Attributes:
+        duration_ms: The expected duration of the first item, which represents the group. 0 means unknown.
+        held_at: The (`ClusterCapacity.version`, `ReadyQueue.stamp`) at which the items fit but would have delayed a
+            reservation.
+        root: The root of the tree that arranges the group's lanes by tenant.
+    """
 
     __slots__ = ("duration_ms", "held_at", "key", "lanes", "root", "shape")
 
@@ -413,6 +490,6 @@ class Kind:
 
 
 def duration_class(duration_ms: int) -> int:
-    """0 = unknown; else a number that grows by four whenever the duration doubles."""
+    """Return the logarithmic bucket of a duration, with four buckets per doubling. Bucket 0 means unknown."""
     bits = duration_ms.bit_length()
     return 0 if duration_ms <= 0 else bits * 4 + ((duration_ms << 2 >> bits - 1) & 3) + 1

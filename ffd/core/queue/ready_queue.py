@@ -1,7 +1,8 @@
-"""All that waits: the groups of `core.queue.groups`, filled and kept exact.
+"""The ready queue, which indexes all pending items.
 
-An index of State: filled by `State.apply`, read by `core.admit` and `core.schedule`. Never here: what one group is
-(core.kinds), who is next (core.admit.order), or where a gang fits.
+This module creates and removes the shapes, kinds, lanes and branches described in `queue.groups`. It also tracks which
+of them are blocked and when the scheduler must reconsider them. `State.apply` adds the items, and
+`scheduler.queue_order` decides which item is next.
 """
 
 from __future__ import annotations
@@ -28,9 +29,21 @@ from ffd.core.spec import Gang, Resources, Task
 
 
 class ReadyQueue:
-    """All lanes. `is_dirty`: something came, or may have left or be freed otherwise than in space, since the last
-    cycle, which looked at `seen_version` of space. `small`: (workflow, order, item) of elastic gangs that waited.
-    `branches`: by path of the tenant, for each kind. `admitted`: by project, since this memory began; and in all."""
+    """The pending items, grouped into lanes by resource request, expected duration and project.
+
+    Attributes:
+        branches: The branches by tenant path and then by kind key.
+        admitted: The admission count of each project, used for priority aging.
+        admitted_count: The total number of admissions since the state was loaded.
+        stamp: A counter that increases when an item is admitted or removed, or when reservations change.
+        small: The `item_key` of each elastic gang that has waited long enough to accept fewer replicas.
+        is_dirty: Whether a change other than released capacity requires a new scheduling cycle.
+        seen_version: The `ClusterCapacity.version` that the last cycle saw.
+        preemption_checks: Lanes that may have become entitled to preempt since the last completed cycle.
+        preemption_deferred: Lanes that are expected to start soon, with the time at which to reconsider preemption.
+        preemption_failed: Quota-blocked lanes whose victim search failed, with the capacity version at that time.
+        blocked_lanes: Lanes that the scheduler skips because they did not fit on the nodes that they may use.
+    """
 
     def __init__(self, tenancy: Tenancy) -> None:
         self.tenancy = tenancy
@@ -38,28 +51,28 @@ class ReadyQueue:
         self.kinds: dict[Hashable, Kind] = {}
         self.lanes: dict[tuple[Hashable, str], Lane] = {}
         self.emptied: list[Lane] = []
-        self.projects: dict[str, int] = {}  # -> how many lanes
+        self.projects: dict[str, int] = {}  # project -> number of lanes
         self.branches: dict[str, dict[Hashable, Branch]] = {}
         self.admitted: dict[str, int] = {}
         self.admitted_count = 0
-        self.stamp = 0  # grows with each admission, when something leaves, and when reservations change
-        self.small: set[tuple[int, int, int]] = set()  # only asked, never walked
+        self.stamp = 0
+        self.small: set[tuple[int, int, int]] = set()  # membership tests only
         self.is_dirty = False
         self.seen_version = NEVER
         self.journal = UndoLog()
         self.cycle_count = 0
-        self.news: dict[Lane, None] = {}  # something came, or is due now, since a cycle was last done: it may preempt
-        self.patient: dict[Lane, int] = {}  # nobody is stopped for them before this instant; then they are news
-        self.roomless: dict[Lane, int] = {}  # nobody was stopped for who lacks quota: no room at this version
-        self.passed: dict[Lane, None] = {}  # blocked, so their branches were passed over
+        self.news: dict[Lane, None] = {}
+        self.patient: dict[Lane, int] = {}
+        self.roomless: dict[Lane, int] = {}
+        self.passed: dict[Lane, None] = {}
 
     def lane(self, ask: Resources, gang: Gang, follows: int, is_small: bool, duration_ms: int, project: str) -> Lane:
-        """The lane of such items; made when it is not there."""
+        """Return the lane for items with this request, duration and project, creating it if necessary."""
         shape_key = (ask, gang, follows, is_small)
         key = (shape_key, duration_class(duration_ms))
-        found = self.lanes.get((key, project))
-        if found is not None:
-            return found
+        lane = self.lanes.get((key, project))
+        if lane is not None:
+            return lane
         kind = self.kinds.get(key)
         if kind is None:
             shape = self.shapes.get(shape_key)
@@ -67,25 +80,25 @@ class ReadyQueue:
                 shape = self.shapes[shape_key] = Shape(ask, gang, follows, is_small)
             shape.kinds_count += 1
             kind = self.kinds[key] = Kind(key, shape, duration_ms, self.tenancy.root)
-            self._know(kind.root)
-        branch = self._grow(kind, project)
-        found = Lane(kind, project, branch, self.journal, self.emptied)
-        branch.lane = kind.lanes[project] = self.lanes[key, project] = found
-        self.emptied.append(found)  # unless something is pushed
+            self._register(kind.root)
+        branch = self._ensure_branch(kind, project)
+        lane = Lane(kind, project, branch, self.journal, self.emptied)
+        branch.lane = kind.lanes[project] = self.lanes[key, project] = lane
+        self.emptied.append(lane)  # The new lane is removed again unless an entry is pushed.
         self.projects[project] = self.projects.get(project, 0) + 1
-        return found
+        return lane
 
     def push(self, lane: Lane, entries: list[Entry], truth: EligibilitySource) -> None:
-        """Ascending entries of one level."""
-        self._keep_level(lane, entries[0][ENTRY_RANK])
+        """Add entries to a lane and request a scheduling cycle. The entries must be sorted and have equal priority."""
+        self._save_level(lane, entries[0][ENTRY_RANK])
         lane.push(entries, truth)
-        lane.kind.held_at = (NEVER, NEVER)  # there may be another head
+        lane.kind.held_at = (NEVER, NEVER)  # A different item may now be first.
         self.news[lane] = None
         self.is_dirty = True
         lane.branch.offer()
 
-    def _keep_level(self, lane: Lane, level: int) -> None:
-        """In a trial: its entries are about to change."""
+    def _save_level(self, lane: Lane, level: int) -> None:
+        """Save a lane's entries at one priority level so that the active dry run, if any, can restore them."""
         if self.journal.is_open:
             heap, count = list(lane.levels.get(level, ())), lane.count
 
@@ -98,8 +111,11 @@ class ReadyQueue:
 
     @contextmanager
     def trial(self) -> Iterator[None]:
-        """Entries, marks and counts that change inside are as before at its end, lanes that were made are gone, what
-        was passed over is looked at again: nothing is decided otherwise afterwards. Trials do not nest."""
+        """Start a dry run whose changes to the queue do not affect later scheduling decisions.
+
+        On exit, entries, flags and counters are restored, new lanes are removed, and skipped branches are reopened. Dry
+        runs of the queue cannot be nested.
+        """
         assert not self.journal.is_open
         journal, counts, flags = self.journal, dict(self.admitted), (self.admitted_count, self.is_dirty)
         journal.is_open = True
@@ -108,14 +124,14 @@ class ReadyQueue:
         finally:
             journal.is_open = False
             undo, journal.undo = journal.undo, []
-            for one in reversed(undo):
-                one()
+            for action in reversed(undo):
+                action()
             self.admitted, (self.admitted_count, self.is_dirty) = counts, flags
-            self.stamp += 1  # what was held back inside is not held back outside
+            self.stamp += 1  # Invalidate the `Kind.held_at` values set during the dry run.
             self.drop_empty()
 
     def block(self, marked: Shape | Lane, version: int) -> None:
-        """It does not fit while space has this version."""
+        """Record that the items of a shape or lane do not fit at this version of the capacity index."""
         self.journal.changes(marked, "blocked_at")
         marked.blocked_at = version
         if isinstance(marked, Lane):
@@ -123,10 +139,15 @@ class ReadyQueue:
             marked.looked_in_cycle = self.cycle_count
 
     def begin_cycle(self, reserved: Container[Shape], version: int, now_ms: int) -> None:
-        """Blocked lanes of reserved shapes are looked at in each cycle, once: for their places in the order."""
+        """Prepare the queue for a new scheduling cycle.
+
+        Deferred and failed victim searches are rescheduled if their wait has ended or the capacity has changed. Blocked
+        lanes with a reservation are visited once per cycle, because a reservation applies only to gangs later in the
+        queue order.
+        """
         self.cycle_count += 1
         overdue = [lane for lane, until_ms in self.patient.items() if until_ms <= now_ms]
-        for lane in (*overdue, *(lane for lane, seen in self.roomless.items() if seen != version)):
+        for lane in (*overdue, *(lane for lane, failed_version in self.roomless.items() if failed_version != version)):
             if not self.journal.is_open:
                 self.patient.pop(lane, None)
                 self.roomless.pop(lane, None)
@@ -136,7 +157,7 @@ class ReadyQueue:
                 lane.branch.offer()
 
     def offer_passed(self, version: int) -> None:
-        """Lanes that were blocked until something became free: they are to be looked at again."""
+        """Make blocked lanes visible to the scheduler again if capacity was released since they were blocked."""
         for lane in [lane for lane in self.passed if lane.blocked_at != version]:
             if not self.journal.is_open:
                 del self.passed[lane]
@@ -144,40 +165,46 @@ class ReadyQueue:
                 lane.branch.offer()
 
     def renew(self) -> None:
-        """Rules or nodes are others: all that waits may be due what it was not."""
+        """Schedule a preemption check for every lane, after a change to tenant settings or nodes."""
         self.news.update(dict.fromkeys(self.lanes.values()))
 
     def renew_for(self, tenant: Tenant) -> None:
-        """Something that this tenant runs has another priority: what waits of it may be due that others of it stop."""
+        """Schedule a preemption check for a tenant's lanes, after one of its workflows changed priority."""
         for branch in self.branches.get(tenant.path, {}).values():
             if branch.lane is not None:
                 self.news[branch.lane] = None
                 self.is_dirty = True
 
     def unblock_followers(self, workflow: int, tasks: Sequence[Task]) -> None:
-        """These tasks follow one of which a gang was admitted: they may go where they might not."""
-        keys = [(one.resources, one.gang, workflow, is_small) for one in tasks for is_small in (False, True)]
+        """Unblock tasks that must run near another task (`with`), after a gang of that task was admitted.
+
+        The admitted gang may occupy a new topology domain, which these tasks can now use.
+        """
+        keys = [(task.resources, task.gang, workflow, is_small) for task in tasks for is_small in (False, True)]
         shapes = [self.shapes[key] for key in keys if key in self.shapes]
         if not shapes:
             return
         blocked: list[Shape | Lane] = [*shapes, *(lane for lane in self.passed if lane.kind.shape in shapes)]
-        for marked in blocked:
-            self.journal.changes(marked, "blocked_at")
-            marked.blocked_at = NEVER
+        for group in blocked:
+            self.journal.changes(group, "blocked_at")
+            group.blocked_at = NEVER
         self.leave()
 
     def unblock(self) -> None:
-        """Quotas changed: lanes that found no room where theirs let them may find it elsewhere."""
+        """Unblock all lanes after a quota change, which may allow them to use other nodes."""
         for lane in self.passed:
             lane.blocked_at = NEVER
 
     def give_up(self, shape: Shape, inventory_version: int) -> None:
-        """Not even the empty cluster could take it."""
+        """Record that a shape would not fit on this version of the inventory even if all nodes were empty."""
         self.journal.changes(shape, "hopeless_at")
         shape.hopeless_at = inventory_version
 
     def leave(self) -> None:
-        """Something waits no more, or may go where it might not: others may be heads, and held back by nobody."""
+        """Request a new scheduling cycle that also reconsiders the items held back by reservations.
+
+        Call this when an item leaves the queue or gains new placement options.
+        """
         self.is_dirty = True
         self.stamp += 1
 
@@ -186,50 +213,50 @@ class ReadyQueue:
         lane.keep(lambda entry: entry[ENTRY_WORKFLOW] != workflow)
 
     def drop_empty(self) -> None:
-        """Forget lanes without entries, and what only they needed."""
+        """Remove the empty lanes, along with any branches, kinds and shapes that become unused."""
         for lane in self.emptied:
             name = (lane.kind.key, lane.project)
             if lane.count or self.lanes.get(name) is not lane:
-                continue  # filled again, or forgotten already
+                continue  # The lane was refilled or has already been removed.
             del self.lanes[name]
             del lane.kind.lanes[lane.project]
             self.projects[lane.project] -= 1
             if not self.projects[lane.project]:
                 del self.projects[lane.project]
-                self.admitted.pop(lane.project, None)  # nobody waits whom the count would age
+                self.admitted.pop(lane.project, None)  # The project has no pending items left to age.
             lane.branch.lane = None
             self._prune(lane.branch)
         self.emptied.clear()
 
-    # ------------------------------------------------------------------------------------------------ the tenant tree
+    # --------------------------------------------------------------------------------------------------------- Branches
 
-    def _grow(self, kind: Kind, project: str) -> Branch:
+    def _ensure_branch(self, kind: Kind, project: str) -> Branch:
         branch = kind.root
-        for tenant in reversed(self.tenancy.tenant(project).chain()[:-1]):  # the root is there
+        for tenant in reversed(self.tenancy.tenant(project).chain()[:-1]):  # The root branch already exists.
             child = branch.children.get(tenant.path)
             if child is None:
                 child = branch.children[tenant.path] = Branch(kind, tenant, branch)
-                self._know(child)
+                self._register(child)
             branch = child
         return branch
 
-    def _know(self, branch: Branch) -> None:
+    def _register(self, branch: Branch) -> None:
         self.branches.setdefault(branch.tenant.path, {})[branch.kind.key] = branch
 
     def _prune(self, branch: Branch) -> None:
         while branch.lane is None and not branch.children:
-            known = self.branches[branch.tenant.path]
-            del known[branch.kind.key]
-            if not known:
+            by_kind = self.branches[branch.tenant.path]
+            del by_kind[branch.kind.key]
+            if not by_kind:
                 del self.branches[branch.tenant.path]
             branch.forget()
             if branch.parent is None:
-                self._forget(branch.kind)
+                self._remove_kind(branch.kind)
                 return
             del branch.parent.children[branch.tenant.path]
             branch = branch.parent
 
-    def _forget(self, kind: Kind) -> None:
+    def _remove_kind(self, kind: Kind) -> None:
         shape = kind.shape
         del self.kinds[kind.key]
         shape.kinds_count -= 1
@@ -237,19 +264,22 @@ class ReadyQueue:
             del self.shapes[shape.ask, shape.gang, shape.follows, shape.is_small]
 
     def rebuild(self) -> None:
-        """The tenant tree has another form: every lane hangs where its project is now."""
+        """Rebuild all branches after the structure of the tenant tree has changed."""
         self.branches = {}
         for kind in self.kinds.values():
             kind.root = Branch(kind, self.tenancy.root, None)
-            self._know(kind.root)
+            self._register(kind.root)
         for lane in self.lanes.values():
-            lane.branch = self._grow(lane.kind, lane.project)
+            lane.branch = self._ensure_branch(lane.kind, lane.project)
             lane.branch.lane = lane
             lane.branch.offer()
         self.leave()
 
     def count(self, tenant: Tenant, line: str) -> None:
-        """One more gang of this tenant was admitted; `line`: whose lanes it waited in."""
+        """Count one admission for priority aging and for breaking ties between tenants.
+
+        `line` is the project of the gang's lane, or "" if the queue policy puts all projects in one queue.
+        """
         self.admitted[line] = self.admitted.get(line, 0) + 1
         self.admitted_count += 1
         self.stamp += 1
@@ -259,5 +289,5 @@ class ReadyQueue:
             level.served_at_count = self.admitted_count
 
     def bonus(self, lane: Lane, every_count: int, most: int) -> AgingBonus:
-        """What waiting earned the entries of this lane."""
+        """Return the calculator for the priority points that this lane's entries have gained through aging."""
         return AgingBonus(self.admitted.get(lane.project, 0), every_count, most)

@@ -1,15 +1,18 @@
-"""May a tenant hold this much more? The first level that says no, with its numbers.
+"""Quota admission: check a request against hierarchical quotas with borrowing and lending limits.
 
-The rules, at each level from the tenant up to the root, for each resource:
+Two rules apply to each resource, at every level from the requesting tenant up to the root:
 
-1. With a quota, what the level uses and the ask stay within `nominal + borrow_max`. Without one it bounds nothing.
-2. Above its nominal, a level borrows from the level above, whose quota is the pool. There the ask must also leave free
-   what the pool's other members do not lend (`nominal - lend_max`) and do not use now. A member without a quota lives
-   wholly from the pool. An ask within a member's own nominal does not care what others keep back.
+1. If the tenant has a quota, its usage plus the request must not exceed `nominal + borrow_max`.
+2. A tenant that exceeds its nominal quota, or has no quota, borrows from its parent's quota (the pool). A borrower
+   cannot use the idle quota that its siblings do not lend (`nominal - lend_max - usage`). A request within the nominal
+   quota is exempt from this rule.
 
-These are the cohorts of Kueue (hierarchical ones; https://kueue.sigs.k8s.io/docs/concepts/cohort), with one difference:
-a pool is what was written down for the level above, not the sum of what its members have; a level above without a quota
-is a pool without a bound. Pure; called by the scheduling cycle, by submit and by explain. Never here: fair order.
+For example, `research` has a limit of 64 GPUs, and its children `llm` and `vision` each have a nominal quota of 32.
+`vision` is idle and lends at most 16. If `llm` uses 40 GPUs, it can borrow 8 more, because 40 + 8 + 16 withheld = 64.
+
+This model follows Kueue's hierarchical cohorts (https://kueue.sigs.k8s.io/docs/concepts/cohort), with one difference.
+The size of a pool is the parent's own quota, not the sum of its children's quotas. A parent without a quota is an
+unlimited pool.
 """
 
 from __future__ import annotations
@@ -22,10 +25,18 @@ from ffd.core.spec import Resources
 
 
 class QuotaBlock(msgspec.Struct, frozen=True):
-    """Level `tenant` ("" = root) says no: it uses `used`, its bound is `bound` (`nominal` of its own), `ask` is asked.
+    """A description of the quota that blocks a request.
 
-    `kept`: of the rest, what its other members do not lend. `is_pool`: the asking tenant is one of its members, and
-    within its own bound."""
+    Attributes:
+        tenant: The path of the tenant that has the quota, or "" for the root.
+        resource: The resource that the quota limits.
+        used: The tenant's current usage.
+        nominal: The tenant's nominal quota.
+        bound: The tenant's limit, including borrowing.
+        ask: The requested amount.
+        kept: The idle quota that the tenant's descendants do not lend.
+        is_pool: True if the requester is within its own limit and is blocked by an ancestor's quota.
+    """
 
     tenant: str
     resource: str
@@ -38,43 +49,48 @@ class QuotaBlock(msgspec.Struct, frozen=True):
 
     @property
     def is_full(self) -> bool:
-        """Does it say no to everybody who asks as much, whether or not they borrow?"""
+        """Whether the quota blocks every request of this size, even a request that would not borrow."""
         return self.used + self.ask > self.bound
 
     @property
     def is_hopeless(self) -> bool:
-        """Would it say no even if nothing were used?"""
+        """Whether the request would exceed the quota even at zero usage."""
         return self.ask > self.bound
 
     def text(self) -> str:
-        """`quota of research: 60 of 64 gpus used, 8 more needed`."""
+        """Format the block as a message, e.g. `quota of research: 60 of 64 gpus used, 8 more needed`."""
         used, bound, ask = (amount_text(self.resource, n) for n in (self.used, self.bound, self.ask))
-        kept = f", {amount_text(self.resource, self.kept)} kept for its members" if self.kept else ""
+        kept = f", {amount_text(self.resource, self.kept)} reserved for child tenants" if self.kept else ""
         return f"quota of {self.tenant or '/'}: {used} of {bound} {self.resource} used{kept}, {ask} more needed"
 
 
 def is_within_nominal_quota(level: Tenant, asked: Amounts) -> bool:
-    """Is something of what is asked guaranteed to this level, and would it be within all its nominal quotas?"""
+    """Return whether the tenant would stay within its nominal quotas after this request.
+
+    Return False if the tenant has no quota for any of the requested resources.
+    """
     quotas = level.row.quotas
-    known = {resource: ask for resource, ask in asked.items() if resource in quotas}
-    return bool(known) and all(level.usage.get(r, 0) + ask <= quotas[r].nominal for r, ask in known.items())
+    limited = {resource: ask for resource, ask in asked.items() if resource in quotas}
+    return bool(limited) and all(level.usage.get(r, 0) + ask <= quotas[r].nominal for r, ask in limited.items())
 
 
 def check_quota(tenant: Tenant, asked: Amounts) -> QuotaBlock | None:
-    """The first level and resource that do not allow `tenant` to hold `asked` more; None when all do."""
+    """Return the first quota that prevents `tenant` from allocating `asked`, or None if all quotas allow it."""
     if not tenant.has_quota:
         return None
     for resource, ask in asked.items():
-        block = _check(tenant, resource, ask)
+        block = _check_resource(tenant, resource, ask)
         if block is not None:
             return block
     return None
 
 
-def _check(tenant: Tenant, resource: str, ask: int) -> QuotaBlock | None:
+def _check_resource(tenant: Tenant, resource: str, requested: int) -> QuotaBlock | None:
     if resource not in tenant.quoted:
         return None
-    borrows, change = True, 0  # does the level below borrow; by how much would what it keeps back change?
+    # Both values describe the child visited before: whether it would borrow, and how much its withheld quota would
+    # change if the request were admitted.
+    borrows, change = True, 0
     for node in tenant.chain():
         used, quota = node.usage.get(resource, 0), node.row.quotas.get(resource)
         reserve = node.reserve.get(resource, 0) + change
@@ -82,18 +98,20 @@ def _check(tenant: Tenant, resource: str, ask: int) -> QuotaBlock | None:
             borrows = True
             change = reserve - node.kept_back(resource)
             continue
-        bound, kept = quota.bound, reserve if borrows else 0
-        if bound is not None and used + ask + kept > bound:
-            return QuotaBlock(node.path, resource, used, quota.nominal, bound, ask, kept, node is not tenant)
-        borrows = used + ask > quota.nominal
-        change = max(reserve, quota.unlent - used - ask) - node.kept_back(resource)
+        bound, withheld = quota.bound, reserve if borrows else 0
+        if bound is not None and used + requested + withheld > bound:
+            return QuotaBlock(node.path, resource, used, quota.nominal, bound, requested, withheld, node is not tenant)
+        borrows = used + requested > quota.nominal
+        change = max(reserve, quota.unlent - used - requested) - node.kept_back(resource)
     return None
 
 
 def allowed_models(tenancy: Tenancy, tenant: Tenant, ask: Resources, replicas: int) -> tuple[str, ...] | None:
-    """GPU models, in order of preference, of which the tenant may hold the whole gang; None = quota does not matter.
+    """Return the GPU models for which the tenant has enough quota for the whole gang, in order of preference.
 
-    A gang may then be spread over any of them. () = none is allowed: `model_block` says why."""
+    The gang may be spread across any of these models. None means that quotas do not restrict the choice. An empty tuple
+    means that every model is blocked, and `model_block` gives the reason.
+    """
     if not ask.gpu_count or not tenant.has_quota:
         return None
     listed = ask.gpu_types or tenancy.models
@@ -102,46 +120,52 @@ def allowed_models(tenancy: Tenancy, tenant: Tenant, ask: Resources, replicas: i
 
 
 def model_block(tenant: Tenant, ask: Resources, replicas: int, model: str) -> QuotaBlock | None:
-    """What forbids the whole gang GPUs of this model."""
-    return _check(tenant, MODEL_PREFIX + model, amounts(ask, replicas)["gpus"])
+    """Return the quota that prevents the whole gang from using this GPU model, or None."""
+    return _check_resource(tenant, MODEL_PREFIX + model, amounts(ask, replicas)["gpus"])
 
 
 def check_gang(tenancy: Tenancy, tenant: Tenant, ask: Resources, replicas: int) -> QuotaBlock | None:
-    """What forbids the gang wherever it would be placed: its sizes, or every GPU model that it could take."""
+    """Return a quota that blocks the gang regardless of its placement, or None.
+
+    A gang is blocked if it exceeds a resource quota, or the quota of every GPU model that it could use.
+    """
     block = check_quota(tenant, amounts(ask, replicas))
     if block is None and allowed_models(tenancy, tenant, ask, replicas) == ():
         blocks = [model_block(tenant, ask, replicas, model) for model in ask.gpu_types or tenancy.models]
-        block = next((found for found in blocks if found is not None), None)
+        block = next((candidate for candidate in blocks if candidate is not None), None)
     return block
 
 
 def permanent_quota_block(tenancy: Tenancy, tenant: Tenant, ask: Resources, replicas: int) -> QuotaBlock | None:
-    """What would forbid the gang even if nobody used anything; None when nothing would."""
+    """Return a quota that would block the gang even at zero usage, or None."""
     if not tenant.has_quota:
         return None
-    asked = amounts(ask, replicas)
-    for resource in asked:
-        block = _above_bounds(tenant, resource, asked[resource])
+    requested = amounts(ask, replicas)
+    for resource in requested:
+        block = _exceeded_limit(tenant, resource, requested[resource])
         if block is not None:
             return block
     blocks = [
-        _above_bounds(tenant, MODEL_PREFIX + model, asked["gpus"])
+        _exceeded_limit(tenant, MODEL_PREFIX + model, requested["gpus"])
         for model in (ask.gpu_types or tenancy.models if ask.gpu_count else ())
     ]
     return next((block for block in blocks if block is not None), None) if all(blocks) else None
 
 
-def _above_bounds(tenant: Tenant, resource: str, ask: int) -> QuotaBlock | None:
+def _exceeded_limit(tenant: Tenant, resource: str, requested: int) -> QuotaBlock | None:
     for node in tenant.chain():
         quota = node.row.quotas.get(resource)
-        if quota is not None and quota.bound is not None and ask > quota.bound:
+        if quota is not None and quota.bound is not None and requested > quota.bound:
             used = node.usage.get(resource, 0)
-            return QuotaBlock(node.path, resource, used, quota.nominal, quota.bound, ask, 0, node is not tenant)
+            return QuotaBlock(node.path, resource, used, quota.nominal, quota.bound, requested, 0, node is not tenant)
     return None
 
 
 def closed_by(tenant: Tenant) -> Tenant | None:
-    """The lowest level that is disabled; None when the tenant may admit and submit (S17)."""
+    """Return the tenant if it is disabled, or else its nearest disabled ancestor.
+
+    None means that the tenant may submit workflows and start tasks (invariant S17).
+    """
     if tenant.is_open:
         return None
     return next(node for node in tenant.chain() if not node.row.enabled)

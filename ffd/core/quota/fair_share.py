@@ -1,16 +1,17 @@
-"""How much of the cluster a tenant has, for its weight: the weighted dominant share.
+"""Fair share: compute a tenant's weighted dominant share for dominant resource fairness (DRF).
 
     share(t) = max over resources r of usage(t, r) / capacity(r), divided by weight(t)
 
-in billionths (an integer: equal on every machine). `capacity` is what all nodes have together; `workflows` has none and
-does not count. With a half-life (`scheduling.usage_half_life_ms`) usage is the larger of what is held now and of the
-decayed mean of what was held (`core.quota.usage_decay`): who had much gives way to who had little, and who just took
-much does too.
-Without one, time plays no part.
+For example, a tenant with weight 2 that uses 50% of the cluster's GPUs and 10% of its CPUs has a share of 25%. Shares
+are integers in billionths, so they are identical on every machine. The `workflows` resource has no capacity and is
+ignored.
 
-Dominant resource fairness: Ghodsi et al., "Dominant Resource Fairness", NSDI 2011; with the tree walked from the root,
-at each level to the child with the lowest share: Bhattacharya et al., "Hierarchical Scheduling for Diverse Datacenter
-Workloads", SoCC 2013. Pure; read by `scheduler.queue_order` and views.
+If `scheduling.usage_half_life_ms` is set, the formula uses the larger of the current usage and the decayed usage (see
+`quota.usage_decay`). Both past and present heavy users then yield to light users. Otherwise shares do not depend on
+time.
+
+See Ghodsi et al., "Dominant Resource Fairness", NSDI 2011. For the extension to a tenant tree, see Bhattacharya et al.,
+"Hierarchical Scheduling for Diverse Datacenter Workloads", SoCC 2013.
 """
 
 from __future__ import annotations
@@ -24,38 +25,41 @@ BILLION: Final = 1_000_000_000
 
 
 def share_billionths(tenancy: Tenancy, tenant: Tenant) -> int:
-    """The weighted dominant share; 0 when it holds nothing. Of what no node has any more, everything is held: 1."""
-    return _dominant(tenancy, _counted(tenancy, tenant))[1] * 1_000 // tenant.row.weight_millis
+    """Return the tenant's weighted dominant share, or 0 if it has no usage.
+
+    If the tenant uses a resource that no node provides anymore, it counts as using 100% of that resource.
+    """
+    return _dominant(tenancy, _effective_usage(tenancy, tenant))[1] * 1_000 // tenant.row.weight_millis
 
 
 def own_share_billionths(tenancy: Tenancy, tenant: Tenant) -> int:
-    """The same of what the tenant holds itself, without those below it."""
-    own = dict(_counted(tenancy, tenant))
+    """Return the tenant's weighted dominant share, excluding the usage of its descendants."""
+    own = dict(_effective_usage(tenancy, tenant))
     for child in tenant.children.values():
-        for resource, used in _counted(tenancy, child).items():
+        for resource, used in _effective_usage(tenancy, child).items():
             own[resource] = own.get(resource, 0) - used
     return _dominant(tenancy, own)[1] * 1_000 // tenant.row.weight_millis
 
 
 def dominant_resource(tenancy: Tenancy, tenant: Tenant) -> str:
-    """The resource of which it has the largest part; "" when it holds nothing."""
-    return _dominant(tenancy, _counted(tenancy, tenant))[0]
+    """Return the resource of which the tenant uses the largest fraction, or "" if it has no usage."""
+    return _dominant(tenancy, _effective_usage(tenancy, tenant))[0]
 
 
-def _counted(tenancy: Tenancy, tenant: Tenant) -> Amounts:
-    """Usage, and where it counts the past."""
+def _effective_usage(tenancy: Tenancy, tenant: Tenant) -> Amounts:
+    """Return the larger of the current usage and the decayed usage for each resource."""
     usage = tenant.usage
     past = tenancy.past_of(tenant) if tenancy.half_life_ms else None
     return {name: max(usage.get(name, 0), past.get(name, 0)) for name in {**past, **usage}} if past else usage
 
 
 def _dominant(tenancy: Tenancy, usage: Amounts) -> tuple[str, int]:
-    capacity, best, most = tenancy.capacity, "", 0
+    capacity, dominant, largest = tenancy.capacity, "", 0
     for resource, used in usage.items():
-        there = capacity.get(resource, 0)
-        if not there and resource == "workflows":
+        total = capacity.get(resource, 0)
+        if not total and resource == "workflows":
             continue
-        part = used * BILLION // there if there else BILLION
-        if part > most or (part == most and (not best or resource < best)):
-            best, most = resource, part
-    return best, most
+        fraction = used * BILLION // total if total else BILLION
+        if fraction > largest or (fraction == largest and (not dominant or resource < dominant)):
+            dominant, largest = resource, fraction
+    return dominant, largest

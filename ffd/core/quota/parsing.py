@@ -1,10 +1,10 @@
-"""Quotas as people write them, for the command line and for simulations: a word for the resource, and a value.
+"""Parse the `key=value` quota syntax used by the CLI and by simulations.
 
-    gpus = 64               a plain bound: nominal 64, nothing is borrowed, all that lies idle is lent
-    gpus.borrow = 16        one field of it: nominal, borrow (`any`: no bound of its own) or lend (`all`)
-    gpus = none             no quota
+    gpus = 64          Set a hard limit: a nominal quota of 64, no borrowing and unlimited lending.
+    gpus.borrow = 16   Set one field: `nominal`, `borrow` (`any` for no limit) or `lend` (`all` for no limit).
+    gpus = none        Remove the quota.
 
-Never here: what an amount means (`core.resources`), which quotas are valid (`core.handlers.tenants`).
+Units are defined in `core.resources`, and quotas are validated in `core.handlers.tenants`.
 """
 
 from __future__ import annotations
@@ -13,24 +13,27 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 FIELDS = {"nominal": "nominal", "borrow": "borrow_max", "lend": "lend_max"}
-UNBOUNDED = {"borrow": "any", "lend": "all"}  # the words for: without that bound
+UNBOUNDED = {"borrow": "any", "lend": "all"}  # the keyword that removes each field's limit
 
 
 def quota_changes(
     pairs: Iterable[tuple[str, Any]], amount: Callable[[str, str, Any], Any]
 ) -> dict[str, dict[str, Any] | None]:
-    """The changes of a SetQuota. Later words win. `amount(resource, field, value)`: a value that is no such word."""
+    """Convert (key, value) pairs into the changes of a `SetQuota` command. Later pairs override earlier ones.
+
+    `amount(resource, field, value)` is called to parse every value except the keywords `none`, `any` and `all`.
+    """
     changes: dict[str, dict[str, Any] | None] = {}
-    for word, value in pairs:
-        resource, dot, field = word.rpartition(".")
-        if not dot or field not in FIELDS:  # names of models have dots, too
+    for key, value in pairs:
+        resource, dot, field = key.rpartition(".")
+        if not dot or field not in FIELDS:  # GPU model names can contain dots too.
             is_none = value == "none"
-            changes[word] = (
-                None if is_none else {"nominal": amount(word, "nominal", value), "borrow_max": 0, "lend_max": None}
+            changes[key] = (
+                None if is_none else {"nominal": amount(key, "nominal", value), "borrow_max": 0, "lend_max": None}
             )
         else:
             is_unbounded = value == UNBOUNDED.get(field)
-            known = changes.get(resource) or {}
-            known[FIELDS[field]] = None if is_unbounded else amount(resource, FIELDS[field], value)
-            changes[resource] = known
+            fields = changes.get(resource) or {}
+            fields[FIELDS[field]] = None if is_unbounded else amount(resource, FIELDS[field], value)
+            changes[resource] = fields
     return changes

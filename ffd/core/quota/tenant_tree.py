@@ -1,10 +1,18 @@
-"""The tenant tree: who may hold how much, and who holds how much now. An index of State, exact at all times (S7).
+"""The tenant tree: hierarchical quotas and current resource usage.
 
-Each prefix of a project's path is a node (`research/llm` -> `research/llm`, `research`, the root ""): declared by
-SetTenant or SetQuota, or made when first needed. A moved node keeps its path and hangs under another parent.
+Every prefix of a project path is a tenant, so `research/llm` implies `research` and the root tenant "". A tenant is
+declared by `SetTenant` or `SetQuota`, or created on first use. Moving a tenant changes its parent but not its path.
 
-Changed by `State.apply` and by trials only; read by `core.admit` and `core.schedule`. Never here: units (amounts),
-whether something may be admitted (admit.quota), or who goes first (admit.share, admit.order).
+Usage is charged to a tenant and to all of its ancestors. Each parent also tracks how much its children borrow (`lent`)
+and how much idle quota they do not lend (`reserve`). For example, in GPUs:
+
+    tenant             nominal   lend_max   usage
+    research           64                   44      lent = 8, reserve = 12
+    research/llm       32                   40      borrows 40 - 32 = 8
+    research/vision    32        16         4       withholds 32 - 16 - 4 = 12
+
+The counters are updated incrementally and are always exact (invariant S7). Only `State.apply` and dry runs may change
+them. See `quota.admission` for the quota checks and `quota.fair_share` for shares.
 """
 
 from __future__ import annotations
@@ -18,19 +26,29 @@ from ffd.core.model import Node, TenantRow
 from ffd.core.quota.usage_decay import TICKS, settled, tick_of
 from ffd.core.resources import MODEL_PREFIX, Amounts, capacity_of, shift
 
-NOTED_TICKS = TICKS // 4  # a restart forgets at most a quarter of a half-life
+NOTED_TICKS = TICKS // 4  # A restart loses at most a quarter of a half-life of usage history.
 UNDECLARED = TenantRow()
 UNKNOWN: Final = -1
 ONE_WORKFLOW: Amounts = {"workflows": 1}
 
 
 class Tenant:
-    """One node. `usage`: what it and all below it hold (no zeros). `reserve`: what its children keep back from others
-    beyond what they use. `lent`: what its children hold above their own, of what anybody has a quota. `excused`: usage
-    that was above a bound when the bound was set; it only ever falls. `served_at_count`: admissions of all before its
-    last one. `is_open`: it and all above it are enabled. `has_quota`: it or one above it has a quota; `quoted`: of
-    which resources. `past`: its decayed usage (core.past) at `past_tick`; empty where that is off.
-    `known_share` belongs to `scheduler.queue_order`."""
+    """A tenant's settings, usage counters and position in the tenant tree.
+
+    Attributes:
+        row: The declared settings, such as weight and quotas.
+        usage: The resources allocated to this tenant and its descendants. Zero amounts are omitted.
+        reserve: The idle quota that the children do not lend to other tenants.
+        lent: The children's usage above their nominal quotas. Covers only resources for which some tenant has a quota.
+        excused: Usage that already exceeded a quota limit when the limit was set. It can only decrease.
+        served_at_count: The cluster-wide admission count at this tenant's latest admission.
+        is_open: Whether this tenant and all of its ancestors are enabled.
+        has_quota: Whether this tenant or an ancestor has a quota.
+        quota_resources: The resources for which this tenant or an ancestor has a quota.
+        is_marked: Whether the next `Tenancy.take_changed` call will return this tenant.
+        decayed_usage: The moving average of `usage` as of `decay_tick`. Empty if usage decay is off.
+        known_share: The share cached by `scheduler.queue_order`, or `UNKNOWN`.
+    """
 
     __slots__ = (
         "_chain",
@@ -66,7 +84,7 @@ class Tenant:
         self.lent: dict[str, int] = {}
         self.is_open: bool = parent.is_open if parent else True
         self.has_quota: bool = parent.has_quota if parent else False
-        self.quoted: frozenset[str] = parent.quoted if parent else frozenset()  # only asked
+        self.quoted: frozenset[str] = parent.quoted if parent else frozenset()  # membership tests only
         self.is_marked = False
         self.known_share = UNKNOWN
         self.served_at_count = 0
@@ -75,46 +93,52 @@ class Tenant:
 
     @property
     def label(self) -> str:
-        """Its path for people; the root is `/`."""
+        """The tenant's path for display, with `/` for the root."""
         return self.path or "/"
 
     def chain(self) -> tuple[Tenant, ...]:
-        """Itself, its parent, ..., the root."""
+        """Return this tenant followed by its ancestors, ending with the root."""
         return self._chain
 
     def hang_under(self, parent: Tenant) -> None:
-        """Of another level from now on, with all below it."""
+        """Set the tenant's parent and rebuild the cached ancestor chains of its subtree."""
         self.parent = parent
-        below = [self]
-        for node in below:  # it grows while it is walked
+        subtree = [self]
+        for node in subtree:  # Breadth-first traversal: the loop appends to the list.
             assert node.parent is not None
             node._chain = (node, *node.parent.chain())
-            below.extend(node.children.values())
+            subtree.extend(node.children.values())
 
     def may_bound(self, resources: frozenset[str]) -> bool:
-        """May a quota matter to who asks for these? One of a GPU model may, wherever GPUs are asked for."""
+        """Return whether a quota could limit a request for these resources.
+
+        For a GPU request, any quota counts, because it could be a quota for a specific GPU model.
+        """
         return self.has_quota and ("gpus" in resources or not self.quoted.isdisjoint(resources))
 
     def kept_back(self, resource: str) -> int:
-        """What others do not get although this subtree does not use it: its own unlent part, or its children's."""
+        """Return how much idle quota this tenant or its descendants refuse to lend to other tenants."""
         reserve, quota = self.reserve.get(resource, 0), self.row.quotas.get(resource)
         if quota is None or quota.lend_max is None:
             return reserve
         return max(reserve, quota.unlent - self.usage.get(resource, 0))
 
     def has_own(self, resource: str) -> bool:
-        """Is some of this its own, or kept for its members, which it does not use?"""
+        """Return whether the tenant has nominal quota left, or withholds idle quota for its descendants."""
         quota = self.row.quotas.get(resource)
         return self.kept_back(resource) > 0 or (quota is not None and self.usage.get(resource, 0) < quota.nominal)
 
     def above_own(self, resource: str) -> int:
-        """What it holds above its nominal quota; without one nothing is its own."""
+        """Return the usage above the nominal quota, treating a missing quota as zero."""
         quota = self.row.quotas.get(resource)
         return max(0, self.usage.get(resource, 0) - (quota.nominal if quota else 0))
 
     def borrowed(self, resource: str) -> int:
-        """What it holds above its nominal. Without a quota of its own it lives wholly from what is above: all of its
-        usage when a level above has a quota, else nothing is borrowed."""
+        """Return how much of a resource the tenant is borrowing.
+
+        For a tenant with a quota, this is the usage above its nominal quota. A tenant without a quota borrows all of
+        its usage if an ancestor has a quota, and nothing otherwise.
+        """
         used, quota = self.usage.get(resource, 0), self.row.quotas.get(resource)
         if quota is not None:
             return max(0, used - quota.nominal)
@@ -127,204 +151,214 @@ class Tenant:
 
 
 class Tenancy:
-    """The tree, by path. `capacity`: what all nodes of the cluster have together; `models`: its GPU models, sorted.
-    `half_life_ms`: of decayed usage; 0 = none is kept."""
+    """The tree of all tenants.
+
+    Attributes:
+        nodes: The tenants by path. These are tree nodes, not cluster nodes.
+        capacity: The cluster's total capacity by resource.
+        models: The cluster's GPU models, sorted.
+        half_life_ms: The half-life of usage decay, or 0 if decay is off.
+    """
 
     def __init__(self, half_life_ms: int = 0) -> None:
         self.half_life_ms = half_life_ms
-        self.tick = 0  # of the latest instant: it never goes back
+        self.tick = 0  # The current time in decay ticks. It never decreases.
         self.noted_tick = 0
         self.root = Tenant("", None)
         self.nodes: dict[str, Tenant] = {"": self.root}
         self.capacity: dict[str, int] = {}
         self.models: tuple[str, ...] = ()
-        self._unlent: dict[str, int] = {}  # resource -> nodes that do not lend all they have of it
-        self._bounded: dict[str, int] = {}  # resource -> nodes that have a quota of it
-        self.rules_count = 0  # how often rules changed
-        self._over: dict[str, Tenant] = {}  # nodes with an excuse
+        self._lend_limit_counts: dict[str, int] = {}  # resource -> number of tenants that limit lending it
+        self._quota_counts: dict[str, int] = {}  # resource -> number of tenants with a quota for it
+        self.rules_count = 0  # incremented whenever tenant settings change
+        self._over_limit: dict[str, Tenant] = {}  # tenants with `excused` usage, by path
         self._changed: list[Tenant] = []
-        self._trial: list[Callable[[], None]] | None = None  # how to undo what a trial did, oldest first
+        self._undo_log: list[Callable[[], None]] | None = None  # the active dry run's undo actions, oldest first
 
     @property
     def has_quotas(self) -> bool:
-        """Does anybody have one?"""
-        return bool(self._bounded)
+        """Whether any tenant has a quota."""
+        return bool(self._quota_counts)
 
-    # ------------------------------------------------------------------------------------------------------ the tree
+    # --------------------------------------------------------------------------------------------------- Tree structure
 
     def tenant(self, path: str) -> Tenant:
-        """The node of a path; it and the levels above it are made when they are not there yet."""
-        found = self.nodes.get(path)
-        if found is None:
+        """Return the tenant at `path`, creating it and any missing ancestors."""
+        tenant = self.nodes.get(path)
+        if tenant is None:
             parent = self.tenant(path.rpartition("/")[0])
-            found = self.nodes[path] = parent.children[path] = Tenant(path, parent)
-        return found
+            tenant = self.nodes[path] = parent.children[path] = Tenant(path, parent)
+        return tenant
 
     def new_count(self, *paths: str) -> int:
-        """How many nodes would have to be made for these paths."""
+        """Return how many tenants, including ancestors, would have to be created for these paths."""
         return len(_missing(paths, self.nodes))
 
     def least_count(self, *paths: str) -> int:
-        """How many nodes there would be with these paths, were all idle ones dropped first."""
+        """Return how many tenants would exist after dropping the idle tenants and then creating these paths."""
         idle = self._idle()
         kept = {path: node for path, node in self.nodes.items() if path not in idle}
         return len(kept) + len(_missing(paths, kept))
 
     def forget(self, path: str) -> None:
-        """As if it, and all below it, had never been seen: nothing is charged to it, and nothing below it declared."""
+        """Remove a tenant and its descendants. The tenant must have no usage and no declared descendants."""
         for node in reversed(self._parents_first(self.nodes[path])):
             assert node.parent is not None
             del self.nodes[node.path], node.parent.children[node.path]
 
     def drop_idle(self) -> None:
-        """Forget undeclared nodes that hold nothing: as if they had never been seen."""
+        """Remove the tenants that have no usage and no declared settings anywhere in their subtree."""
         for path, node in self._idle().items():
             assert node.parent is not None
             del self.nodes[path], node.parent.children[path]
 
     def _idle(self) -> dict[str, Tenant]:
-        """Nodes that nothing needs, children before their parents."""
+        """Return the tenants that `drop_idle` would remove, with children before their parents."""
         needed: dict[str, None] = {"": None}
         for node in self.nodes.values():
             if node.declared or node.usage:
-                needed.update((above.path, None) for above in node.chain())
+                needed.update((ancestor.path, None) for ancestor in node.chain())
         order = reversed(self._parents_first(self.root))
         return {node.path: node for node in order if node.path not in needed}
 
     def declare(self, rows: Mapping[str, TenantRow]) -> None:
-        """This is what is declared of these tenants from now on; they are moved when their rows say so. The caller made
-        sure that there is no loop in the end; nor is there one on the way, whatever the order: who moves goes to the
-        root first."""
+        """Apply new tenant settings, and move each tenant whose row names a different parent.
+
+        The caller must ensure that the resulting tree has no cycle. Tenants are moved to the root before they go to
+        their new parents, so no temporary cycle can form either.
+        """
         moves: list[tuple[Tenant, Tenant]] = []
-        bounded = set(self._bounded)  # only compared
+        bounded = set(self._quota_counts)  # used only for comparison
         for path, row in rows.items():
             node = self.tenant(path)
             node.declared = True
-            self._take_row(node, row)
-            self._hand_down(node)
-            self._excuse(node)
+            self._set_row(node, row)
+            self._propagate_flags(node)
+            self._record_excess(node)
             parent = self.tenant(path.rpartition("/")[0] if row.parent is None else row.parent)
             if path and node.parent is not parent:
                 moves.append((node, parent))
                 self._move(node, self.root)
         for node, parent in moves:
             self._move(node, parent)
-        if moves or bounded != self._bounded.keys():
-            self._derive()
+        if moves or bounded != self._quota_counts.keys():
+            self._recompute_all()
         self.rules_count += 1
 
     def _move(self, node: Tenant, parent: Tenant) -> None:
-        old = node.parent
-        if old is parent or old is None:
+        old_parent = node.parent
+        if old_parent is parent or old_parent is None:
             return
-        for above in (*old.chain(), *parent.chain()):
-            self.past_of(above)  # the past stays where it was, and is forgotten there
-        for above in old.chain():
-            shift(above.usage, node.usage, -1)
-        for above in parent.chain():
-            shift(above.usage, node.usage, 1)
-        del old.children[node.path]
+        for ancestor in (*old_parent.chain(), *parent.chain()):
+            self.past_of(ancestor)  # Usage history stays with the old ancestors and decays there.
+        for ancestor in old_parent.chain():
+            shift(ancestor.usage, node.usage, -1)
+        for ancestor in parent.chain():
+            shift(ancestor.usage, node.usage, 1)
+        del old_parent.children[node.path]
         parent.children[node.path] = node
         node.hang_under(parent)
 
-    def _derive(self) -> None:
-        """Derive anew, for all nodes, what follows from rows and usage: when one moved, or another resource is bounded
-        than before. Rare: one by one, rules change little."""
-        order = self._hand_down(self.root)
+    def _recompute_all(self) -> None:
+        """Recompute the derived fields of every tenant from its settings and usage.
+
+        This full pass is needed only when a tenant moves or the set of resources with quotas changes.
+        """
+        order = self._propagate_flags(self.root)
         for node in order:
             node.reserve, node.lent = {}, {}
-            self._excuse(node)
+            self._record_excess(node)
         for node in reversed(order):
             if node.parent is not None:
-                shift(node.parent.reserve, {r: node.kept_back(r) for r in self._unlent}, 1)
-                shift(node.parent.lent, {r: node.above_own(r) for r in node.usage if r in self._bounded}, 1)
+                shift(node.parent.reserve, {r: node.kept_back(r) for r in self._lend_limit_counts}, 1)
+                shift(node.parent.lent, {r: node.above_own(r) for r in node.usage if r in self._quota_counts}, 1)
 
-    def _hand_down(self, top: Tenant) -> list[Tenant]:
-        """What follows from its row for it and all below. Returns those, parents first."""
+    def _propagate_flags(self, top: Tenant) -> list[Tenant]:
+        """Propagate the enabled and quota flags through a subtree, and return its tenants with parents first."""
         order = self._parents_first(top)
         for node in order:
-            above = node.parent
-            node.is_open = node.row.enabled and (above is None or above.is_open)
-            node.quoted = frozenset((*node.row.quotas, *(above.quoted if above else ())))
+            parent = node.parent
+            node.is_open = node.row.enabled and (parent is None or parent.is_open)
+            node.quoted = frozenset((*node.row.quotas, *(parent.quoted if parent else ())))
             node.has_quota = bool(node.quoted)
             self._mark(node)
         return order
 
-    def _excuse(self, node: Tenant) -> None:
-        """What it holds above a bound now may stay."""
+    def _record_excess(self, node: Tenant) -> None:
+        """Record any usage that already exceeds the tenant's quota limits, so that it does not count as a violation."""
         node.excused = {
             resource: node.usage[resource]
             for resource, quota in node.row.quotas.items()
             if quota.bound is not None and node.usage.get(resource, 0) > quota.bound
         }
         if node.excused:
-            self._over[node.path] = node
+            self._over_limit[node.path] = node
         else:
-            self._over.pop(node.path, None)
+            self._over_limit.pop(node.path, None)
 
     @staticmethod
     def _parents_first(top: Tenant) -> list[Tenant]:
         order = [top]
-        for node in order:  # it grows while it is walked
+        for node in order:  # Breadth-first traversal: the loop appends to the list.
             order.extend(node.children.values())
         return order
 
     def is_below(self, path: str, above: str) -> bool:
-        """Is `path` (which may not exist yet) `above` itself, or charged to it?"""
+        """Return whether `path` is the tenant `above` or one of its descendants. `path` need not exist yet."""
         while path not in self.nodes:
             if path == above:
                 return True
             path = path.rpartition("/")[0]
         return any(node.path == above for node in self.nodes[path].chain())
 
-    # -------------------------------------------------------------------------------------------------------- charges
+    # ------------------------------------------------------------------------------------------------- Usage accounting
 
     def charge(self, tenant: Tenant, amounts: Amounts) -> None:
-        """It holds this much more, and so do all above it."""
+        """Add `amounts` to the usage of a tenant and its ancestors."""
         self._add(tenant, amounts, 1)
 
     def discharge(self, tenant: Tenant, amounts: Amounts) -> None:
-        """It gives this much back."""
+        """Subtract `amounts` from the usage of a tenant and its ancestors."""
         self._add(tenant, amounts, -1)
-        if self._over:
+        if self._over_limit:
             for node in tenant.chain():
                 for resource in node.excused:
                     node.excused[resource] = min(node.excused[resource], node.usage.get(resource, 0))
 
     def _add(self, tenant: Tenant, amounts: Amounts, sign: int) -> None:
-        if self._trial is not None:
-            self._trial.append(partial(self._add, tenant, amounts, -sign))
+        if self._undo_log is not None:
+            self._undo_log.append(partial(self._add, tenant, amounts, -sign))
         if self.half_life_ms:
             for level in tenant.chain():
-                self.past_of(level)  # what was held until now
-        if self._unlent and _has_any(self._unlent, amounts):
+                self.past_of(level)  # Update the moving average before the usage changes.
+        if self._lend_limit_counts and _has_any(self._lend_limit_counts, amounts):
             self._add_with_reserves(tenant, amounts, sign)
             return
-        is_bounded = _has_any(self._bounded, amounts)
+        is_bounded = _has_any(self._quota_counts, amounts)
         node: Tenant | None = tenant
         while node is not None:
             if is_bounded:
-                self._hold(node, amounts, sign)
+                self._adjust_usage(node, amounts, sign)
             else:
                 shift(node.usage, amounts, sign)
             if not node.is_marked:
                 self._mark(node)
             node = node.parent
 
-    def _hold(self, node: Tenant, amounts: Amounts, sign: int) -> None:
-        """Add to its usage; what it holds above its own is lent by the level above."""
-        before = {resource: node.above_own(resource) for resource in amounts if resource in self._bounded}
+    def _adjust_usage(self, node: Tenant, amounts: Amounts, sign: int) -> None:
+        """Adjust one tenant's usage, and update its parent's `lent` counter to match."""
+        before = {resource: node.above_own(resource) for resource in amounts if resource in self._quota_counts}
         shift(node.usage, amounts, sign)
         if node.parent is not None:
-            changes = {resource: node.above_own(resource) - had for resource, had in before.items()}
+            changes = {resource: node.above_own(resource) - previous for resource, previous in before.items()}
             shift(node.parent.lent, {resource: change for resource, change in changes.items() if change}, 1)
 
     def _add_with_reserves(self, tenant: Tenant, amounts: Amounts, sign: int) -> None:
         for resource, amount in amounts.items():
-            change = 0  # of what the node below keeps back
+            change = 0  # change in the amount that the child withholds
             for node in tenant.chain():
                 before = node.kept_back(resource)
-                self._hold(node, {resource: amount}, sign)
+                self._adjust_usage(node, {resource: amount}, sign)
                 if change:
                     shift(node.reserve, {resource: change}, 1)
                 change = node.kept_back(resource) - before
@@ -332,54 +366,64 @@ class Tenancy:
 
     @contextmanager
     def trial(self) -> Iterator[None]:
-        """Charges, discharges and rules that are supposed within it are made on the real books and undone, exactly, at
-        its end. Trials nest. Unless somebody took what changed within one, it then counts as nothing having changed."""
-        outer, self._trial = self._trial, []
+        """Start a dry run that undoes its changes to usage and settings on exit.
+
+        The changes are made in place, and dry runs can be nested. The list of changed tenants is restored too, unless
+        `take_changed` was called during the dry run.
+        """
+        outer, self._undo_log = self._undo_log, []
         changed, count = self._changed, len(self._changed)
-        excuses = [(node, dict(node.excused)) for node in self._over.values()]
+        excuses = [(node, dict(node.excused)) for node in self._over_limit.values()]
         try:
             yield
         finally:
-            done, self._trial = self._trial, None
-            for undo in reversed(done):
+            undo_log, self._undo_log = self._undo_log, None
+            for undo in reversed(undo_log):
                 undo()
             for node, excused in excuses:
                 node.excused = excused
-            self._trial = outer
+            self._undo_log = outer
             if self._changed is changed:
                 for node in changed[count:]:
                     node.is_marked = False
                 del changed[count:]
 
     def suppose(self, tenant: Tenant, row: TenantRow) -> None:
-        """Within a trial: this is declared of it. It stays where it is, and has quotas of the same resources."""
-        assert self._trial is not None and row.quotas.keys() == tenant.row.quotas.keys()
-        self._trial.append(partial(self._take_row, tenant, tenant.row))
-        self._take_row(tenant, row)
+        """Replace a tenant's settings for the rest of the active dry run.
 
-    def _take_row(self, tenant: Tenant, row: TenantRow) -> None:
-        """This is its row from now on; what it and those above it keep back and have lent is exact again."""
+        The tenant keeps its parent. The new row must have quotas for the same resources as the old row.
+        """
+        assert self._undo_log is not None and row.quotas.keys() == tenant.row.quotas.keys()
+        self._undo_log.append(partial(self._set_row, tenant, tenant.row))
+        self._set_row(tenant, row)
+
+    def _set_row(self, tenant: Tenant, row: TenantRow) -> None:
+        """Replace a tenant's settings, and update the `reserve` and `lent` counters of its ancestors."""
         old, resources = tenant.row.quotas, {**tenant.row.quotas, **row.quotas}
-        before = {resource: tenant.kept_back(resource) for resource in resources}
-        had = {resource: tenant.above_own(resource) for resource in resources}
+        withheld_before = {resource: tenant.kept_back(resource) for resource in resources}
+        excess_before = {resource: tenant.above_own(resource) for resource in resources}
         tenant.row = row
         for quotas, sign in ((old, -1), (row.quotas, 1)):
-            shift(self._bounded, dict.fromkeys(quotas, 1), sign)
-            shift(self._unlent, {resource: 1 for resource, quota in quotas.items() if quota.unlent}, sign)
+            shift(self._quota_counts, dict.fromkeys(quotas, 1), sign)
+            shift(self._lend_limit_counts, {resource: 1 for resource, quota in quotas.items() if quota.unlent}, sign)
         for node in tenant.chain():
             self._mark(node)
         if tenant.parent is not None:
-            shift(tenant.parent.lent, {resource: tenant.above_own(resource) - own for resource, own in had.items()}, 1)
+            shift(
+                tenant.parent.lent,
+                {resource: tenant.above_own(resource) - excess for resource, excess in excess_before.items()},
+                1,
+            )
         for resource in resources:
-            change, above = tenant.kept_back(resource) - before[resource], tenant.parent
-            while change and above is not None:
-                kept = above.kept_back(resource)
-                shift(above.reserve, {resource: change}, 1)
-                change, above = above.kept_back(resource) - kept, above.parent
+            change, ancestor = tenant.kept_back(resource) - withheld_before[resource], tenant.parent
+            while change and ancestor is not None:
+                withheld = ancestor.kept_back(resource)
+                shift(ancestor.reserve, {resource: change}, 1)
+                change, ancestor = ancestor.kept_back(resource) - withheld, ancestor.parent
 
     def suppose_nodes(self, nodes: tuple[Node, ...]) -> None:
-        """Within a trial: the cluster has these nodes."""
-        assert self._trial is not None
+        """Replace the cluster's nodes for the rest of the active dry run."""
+        assert self._undo_log is not None
         before = self.capacity, self.models
 
         def undo() -> None:
@@ -387,13 +431,16 @@ class Tenancy:
             for tenant in self.nodes.values():
                 self._mark(tenant)
 
-        self._trial.append(undo)
+        self._undo_log.append(undo)
         self.set_nodes(nodes)
 
-    # -------------------------------------------------------------------------------------------------- decayed usage
+    # ------------------------------------------------------------------------------------------------------ Usage decay
 
     def advance(self, now_ms: int) -> None:
-        """It is `now_ms`, or later. When a tick has passed, every share may be another."""
+        """Advance the usage decay clock to `now_ms`, ignoring earlier times.
+
+        A new tick can change shares, so it marks all tenants with current or past usage as changed.
+        """
         tick = tick_of(now_ms, self.half_life_ms) if self.half_life_ms else 0
         if tick > self.tick:
             self.tick = tick
@@ -402,7 +449,7 @@ class Tenancy:
                     self._mark(node)
 
     def past_of(self, node: Tenant) -> dict[str, int]:
-        """Its decayed usage now; {} where none is kept."""
+        """Bring a tenant's decayed usage up to date and return it. The result is empty if usage decay is off."""
         if node.past_tick != self.tick:
             if node.past or node.usage:
                 node.past = settled(node.past, node.usage, self.tick - node.past_tick)
@@ -410,13 +457,16 @@ class Tenancy:
         return node.past
 
     def past_to_note(self) -> dict[str, dict[str, int]] | None:
-        """What a restart should know of the past, by path; None when it was noted not long ago."""
+        """Return the decayed usage by tenant path, to be stored so that it survives a restart.
+
+        Return None if usage decay is off or the previous snapshot is still recent.
+        """
         if not self.half_life_ms or self.tick - self.noted_tick < NOTED_TICKS:
             return None
         return {path: self.past_of(node) for path, node in sorted(self.nodes.items()) if self.past_of(node)}
 
     def set_past(self, now_ms: int, past: Mapping[str, dict[str, int]]) -> None:
-        """This was noted at `now_ms`; who is not named had nothing."""
+        """Load a snapshot of decayed usage taken at `now_ms`. Tenants missing from it have no usage history."""
         if not self.half_life_ms:
             return
         self.advance(now_ms)
@@ -426,10 +476,10 @@ class Tenancy:
         for path, node in self.nodes.items():
             node.past, node.past_tick = past.get(path, {}), self.tick
 
-    # ---------------------------------------------------------------------------------------------------- for readers
+    # -------------------------------------------------------------------------------------- Queries and change tracking
 
     def books(self) -> dict[str, tuple[TenantRow, dict[str, int], str]]:
-        """What is declared and held, and by whom it is charged, of all nodes that are not made of thin air."""
+        """Return (settings, usage, parent path) for each tenant that is declared or has usage."""
         return {
             path: (node.row, node.usage, node.parent.path if node.parent else "")
             for path, node in sorted(self.nodes.items())
@@ -442,26 +492,32 @@ class Tenancy:
             self._changed.append(node)
 
     def touch(self, path: str) -> None:
-        """Others may get more, or less, beside this tenant than before, although its books are the same."""
+        """Mark a tenant and its ancestors as changed, so that the scheduler rechecks their quotas.
+
+        Call this when the quota available to other tenants changes even though no usage counter does.
+        """
         for level in self.tenant(path).chain():
             self._mark(level)
 
     def take_changed(self) -> list[Tenant]:
-        """Nodes whose usage or rules may have changed since this was last asked, each once. After a change of rules or
-        of the cluster these are all. A hint for whoever keeps an order of tenants."""
+        """Return the tenants whose usage or settings may have changed since the previous call, without duplicates.
+
+        The scheduler uses the result to update its queue order. A change to the cluster marks every tenant, and so can
+        a change to tenant settings.
+        """
         changed, self._changed = self._changed, []
         for node in changed:
             node.is_marked = False
         return changed
 
     def set_nodes(self, nodes: tuple[Node, ...]) -> None:
-        """The cluster has these nodes from now on."""
+        """Recompute the total capacity and the GPU models from a full node inventory."""
         self.capacity = capacity_of(nodes)
         self.models = _models_of(nodes)
         self._mark_all()
 
     def update_nodes(self, gone: Sequence[Node], came: Sequence[Node]) -> None:
-        """The same when few of them are others than before."""
+        """Update the total capacity and the GPU models for removed (`gone`) and added (`came`) nodes."""
         capacity = dict(self.capacity)
         shift(capacity, capacity_of(gone), -1)
         shift(capacity, capacity_of(came), 1)
@@ -488,5 +544,5 @@ def _missing(paths: tuple[str, ...], nodes: Mapping[str, Tenant]) -> dict[str, N
     return missing
 
 
-def _has_any(known: Mapping[str, int], amounts: Amounts) -> bool:
-    return any(resource in known for resource in amounts)
+def _has_any(resources: Mapping[str, int], amounts: Amounts) -> bool:
+    return any(resource in resources for resource in amounts)

@@ -1,18 +1,21 @@
-"""Usage that decays: an exponentially weighted mean of what a tenant held, as whole numbers, in steps of a half-life.
+"""Usage decay: an exponentially weighted moving average of a tenant's usage.
 
-    past(t + d) = usage + (past(t) - usage) * 2 ** (-d / half_life)      while usage does not change
+While the usage is constant, the average closes half of the remaining gap in each half-life:
 
-It tends to the usage, and forgets half of the difference within each half-life. Time is counted in ticks of 1/64
-half-life, so it is only worked out when somebody asks or usage changes. Whole numbers: equal on every machine, and it
-does reach the usage. Pure; kept by `core.quota.tenant_tree`. Never here: what it means for the order
-(`quota.fair_share`).
+    past(t + d) = usage + (past(t) - usage) * 2 ** (-d / half_life)
+
+For example, if a tenant with an average of 64 GPUs becomes idle, the average is 32 after one half-life and 16 after
+two.
+
+Time is measured in ticks of 1/64 of a half-life. The average is updated lazily, when it is read or the usage changes.
+Integer arithmetic gives the same result on every machine and lets the average reach the usage exactly.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-TICKS = 64  # of one half-life
+TICKS = 64  # per half-life
 _BITS = 32
 _FACTORS = tuple(round(2 ** (_BITS - tick / TICKS)) for tick in range(TICKS))
 
@@ -22,17 +25,17 @@ def tick_of(now_ms: int, half_life_ms: int) -> int:
 
 
 def settled(past: Mapping[str, int], usage: Mapping[str, int], ticks: int) -> dict[str, int]:
-    """What `past` is `ticks` later, `usage` having been held since; what became nothing has no entry."""
-    found = {}
+    """Return the moving average `past` after another `ticks` ticks of constant `usage`. Zero amounts are omitted."""
+    averages = {}
     for resource in {**past, **usage}:
-        held = usage.get(resource, 0)
-        value = held + _decayed(past.get(resource, 0) - held, ticks)
+        used = usage.get(resource, 0)
+        value = used + _decayed(past.get(resource, 0) - used, ticks)
         if value and resource != "workflows":
-            found[resource] = value
-    return found
+            averages[resource] = value
+    return averages
 
 
 def _decayed(difference: int, ticks: int) -> int:
     halvings, rest = divmod(ticks, TICKS)
-    left = (abs(difference) * _FACTORS[rest] >> _BITS) >> halvings
-    return left if difference > 0 else -left
+    remaining = (abs(difference) * _FACTORS[rest] >> _BITS) >> halvings
+    return remaining if difference > 0 else -remaining
