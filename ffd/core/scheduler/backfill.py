@@ -1,13 +1,24 @@
-"""Reservations: a gang that does not fit now is sure of its start; others go ahead only if they do not delay it.
+"""Reservations and backfill: let gangs overtake a blocked gang only if they do not delay it.
 
-EASY backfilling (Lifka 1995; Mu'alem & Feitelson, IEEE TPDS 2001) with several reservations: the head of the line gets
-the earliest start at which enough of what runs will have ended, and the nodes it will then use. Another gang may go
-ahead when it ends before, or leaves alone what the reservation still needs (`conflicts`).
-Durations are forecasts (core.forecast); what runs of unknown length is taken to end last. A reservation then has nodes,
-but no start: it binds nobody until some others have overtaken it; from then on nothing is put there any more, so that
-the nodes drain and the gang starts at last (L8).
+This is EASY backfilling (Lifka 1995; Mu'alem and Feitelson, IEEE TPDS 2001), extended to several reservations. The
+first gang that does not fit reserves a set of nodes for the earliest time at which enough running tasks will have
+ended.
 
-Called by `scheduler.cycle`, `scheduler.preemption` and `explain.checks`. Never stored: made again after a restart.
+For example, at 10:00 a gang needs 6 GPUs on each of two 8-GPU nodes. n1 is idle and n2 is full until 11:00, so the gang
+reserves both nodes for 11:00. Each of these later requests would fit on n1:
+
+    8 GPUs for 30 minutes   may start, because it ends before 11:00
+    2 GPUs for 5 hours      may start, because it leaves 6 GPUs for the gang
+    4 GPUs for 5 hours      is held back, because it would delay the gang
+
+Durations come from `workflow.duration_estimates`, and tasks without an estimate are assumed to end last. A reservation
+that depends on such a task has no start time. It takes effect only after `overtakes_count` other gangs have been
+admitted. From then on its nodes drain, so the gang cannot starve (invariant L8).
+
+A reservation with `victims` is a preemption reservation, also called a promise in the code. It protects both the
+capacity and the quota that the victims release, and it allows no backfill into them.
+
+Reservations are not stored. The scheduler recomputes them after a restart.
 """
 
 from __future__ import annotations
@@ -30,10 +41,20 @@ from ffd.core.workflow.live import LiveWorkflow
 
 
 class Reservation(NamedTuple):
-    """Where and when a waiting gang will start. `start_at_ms` FOREVER_MS: nobody knows. `counts_on`: attempts whose end
-    it waits for, those on its nodes only. `made_at_count`: admissions before it was made. `victims`: those of them that
-    are being stopped for it (preemption), and `lane`: where it waits. `late_nodes`: where something ran longer than was
-    thought, each time it was postponed; `also_kept`: (places, counts_on) from which it was postponed (`postpone`)."""
+    """The nodes and start time planned for a pending gang.
+
+    Attributes:
+        entry: The gang's entry in the ready queue.
+        ask: The resources that one replica requests.
+        start_at_ms: The expected start time, or `FOREVER_MS` if it is unknown.
+        places: The planned placement of each replica.
+        counts_on: The attempts that must end first. For backfill, these are all on the reserved nodes.
+        made_at_count: The total admission count when the reservation was created.
+        victims: The attempts in `counts_on` that are being preempted for this gang.
+        lane: The gang's lane in the ready queue. Set only for a preemption reservation.
+        late_nodes: The nodes on which tasks overran their estimates and postponed the start.
+        also_kept: The (places, counts_on) from before each postponement. These placements stay reserved.
+    """
 
     entry: Entry
     ask: Resources
@@ -48,7 +69,7 @@ class Reservation(NamedTuple):
 
     @property
     def alternatives(self) -> Iterator[Reservation]:
-        """Itself, and on the other nodes that are kept for it."""
+        """This reservation, followed by a copy for each earlier placement that is still reserved."""
         yield self
         for places, counts_on in self.also_kept:
             yield self._replace(places=places, counts_on=counts_on)
@@ -57,145 +78,172 @@ class Reservation(NamedTuple):
 def reserve(
     state: State, entry: Entry, shape: Shape, domains: frozenset[str], models: tuple[str, ...] | None, now_ms: int
 ) -> Reservation | None:
-    """The earliest start of a gang that does not fit now; None when it would not fit on the empty cluster.
+    """Compute the earliest reservation for a gang that does not fit now.
 
-    What runs is taken to end as forecast, as far as that helps; `counts_on` are those on its nodes."""
-    relief, size = ReleaseCandidates(state, shape.ask), shape.sizes()[-1]
-    ends = ends_of(state, now_ms, with_gpus=relief.is_by_gpus)
-    at_ms: dict[AttemptId, int] = {}  # of those that were looked at; of one that is there twice the first counts
+    The search simulates running attempts ending in their expected order until the gang fits. Return None if the gang
+    would not fit even after all of them have ended.
+    """
+    candidates, size = ReleaseCandidates(state, shape.ask), shape.sizes()[-1]
+    ends = ends_of(state, now_ms, with_gpus=candidates.is_by_gpus)
+    # End times of the attempts visited so far. If an attempt is listed twice, its first entry applies.
+    end_times: dict[AttemptId, int] = {}
 
-    def row() -> Iterator[AttemptId]:
-        for when_ms, _, attempt in ends:
-            if attempt in state.holders and relief.by(attempt) and attempt not in at_ms:
-                at_ms[attempt] = when_ms
+    def by_end_time() -> Iterator[AttemptId]:
+        for end_ms, _, attempt in ends:
+            if attempt in state.holders and candidates.by(attempt) and attempt not in end_times:
+                end_times[attempt] = end_ms
                 yield attempt
 
-    found = fewest(
-        row(),
+    result = fewest(
+        by_end_time(),
         lambda attempt: state.space.give(*held(state, attempt)),
         state.space.trial,
         lambda: find_places(state.space, shape.ask, shape.gang, size, domains, models),
     )
-    if found is None:
+    if result is None:
         return None
-    ended, places = found
-    mine = {place.node for place in places}  # only asked
-    counts_on = tuple(who for who in ended if any(place.node in mine for place in held(state, who)[0]))
-    return Reservation(entry, shape.ask, at_ms[ended[-1]], places, counts_on, state.lanes.admitted_count)
+    ended, places = result
+    reserved_nodes = {place.node for place in places}  # membership tests only
+    counts_on = tuple(
+        attempt for attempt in ended if any(place.node in reserved_nodes for place in held(state, attempt)[0])
+    )
+    return Reservation(entry, shape.ask, end_times[ended[-1]], places, counts_on, state.lanes.admitted_count)
 
 
 def binds(state: State, reservation: Reservation) -> bool:
-    """Must others leave it what it needs?"""
+    """Return whether a reservation is enforced: it has a known start time or has reached the overtake limit."""
     return reservation.start_at_ms < FOREVER_MS or is_overtaken(state, reservation)
 
 
 def is_overtaken(state: State, reservation: Reservation) -> bool:
-    """Have as many others gone ahead of it as may?"""
+    """Return whether at least `overtakes_count` gangs have been admitted since the reservation was created."""
     return state.lanes.admitted_count - reservation.made_at_count >= state.policy.overtakes_count
 
 
 def is_closed(state: State, reservation: Reservation) -> bool:
-    """Must others leave it what it needs even if they are expected to end before its start? If somebody is stopped for
-    it, if nobody knows its start, and if forecasts were wrong and enough others have overtaken it."""
+    """Return whether the reserved capacity is off limits even to gangs that would end before the reserved start.
+
+    This applies to preemption reservations, to reservations without a start time, and to postponed reservations that
+    have reached the overtake limit.
+    """
     if reservation.victims or reservation.start_at_ms == FOREVER_MS:
         return True
     return bool(reservation.late_nodes) and is_overtaken(state, reservation)
 
 
 def is_known_now(state: State, reservation: Reservation) -> bool:
-    """Nobody knew its start, but by now all that it waits for has ended or is being stopped."""
+    """Return whether an unknown start time can now be estimated, because all blocking attempts are stopping."""
     if reservation.start_at_ms != FOREVER_MS:
         return False
-    left = [found for found in map(state.current, reservation.counts_on) if found is not None]
-    return bool(left) and all(item.state == "stopping" for _, _, item, _ in left)
+    remaining = [current for current in map(state.current, reservation.counts_on) if current is not None]
+    return bool(remaining) and all(item.state == "stopping" for _, _, item, _ in remaining)
 
 
 def is_for(reservation: Reservation, lane: Lane) -> bool:
-    """May gangs of this lane, which are of the reservation's shape, use it? Room that others were stopped to make is
-    for the project alone that it is due to."""
+    """Return whether gangs from this lane may use the reservation, assuming that their shape matches.
+
+    Capacity freed by preemption is available only to the project that preempted.
+    """
     return reservation.lane is None or reservation.lane.project == lane.project
 
 
 def fulfil(state: State, lane: Lane, places: tuple[Place, ...]) -> None:
-    """A gang of this lane goes there."""
-    found = state.reservations.get(lane.kind.shape)
-    if found is not None and is_used_up(state, found, lane, places):
+    """Remove the reservation for the lane's shape if admitting a gang at `places` consumes it."""
+    reservation = state.reservations.get(lane.kind.shape)
+    if reservation is not None and is_used_up(state, reservation, lane, places):
         del state.reservations[lane.kind.shape]
 
 
 def promise(state: State, found: Reservation) -> None:
-    """From now on others stop for it."""
+    """Register the reservation of a gang whose preemption victims are about to be stopped."""
     assert found.lane is not None
     state.reservations[found.lane.kind.shape] = found
     state.lanes.stamp += 1
 
 
 def is_used_up(state: State, reservation: Reservation, lane: Lane, places: tuple[Place, ...]) -> bool:
-    """When a gang of this lane goes there, is the reservation of its shape done with? Room that others still make is
-    for the next one, unless that, or its quota, is just what is taken here: they would stop in vain (L7)."""
+    """Return whether admitting a gang from `lane` at `places` consumes the reservation for its shape.
+
+    A preemption reservation is consumed only if the gang takes the reserved capacity or quota. Otherwise the next gang
+    in the lane inherits it, so that the preemption is not wasted (invariant L7).
+    """
     if not is_for(reservation, lane) or not reservation.victims:
         return is_for(reservation, lane)
-    asked = amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
-    others = [one for one in state.reservations.values() if one.victims and one is not reservation]
-    promises = [*others, reservation]  # it comes last: the others were left what they need
-    if promised_block(state, promises, state.tenancy.tenant(lane.project), asked) is not None:
+    requested = amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
+    others = [other for other in state.reservations.values() if other.victims and other is not reservation]
+    preemptions = [*others, reservation]  # Check this reservation last, because the others are already satisfied.
+    if promised_block(state, preemptions, state.tenancy.tenant(lane.project), requested) is not None:
         return True
-    return reservation in conflicts(state, promises, places, reservation.ask)
+    return reservation in conflicts(state, preemptions, places, reservation.ask)
 
 
 def conflicts(
     state: State, reservations: Sequence[Reservation], places: tuple[Place, ...], ask: Resources
 ) -> list[Reservation]:
-    """Reservations that would not have what they need if a gang took these places and outlasted their start. Tried on
-    the real books: it is put there, and what the reservation counts on is taken away; does it still fit?
+    """Return the reservations that a gang at `places` would delay if it ran past their start times.
 
-    A promise is kept, so what one of them gets is not there for the next: they are tried together, too. A forecast may
-    count on what another will use."""
-    nodes = {place.node for place in places}  # only asked
-    binding = (one for kept in reservations if binds(state, kept) for one in kept.alternatives)
-    near = [one for one in binding if any(place.node in nodes for place in one.places)]
-    found: list[Reservation] = []
-    for together in _alone_and_together(near):
+    For each reservation, a dry run releases the attempts that it waits for, allocates the gang, and checks whether the
+    reserved gang still fits.
+
+    Preemption reservations are guarantees, so they are also checked together. Backfill reservations are only forecasts
+    and may overlap each other.
+    """
+    nodes = {place.node for place in places}  # membership tests only
+    enforced = (
+        reservation for original in reservations if binds(state, original) for reservation in original.alternatives
+    )
+    overlapping = [reservation for reservation in enforced if any(place.node in nodes for place in reservation.places)]
+    conflicting: list[Reservation] = []
+    for group in _alone_and_together(overlapping):
         with state.space.trial() as trial:
-            for attempt in dict.fromkeys(attempt for one in together for attempt in one.counts_on):
+            for attempt in dict.fromkeys(attempt for reservation in group for attempt in reservation.counts_on):
                 if state.is_live(attempt):
                     trial.give(*held(state, attempt))
             trial.take(places, ask)
-            for one in together:
-                counts = Counter(place.node for place in one.places if place.node in nodes)
-                if not has_room(state.space, one.ask, counts):
-                    found.append(one)
-                elif one is not together[-1]:
-                    trial.take(places_on(state.space, one.ask, counts), one.ask)
-    return found
+            for reservation in group:
+                counts = Counter(place.node for place in reservation.places if place.node in nodes)
+                if not has_room(state.space, reservation.ask, counts):
+                    conflicting.append(reservation)
+                elif reservation is not group[-1]:
+                    trial.take(places_on(state.space, reservation.ask, counts), reservation.ask)
+    return conflicting
 
 
 def _alone_and_together(reservations: Sequence[Reservation]) -> Iterator[Sequence[Reservation]]:
-    """Each of them, as when it starts before whatever else the others wait for has ended; and all promises."""
-    for one in reservations:
-        yield (one,)
-    promises = [one for one in reservations if one.victims]
-    if len(promises) > 1:
-        yield promises
+    """Yield each reservation on its own, and then all preemption reservations as one group.
+
+    The individual checks are needed because one gang can start before the victims of the other gangs have ended.
+    """
+    for reservation in reservations:
+        yield (reservation,)
+    preemptions = [reservation for reservation in reservations if reservation.victims]
+    if len(preemptions) > 1:
+        yield preemptions
 
 
 def promised_block(
     state: State, reservations: Sequence[Reservation], tenant: Tenant, asked: Amounts
 ) -> QuotaBlock | None:
-    """What quota would forbid `tenant` if those for whom others are being stopped had what they were promised. (Whoever
-    was promised a node that is lost will get something else.)"""
+    """Return the quota that would block a request once the preemptions in progress are complete, or None.
+
+    Reservations on lost nodes are ignored, because their gangs will be placed elsewhere.
+    """
     nodes = state.space.nodes
-    promises = [found for found in reservations if found.victims and all(one.node in nodes for one in found.places)]
-    for together in _alone_and_together(promises) if tenant.has_quota else ():
+    preemptions = [
+        reservation
+        for reservation in reservations
+        if reservation.victims and all(place.node in nodes for place in reservation.places)
+    ]
+    for group in _alone_and_together(preemptions) if tenant.has_quota else ():
         with state.tenancy.trial():
-            for attempt in dict.fromkeys(attempt for found in together for attempt in found.counts_on):
+            for attempt in dict.fromkeys(attempt for reservation in group for attempt in reservation.counts_on):
                 current = state.current(attempt)
                 if current is not None:
                     live, _, _, running = current
                     amounts = amounts_on(state.ask_of(attempt, live), len(running.places), running.models)
                     state.tenancy.discharge(live.tenant, amounts)
-            for found in together:
-                state.tenancy.charge(*promised(state, found))
+            for reservation in group:
+                state.tenancy.charge(*promised(state, reservation))
             block = check_quota(tenant, asked)
         if block is not None:
             return block
@@ -203,14 +251,17 @@ def promised_block(
 
 
 def promised(state: State, found: Reservation) -> tuple[Tenant, Amounts]:
-    """To whom others make room, and what it will hold."""
+    """Return the tenant of a preemption reservation and the resources that its gang will use."""
     assert found.lane is not None
     models = state.models_of(found.places, found.ask)
     return state.tenancy.tenant(found.lane.project), amounts_on(found.ask, len(found.places), models)
 
 
 def promised_places(state: State, found: Reservation) -> tuple[Place, ...] | None:
-    """Where its gang could go now: what was promised, or other GPUs of the same nodes. None = there is no room."""
+    """Return a placement on the reserved nodes that fits now, or None.
+
+    The reserved GPUs are preferred, but other GPUs on the same nodes are accepted.
+    """
     if not state.space.fits(found.places, found.ask):
         return found.places
     counts = Counter(place.node for place in found.places)
@@ -225,17 +276,22 @@ def places_beside(
     domains: frozenset[str],
     models: tuple[str, ...] | None,
 ) -> tuple[Place, ...] | None:
-    """Places for a gang that outlasts the reservations' starts, on nodes that none of them needs."""
+    """Find a placement that avoids the nodes of all enforced reservations, or return None."""
     with state.space.trial() as trial:
-        binding = (one for kept in reservations if binds(state, kept) for one in kept.alternatives)
-        for node in dict.fromkeys(place.node for one in binding for place in one.places):
+        enforced = (
+            reservation for original in reservations if binds(state, original) for reservation in original.alternatives
+        )
+        for node in dict.fromkeys(place.node for reservation in enforced for place in reservation.places):
             trial.close(node, "reserved")
         return find_places(state.space, shape.ask, shape.gang, size, domains, models)
 
 
 def followed_domains(state: State, live: LiveWorkflow, task: Task) -> frozenset[str]:
-    """Domains that the tasks named in `with` occupy now. Only asked for membership, never walked; empty = they run
-    nowhere, so anywhere is near them."""
+    """Return the topology domains occupied by the tasks that this task must run near (`with`).
+
+    An empty set means that none of those tasks is running, so any domain is allowed. Use the result only for membership
+    tests.
+    """
     if not task.gang.topology_with:
         return NOWHERE
     places = [

@@ -14,11 +14,11 @@ Ints = NDArray[np.int64]
 
 
 class CapacityArrays:
-    """The books as arrays over all nodes, by index. Brought up to date when somebody needs vectors."""
+    """The free capacity of all nodes as arrays, indexed by `NodeSpace.index`. Call `sync` before reading them."""
 
     __slots__ = (
-        "_seen",
         "_space",
+        "_synced_count",
         "closed",
         "cpu",
         "disk",
@@ -38,91 +38,103 @@ class CapacityArrays:
 
     def __init__(self, space: ClusterCapacity) -> None:
         count = len(space.order)
-        widest = max((one.node.gpu_count for one in space.order), default=0)
-        self._space, self._seen = space, -1
+        max_gpus = max((node_space.node.gpu_count for node_space in space.order), default=0)
+        self._space, self._synced_count = space, -1
         self.slots, self.cpu, self.memory, self.disk, self.whole, self.gpu_slots, self.others = (
             np.zeros(count, np.int64) for _ in range(7)
-        )  # `others`: GPUs that others use
-        self.gpu_millis = np.full((count, widest), 0, np.int64)  # an index that a node does not have: nothing free
-        self.shifts = [-1] * count  # `NodeSpace.gpu_shifts` of what is in it: most of what changes holds no GPU
+        )  # `others` counts the GPUs used by external workloads.
+        self.gpu_millis = np.full(
+            (count, max_gpus), 0, np.int64
+        )  # Rows of nodes with fewer GPUs are padded with zeros.
+        # The last copied `NodeSpace.gpu_version` of each node. Most changes involve no GPU and can skip the GPU arrays.
+        self.shifts = [-1] * count
         self.closed = np.zeros(count, bool)
         self.mig: dict[str, Ints] = {}  # profile -> free slices
-        self.has_gpus = np.array([one.has_gpus for one in space.order], bool)
-        numbers: dict[tuple[object, ...], int] = {}
-        self.kinds = np.array([numbers.setdefault(one.kind, len(numbers)) for one in space.order], np.int64)
+        self.has_gpus = np.array([node_space.has_gpus for node_space in space.order], bool)
+        kind_ids: dict[tuple[object, ...], int] = {}
+        self.kinds = np.array(
+            [kind_ids.setdefault(node_space.kind, len(kind_ids)) for node_space in space.order], np.int64
+        )
         self.kind_of: list[int] = self.kinds.tolist()
-        first = {kind: one.node for kind, one in zip(self.kind_of[::-1], space.order[::-1], strict=True)}
-        self.kind_nodes: list[Node] = [first[kind] for kind in range(len(numbers))]  # one of each kind
+        first = {kind: node_space.node for kind, node_space in zip(self.kind_of[::-1], space.order[::-1], strict=True)}
+        # One representative node for each distinct `NodeSpace.kind`.
+        self.kind_nodes: list[Node] = [first[kind] for kind in range(len(kind_ids))]
 
     def follow(self) -> None:
+        """Update the arrays from the capacity index's change log."""
         space = self._space
-        changed = space.changed_since(self._seen) if self._seen >= 0 else None
+        changed = space.changed_since(self._synced_count) if self._synced_count >= 0 else None
         if changed is None:
             self._copy(space.order)
         elif changed:
             self._copy([space.order[index] for index in dict.fromkeys(changed)])
-        self._seen = space.change_count
+        self._synced_count = space.change_count
 
-    def _copy(self, those: list[NodeSpace]) -> None:
-        """All at once: a number written into an array by itself costs as much as a row of them."""
-        at = np.array([one.index for one in those], np.int64)
-        self.slots[at] = [one.slots for one in those]
-        self.cpu[at] = [one.cpu_millis for one in those]
-        self.memory[at] = [one.memory_bytes for one in those]
-        self.disk[at] = [one.disk_bytes for one in those]
-        self.closed[at] = [one.is_closed for one in those]
-        self._copy_gpus([one for one in those if self.shifts[one.index] != one.gpu_shifts])
+    def _copy(self, nodes: list[NodeSpace]) -> None:
+        """Copy these nodes into the arrays in one batch, which is much faster than assigning single elements."""
+        indices = np.array([node_space.index for node_space in nodes], np.int64)
+        self.slots[indices] = [node_space.slots for node_space in nodes]
+        self.cpu[indices] = [node_space.cpu_millis for node_space in nodes]
+        self.memory[indices] = [node_space.memory_bytes for node_space in nodes]
+        self.disk[indices] = [node_space.disk_bytes for node_space in nodes]
+        self.closed[indices] = [node_space.is_closed for node_space in nodes]
+        self._copy_gpus([node_space for node_space in nodes if self.shifts[node_space.index] != node_space.gpu_shifts])
 
-    def _copy_gpus(self, those: list[NodeSpace]) -> None:
-        if not those:
+    def _copy_gpus(self, nodes: list[NodeSpace]) -> None:
+        if not nodes:
             return
-        at = np.array([one.index for one in those], np.int64)
-        self.gpu_slots[at] = [one.gpu_slots for one in those]
-        self.whole[at] = [one.whole_count for one in those]
-        self.others[at] = [one.node.others.gpu_count for one in those]
-        widest = self.gpu_millis.shape[1]
-        if widest:
-            self.gpu_millis[at] = [one.gpu_millis + [0] * (widest - len(one.gpu_millis)) for one in those]
-        for one in those:
-            self.shifts[one.index] = one.gpu_shifts
-            for profile in one.mig:
+        indices = np.array([node_space.index for node_space in nodes], np.int64)
+        self.gpu_slots[indices] = [node_space.gpu_slots for node_space in nodes]
+        self.whole[indices] = [node_space.whole_count for node_space in nodes]
+        self.others[indices] = [node_space.node.others.gpu_count for node_space in nodes]
+        max_gpus = self.gpu_millis.shape[1]
+        if max_gpus:
+            self.gpu_millis[indices] = [
+                node_space.gpu_millis + [0] * (max_gpus - len(node_space.gpu_millis)) for node_space in nodes
+            ]
+        for node_space in nodes:
+            self.shifts[node_space.index] = node_space.gpu_shifts
+            for profile in node_space.mig:
                 if profile not in self.mig:
                     self.mig[profile] = np.zeros(len(self._space.order), np.int64)
-                self.mig[profile][one.index] = one.free_slices_count(profile)
+                self.mig[profile][node_space.index] = node_space.free_slices_count(profile)
 
     def room(self, ask: Resources, at: Ints | slice) -> Ints:
-        """`NodeSpace.room` of each of these nodes, as if none lacked what is static."""
-        room = self._room_beside_gpus(ask, self.slots[at].copy(), at)
+        """Return how many more replicas fit on each node selected by `at`, ignoring constraints such as labels."""
+        counts = self._fit_counts_ignoring_gpus(ask, self.slots[at].copy(), at)
         if ask.gpu_count and ask.gpu_millis == WHOLE_MILLIS:
-            np.minimum(room, self.whole[at] // ask.gpu_count, out=room)
+            np.minimum(counts, self.whole[at] // ask.gpu_count, out=counts)
         elif ask.gpu_count:
             parts = (np.maximum(self.gpu_millis[at], 0) // ask.gpu_millis).sum(axis=1)
-            np.minimum(room, parts - self.others[at] * (WHOLE_MILLIS // ask.gpu_millis), out=room)
+            np.minimum(counts, parts - self.others[at] * (WHOLE_MILLIS // ask.gpu_millis), out=counts)
         if ask.mig_count:
             slices = self.mig.get(ask.mig_profile)
-            room[:] = 0 if slices is None else np.minimum(room, slices[at] // ask.mig_count)
-        room[self.closed[at]] = 0
-        return np.maximum(room, 0, out=room)
+            counts[:] = 0 if slices is None else np.minimum(counts, slices[at] // ask.mig_count)
+        counts[self.closed[at]] = 0
+        return np.maximum(counts, 0, out=counts)
 
-    def _room_beside_gpus(self, ask: Resources, slots: Ints, at: Ints | slice) -> Ints:
-        """The same, were all GPUs free and all nodes open; `slots` are written over."""
-        for free, wanted in (
-            (self.cpu, ask.cpu_millis),
-            (self.memory, ask.held_memory_bytes),
-            (self.disk, ask.disk_bytes),
+    def _fit_counts_ignoring_gpus(self, request: Resources, slots: Ints, indices: Ints | slice) -> Ints:
+        """Return how many replicas fit on each node based only on slots, CPU, memory and disk. Overwrites `slots`."""
+        for free, requested in (
+            (self.cpu, request.cpu_millis),
+            (self.memory, request.held_memory_bytes),
+            (self.disk, request.disk_bytes),
         ):
-            if wanted:
-                np.minimum(slots, free[at] // wanted, out=slots)
+            if requested:
+                np.minimum(slots, free[indices] // requested, out=slots)
         return slots
 
     def tight(self, ask: Resources) -> Ints:
-        """Nodes on which something besides GPUs is too short for as many replicas as the empty node would hold, even
-        if all slots were free that replicas with GPUs have."""
-        room = self._room_beside_gpus(ask, self.slots + self.gpu_slots, slice(None))
-        return np.flatnonzero(room < self.room_when_empty(ask))
+        """Return the indices of the nodes on which a resource other than GPUs limits this request.
+
+        On these nodes, the free CPU, memory, disk or slots allow fewer replicas than the empty node would hold. Slots
+        occupied by GPU replicas count as free.
+        """
+        counts = self._fit_counts_ignoring_gpus(ask, self.slots + self.gpu_slots, slice(None))
+        return np.flatnonzero(counts < self.room_when_empty(ask))
 
     def room_when_empty(self, ask: Resources) -> Ints:
-        """Replicas that each node would hold if it were empty, as if none lacked what is static."""
+        """Return how many replicas would fit on each node if it were empty, ignoring constraints such as labels."""
         by_kind = np.array([NodeSpace(without_others(node)).room(ask) for node in self.kind_nodes], np.int64)
-        found: Ints = by_kind[self.kinds]
-        return found
+        counts: Ints = by_kind[self.kinds]
+        return counts

@@ -1,15 +1,27 @@
-"""The scheduling cycle, on request: read state, propose one thing at a time, verify. `verify(plan(state), state)`
-always holds.
+"""The scheduling cycle, which proposes one admission or preemption at a time.
 
-1. Who is next (`scheduler.queue_order`)? Kinds that cannot fit are not looked at: nothing became free since.
-2. May it (`quota.admission`)? If not, nothing of its kind is tried again in that part of the tenant tree.
-3. Does it fit (`scheduler.placement`)? And would it delay a gang that has a reservation (`scheduler.backfill`)?
-4. It does not fit: make room if it is due (`scheduler.preemption`), else reserve for it, while there are reservations
-left.
-5. Stop when no kind is left or the work budget is used up: then the caller asks for another cycle.
+The cycle repeats these steps on the shapes, kinds and lanes of the ready queue (see `queue.groups`):
 
-Called by `core.step`, which applies each proposal before it asks for the next. Reads state; writes indexes only
-(`lanes`, `reservations`: what was found out), never rows.
+1. Take the next gang in fair-share order (`queue_order`). A shape that did not fit is not placed again until capacity
+   is released.
+2. Check quotas (`quota.admission`). If a quota blocks the gang, skip its kind in that tenant subtree.
+3. Find a placement (`placement`) that does not delay the reservation of an earlier gang (`backfill`).
+4. If the gang cannot start, preempt for it if it is entitled to the resources (`preemption`). Otherwise, if it lacks
+   only capacity, reserve nodes for it, up to the reservation limit.
+
+For example, a cluster has four nodes, one of which is busy for another hour. Four gangs are pending, in this order:
+
+    gang   request                 result
+    A      1 node for 20 minutes   A is admitted.
+    B      4 nodes                 B does not fit, so it reserves all nodes starting in one hour.
+    C      1 node for 3 hours      C fits, but it is held back because it would delay B.
+    D      1 node for 30 minutes   D is admitted, because it ends before B starts.
+
+The cycle ends when no candidate is left or its work budget runs out. In the second case, the caller schedules another
+cycle.
+
+`core.step` verifies and applies each proposal before it asks for the next one, and every proposal must pass `verify`.
+The cycle itself changes only reservations and cached scheduling results. It never changes stored rows.
 """
 
 from __future__ import annotations
@@ -52,14 +64,20 @@ from ffd.core.scheduler.queue_order import Candidate, Heads, close, head_of
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
 
-ADMISSION_UNITS: Final = 8  # what an admission costs the step, beside finding its place
-NODES_A_UNIT: Final = 256  # nodes that one placement may look at for one unit of work
-ANYWHERE: Final = nullcontext()  # no node has an end
-HOLDERS_A_UNIT: Final = 16  # attempts that a reservation or a preemption may look at for one unit of work
+ADMISSION_UNITS: Final = 8  # work units charged per proposal, in addition to the placement search
+NODES_A_UNIT: Final = 256  # A placement search costs one work unit per this many nodes.
+ANYWHERE: Final = nullcontext()  # used instead of the expiry filter when no node expires
+HOLDERS_A_UNIT: Final = 16  # A reservation or victim search costs one work unit per this many allocations.
 
 
 class BackfillPlacement:
-    """Where a shape fits now. A gang that ends by `until_ms` may go to `places`, any other one to `lasting` only."""
+    """The placements available to a gang now, depending on how long it runs.
+
+    Attributes:
+        places: The best placement, which may use reserved nodes.
+        until_ms: The time by which a gang must end in order to use `places`.
+        unreserved: A placement that delays no reservation however long the gang runs, or None.
+    """
 
     __slots__ = ("lasting", "places", "until_ms")
 
@@ -70,69 +88,85 @@ class BackfillPlacement:
 
 
 class Cycle:
-    """One pass over what waits. `is_done` False: the budget ran out first. `is_loosened`: who was held back by a
-    reservation may not be any more: shares changed, and with them who comes before whom, or the reservation gave way.
+    """One scheduling pass over the ready queue.
 
-    `_ahead`: reservations of gangs that came before in this pass: whoever comes next must leave them what they need.
-    `_done`: shapes of which nothing more will start in this pass; only asked, never walked."""
+    Attributes:
+        is_done: False if the work budget ran out before the pass was complete.
+        needs_rerun: Whether a gang that was held back by a reservation might start in another cycle, because the queue
+            order or the reservations have changed.
+    """
 
     def __init__(self, state: State, now_ms: int) -> None:
         self.is_done = True
         self.is_loosened = False
-        self._has_held = False
-        self._is_narrowed = False  # some nodes are closed to the gang that is looked at
+        self._has_held_back = False
+        self._has_excluded_nodes = False  # whether expiring nodes are excluded for the current gang
         self._has_proposed = False
         self._state = state
         self._now_ms = now_ms
         self._work_left = state.limits.cycle_work_count
-        self._done: set[Shape] = set()
-        self._beside: dict[Shape, BackfillPlacement] = {}  # as the state is now
-        self._looks = VictimSearchBudget(state)
-        self._promised = self._forget_reservations()
-        self._ahead = {**self._promised, **{shape: one for shape, one in state.reservations.items() if one.victims}}
+        self._skipped_shapes: set[Shape] = set()  # shapes to skip for the rest of the cycle; membership tests only
+        # Cleared whenever the cycle makes a proposal or adds a reservation.
+        self._placement_cache: dict[Shape, BackfillPlacement] = {}
+        self._search_budget = VictimSearchBudget(state)
+        self._completed_preemptions = self._expire_reservations()
+        # The reservations that the next gang must respect: all preemption reservations, plus the backfill reservations
+        # of gangs visited earlier in this cycle.
+        self._enforced = {
+            **self._completed_preemptions,
+            **{shape: reservation for shape, reservation in state.reservations.items() if reservation.victims},
+        }
         state.lanes.begin_cycle(state.reservations, state.space.version, now_ms)
-        self._news = list(state.lanes.news)[::-1]
-        self._heads = Heads(state, [kind for kind in state.lanes.kinds.values() if self._is_worth_a_look(kind)])
+        self._preemption_checks = list(state.lanes.news)[::-1]
+        self._heads = Heads(state, [kind for kind in state.lanes.kinds.values() if self._should_visit(kind)])
 
-    def _forget_reservations(self) -> dict[Shape, Reservation]:
-        """Those of shapes that wait no more or nodes that take no work any more, and those whose start is over, or can
-        be known by now: the forecast was wrong. They are made again. Returns those for which all has ended that was to
-        be stopped."""
+    def _expire_reservations(self) -> dict[Shape, Reservation]:
+        """Remove or postpone outdated reservations, and return the preemption reservations whose victims have ended.
+
+        A reservation is outdated if no gang needs it anymore. A backfill reservation is also outdated if one of its
+        nodes is unavailable, its start time has passed, or its unknown start time can now be estimated. The cycle
+        creates a replacement if one is needed.
+        """
         state, space = self._state, self._state.space
-        promised = {}
-        for shape, found in list(state.reservations.items()):
-            lost = any(place.node not in space.nodes or place.node in space.closed for place in found.places)
-            is_over = lost or found.start_at_ms <= self._now_ms or is_known_now(state, found)
+        completed = {}
+        for shape, reservation in list(state.reservations.items()):
+            has_lost_node = any(
+                place.node not in space.nodes or place.node in space.closed for place in reservation.places
+            )
+            is_expired = has_lost_node or reservation.start_at_ms <= self._now_ms or is_known_now(state, reservation)
             is_wanted = bool(shape.kinds_count)
-            if found.victims:
-                is_over = not any(map(state.is_live, found.counts_on))
-                is_wanted = self._is_to_somebody(found)
-                if is_over and is_wanted:
-                    promised[shape] = found
-            later = None
-            if is_over and is_wanted and not lost and not found.victims:
-                later = postpone(state, shape, found, self._now_ms)
-            if later is not None:
-                state.reservations[shape] = later
+            if reservation.victims:
+                is_expired = not any(map(state.is_live, reservation.counts_on))
+                is_wanted = self._has_pending_gang(reservation)
+                if is_expired and is_wanted:
+                    completed[shape] = reservation
+            postponed = None
+            if is_expired and is_wanted and not has_lost_node and not reservation.victims:
+                postponed = postpone(state, shape, reservation, self._now_ms)
+            if postponed is not None:
+                state.reservations[shape] = postponed
                 state.lanes.stamp += 1
-            elif is_over or not is_wanted:
-                if found.victims:
-                    state.tenancy.touch(found.lane.project)  # its quota is not kept for it any more
-                    state.holders.gpu_stamp += 1  # nor its room: whoever could stop nobody may find somebody now
+            elif is_expired or not is_wanted:
+                if reservation.victims:
+                    state.tenancy.touch(reservation.lane.project)  # Other tenants can now use the reserved quota.
+                    state.holders.gpu_stamp += 1  # Failed victim searches may succeed with the freed capacity.
                 del state.reservations[shape]
                 state.lanes.stamp += 1
-        return promised
+        return completed
 
-    def _is_to_somebody(self, promise: Reservation) -> bool:
-        return promise.lane is not None and head_of(self._state, promise.lane) is not None
+    def _has_pending_gang(self, reservation: Reservation) -> bool:
+        return reservation.lane is not None and head_of(self._state, reservation.lane) is not None
 
-    def _is_worth_a_look(self, kind: Kind) -> bool:
-        """May it start, as far as is known? One that does not fit is looked at for its place in the order: it has, or
-        may have, a reservation; without backfill it stops whoever comes after it."""
+    def _should_visit(self, kind: Kind) -> bool:
+        """Return whether this cycle needs to visit a group of pending items.
+
+        Items that are known not to fit are still visited if their queue position matters. This is the case if they have
+        or could get a reservation, or if backfill is off and they block the queue.
+        """
         state, shape = self._state, kind.shape
         if kind.held_at == (state.space.version, state.lanes.stamp):
-            self._has_held = True
-            return False  # a cycle that ran out of its budget goes on behind those
+            self._has_held_back = True
+            return False  # Skipping these items lets a cycle resume after the previous one ran out of budget.
         if shape.blocked_at != state.space.version or not state.policy.backfill:
             return True
         return shape in state.reservations or (
@@ -140,314 +174,372 @@ class Cycle:
         )
 
     def _wants_reservation(self, shape: Shape) -> bool:
-        """Only where another shape could overtake it, and an empty cluster could take it."""
-        is_hopeless = shape.hopeless_at == self._state.space.inventory_version
-        return not is_hopeless and len(self._state.lanes.shapes) > 1
+        """Return whether other pending gangs could overtake this shape, unless it is known to be infeasible."""
+        is_infeasible = shape.hopeless_at == self._state.space.inventory_version
+        return not is_infeasible and len(self._state.lanes.shapes) > 1
 
-    # -------------------------------------------------------------------------------------------------------- the loop
+    # -------------------------------------------------------------------------------------------------------- Main loop
 
     def next(self) -> Proposal | None:
-        """The next proposal, against the state as it is now; None at the end. Each must be applied, or `refuse`d."""
+        """Return the next proposal for the current state, or None when the cycle is over.
+
+        The caller must apply the proposal or pass it to `refuse` before calling this method again.
+        """
         while True:
             if self._work_left <= 0:
                 self.is_done = False
                 return None
-            proposal, goes_on = self._keep_a_promise(), True
+            proposal, should_continue = self._admit_preemptor(), True
             if proposal is None:
-                candidate = self._heads.next(self._done)
+                candidate = self._heads.next(self._skipped_shapes)
                 if candidate is None:
-                    return self._make_room_for_news()
-                proposal, goes_on = self._look(candidate)
+                    return self._preempt_for_changed_lanes()
+                proposal, should_continue = self._schedule(candidate)
             if proposal is not None:
                 self._work_left -= ADMISSION_UNITS
                 self._has_proposed = True
-                self.is_loosened = self.is_loosened or self._has_held
-                self._beside.clear()
+                self.is_loosened = self.is_loosened or self._has_held_back
+                self._placement_cache.clear()
                 if not proposal.victims:
                     self._before_admission(proposal)
                 return proposal
-            if not goes_on:
+            if not should_continue:
                 return None
 
     def _before_admission(self, proposal: Proposal) -> None:
-        """Its reservation may be fulfilled. It may be just what could be stopped for a gang that was looked at before
-        it: then another cycle looks at that one again."""
-        state, lane = self._state, proposal.lane
-        own = self._ahead.get(lane.kind.shape)
-        if own is not None and is_used_up(state, own, lane, proposal.places):
-            del self._ahead[lane.kind.shape]
-        live = state.workflows[proposal.attempt.workflow]
-        if self._looks.in_vain.may_stop(live, lane.kind.shape.ask, len(proposal.places)):
-            state.lanes.leave()
-        followers = live.dag.followers.get(proposal.attempt.task)
-        if followers:
-            state.lanes.unblock_followers(live.row.id, followers)
+        """Update the scheduler's bookkeeping for a gang that is about to be admitted.
 
-    def _make_room_for_news(self) -> Proposal | None:
-        """What came since the last cycle and does not fit was not looked at if others like it wait already. It may be
-        due what they are not: look at the head of its lane for that."""
+        The gang may consume its reservation or unblock tasks that must run near it. If it could become a preemption
+        victim for a gang whose search has already failed, another cycle is requested.
+        """
+        state, lane = self._state, proposal.lane
+        reservation = self._enforced.get(lane.kind.shape)
+        if reservation is not None and is_used_up(state, reservation, lane, proposal.places):
+            del self._enforced[lane.kind.shape]
+        workflow = state.workflows[proposal.attempt.workflow]
+        if self._search_budget.in_vain.may_stop(workflow, lane.kind.shape.ask, len(proposal.places)):
+            state.lanes.leave()
+        followers = workflow.dag.followers.get(proposal.attempt.task)
+        if followers:
+            state.lanes.unblock_followers(workflow.row.id, followers)
+
+    def _preempt_for_changed_lanes(self) -> Proposal | None:
+        """Try preemption for blocked lanes that have changed since the last cycle.
+
+        The main loop skips a new gang if identical requests are already blocked. However, the new gang's priority or
+        quota may entitle it to preempt when the others could not.
+        """
         state = self._state
-        while self._news and self._looks.left_count:
-            candidate = head_of(state, self._news.pop())
+        while self._preemption_checks and self._search_budget.left_count:
+            candidate = head_of(state, self._preemption_checks.pop())
             if candidate is None:
                 continue
             lane, shape = candidate.lane, candidate.lane.kind.shape
-            live, name = self._task_of(candidate)
-            block = check_gang(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1])
+            workflow, name = self._task_of(candidate)
+            block = check_gang(state.tenancy, workflow.tenant, shape.ask, shape.sizes()[-1])
             if block is not None or state.space.version in (shape.blocked_at, lane.blocked_at):
-                with self._where_it_can_finish(candidate):
-                    proposal = self._make_room(candidate, live, name, block)
+                with self._without_expiring_nodes(candidate):
+                    proposal = self._try_preempt(candidate, workflow, name, block)
                 if proposal is not None:
                     return proposal
-        if not all(map(self._is_to_somebody, [one for one in self._ahead.values() if one.victims])):
-            self.is_loosened = True  # the last one found another place meanwhile: what was kept for it is for others
+        if not all(
+            map(self._has_pending_gang, [reservation for reservation in self._enforced.values() if reservation.victims])
+        ):
+            self.is_loosened = True  # The preempting gang started elsewhere, so its reservation can be released.
         return None
 
     def put_off(self) -> dict[Lane, None]:
-        """At the end: for whom nobody was looked at to be stopped, because others used up the looks of this cycle."""
-        return self._looks.put_off(reversed(self._news))
+        """Return the lanes whose victim searches must wait for the next cycle. Call this after the cycle has ended."""
+        return self._search_budget.put_off(reversed(self._preemption_checks))
 
-    def _keep_a_promise(self) -> Proposal | None:
-        """The lane for which others were stopped goes first, now that they have ended: else those, or others alike,
-        could take the room again, and would be stopped again (L7)."""
-        while self._promised:
-            shape = next(iter(self._promised))
-            promise = self._promised.pop(shape)
-            candidate = head_of(self._state, promise.lane) if promise.lane is not None else None
+    def _admit_preemptor(self) -> Proposal | None:
+        """Propose a gang whose preemption victims have all ended, ahead of the normal queue order.
+
+        Otherwise the victims or similar gangs could take the freed capacity and be preempted again (invariant L7).
+        """
+        while self._completed_preemptions:
+            shape = next(iter(self._completed_preemptions))
+            reservation = self._completed_preemptions.pop(shape)
+            candidate = head_of(self._state, reservation.lane) if reservation.lane is not None else None
             proposal = None
             if candidate is not None:
                 tenant = self._task_of(candidate)[0].tenant
-                most = safe_size(self._state, tenant, shape, len(promise.places))
-                with self._where_it_can_finish(candidate):
-                    proposal = self._fit(candidate, most)[0] or self._as_promised(candidate, promise)
-            del self._ahead[shape]  # kept, or something else changed meanwhile
+                max_replicas = safe_size(self._state, tenant, shape, len(reservation.places))
+                with self._without_expiring_nodes(candidate):
+                    proposal = self._try_admit(candidate, max_replicas)[0] or self._admit_on_reserved_nodes(
+                        candidate, reservation
+                    )
+            del self._enforced[shape]  # The reservation is now either used or no longer usable.
             if proposal is not None:
                 return proposal
         return None
 
-    def _as_promised(self, candidate: Candidate, promise: Reservation) -> Proposal | None:
-        """On the nodes where room was made for it: the best place now may be in the way of others, for whom room is
-        made beside that."""
+    def _admit_on_reserved_nodes(self, candidate: Candidate, reservation: Reservation) -> Proposal | None:
+        """Propose the gang on the nodes that preemption freed for it, or return None if it cannot use them.
+
+        This is the fallback for when the best placement would conflict with another gang's reservation.
+        """
         state, lane = self._state, candidate.lane
-        live, name = self._task_of(candidate)
-        places = promised_places(state, promise)
-        if places is None or lane.kind.shape.gang.topology_with:  # what it follows may be elsewhere by now
+        workflow, name = self._task_of(candidate)
+        places = promised_places(state, reservation)
+        if places is None or lane.kind.shape.gang.topology_with:  # The task named in `with` may have moved.
             return None
-        if conflicts(state, self._ahead_of(candidate), places, promise.ask):
+        if conflicts(state, self._reservations_ahead_of(candidate), places, reservation.ask):
             return None
-        asked = amounts_on(promise.ask, len(places), state.models_of(places, promise.ask))
-        block = check_quota(live.tenant, asked) or self._promised_block(candidate, live, places)
-        return Proposal(_attempt(live, name, candidate), places, lane) if block is None else None
+        requested = amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
+        block = check_quota(workflow.tenant, requested) or self._reserved_quota_block(candidate, workflow, places)
+        return Proposal(_next_attempt_id(workflow, name, candidate), places, lane) if block is None else None
 
     def refuse(self, proposal: Proposal) -> None:
-        """The last proposal did not hold (a bug): nothing more of its shape in this cycle."""
-        self._done.add(proposal.lane.kind.shape)
+        """Skip a proposal's shape for the rest of the cycle after it failed verification, which indicates a bug."""
+        self._skipped_shapes.add(proposal.lane.kind.shape)
 
-    def _look(self, candidate: Candidate) -> tuple[Proposal | None, bool]:
-        """A proposal for this gang, if there is one; and whether there is anything to look at after it."""
-        with self._where_it_can_finish(candidate) if self._state.space.ending else ANYWHERE:
-            proposal, block, is_misfit = self._fit(candidate)
-            return (proposal, True) if proposal is not None else self._not_now(candidate, block, is_misfit)
+    def _schedule(self, candidate: Candidate) -> tuple[Proposal | None, bool]:
+        """Try to schedule one gang. Return the proposal, if any, and whether the cycle should continue."""
+        with self._without_expiring_nodes(candidate) if self._state.space.ending else ANYWHERE:
+            proposal, block, lacks_capacity = self._try_admit(candidate)
+            return (proposal, True) if proposal is not None else self._handle_blocked(candidate, block, lacks_capacity)
 
     @contextmanager
-    def _where_it_can_finish(self, candidate: Candidate) -> Iterator[None]:
-        """Within it, nodes that end too early for this gang are closed. What is found out then holds for its lane only:
-        others of its shape take less time."""
-        state = self._state
-        live, name = self._task_of(candidate)
-        with lasting_nodes(state, live, live.dag.tasks[name], self._now_ms) as self._is_narrowed:
-            yield
-        self._is_narrowed = False
+    def _without_expiring_nodes(self, candidate: Candidate) -> Iterator[None]:
+        """Temporarily close the nodes that would expire before this gang finishes.
 
-    def _fit(self, candidate: Candidate, most: int = 0) -> tuple[Proposal | None, QuotaBlock | None, bool]:
-        """A proposal for this gang, of `most` replicas (0 = any number); else what quota forbids of its smallest size,
-        and whether there is no room for that (False: there is, but it would delay another)."""
+        While nodes are excluded, results are valid only for the gang's lane, because other gangs with the same request
+        may be shorter.
+        """
+        state = self._state
+        workflow, name = self._task_of(candidate)
+        with lasting_nodes(state, workflow, workflow.dag.tasks[name], self._now_ms) as self._has_excluded_nodes:
+            yield
+        self._has_excluded_nodes = False
+
+    def _try_admit(
+        self, candidate: Candidate, max_replicas: int = 0
+    ) -> tuple[Proposal | None, QuotaBlock | None, bool]:
+        """Try to admit a gang at the largest possible size, up to `max_replicas` (0 means no limit).
+
+        Return (proposal, blocking quota, whether capacity is lacking). On failure, the last two values describe the
+        smallest size. If neither is set, the gang fits but would delay a reservation.
+        """
         state, lane, shape = self._state, candidate.lane, candidate.lane.kind.shape
         self._work_left -= 1
-        live, name = self._task_of(candidate)
+        workflow, name = self._task_of(candidate)
         block: QuotaBlock | None = None
-        is_misfit = False
+        lacks_capacity = False
         for size in shape.sizes():
-            if most and size > most:
+            if max_replicas and size > max_replicas:
                 continue
             models: tuple[str, ...] | None = None
-            if live.tenant.may_bound(shape.resources):
-                block = check_gang(state.tenancy, live.tenant, shape.ask, size)
-                models = allowed_models(state.tenancy, live.tenant, shape.ask, size)
+            if workflow.tenant.may_bound(shape.resources):
+                block = check_gang(state.tenancy, workflow.tenant, shape.ask, size)
+                models = allowed_models(state.tenancy, workflow.tenant, shape.ask, size)
             if block is not None:
                 continue
-            beside = self._find(candidate, size, models)
-            is_misfit = beside is None
-            if beside is None:
+            options = self._cached_placement(candidate, size, models)
+            lacks_capacity = options is None
+            if options is None:
                 if size == shape.sizes()[-1]:
-                    is_common = models is None and not self._is_narrowed
-                    state.lanes.block(shape if is_common else lane, state.space.version)
+                    is_shape_wide = models is None and not self._has_excluded_nodes
+                    state.lanes.block(shape if is_shape_wide else lane, state.space.version)
                 continue
             ends_at_ms = self._now_ms + lane.kind.duration_ms if lane.kind.duration_ms else FOREVER_MS
-            places = beside.places if ends_at_ms <= beside.until_ms else beside.lasting
+            places = options.places if ends_at_ms <= options.until_ms else options.lasting
             if places is not None:
-                block = self._promised_block(candidate, live, places) if self._ahead else None
+                block = self._reserved_quota_block(candidate, workflow, places) if self._enforced else None
                 if block is not None and block.resource.startswith(MODEL_PREFIX):
-                    places, block = self._in_other_models(candidate, size, models, block)
+                    places, block = self._try_other_models(candidate, size, models, block)
                 if block is None and places is not None:
-                    return Proposal(_attempt(live, name, candidate), places, lane), None, False
-        return None, block, is_misfit
+                    return Proposal(_next_attempt_id(workflow, name, candidate), places, lane), None, False
+        return None, block, lacks_capacity
 
-    def _in_other_models(
+    def _try_other_models(
         self, candidate: Candidate, size: int, models: tuple[str, ...] | None, block: QuotaBlock
     ) -> tuple[tuple[Place, ...] | None, QuotaBlock | None]:
-        """Quota of the best GPU model is promised to others: where it goes with one of the other models, or `block`."""
+        """Try other GPU models when the quota for the best model is reserved for a preempting gang.
+
+        Return (placement, None) on success, and (None, `block`) otherwise.
+        """
         state, ask = self._state, candidate.lane.kind.shape.ask
         for model in models or ask.gpu_types or state.tenancy.models:
             if f"{MODEL_PREFIX}{model}" == block.resource:
                 continue
-            beside = self._look_beside(candidate, size, (model,))
-            places = beside.lasting if beside is not None else None
-            if places is not None and self._promised_block(candidate, self._task_of(candidate)[0], places) is None:
+            options = self._search_placement(candidate, size, (model,))
+            places = options.lasting if options is not None else None
+            if (
+                places is not None
+                and self._reserved_quota_block(candidate, self._task_of(candidate)[0], places) is None
+            ):
                 return places, None
         return None, block
 
     def _task_of(self, candidate: Candidate) -> tuple[LiveWorkflow, str]:
-        live = self._state.workflows[candidate.entry[ENTRY_WORKFLOW]]
-        return live, live.dag.names[candidate.entry[ENTRY_TASK]]
+        workflow = self._state.workflows[candidate.entry[ENTRY_WORKFLOW]]
+        return workflow, workflow.dag.names[candidate.entry[ENTRY_TASK]]
 
-    def _find(self, candidate: Candidate, size: int, models: tuple[str, ...] | None) -> BackfillPlacement | None:
-        """Where it fits now; None = nowhere."""
+    def _cached_placement(
+        self, candidate: Candidate, size: int, models: tuple[str, ...] | None
+    ) -> BackfillPlacement | None:
+        """Return the gang's placement options, from the cache if possible, or None if the gang does not fit."""
         state, shape = self._state, candidate.lane.kind.shape
         if shape.blocked_at == state.space.version:
             return None
-        is_common = models is None and len(shape.sizes()) == 1  # then it is the same for all of this shape
-        is_common = is_common and not self._is_narrowed and not (shape in self._ahead and self._ahead[shape].victims)
-        beside = self._beside.get(shape) if is_common else None
-        if beside is None:
-            beside = self._look_beside(candidate, size, models)
-            if beside is not None and is_common:
-                self._beside[shape] = beside
-        return beside
+        # The result can be cached only if it is the same for every gang of this shape, whatever its project or
+        # duration.
+        is_shape_wide = models is None and len(shape.sizes()) == 1
+        is_shape_wide = (
+            is_shape_wide
+            and not self._has_excluded_nodes
+            and not (shape in self._enforced and self._enforced[shape].victims)
+        )
+        options = self._placement_cache.get(shape) if is_shape_wide else None
+        if options is None:
+            options = self._search_placement(candidate, size, models)
+            if options is not None and is_shape_wide:
+                self._placement_cache[shape] = options
+        return options
 
-    def _ahead_of(self, candidate: Candidate) -> list[Reservation]:
-        """Reservations that are not this gang's own."""
+    def _reservations_ahead_of(self, candidate: Candidate) -> list[Reservation]:
+        """Return the reservations of other gangs that this gang must not delay."""
         lane = candidate.lane
-        return [one for other, one in self._ahead.items() if other is not lane.kind.shape or not is_for(one, lane)]
+        return [
+            reservation
+            for shape, reservation in self._enforced.items()
+            if shape is not lane.kind.shape or not is_for(reservation, lane)
+        ]
 
-    def _promised_block(self, candidate: Candidate, live: LiveWorkflow, places: tuple[Place, ...]) -> QuotaBlock | None:
-        """What quota would forbid it if others had what was promised to them."""
-        if not live.tenant.has_quota or not any(one.victims for one in self._ahead.values()):
+    def _reserved_quota_block(
+        self, candidate: Candidate, workflow: LiveWorkflow, places: tuple[Place, ...]
+    ) -> QuotaBlock | None:
+        """Return the quota that would block this placement once the preempting gangs have started, or None."""
+        if not workflow.tenant.has_quota or not any(reservation.victims for reservation in self._enforced.values()):
             return None
         state, ask = self._state, candidate.lane.kind.shape.ask
-        asked = amounts_on(ask, len(places), state.models_of(places, ask))
-        return promised_block(state, self._ahead_of(candidate), live.tenant, asked)
+        requested = amounts_on(ask, len(places), state.models_of(places, ask))
+        return promised_block(state, self._reservations_ahead_of(candidate), workflow.tenant, requested)
 
-    def _look_beside(self, candidate: Candidate, size: int, models: tuple[str, ...] | None) -> BackfillPlacement | None:
+    def _search_placement(
+        self, candidate: Candidate, size: int, models: tuple[str, ...] | None
+    ) -> BackfillPlacement | None:
+        """Find the gang's best placement and, if it conflicts with a reservation, an alternative on other nodes."""
         state, shape = self._state, candidate.lane.kind.shape
-        live, name = self._task_of(candidate)
-        domains = followed_domains(state, live, live.dag.tasks[name])
+        workflow, name = self._task_of(candidate)
+        domains = followed_domains(state, workflow, workflow.dag.tasks[name])
         self._work_left -= len(state.space.nodes) // NODES_A_UNIT
         places = find_places(state.space, shape.ask, shape.gang, size, domains, models)
         if places is None:
             return None
-        ahead = self._ahead_of(candidate)
-        found = conflicts(state, ahead, places, shape.ask)
-        if not found:
+        ahead = self._reservations_ahead_of(candidate)
+        conflicting = conflicts(state, ahead, places, shape.ask)
+        if not conflicting:
             return BackfillPlacement(places, FOREVER_MS, places)
-        until_ms = min(-1 if is_closed(state, one) else one.start_at_ms for one in found)
+        until_ms = min(-1 if is_closed(state, reservation) else reservation.start_at_ms for reservation in conflicting)
         self._work_left -= len(state.space.nodes) // NODES_A_UNIT
         return BackfillPlacement(places, until_ms, places_beside(state, ahead, shape, size, domains, models))
 
-    # --------------------------------------------------------------------------------------------------- not this time
+    # ---------------------------------------------------------------------------------------------------- Blocked gangs
 
-    def _not_now(self, candidate: Candidate, block: QuotaBlock | None, is_misfit: bool) -> tuple[Proposal | None, bool]:
+    def _handle_blocked(
+        self, candidate: Candidate, block: QuotaBlock | None, lacks_capacity: bool
+    ) -> tuple[Proposal | None, bool]:
+        """Record why a gang cannot start, and then try to preempt or reserve nodes for it.
+
+        Return the preemption proposal, if any, and whether the cycle should continue.
+        """
         state, shape = self._state, candidate.lane.kind.shape
-        live, name = self._task_of(candidate)
+        workflow, name = self._task_of(candidate)
         if block is not None:
             if not close(state, candidate.lane, block):
-                self._heads.drop()  # its line waits behind it
+                self._heads.drop()  # All projects share one lane, so the items behind this gang wait too.
         elif shape.blocked_at == state.space.version:
-            self._done.add(shape)
+            self._skipped_shapes.add(shape)
         elif candidate.lane.blocked_at != state.space.version:
             if self._has_proposed:
-                self.is_loosened = True  # the order is another since those were looked at that are ahead
+                self.is_loosened = True  # Earlier proposals may have moved this gang ahead of the reservation.
             else:
                 candidate.lane.kind.held_at = (state.space.version, state.lanes.stamp)
-            self._has_held = True
+            self._has_held_back = True
             self._heads.drop()
         proposal = None
-        if block is not None or is_misfit:
-            proposal = self._make_room(candidate, live, name, block)
-        if proposal is None and block is None and is_misfit and state.policy.backfill:
-            self._reserve(candidate, live, name)
+        if block is not None or lacks_capacity:
+            proposal = self._try_preempt(candidate, workflow, name, block)
+        if proposal is None and block is None and lacks_capacity and state.policy.backfill:
+            self._reserve(candidate, workflow, name)
         return proposal, proposal is not None or state.policy.backfill
 
-    def _reserve(self, candidate: Candidate, live: LiveWorkflow, name: str) -> None:
-        """The earliest start of a gang that does not fit. Whoever comes after it in this cycle must not delay it; it is
-        kept for later cycles, as long as it is among the first that wait."""
-        state, shape = self._state, candidate.lane.kind.shape
-        found = state.reservations.get(shape)
-        if found is None and self._wants_reservation(shape) and self._has_one_left():
-            found = self._forecast(candidate, live, name)
-            if found is not None:
-                state.reservations[shape] = found
-                state.lanes.stamp += 1
-        if found is not None:
-            self._ahead[shape] = found
-            self._beside.clear()
+    def _reserve(self, candidate: Candidate, workflow: LiveWorkflow, name: str) -> None:
+        """Find or create the reservation for a gang that does not fit, and enforce it for the rest of the cycle.
 
-    def _forecast(self, candidate: Candidate, live: LiveWorkflow, name: str) -> Reservation | None:
-        """Where and when it will start by itself; None = never, as the cluster is."""
+        The reservation carries over to later cycles while the gang stays near the front of the queue.
+        """
+        state, shape = self._state, candidate.lane.kind.shape
+        reservation = state.reservations.get(shape)
+        if reservation is None and self._wants_reservation(shape) and self._ensure_reservation_slot():
+            reservation = self._forecast(candidate, workflow, name)
+            if reservation is not None:
+                state.reservations[shape] = reservation
+                state.lanes.stamp += 1
+        if reservation is not None:
+            self._enforced[shape] = reservation
+            self._placement_cache.clear()
+
+    def _forecast(self, candidate: Candidate, workflow: LiveWorkflow, name: str) -> Reservation | None:
+        """Predict where and when the gang can start without preemption. Return None if it can never fit."""
         state, shape = self._state, candidate.lane.kind.shape
         self._work_left -= len(state.holders) // HOLDERS_A_UNIT
-        domains = followed_domains(state, live, live.dag.tasks[name])
-        models = allowed_models(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1])
-        found = reserve_lasting(state, candidate.entry, shape, domains, models, self._now_ms)
-        if found is None and models is None and not domains and not self._is_narrowed:
+        domains = followed_domains(state, workflow, workflow.dag.tasks[name])
+        models = allowed_models(state.tenancy, workflow.tenant, shape.ask, shape.sizes()[-1])
+        reservation = reserve_lasting(state, candidate.entry, shape, domains, models, self._now_ms)
+        if reservation is None and models is None and not domains and not self._has_excluded_nodes:
             state.lanes.give_up(shape, state.space.inventory_version)
-        return found
+        return reservation
 
-    def _has_one_left(self) -> bool:
-        """Is there a reservation left? One of a gang that comes later in this order makes room."""
-        reservations, most_count = self._state.reservations, self._state.reservations_most_count
-        later = [shape for shape in reservations if shape not in self._ahead]
-        if len(reservations) >= most_count and later and most_count:
+    def _ensure_reservation_slot(self) -> bool:
+        """Return whether another reservation may be created, evicting that of a later gang if necessary."""
+        reservations, limit = self._state.reservations, self._state.reservations_most_count
+        later = [shape for shape in reservations if shape not in self._enforced]
+        if len(reservations) >= limit and later and limit:
             del reservations[later[-1]]
             self._state.lanes.stamp += 1
             self.is_loosened = True
-        return len(reservations) < most_count
+        return len(reservations) < limit
 
-    def _make_room(
-        self, candidate: Candidate, live: LiveWorkflow, name: str, block: QuotaBlock | None
+    def _try_preempt(
+        self, candidate: Candidate, workflow: LiveWorkflow, name: str, block: QuotaBlock | None
     ) -> Proposal | None:
-        """Stop others for it, if what they have is due to it and it would wait too long. Once: while they end it has a
-        reservation (L7)."""
+        """Propose a preemption if the gang is entitled to the resources and would otherwise wait too long.
+
+        While the victims are stopping, the gang holds a reservation and cannot preempt again (invariant L7).
+        """
         state, lane, shape = self._state, candidate.lane, candidate.lane.kind.shape
-        known = state.reservations.get(shape)
-        if (known is not None and known.victims) or not self._looks.begin(lane, live, self._now_ms):
+        forecast = state.reservations.get(shape)
+        if (forecast is not None and forecast.victims) or not self._search_budget.begin(lane, workflow, self._now_ms):
             return None
-        domains = followed_domains(state, live, live.dag.tasks[name])
+        domains = followed_domains(state, workflow, workflow.dag.tasks[name])
         self._work_left -= len(state.holders) // HOLDERS_A_UNIT
         if block is not None:
-            until_ms = patient_until_ms(state, shape, live.tenant, domains, block, self._now_ms)
+            until_ms = patient_until_ms(state, shape, workflow.tenant, domains, block, self._now_ms)
         else:
-            known = known or self._forecast(candidate, live, name)
-            if known is None:
+            forecast = forecast or self._forecast(candidate, workflow, name)
+            if forecast is None:
                 return None
-            until_ms = known.start_at_ms if known.start_at_ms <= self._now_ms + state.policy.patience_ms else 0
+            until_ms = forecast.start_at_ms if forecast.start_at_ms <= self._now_ms + state.policy.patience_ms else 0
         if until_ms:
-            self._looks.wait(lane, live, until_ms)
+            self._search_budget.wait(lane, workflow, until_ms)
             return None
-        found = choose_victims(state, candidate, live, domains, block, self._now_ms)
-        if found is None:
-            self._looks.give_up(lane, live, block)
+        reservation = choose_victims(state, candidate, workflow, domains, block, self._now_ms)
+        if reservation is None:
+            self._search_budget.give_up(lane, workflow, block)
             return None
         self.is_loosened = self.is_loosened or shape in state.reservations
-        self._ahead[shape] = found
-        return Proposal(_attempt(live, name, candidate), (), lane, found)
+        self._enforced[shape] = reservation
+        return Proposal(_next_attempt_id(workflow, name, candidate), (), lane, reservation)
 
 
-def _attempt(live: LiveWorkflow, name: str, candidate: Candidate) -> AttemptId:
+def _next_attempt_id(workflow: LiveWorkflow, name: str, candidate: Candidate) -> AttemptId:
     number = candidate.entry[ENTRY_ITEM]
-    return AttemptId(live.row.id, name, number, live.tasks[name].items[number].number + 1)
+    return AttemptId(workflow.row.id, name, number, workflow.tasks[name].items[number].number + 1)
 
 
 def plan(state: State, now_ms: int) -> Proposal | None:
-    """The first thing that a cycle would do now; None = nothing. Changes no row."""
+    """Return the first proposal of a new scheduling cycle, or None. No stored row is changed."""
     return Cycle(state, now_ms).next()

@@ -1,9 +1,10 @@
-"""What waits for nothing but room: for runtimes that can get more nodes.
+"""Compute autoscaling demand: the pending gangs that are waiting only for capacity.
 
-    queue:  4 gangs of 2 x 8 H100, quota of their tenant left: 32 GPUs     ->  Waiting(8 H100, 2 replicas, 2 gangs)
-            1 gang of a suspended workflow, or of a disabled tenant        ->  nothing
+For example, four gangs of 2 x 8 H100 GPUs are pending, and their tenant has quota for 32 more GPUs. The demand is two
+gangs, because more nodes would not help the other two. Gangs of suspended workflows and disabled tenants are not
+counted.
 
-Asked by `daemon.demand`. Never here: which nodes would do.
+`daemon.demand` passes the result to runtimes that can add nodes.
 """
 
 from __future__ import annotations
@@ -20,34 +21,37 @@ from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.scheduler.queue_order import head_of, in_order
 from ffd.core.state.apply import State
 
-GROUPS_MOST_COUNT = 1_000  # what comes later in the queue is told when these have started
-GANGS_MOST_COUNT = 10_000  # of one group, where quotas must be asked for each gang
+GROUPS_MOST_COUNT = 1_000  # Later groups are reported once earlier groups have started.
+GANGS_MOST_COUNT = 10_000  # limit per group when each gang needs its own quota check
 
 
 def demand(state: State) -> tuple[Waiting, ...]:
-    """In the order of the queue. Whoever comes first uses up quota that those behind would need."""
+    """Return the groups of pending gangs that lack only capacity, in queue order.
+
+    Earlier gangs count against the quota that is available to later gangs.
+    """
     order = list(islice(in_order(state), GROUPS_MOST_COUNT))
-    found: list[Waiting] = []
+    groups: list[Waiting] = []
     with state.tenancy.trial():
         for lanes in order:
             heads = (head_of(state, lane) for lane in lanes)
-            for candidate in sorted((head for head in heads if head is not None), key=lambda one: one.urgency):
+            for candidate in sorted((head for head in heads if head is not None), key=lambda head: head.urgency):
                 lane, shape = candidate.lane, candidate.lane.kind.shape
                 tenant = state.workflows[candidate.entry[ENTRY_WORKFLOW]].tenant
                 count = _allowed_count(state, tenant, shape, lane.count)
                 if count:
-                    found.append(Waiting(shape.ask, shape.gang, count, lane.kind.duration_ms))
-                if len(found) >= GROUPS_MOST_COUNT:
-                    return tuple(found)
-    return tuple(found)
+                    groups.append(Waiting(shape.ask, shape.gang, count, lane.kind.duration_ms))
+                if len(groups) >= GROUPS_MOST_COUNT:
+                    return tuple(groups)
+    return tuple(groups)
 
 
-def _allowed_count(state: State, tenant: Tenant, shape: Shape, most_count: int) -> int:
-    """How many of these gangs quotas would allow now. They are charged for the time being."""
+def _allowed_count(state: State, tenant: Tenant, shape: Shape, max_count: int) -> int:
+    """Return how many gangs of this shape the quotas allow, and charge them to the tenant in the caller's dry run."""
     if not tenant.may_bound(shape.resources):
-        return most_count
+        return max_count
     count, size = 0, shape.sizes()[-1]
-    while count < min(most_count, GANGS_MOST_COUNT) and check_gang(state.tenancy, tenant, shape.ask, size) is None:
+    while count < min(max_count, GANGS_MOST_COUNT) and check_gang(state.tenancy, tenant, shape.ask, size) is None:
         state.tenancy.charge(tenant, shape.asked)
         count += 1
     return count

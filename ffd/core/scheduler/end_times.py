@@ -1,8 +1,8 @@
-"""When what runs will have ended, by forecast: a row that is kept sorted from one cycle to the next.
+"""Keep running attempts sorted by their expected end time, for backfill and preemption.
 
-Sorting all that runs for each forecast would cost what the cluster holds; this costs what changed. The row may hold
-attempts that ended meanwhile, or one attempt twice (it is being stopped now): who reads it skips those. Kept in
-`Holders`, filled and read here; called by `scheduler.backfill` and `scheduler.preemption` through `ends_of`.
+The sorted lists are kept in the allocation index between cycles, so an update costs time only for the attempts that
+changed. Entries are deleted lazily. A list can therefore contain attempts that have ended, and a second entry for an
+attempt that has begun to stop.
 """
 
 from __future__ import annotations
@@ -14,33 +14,35 @@ from ffd.core.state.allocations import End
 from ffd.core.state.apply import State
 
 FOREVER_MS = 1 << 62
-OVERDUE_PART = 4  # what should have ended by now is taken to go on for a quarter of what it ran, at least
+OVERDUE_PART = 4  # An overdue attempt is expected to continue for another quarter of its elapsed time.
 OVERDUE_LEAST_MS = 60_000
 STOPPING_LEAST_MS = 1_000
-SPARE_COUNT = 64  # entries beside one for each holder, before the row is made anew
+SPARE_COUNT = 64  # A list is rebuilt when it has this many entries more than twice the number of allocations.
 
 
 def ends_of(state: State, now_ms: int, *, with_gpus: bool) -> list[End]:
-    """(when, sequence, attempt), all after `now_ms`; of equals the one that was admitted first. `with_gpus`: only those
-    that hold some. Whoever is in it and holds nothing any more has ended; of an attempt that is in it twice the first
-    counts."""
-    holders = state.holders
-    ends = holders.gpu_ends if with_gpus else holders.ends
-    if len(ends.row) > 2 * (len(holders.with_gpus) if with_gpus else len(holders)) + SPARE_COUNT:
+    """Return (expected end time, admission sequence, attempt) for the running attempts, in ascending order.
+
+    All times are after `now_ms`. If `with_gpus` is set, only attempts with GPUs are listed. The caller must skip
+    attempts that no longer have an allocation, and use only the first entry of each attempt.
+    """
+    allocations = state.holders
+    ends = allocations.gpu_ends if with_gpus else allocations.ends
+    if len(ends.row) > 2 * (len(allocations.with_gpus) if with_gpus else len(allocations)) + SPARE_COUNT:
         ends.forget()
-    fresh, row = holders.take_fresh(ends), ends.row
-    if len(fresh) * 8 > len(row):
-        row += (_end(state, *one, now_ms) for one in fresh)
-        row.sort()
+    added, entries = allocations.take_fresh(ends), ends.row
+    if len(added) * 8 > len(entries):
+        entries += (_end(state, *allocation, now_ms) for allocation in added)
+        entries.sort()
     else:
-        for sequence, attempt in fresh:
-            insort(row, _end(state, sequence, attempt, now_ms))
-    overdue = bisect_right(row, (now_ms, 1 << 62))
-    late, row[:overdue] = row[:overdue], []
+        for sequence, attempt in added:
+            insort(entries, _end(state, sequence, attempt, now_ms))
+    overdue_count = bisect_right(entries, (now_ms, 1 << 62))
+    late, entries[:overdue_count] = entries[:overdue_count], []
     for _, sequence, attempt in late:
-        if attempt in holders:
-            insort(row, _end(state, sequence, attempt, now_ms))
-    return row
+        if attempt in allocations:
+            insort(entries, _end(state, sequence, attempt, now_ms))
+    return entries
 
 
 def _end(state: State, sequence: int, attempt: AttemptId, now_ms: int) -> End:
@@ -48,7 +50,7 @@ def _end(state: State, sequence: int, attempt: AttemptId, now_ms: int) -> End:
 
 
 def end_at_ms(state: State, attempt: AttemptId, now_ms: int) -> int:
-    """When this attempt will have ended, about; after `now_ms`; FOREVER_MS when nobody knows."""
+    """Estimate when an attempt will end. The result is after `now_ms`, or `FOREVER_MS` if there is no estimate."""
     live = state.workflows[attempt.workflow]
     task, item = live.dag.tasks[attempt.task], live.tasks[attempt.task].items[attempt.item]
     running = item.live
@@ -62,5 +64,5 @@ def end_at_ms(state: State, attempt: AttemptId, now_ms: int) -> int:
     if began_at_ms + duration_ms > now_ms:
         return began_at_ms + duration_ms
     overdue_at_ms = now_ms + max(OVERDUE_LEAST_MS, (now_ms - began_at_ms) // OVERDUE_PART)
-    stopped_at_ms = began_at_ms + task.timeouts.run_ms
-    return min(overdue_at_ms, stopped_at_ms) if stopped_at_ms > now_ms else overdue_at_ms
+    timeout_at_ms = began_at_ms + task.timeouts.run_ms
+    return min(overdue_at_ms, timeout_at_ms) if timeout_at_ms > now_ms else overdue_at_ms

@@ -1,6 +1,7 @@
-"""Could the cluster take a gang at all, were it empty? Worked out once for each request and inventory.
+"""Feasibility checks: determine whether a gang could run if the cluster were empty.
 
-Called by submit (which warns), `explain` and `ffd simulate`. Never here: what is free now (nearest).
+Submission warnings, `ffd why` and `ffd simulate` use these checks. Results are cached per request until the inventory
+changes. See `explain.shortfall` for gangs that are feasible but do not fit now.
 """
 
 from __future__ import annotations
@@ -23,101 +24,112 @@ from ffd.core.spec import Resources, Task
 from ffd.core.state.apply import State
 
 WHERE = {"any": "", "compact": " on whole nodes"}
-VERDICTS_MOST_COUNT = 1_024  # requests whose verdict on the empty cluster is remembered
+VERDICTS_MOST_COUNT = 1_024
 
 
 def unschedulable_reason(state: State, tenant: Tenant, task: Task) -> str:
-    """Why the gang can never run, as the quotas and the cluster are, even if nothing else ran; "" when it can."""
-    never = permanent_quota_block(state.tenancy, tenant, task.resources, task.gang.min_replicas or task.gang.replicas)
-    return never.text() if never is not None else never_fits(state, task)
+    """Explain why the quotas or nodes would prevent the task from running even on an idle cluster, or return ""."""
+    block = permanent_quota_block(state.tenancy, tenant, task.resources, task.gang.min_replicas or task.gang.replicas)
+    return block.text() if block is not None else never_fits(state, task)
 
 
 def never_fits(state: State, task: Task) -> str:
-    """Why the gang would not fit even if every node were empty and open; "" when it would."""
-    return _remembered(state, task, (task.resources, task.gang), ())
+    """Explain why the task would not fit even if every node were empty and schedulable, or return ""."""
+    return _cached_reason(state, task, (task.resources, task.gang), ())
 
 
 def never_fits_open(state: State, task: Task) -> str:
-    """The same, of the nodes that take work now."""
+    """Explain why the task would not fit on the currently schedulable nodes even if they were empty, or return ""."""
     space, tolerate = state.space, task.resources.tolerate
     closed = tuple(name for name in space.closed if name in space.nodes)
-    closed += tuple(one.node.name for one in space.unwell if condition_text(one.node, tolerate))
-    return _remembered(state, task, (task.resources, task.gang, closed), closed) if closed else never_fits(state, task)
+    closed += tuple(node_space.node.name for node_space in space.unwell if condition_text(node_space.node, tolerate))
+    return (
+        _cached_reason(state, task, (task.resources, task.gang, closed), closed) if closed else never_fits(state, task)
+    )
 
 
-def _remembered(state: State, task: Task, key: Hashable, closed: tuple[str, ...]) -> str:
-    known = state.space.verdicts
-    found = known.get(key)
-    if found is None:
-        if len(known) >= VERDICTS_MOST_COUNT:
-            known.clear()
+def _cached_reason(state: State, task: Task, key: Hashable, closed: tuple[str, ...]) -> str:
+    cache = state.space.verdicts
+    reason = cache.get(key)
+    if reason is None:
+        if len(cache) >= VERDICTS_MOST_COUNT:
+            cache.clear()
         with state.space.emptied().trial() as trial:
             for name in closed:
                 trial.close(name, "closed")
-            found = known[key] = _never_fits(state, task)
-    return found
+            reason = cache[key] = _compute_reason(state, task)
+    return reason
 
 
-def _never_fits(state: State, task: Task) -> str:
-    """Tried on the empty twin of the inventory, as it is now."""
-    ask, empty = task.resources, state.space.emptied()
-    least = task.gang.min_replicas or task.gang.replicas
-    if find_places(empty, ask, task.gang, least) is not None:
+def _compute_reason(state: State, task: Task) -> str:
+    """Try to place the task on the empty copy of the cluster. Return the reason for a failure, or ""."""
+    request, empty = task.resources, state.space.emptied()
+    min_replicas = task.gang.min_replicas or task.gang.replicas
+    if find_places(empty, request, task.gang, min_replicas) is not None:
         return ""
-    hosts = [one for one in empty.order if could_host(one.node, ask)]
+    hosts = [node_space for node_space in empty.order if could_host(node_space.node, request)]
     if not hosts:
-        reasons = Counter(misfit(one.node, ask) for one in empty.order)
-        whose = {1: "one node", len(empty.order): "every node"}
-        words = (f"{whose.get(count, f'each of {count} nodes')} {why}" for why, count in sorted(reasons.items()))
-        return "; ".join(words) or "there are no nodes"
-    at_once = sum(one.room(ask) for one in hosts)
-    word = task.gang.topology
-    where = WHERE.get(word, f" in one {word} domain")
-    known = word in (*WHERE, SAME_NODE) or empty.topology.level(word).is_labelled
-    lonely = "" if known else f"; no node has a label that tells its {word}, so each counts as one of its own"
-    return f"it needs {least} replicas at once{where}, and all nodes together have room for {at_once}{lonely}"
+        reasons = Counter(misfit(node_space.node, request) for node_space in empty.order)
+        subjects = {1: "one node", len(empty.order): "every node"}
+        clauses = (
+            f"{subjects.get(count, f'each of {count} nodes')} {reason}" for reason, count in sorted(reasons.items())
+        )
+        return "; ".join(clauses) or "there are no nodes"
+    capacity = sum(node_space.room(request) for node_space in hosts)
+    topology = task.gang.topology
+    where = WHERE.get(topology, f" in one {topology} domain")
+    is_known_level = topology in (*WHERE, SAME_NODE) or empty.topology.level(topology).is_labelled
+    label_hint = (
+        "" if is_known_level else f"; no node has a topology label for {topology}, so each node is a separate domain"
+    )
+    return (
+        f"the gang needs {min_replicas} replicas at once{where}, and the whole cluster can hold {capacity}{label_hint}"
+    )
 
 
 def unfit_counts(state: State, ask: Resources) -> dict[str, int]:
-    """Why nodes cannot host a replica, though they were empty: reason -> nodes. Static reasons, then how they are."""
+    """Count the nodes that could not host a replica even when empty, grouped by reason.
+
+    A node is counted as closed only if it otherwise matches the request.
+    """
     space = state.space
-    mirror = finder_of(space).mirror
-    rest = msgspec.structs.replace(ask, node_labels=())
-    by_kind = [misfit(node, rest) for node in mirror.kind_nodes]
-    sizes = np.bincount(mirror.kinds, minlength=len(by_kind)).tolist() if by_kind else []
+    arrays = finder_of(space).mirror
+    without_labels = msgspec.structs.replace(ask, node_labels=())
+    by_kind = [misfit(node, without_labels) for node in arrays.kind_nodes]
+    sizes = np.bincount(arrays.kinds, minlength=len(by_kind)).tolist() if by_kind else []
     counts: dict[str, int] = {}
     for reason, size in zip(by_kind, sizes, strict=True):
         if reason:
             counts[reason] = counts.get(reason, 0) + size
     if ask.node_labels:
-        for one in space.order:
-            reason = misfit(one.node, ask)
+        for node_space in space.order:
+            reason = misfit(node_space.node, ask)
             if reason.startswith("has no label"):
                 counts[reason] = counts.get(reason, 0) + 1
     for name in space.closed:
-        shut = space.nodes.get(name)
-        if shut is not None and not misfit(shut.node, ask):
-            word = _closed_word(state, shut)
-            counts[word] = counts.get(word, 0) + 1
+        closed_node = space.nodes.get(name)
+        if closed_node is not None and not misfit(closed_node.node, ask):
+            status = _closed_status(state, closed_node)
+            counts[status] = counts.get(status, 0) + 1
     return dict(sorted(counts.items()))
 
 
-def _closed_word(state: State, one: NodeSpace) -> str:
-    """In one word: who closed it, and why, is for `ffd nodes`."""
-    if not state.health.mark(one.node.name).is_closed:
-        return "ends too early"  # only for some (lasting)
-    return f"is {closed_text(state.health.mark(one.node.name)).partition(' ')[0].rstrip(':;') or 'closed'}"
+def _closed_status(state: State, node_space: NodeSpace) -> str:
+    """Return a short status for a closed node, such as `is cordoned`. `ffd nodes` shows the user and the reason."""
+    if not state.health.mark(node_space.node.name).is_closed:
+        return "ends too early"  # `node_expiry` closed the node for this task only.
+    return f"is {closed_text(state.health.mark(node_space.node.name)).partition(' ')[0].rstrip(':;') or 'closed'}"
 
 
 def closed_hosts(state: State, ask: Resources) -> list[str]:
-    """Closed nodes that could host a replica, each with why it is closed."""
+    """Describe each closed or unhealthy node that could otherwise host a replica, giving its name and the reason."""
     nodes, closed = state.space.nodes, dict(state.space.closed)
-    for one in state.space.unwell:
-        how = condition_text(one.node, ask.tolerate)
-        if how:
-            closed.setdefault(one.node.name, how)
+    for node_space in state.space.unwell:
+        condition = condition_text(node_space.node, ask.tolerate)
+        if condition:
+            closed.setdefault(node_space.node.name, condition)
     return [
-        f"{name} {why}"
-        for name, why in closed.items()
+        f"{name} {reason}"
+        for name, reason in closed.items()
         if name in nodes and could_host(without_others(nodes[name].node), ask)
     ]

@@ -1,8 +1,13 @@
-"""Rooms: for one kind of request, how many replicas each node holds now and how good the node is. As vectors that
-follow the books of `core.cluster.capacity`: only nodes that changed are looked at again.
+"""The fit index, which caches how many replicas of a request fit on each node, and each node's score.
 
-Called by `place`. Kept in `ClusterCapacity.memo` between cycles, bounded in number. Never here: gangs and topology
-(place), or what makes a node good (score).
+For example, these are the vectors for a request of 2 GPUs per replica on four 8-GPU nodes:
+
+    free GPUs    [8, 5, 1, 4]
+    fit_counts   [4, 2, 0, 2]      total = 8, so a gang of 9 replicas is ruled out with one comparison
+    histogram    [1, 0, 2, 0, 1]   one node fits no replica, two nodes fit 2, and one node fits 4
+
+The vectors are kept between cycles in an LRU cache in `ClusterCapacity.memo`. A lookup recomputes only the nodes that
+have changed since the previous lookup.
 """
 
 from __future__ import annotations
@@ -25,21 +30,28 @@ from ffd.core.spec import Resources
 Ints = NDArray[np.int64]
 Models = tuple[str, ...] | None  # GPU models that may be used; None = any
 
-REQUESTS_MOST_COUNT = 512  # kinds of requests whose vectors are kept; the one not used for longest goes first
+REQUESTS_MOST_COUNT = 512  # At this limit, the least recently used request is evicted.
 
 
 class FitVectors:
-    """The vectors of one kind of request. `room[k]`: replicas that node k holds now; `capacity[k]`: that it would hold
-    if it were empty; `score[k]`: the higher the better, -inf where there is no room; `total`: the sum of `room`;
-    `having[n]`: nodes with room for just n."""
+    """The replica counts and scores of all nodes for one resource request.
+
+    Attributes:
+        hosts: Whether each node could host a replica when empty.
+        fit_counts: The number of replicas that fit on each node now.
+        capacity: The number of replicas that would fit on each node if it were empty.
+        score: Each node's score. Higher is better, and a node on which no replica fits scores -inf.
+        total: The sum of `fit_counts`.
+        histogram: `histogram[n]` is the number of nodes on which exactly n replicas fit.
+    """
 
     __slots__ = (
+        "_arrays",
         "_best",
         "_domains",
-        "_mirror",
         "_scorer",
-        "_seen",
         "_stamp",
+        "_synced_count",
         "ask",
         "capacity",
         "having",
@@ -55,175 +67,181 @@ class FitVectors:
         self, space: ClusterCapacity, mirror: CapacityArrays, scorer: Scorer, ask: Resources, models: Models
     ) -> None:
         self.space, self.ask = space, ask
-        self._mirror, self._scorer = mirror, scorer
+        self._arrays, self._scorer = mirror, scorer
         self.hosts = _hosts(space, mirror, ask, models)
         count = len(space.order)
         self.room: Ints = np.zeros(count, np.int64)
         self.score: NDArray[np.float64] = np.full(count, -np.inf)
         self.total = 0
         self.used_at = 0
-        self._best: tuple[int, float] | None = None  # the node with the best score, once somebody asked
-        self._seen = -1  # `ClusterCapacity.change_count` up to which these vectors are right
-        self._stamp = -1  # of the scorer: what it knows of recent requests
-        self._domains: dict[str, Ints] = {}  # level -> room of each domain
+        self._best: tuple[int, float] | None = None  # cached (index, score) of the best node
+        self._synced_count = -1  # `ClusterCapacity.change_count` at the last sync
+        self._stamp = -1  # `Scorer.stamp` at the last sync
+        self._domains: dict[str, Ints] = {}  # topology level -> replicas that fit in each domain
         self.capacity: Ints = mirror.room_when_empty(ask) * self.hosts
         self.having: list[int] = []
 
     def follow(self) -> None:
-        """Be right about what is free now."""
+        """Update the vectors to match the current free capacity."""
         space = self.space
         stamp = self._scorer.stamp
-        changed = space.changed_since(self._seen) if self._seen >= 0 and stamp == self._stamp else None
+        changed = space.changed_since(self._synced_count) if self._synced_count >= 0 and stamp == self._stamp else None
         if changed is None:
             self._best = None
-            self._all()
+            self._update_all()
         elif changed:
             unique = dict.fromkeys(changed)
             if len(unique) <= self._scorer.few_count:
                 for index in unique:
-                    self._one(index)
+                    self._update_node(index)
             else:
                 self._best = None
-                self._many(np.array(list(unique), np.int64))
-        self._seen, self._stamp = space.change_count, stamp
+                self._update_nodes(np.array(list(unique), np.int64))
+        self._synced_count, self._stamp = space.change_count, stamp
 
-    def _all(self) -> None:
-        self._mirror.follow()
-        self.room = self._mirror.room(self.ask, slice(None))
+    def _update_all(self) -> None:
+        self._arrays.follow()
+        self.room = self._arrays.room(self.ask, slice(None))
         self.room[~self.hosts] = 0
         self.total = int(self.room.sum())
-        self._count()
+        self._update_histogram()
         self._domains.clear()
         self.score = np.full(len(self.room), -np.inf)
-        self._judge(np.flatnonzero(self.room))
+        self._score_nodes(np.flatnonzero(self.room))
 
-    def _many(self, at: Ints) -> None:
-        self._mirror.follow()
-        room = self._mirror.room(self.ask, at)
-        room[~self.hosts[at]] = 0
-        before = self.room[at]
-        more = room - before
-        self.total += int(more.sum())
-        for word, sums in self._domains.items():
-            np.add.at(sums, self.space.topology.level(word).ids[at], more)
-        self.room[at] = room
-        self._count()
-        self.score[at[room == 0]] = -np.inf
-        self._judge(at[room > 0])
+    def _update_nodes(self, indices: Ints) -> None:
+        self._arrays.follow()
+        counts = self._arrays.room(self.ask, indices)
+        counts[~self.hosts[indices]] = 0
+        before = self.room[indices]
+        delta = counts - before
+        self.total += int(delta.sum())
+        for level_name, sums in self._domains.items():
+            np.add.at(sums, self.space.topology.level(level_name).ids[indices], delta)
+        self.room[indices] = counts
+        self._update_histogram()
+        self.score[indices[counts == 0]] = -np.inf
+        self._score_nodes(indices[counts > 0])
 
-    def _count(self) -> None:
+    def _update_histogram(self) -> None:
         self.having = np.bincount(self.room, minlength=int(self.capacity.max(initial=0)) + 1).tolist()
 
-    def _judge(self, at: Ints) -> None:
-        if at.size:
-            self.score[at] = self._scorer.scores(self.ask, at)
+    def _score_nodes(self, indices: Ints) -> None:
+        if indices.size:
+            self.score[indices] = self._scorer.scores(self.ask, indices)
 
-    def _one(self, index: int) -> None:
-        one = self.space.order[index]
-        room = one.room(self.ask) if self.hosts[index] else 0
+    def _update_node(self, index: int) -> None:
+        node_space = self.space.order[index]
+        count = node_space.room(self.ask) if self.hosts[index] else 0
         before = int(self.room[index])
-        more = room - before
-        if more:
-            self.room[index] = room
-            self.total += more
+        delta = count - before
+        if delta:
+            self.room[index] = count
+            self.total += delta
             self.having[before] -= 1
-            self.having[room] += 1
-            for word, sums in self._domains.items():
-                sums[self.space.topology.level(word).ids[index]] += more
-        self._rate(index, self._scorer.score(one, self.ask) if room else -inf)
+            self.having[count] += 1
+            for level_name, sums in self._domains.items():
+                sums[self.space.topology.level(level_name).ids[index]] += delta
+        self._set_score(index, self._scorer.score(node_space, self.ask) if count else -inf)
 
-    def _rate(self, index: int, score: float) -> None:
-        """Its score from now on. The best node mostly stays the best: what it takes makes it fit tighter."""
+    def _set_score(self, index: int, score: float) -> None:
+        """Set a node's score and update the cached best node.
+
+        The cache rarely needs a rescan, because placing a replica on the best node usually makes it an even tighter
+        fit.
+        """
         self.score[index] = score
         if self._best is not None:
-            best, most = self._best
-            if score > most or (score == most and index <= best):
+            best, best_score = self._best
+            if score > best_score or (score == best_score and index <= best):
                 self._best = index, score
             elif index == best:
                 self._best = None
 
     def best(self) -> int:
-        """The node with the best score, of equals the first. Only where there is room."""
+        """Return the index of the first node with the highest score. A replica must fit on at least one node."""
         if self._best is None:
             index = int(self.score.argmax())
             self._best = index, float(self.score[index])
         return self._best[0]
 
     def domain_rooms(self, level: Level) -> Ints:
-        """Room of each domain of the level."""
-        found = self._domains.get(level.word)
-        if found is None:
-            found = np.bincount(level.ids, weights=self.room, minlength=level.count).astype(np.int64)
-            self._domains[level.word] = found
-        return found
+        """Return how many replicas fit in each domain of a topology level."""
+        counts = self._domains.get(level.word)
+        if counts is None:
+            counts = np.bincount(level.ids, weights=self.room, minlength=level.count).astype(np.int64)
+            self._domains[level.word] = counts
+        return counts
 
     def places(self, index: int, replicas: int) -> Sequence[Place]:
-        """Places for so many replicas on one node, with the GPUs that suit best."""
+        """Return placements for `replicas` replicas on one node, using the best-scoring GPUs."""
         return assign(self.space.order[index], self.ask, replicas, self._scorer.shared)
 
 
-def _hosts(space: ClusterCapacity, mirror: CapacityArrays, ask: Resources, models: Models) -> NDArray[np.bool_]:
-    """Which nodes could hold a replica when empty."""
-    rest, labels = (ask, ()) if not ask.node_labels else (_without_labels(ask), ask.node_labels)
-    takes_gpus = bool(ask.gpu_count or ask.mig_count)
+def _hosts(space: ClusterCapacity, arrays: CapacityArrays, request: Resources, models: Models) -> NDArray[np.bool_]:
+    """Return a mask of the nodes that could host a replica when empty."""
+    without_labels, labels = (
+        (request, ()) if not request.node_labels else (_without_labels(request), request.node_labels)
+    )
+    takes_gpus = bool(request.gpu_count or request.mig_count)
     by_kind = [
-        not misfit(node, rest) and (models is None or not takes_gpus or node.gpu_type in models)
-        for node in mirror.kind_nodes
+        not misfit(node, without_labels) and (models is None or not takes_gpus or node.gpu_type in models)
+        for node in arrays.kind_nodes
     ]
-    hosts = np.array(by_kind, bool)[mirror.kinds] if by_kind else np.zeros(0, bool)
+    hosts = np.array(by_kind, bool)[arrays.kinds] if by_kind else np.zeros(0, bool)
     for index in np.flatnonzero(hosts).tolist() if labels else ():
-        has = space.order[index].node.labels
-        hosts[index] = all(has.get(key) == value for key, value in labels)
+        node_labels = space.order[index].node.labels
+        hosts[index] = all(node_labels.get(key) == value for key, value in labels)
     return hosts
 
 
-def _without_labels(ask: Resources) -> Resources:
-    return msgspec.structs.replace(ask, node_labels=())
+def _without_labels(request: Resources) -> Resources:
+    return msgspec.structs.replace(request, node_labels=())
 
 
 class Finder:
-    """The rooms of all recent requests of one Space."""
+    """An LRU cache of the `FitVectors` for recent resource requests."""
 
-    __slots__ = ("_clock", "_rooms", "_space", "mirror", "scorer")
+    __slots__ = ("_clock", "_space", "_vectors", "mirror", "scorer")
 
     def __init__(self, space: ClusterCapacity) -> None:
         self._space = space
         self.mirror = CapacityArrays(space)
         self.scorer = scorer_of(space, self.mirror)
-        self._rooms: dict[tuple[Resources, Models], FitVectors] = {}
-        self._clock = 0  # counts look-ups
+        self._vectors: dict[tuple[Resources, Models], FitVectors] = {}
+        self._clock = 0  # lookup counter for LRU eviction
 
     def rooms(self, ask: Resources, models: Models) -> FitVectors:
-        """The rooms of a request, right about what is free now."""
-        found = self._rooms.get((ask, models))
-        if found is None:
-            if len(self._rooms) >= REQUESTS_MOST_COUNT:
-                del self._rooms[min(self._rooms, key=lambda key: self._rooms[key].used_at)]
-            found = self._rooms[ask, models] = FitVectors(self._space, self.mirror, self.scorer, ask, models)
+        """Return up-to-date fit counts and node scores for a request, creating them on first use."""
+        vectors = self._vectors.get((ask, models))
+        if vectors is None:
+            if len(self._vectors) >= REQUESTS_MOST_COUNT:
+                del self._vectors[min(self._vectors, key=lambda key: self._vectors[key].used_at)]
+            vectors = self._vectors[ask, models] = FitVectors(self._space, self.mirror, self.scorer, ask, models)
         self._clock += 1
-        found.used_at = self._clock
-        found.follow()
-        return found
+        vectors.used_at = self._clock
+        vectors.follow()
+        return vectors
 
 
 def finder_of(space: ClusterCapacity) -> Finder:
-    """The finder that belongs to these books."""
-    found = space.memo
-    if found is None:
-        found = space.memo = Finder(space)
-    assert isinstance(found, Finder)
-    return found
+    """Return the fit index of a cluster, creating it on first use."""
+    fit_index = space.memo
+    if fit_index is None:
+        fit_index = space.memo = Finder(space)
+    assert isinstance(fit_index, Finder)
+    return fit_index
 
 
 def tight_nodes(space: ClusterCapacity, ask: Resources) -> frozenset[str]:
-    """Names of the nodes on which what holds no GPUs may be in the way of such replicas with GPUs."""
-    mirror = finder_of(space).mirror
-    mirror.follow()
-    return frozenset(space.order[index].node.name for index in mirror.tight(ask).tolist())
+    """Return the names of the nodes on which tasks without GPUs could block this GPU request."""
+    arrays = finder_of(space).mirror
+    arrays.follow()
+    return frozenset(space.order[index].node.name for index in arrays.tight(ask).tolist())
 
 
 def is_tight(space: ClusterCapacity, ask: Resources) -> bool:
-    """Is there any such node?"""
-    mirror = finder_of(space).mirror
-    mirror.follow()
-    return bool(mirror.tight(ask).size)
+    """Return whether tasks without GPUs could block this GPU request on any node."""
+    arrays = finder_of(space).mirror
+    arrays.follow()
+    return bool(arrays.tight(ask).size)

@@ -1,15 +1,21 @@
-"""How much of what is idle is of no use to typical requests, and what a placement would change about that.
+"""Measure GPU fragmentation: the idle GPU capacity that typical requests cannot use.
 
-Source: Weng et al., "Beware of Fragmentation: Scheduling GPU-Sharing Workloads with Fragmentation Gradient Descent",
-USENIX ATC'23. The fragment of a node for a typical request is all that is idle on its GPUs when the request cannot run
-there (cpu, model, GPUs), else what is idle on GPUs with less free than it asks of one; F is the expectation over the
-mix.
+The measure is from Weng et al., "Beware of Fragmentation: Scheduling GPU-Sharing Workloads with Fragmentation Gradient
+Descent", USENIX ATC'23. If a request cannot run on a node because of its CPUs, GPU model or GPU count, all idle GPU
+capacity there is unusable. Otherwise only the GPUs with too little free capacity are unusable. A node's fragmentation F
+is the average unusable capacity over the recent request mix, in milli-GPUs (thousandths of a GPU).
 
-With U = the idle thousandths that are of use (those on GPUs with enough free, when the request can run), F = idle - U.
-A request with `count` GPUs of `millis` each belongs to the group (count, millis); of a group only the share of its
-requests that the cpu and the model of a node allow matters: so F of all nodes is a few sums over nodes x groups.
+For example, half of the requests need a whole GPU and half need 500 milli-GPUs. A request for 500 arrives at a node
+with two GPUs:
 
-Called by `score`. Never here: which node is chosen.
+                      free          unusable for 1000   unusable for 500   F     gain
+    before            [1000, 500]   500                 0                  250
+    placed on GPU 0   [500, 500]    1000                0                  500   -250
+    placed on GPU 1   [1000, 0]     0                   0                  0     +250
+
+The code computes F as the idle capacity minus the expected usable capacity. It groups requests by (GPU count,
+milli-GPUs per GPU) and precomputes how much of each group can run with a given GPU model and amount of free CPU.
+Scoring all nodes then takes a few sums over a nodes x groups array.
 """
 
 from __future__ import annotations
@@ -28,9 +34,16 @@ Floats = NDArray[np.float64]
 
 
 class Fragments:
-    """The mix as tables, for the kinds of nodes of one inventory. All methods are pure.
+    """Immutable lookup tables for computing GPU fragmentation, for one request mix and node inventory.
 
-    Arrays: `free` nodes x GPUs, thousandths; `kinds` the kind of each node; `cpu` free millis of each node."""
+    The methods share these arguments:
+        free: The free milli-GPUs of each GPU, with one row per node where a method handles several nodes.
+        kinds: Each node's index into `kind_nodes`.
+        cpu: Each node's free millicores.
+        met: How many of the distinct CPU requests (`cpu_bounds`) fit on the node.
+        met_after: The value of `met` after the placement.
+        counts, sums: The results of `usable_gpus`.
+    """
 
     __slots__ = ("_cpu_bounds", "_group_counts", "_group_millis", "_millis", "_shares", "cpu_bounds")
 
@@ -42,43 +55,49 @@ class Fragments:
         self._group_millis: Ints = np.searchsorted(self._millis, np.array([millis for _, millis in groups], np.int64))
         self.cpu_bounds = sorted({cpu for (cpu, *_), _ in shapes})
         self._cpu_bounds: Ints = np.array(self.cpu_bounds, np.int64)
-        # [kind, how many cpu bounds are met, group] -> share of the mix that may run there
+        # [node kind, number of CPU requests that fit, request group] -> fraction of all requests that can run
         self._shares: Floats = np.zeros((len(kind_nodes), len(self._cpu_bounds) + 1, len(groups)))
-        at = {group: k for k, group in enumerate(groups)}
+        group_index = {group: k for k, group in enumerate(groups)}
         for (cpu, count, millis, models), share in shapes:
             met = int(np.searchsorted(self._cpu_bounds, cpu)) + 1
             for kind, node in enumerate(kind_nodes):
                 if not models or node.gpu_type in models:
-                    self._shares[kind, met:, at[count, millis]] += share
+                    self._shares[kind, met:, group_index[count, millis]] += share
 
     def met(self, cpu: Ints) -> Ints:
-        """How many of the cpu bounds each of these free millis meets."""
+        """Return how many of the distinct typical CPU requests fit into each node's free millicores."""
         return np.searchsorted(self._cpu_bounds, cpu, side="right")
 
     def shares(self, kinds: Ints, met: Ints) -> Floats:
-        """Nodes x groups: the share of the mix in the group that model and cpu allow on the node."""
-        found: Floats = self._shares[kinds, met]
-        return found
+        """Return the fraction of requests that each node's GPU model and free CPU allow, as a nodes x groups array."""
+        fractions: Floats = self._shares[kinds, met]
+        return fractions
 
     def enough(self, free: Ints) -> tuple[Ints, Ints]:
-        """Nodes x levels of millis: GPUs with so much free, and what is free on them together."""
+        """Return the count and total free capacity of the GPUs on which each requested GPU fraction fits.
+
+        Both arrays have one row per node and one column per distinct fraction.
+        """
         enough = free[:, :, None] >= self._millis
         return enough.sum(axis=1), (free[:, :, None] * enough).sum(axis=1)
 
     def useful(self, shares: Floats, counts: Ints, sums: Ints) -> Floats:
-        """Expected idle thousandths that are of use, of each node."""
-        runs = counts[:, self._group_millis] >= self._group_counts
-        found: Floats = (shares * runs * sums[:, self._group_millis]).sum(axis=1)
-        return found
+        """Return the idle milli-GPUs on each node that an average request could use."""
+        can_run = counts[:, self._group_millis] >= self._group_counts
+        usable: Floats = (shares * can_run * sums[:, self._group_millis]).sum(axis=1)
+        return usable
 
     def after_shared(self, counts: Ints, sums: Ints, free: Ints, taken: int) -> tuple[Ints, Ints]:
-        """`counts` and `sums` after `taken` thousandths of a GPU that had `free` (one per row) are gone."""
-        before, left = free[:, None] >= self._millis, free[:, None] - taken
-        after = left >= self._millis
-        return counts - before + after, sums - before * free[:, None] + after * left
+        """Return the results of `usable_gpus` after allocating `taken` milli-GPUs from one GPU per row.
+
+        `free` holds the free capacity of each of these GPUs before the allocation.
+        """
+        before, remaining = free[:, None] >= self._millis, free[:, None] - taken
+        after = remaining >= self._millis
+        return counts - before + after, sums - before * free[:, None] + after * remaining
 
     def gain(self, kind: int, met: int, met_after: int, free: Ints, ask: Resources) -> float:
-        """F before - F after of one node; `met` cpu bounds before and after. For a part of a GPU: on the best one."""
+        """Return how much placing a replica reduces a node's fragmentation. A fractional request uses the best GPU."""
         if ask.gpu_count and ask.gpu_millis < WHOLE_MILLIS:
             return float(self.gpu_gains(kind, met, met_after, free, ask).max())
         taken = ask.gpu_count * WHOLE_MILLIS
@@ -88,7 +107,7 @@ class Fragments:
         return float((after - before)[0]) + taken
 
     def gpu_gains(self, kind: int, met: int, met_after: int, free: Ints, ask: Resources) -> Floats:
-        """The same for each GPU of the node; -inf where the part does not fit."""
+        """Return how much a fractional request would reduce fragmentation on each GPU, or -inf where it cannot fit."""
         counts, sums = self.enough(free[None, :])
         before = self.useful(self._shares[kind, met], counts, sums)
         after = self.after_shared(counts, sums, free, ask.gpu_millis)

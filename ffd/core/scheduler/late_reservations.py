@@ -1,17 +1,16 @@
-"""A reservation whose start has come while something on its nodes still runs: it is postponed, and keeps its nodes.
+"""Postpone a reservation when tasks on its nodes run longer than expected.
 
-How long a task takes is learnt from earlier ones of its name, and some take ten times as long. An example: 8 nodes, all
-full, and a gang that needs four of them.
+Durations are estimated from earlier tasks with the same name, and a task can take ten times its estimate. An overdue
+reservation keeps its nodes and adds spare ones. For example, a gang needs four of eight busy nodes:
 
-    10:00  Its jobs are expected to end by 11:30 on n1 to n4: these are reserved. Until then others may go there if they
-           are expected to end by 11:30 as well.
-    11:30  Something still runs on n2 and n4. The gang keeps its nodes, and two others as well, n5 and n6: there is room
-           on these and on n1 and n3 by 11:55, as far as is known now. More than `overtakes_count` others have started
-           since 10:00, so nobody starts on n1 to n6 any more, however short: they drain.
-    11:55  The same again, if it must be. The gang starts on the first four nodes that are free.
+    10:00  The tasks on n1 to n4 should end by 11:30, so the gang reserves these nodes. Other tasks may backfill
+           there if they are also expected to end by 11:30.
+    11:30  n2 and n4 are still busy. The gang keeps its nodes and adds n5 and n6, which should be free by 11:55.
+           More than `overtakes_count` gangs have started since 10:00, so backfill stops and n1 to n6 drain.
+    11:55  The reservation is postponed again if necessary. The gang starts on the first four free nodes.
 
-To search anew instead would find nodes that only seem to be free earlier, again and again, while others fill those that
-had drained: the gang would wait for ever (L8). Called by `scheduler.cycle`. Never here: the first start (`reserve`).
+Replacing the reservation instead could starve the gang (invariant L8). The scheduler would keep switching to nodes that
+appear to finish sooner, while other tasks refill the nodes that had drained.
 """
 
 from __future__ import annotations
@@ -31,65 +30,73 @@ from ffd.core.scheduler.placement import has_room
 from ffd.core.scheduler.release_search import ReleaseCandidates, held
 from ffd.core.state.apply import State
 
-ALSO_KEPT_MOST_COUNT = 16  # each costs time whenever another gang is placed on its nodes; all of them drain in the end
+# Each kept placement slows down the conflict checks on its nodes. The limit is safe because the kept nodes eventually
+# drain.
+ALSO_KEPT_MOST_COUNT = 16
 
 
 def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Reservation | None:
-    """The reservation with a later start. None when no forecast was wrong: there is room now, or somebody who comes
-    before this gang took it."""
+    """Return an overdue reservation with a later start time and, if possible, spare nodes.
+
+    Return None if the reservation should be dropped, because the gang fits now or an earlier gang took its capacity.
+    """
     counts = Counter(place.node for place in found.places)
-    full = [node for node in counts if not has_room(state.space, found.ask, Counter({node: counts[node]}))]
-    if not full:
+    busy_nodes = [node for node in counts if not has_room(state.space, found.ask, Counter({node: counts[node]}))]
+    if not busy_nodes:
         return None
-    later = _later(state, found, counts, now_ms)
-    if later is None and not any(map(state.is_live, found.counts_on)):
+    delayed = _delay_on_same_nodes(state, found, counts, now_ms)
+    if delayed is None and not any(map(state.is_live, found.counts_on)):
         return None
     also_kept, late_nodes = found.also_kept, found.late_nodes
-    if later is not None:
+    if delayed is not None:
         also_kept = ((found.places, found.counts_on), *also_kept)
-        late_nodes = tuple(dict.fromkeys((*late_nodes, *full)))
-    other = _elsewhere(state, shape, found, late_nodes, now_ms) if len(also_kept) <= ALSO_KEPT_MOST_COUNT else None
-    if other is None:
-        return later._replace(late_nodes=late_nodes) if later is not None else None
-    return other._replace(made_at_count=found.made_at_count, late_nodes=late_nodes, also_kept=also_kept)
+        late_nodes = tuple(dict.fromkeys((*late_nodes, *busy_nodes)))
+    alternative = (
+        _reserve_elsewhere(state, shape, found, late_nodes, now_ms) if len(also_kept) <= ALSO_KEPT_MOST_COUNT else None
+    )
+    if alternative is None:
+        return delayed._replace(late_nodes=late_nodes) if delayed is not None else None
+    return alternative._replace(made_at_count=found.made_at_count, late_nodes=late_nodes, also_kept=also_kept)
 
 
-def _later(state: State, found: Reservation, counts: Counter[str], now_ms: int) -> Reservation | None:
-    """On the same nodes, when enough will have ended there. None when nothing there runs longer than was expected."""
-    relief, is_late = ReleaseCandidates(state, found.ask), False
+def _delay_on_same_nodes(
+    state: State, reservation: Reservation, counts: Counter[str], now_ms: int
+) -> Reservation | None:
+    """Return the reservation with a new start time on the same nodes, or None if no task there is overdue."""
+    candidates, is_late = ReleaseCandidates(state, reservation.ask), False
     ended: dict[AttemptId, None] = {}
     with state.space.trial() as trial:
-        for at_ms, _, attempt in ends_of(state, now_ms, with_gpus=relief.is_by_gpus):
-            if attempt not in state.holders or attempt in ended or not relief.by(attempt):
+        for at_ms, _, attempt in ends_of(state, now_ms, with_gpus=candidates.is_by_gpus):
+            if attempt not in state.holders or attempt in ended or not candidates.by(attempt):
                 continue
-            places, ask = held(state, attempt)
+            places, request = held(state, attempt)
             if any(place.node in counts for place in places):
                 is_late = is_late or _is_overdue(state, attempt, now_ms)
                 ended[attempt] = None
-                trial.give(places, ask)
-                if has_room(state.space, found.ask, counts):
-                    return found._replace(start_at_ms=at_ms, counts_on=tuple(ended)) if is_late else None
+                trial.give(places, request)
+                if has_room(state.space, reservation.ask, counts):
+                    return reservation._replace(start_at_ms=at_ms, counts_on=tuple(ended)) if is_late else None
     return None
 
 
-def _elsewhere(
-    state: State, shape: Shape, found: Reservation, late_nodes: tuple[str, ...], now_ms: int
+def _reserve_elsewhere(
+    state: State, shape: Shape, reservation: Reservation, late_nodes: tuple[str, ...], now_ms: int
 ) -> Reservation | None:
-    """The earliest start without the nodes that were late."""
-    live = state.workflows.get(found.entry[ENTRY_WORKFLOW])
+    """Compute the gang's earliest reservation that avoids `late_nodes`, or return None."""
+    live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
     if live is None:
         return None
-    domains = followed_domains(state, live, live.dag.tasks[live.dag.names[found.entry[ENTRY_TASK]]])
+    domains = followed_domains(state, live, live.dag.tasks[live.dag.names[reservation.entry[ENTRY_TASK]]])
     models = allowed_models(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1])
     with state.space.trial() as trial:
         for node in late_nodes:
             if node in state.space.nodes:
                 trial.close(node, "late")
-        return reserve(state, found.entry, shape, domains, models, now_ms)
+        return reserve(state, reservation.entry, shape, domains, models, now_ms)
 
 
 def _is_overdue(state: State, attempt: AttemptId, now_ms: int) -> bool:
-    """Does it run longer than was expected?"""
+    """Return whether an attempt has run longer than its estimated duration."""
     live = state.workflows[attempt.workflow]
     running = live.tasks[attempt.task].items[attempt.item].live
     expected_ms = state.forecast.duration_ms(live.series, live.dag.tasks[attempt.task])

@@ -1,13 +1,13 @@
-"""Nodes that end: a batch system takes them back, a spot machine goes. What would not be over in time does not start
-there.
+"""Keep gangs off nodes that would expire before the gang finishes.
 
-    n1 ends in 2h, a gang takes 3h          n1 is closed to it: "n1 ends in 2h: it takes 3h"
-    n1 ends in 2h, a gang takes 1h          it may go there
-    n1 ends in 2h, nobody knows how long    it may go there, too; what the end of the node stops is tried again
+A runtime can report an expiry time for a node, such as a spot instance or a node leased from a batch system. If a node
+expires in two hours:
 
-How long something takes is what the document declares, or what was learnt (`core.workflow.duration_estimates`). Called
-by the cycle and by
-explanations. Never here: when nodes end (their runtime says so).
+* A gang that takes three hours cannot start there.
+* A gang that takes one hour can start there.
+* A gang with an unknown duration can start there too. It is retried if the expiry interrupts it.
+
+Durations are declared in the workflow file or learned from earlier runs (see `workflow.duration_estimates`).
 """
 
 from __future__ import annotations
@@ -28,43 +28,51 @@ from ffd.core.state.apply import State
 from ffd.core.text import duration_text
 from ffd.core.workflow.live import LiveWorkflow
 
-TRIES_COUNT = 4  # searches for a start; each leaves out the nodes that would end too early after the one before
+TRIES_COUNT = 4  # Each new search excludes the nodes that expired too early for the previous result.
 
 
 @contextmanager
 def lasting_nodes(state: State, live: LiveWorkflow, task: Task, now_ms: int) -> Iterator[bool]:
-    """Within it, nodes that end too early for this task are closed. Gives whether there are any."""
-    takes_ms = state.forecast.duration_ms(live.series, task)
+    """Temporarily close the nodes that would expire before the task finishes, and yield whether there are any."""
+    duration_ms = state.forecast.duration_ms(live.series, task)
     space = state.space
-    short = [one for one in space.ending if one.node.ends_at_ms <= now_ms + takes_ms and not one.is_closed]
-    if not short:
+    too_early = [
+        node_space
+        for node_space in space.ending
+        if node_space.node.ends_at_ms <= now_ms + duration_ms and not node_space.is_closed
+    ]
+    if not too_early:
         yield False
         return
-    takes = f": it takes {duration_text(takes_ms)}" if takes_ms else ""
+    duration_note = f", but the task takes {duration_text(duration_ms)}" if duration_ms else ""
     with space.trial() as trial:
-        for one in short:
-            trial.close(one.node.name, f"ends {in_text(one.node.ends_at_ms, now_ms)}{takes}")
+        for node_space in too_early:
+            trial.close(node_space.node.name, f"expires {in_text(node_space.node.ends_at_ms, now_ms)}{duration_note}")
         yield True
 
 
 def reserve_lasting(
     state: State, entry: Entry, shape: Shape, domains: frozenset[str], models: tuple[str, ...] | None, now_ms: int
 ) -> Reservation | None:
-    """The earliest start (`reserve`) after which it can finish where it starts."""
+    """Compute the earliest reservation on nodes that will not expire before the gang finishes, or return None."""
     if not state.space.ending:
         return reserve(state, entry, shape, domains, models, now_ms)
     live = state.workflows[entry[ENTRY_WORKFLOW]]
-    takes_ms = state.forecast.duration_ms(live.series, live.dag.tasks[live.dag.names[entry[ENTRY_TASK]]])
+    duration_ms = state.forecast.duration_ms(live.series, live.dag.tasks[live.dag.names[entry[ENTRY_TASK]]])
     with state.space.trial() as trial:
         for _ in range(TRIES_COUNT):
-            found = reserve(state, entry, shape, domains, models, now_ms)
-            if found is None:
+            reservation = reserve(state, entry, shape, domains, models, now_ms)
+            if reservation is None:
                 return None
-            nodes = {place.node for place in found.places}  # only asked
-            ending = [one for one in state.space.ending if one.node.name in nodes]
-            late = [one for one in ending if one.node.ends_at_ms <= found.start_at_ms + takes_ms]
-            if not late:
-                return found
-            for one in late:
-                trial.close(one.node.name, "ends too early")
+            nodes = {place.node for place in reservation.places}  # membership tests only
+            expiring = [node_space for node_space in state.space.ending if node_space.node.name in nodes]
+            too_early = [
+                node_space
+                for node_space in expiring
+                if node_space.node.ends_at_ms <= reservation.start_at_ms + duration_ms
+            ]
+            if not too_early:
+                return reservation
+            for node_space in too_early:
+                trial.close(node_space.node.name, "ends too early")
     return None

@@ -1,7 +1,4 @@
-"""What an explanation is about: one ready item as the scheduler sees it; and what its reader may see.
-
-Made by `explain` and `whatif`. Never here: why it waits.
-"""
+"""Describe a pending item for `ffd why` and what-if queries, hiding names that the user may not see."""
 
 from __future__ import annotations
 
@@ -25,7 +22,14 @@ SECOND_MS, MINUTE_MS = 1_000, 60_000
 
 
 class Subject(NamedTuple):
-    """A ready item. `task`: what it asks, which a what-if may have changed. `is_small`: fewer replicas will do now."""
+    """A pending item whose scheduling is being explained.
+
+    Attributes:
+        live: The item's workflow.
+        task: The task definition, which a what-if query may have modified.
+        number: The item's index in its task.
+        is_small: Whether the item is an elastic gang that now accepts fewer replicas.
+    """
 
     live: LiveWorkflow
     task: Task
@@ -42,11 +46,11 @@ class Subject(NamedTuple):
 
     @property
     def key(self) -> tuple[int, int, int]:
-        """(workflow, order, item): of its entry in a lane."""
+        """The (workflow ID, task index, item index) that identify the item in the ready queue."""
         return self.live.row.id, self.live.dag.vertices[self.task.name].order, self.number
 
     def sizes(self) -> range:
-        """Numbers of replicas that would do now, largest first."""
+        """Return the replica counts that the item currently accepts, largest first."""
         return Shape(self.ask, self.task.gang, 0, self.is_small).sizes()
 
 
@@ -56,25 +60,37 @@ def subject_of(state: State, live: LiveWorkflow, name: str, number: int) -> Subj
 
 
 def entry_of(state: State, it: Subject, lane: Lane) -> Entry:
-    """As it stands in its lane; without what waiting earned it."""
-    live, order = it.live, it.live.dag.vertices[it.name].order
-    born = state.lanes.admitted.get(lane.project, 0)
+    """Build the item's queue entry as if the item had just become ready, without any priority aging."""
+    live, task_index = it.live, it.live.dag.vertices[it.name].order
+    ready_since = state.lanes.admitted.get(lane.project, 0)
     attempt = live.tasks[it.name].items[it.number].number
-    return (state.rank(live, it.name), live.row.id, -state.tail_ms(live, order), order, it.number, born, attempt)
+    return (
+        state.rank(live, it.name),
+        live.row.id,
+        -state.tail_ms(live, task_index),
+        task_index,
+        it.number,
+        ready_since,
+        attempt,
+    )
 
 
 class Visibility:
-    """What the reader may see (S23): these projects, None = all; and the tenants that they are charged to. `home`: the
-    project that is asked about. Others may have gangs of the same name, so theirs are named with their project."""
+    """The projects and tenants whose names may be shown to a user (invariant S23).
+
+    Attributes:
+        projects: The visible projects, or None for all. Their ancestor tenants are visible too.
+        home: The project being queried. Gangs of other projects are shown with their project, since names can clash.
+    """
 
     def __init__(self, state: State, projects: frozenset[str] | None, home: str) -> None:
         self.projects = projects
         self.home = home
-        self._levels: set[str] = set()  # only asked
+        self._visible_tenants: set[str] = set()  # membership tests only
         for project in sorted(projects or ()):
             tenant = state.tenancy.nodes.get(project)
             if tenant is not None:
-                self._levels.update(level.path for level in tenant.chain())
+                self._visible_tenants.update(level.path for level in tenant.chain())
 
     @property
     def is_full(self) -> bool:
@@ -84,32 +100,32 @@ class Visibility:
         return self.projects is None or project in self.projects
 
     def tenant(self, path: str) -> bool:
-        return self.projects is None or path in self._levels
+        return self.projects is None or path in self._visible_tenants
 
     def attempt(self, state: State, attempt: AttemptId) -> str:
-        """Its name, or that it is somebody else's."""
+        """Return an attempt's display name, or a placeholder if the user may not see its project."""
         return self.gang(state.workflows[attempt.workflow], attempt.task, attempt.item)
 
     def entry(self, state: State, entry: Entry) -> str:
-        """The same of one that waits."""
+        """Return a pending item's display name, or a placeholder if the user may not see its project."""
         live = state.workflows[entry[ENTRY_WORKFLOW]]
         return self.gang(live, live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM])
 
     def gang(self, live: LiveWorkflow, name: str, number: int) -> str:
         project = live.row.project
-        return label(live, name, number) + self.whose(project) if self.project(project) else "a gang of another tenant"
+        return label(live, name, number) + self.whose(project) if self.project(project) else "another tenant's gang"
 
     def whose(self, project: str) -> str:
         return "" if project == self.home else f" of {project}"
 
 
 def label(live: LiveWorkflow, name: str, number: int) -> str:
-    """`llm.42/train[3]`; without the number where there is but one."""
+    """Format an item's name, e.g. `llm.42/train[3]`. The index is included only for a fan-out."""
     return f"{live.row.handle}/{name}" + (f"[{number}]" if live.dag.tasks[name].is_fanout else "")
 
 
 def gang_text(task: Task) -> str:
-    """`2 x (8 H100, 4 cpus, 16.0 GiB)`: what is asked, for people."""
+    """Format a gang's resource request, e.g. `2 x (8 H100, 4 cpus, 16.0 GiB)`."""
     return gang_of(task.gang.replicas, ask_text(task.resources))
 
 
@@ -118,7 +134,7 @@ def gang_of(replicas: int, inner: str) -> str:
 
 
 def ask_text(ask: Resources) -> str:
-    """What one replica asks for."""
+    """Format one replica's resource request, e.g. `8 H100, 4 cpus, 16.0 GiB`."""
     parts = []
     if ask.gpu_count:
         unit = "GPU" if ask.held_gpu_millis == 1_000 else "GPUs"
@@ -133,11 +149,11 @@ def ask_text(ask: Resources) -> str:
 
 
 def in_text(at_ms: int, now_ms: int) -> str:
-    """`in 12m`: how far off an instant is."""
+    """Format the time until a timestamp, e.g. `in 12m`."""
     return f"in {about_text(max(0, at_ms - now_ms))}"
 
 
 def about_text(ms: int) -> str:
-    """`4h29m`: a duration without what nobody wants to know."""
-    size = SECOND_MS if ms < 60 * MINUTE_MS else MINUTE_MS
-    return duration_text(ms // size * size if ms >= size else ms)
+    """Format a duration, e.g. `4h29m`, rounded down to seconds or, from one hour up, to minutes."""
+    unit_ms = SECOND_MS if ms < 60 * MINUTE_MS else MINUTE_MS
+    return duration_text(ms // unit_ms * unit_ms if ms >= unit_ms else ms)

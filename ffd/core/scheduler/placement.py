@@ -1,11 +1,22 @@
-"""Where a gang goes: all its replicas or none. Reads the books of `core.cluster.capacity`; changes nothing but what it
-remembers.
+"""Topology-aware gang placement: choose nodes for all replicas of a gang, or for none.
 
-Order of preference: GPU models as the task lists them (a typed gang is of one model); then the topology that is asked
-for, in the tightest domain that holds the gang; then few nodes, few domains, and the best score. Ranks follow nodes:
-neighbours in rank are neighbours in space. Called by the cycle, by explanations and by what-ifs.
+The preferences are, in order:
 
-A gang that does not fit is told so by one comparison: the room of its request is a sum that is kept up to date.
+1. The earliest GPU model in the task's list. A gang that lists models runs on a single model.
+2. The requested topology, in the domain with the least free capacity that still fits the gang (best fit).
+3. The fewest nodes, then few domains, then the highest node scores.
+
+For example, a gang has 6 replicas and no topology constraint:
+
+    rack                 A    A    A    B    B    B
+    node                 n1   n2   n3   n4   n5   n6
+    replicas that fit    2    2    2    4    3    2
+
+The gang needs at least two nodes. Rack A is the tighter fit, but it would take three nodes, so rack B is chosen. n4
+gets 4 replicas, and the other 2 go to n6, which fits them more tightly than n5.
+
+Ranks are assigned in topology order, so adjacent ranks are close together in the network. Placement allocates nothing
+and modifies only the caches in `fit_index`.
 """
 
 from __future__ import annotations
@@ -22,9 +33,9 @@ from ffd.core.scheduler.fit_index import FitVectors, Ints, Models, finder_of
 from ffd.core.spec import Gang, Resources
 
 ANY, COMPACT = "any", "compact"
-TIGHTEST_TRIED = 4  # domains of a level in which a free gang is tried before the next level
+TIGHTEST_TRIED = 4  # number of domains to try at each topology level before moving to a wider level
 
-Counts = list[tuple[int, int]]  # (node, replicas on it)
+Counts = list[tuple[int, int]]  # (node index, number of replicas)
 
 
 def find_places(
@@ -35,223 +46,241 @@ def find_places(
     domains: frozenset[str] = frozenset(),
     models: Models = None,
 ) -> tuple[Place, ...] | None:
-    """Places by rank for `replicas` of the gang, or None when they do not fit now. `domains`: when not empty, only
-    domains of the gang's topology level with these names (`with`). `models`: GPU models that may be used (quota)."""
-    finder = finder_of(space)
+    """Return a placement for each replica in rank order, or None if the gang does not fit now.
+
+    If `domains` is not empty, it restricts the gang to those domains of its topology level (for `with`). If `models` is
+    not None, it restricts the gang to those GPU models (for quotas).
+    """
+    fit_index = finder_of(space)
     if not ask.gpu_types:
-        return _place(finder.rooms(ask, models), gang, replicas, domains)
+        return _place(fit_index.rooms(ask, models), gang, replicas, domains)
     for model in ask.gpu_types:
         if models is None or model in models:
-            found = _place(finder.rooms(ask, (model,)), gang, replicas, domains)
-            if found is not None:
-                return found
+            places = _place(fit_index.rooms(ask, (model,)), gang, replicas, domains)
+            if places is not None:
+                return places
     return None
 
 
 def has_room(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int]) -> bool:
-    """Is there room for so many replicas on each of these nodes, whichever GPUs they get?"""
+    """Return whether each node in `counts` has capacity for its number of replicas, on any of its GPUs."""
     return all(name in space.nodes and space.nodes[name].room(ask) >= count for name, count in counts.items())
 
 
 def places_on(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int]) -> tuple[Place, ...]:
-    """Places for so many replicas on each of these nodes, which have the room."""
+    """Return placements for the given number of replicas on each node. The caller must check that they fit."""
     shared = finder_of(space).scorer.shared
     return tuple(place for name, count in counts.items() for place in assign(space.nodes[name], ask, count, shared))
 
 
-def _place(rooms: FitVectors, gang: Gang, replicas: int, domains: frozenset[str]) -> tuple[Place, ...] | None:
-    if rooms.total < replicas:
+def _place(vectors: FitVectors, gang: Gang, replicas: int, domains: frozenset[str]) -> tuple[Place, ...] | None:
+    if vectors.total < replicas:
         return None
     if replicas == 1 and (not domains or gang.topology in (ANY, COMPACT)):
-        return tuple(rooms.places(rooms.best(), 1))
-    counts = _counts(rooms, gang, replicas, domains)
+        return tuple(vectors.places(vectors.best(), 1))
+    counts = _place_in_topology(vectors, gang, replicas, domains)
     if counts is None and not gang.topology_required:
-        counts = _spread(rooms, None, replicas)
+        counts = _on_fewest_nodes(vectors, None, replicas)
     if counts is None:
         return None
-    return tuple(place for index, count in _in_rank_order(rooms, counts) for place in rooms.places(index, count))
+    return tuple(place for index, count in _in_rank_order(vectors, counts) for place in vectors.places(index, count))
 
 
-def _counts(rooms: FitVectors, gang: Gang, replicas: int, domains: frozenset[str]) -> Counts | None:
-    """As the topology asks, were it required."""
-    word = gang.topology
-    if word == ANY:
-        return _spread(rooms, None, replicas)
-    if word == COMPACT:
-        return _compact(rooms, replicas)
-    if word == SAME_NODE:
-        return _one_node(rooms, None, replicas, domains)
-    level = rooms.space.topology.level(word)
-    there = rooms.domain_rooms(level)
-    enough = there >= replicas
+def _place_in_topology(vectors: FitVectors, gang: Gang, replicas: int, domains: frozenset[str]) -> Counts | None:
+    """Choose nodes that satisfy the gang's topology constraint, even if it is only preferred, or return None."""
+    topology = gang.topology
+    if topology == ANY:
+        return _on_fewest_nodes(vectors, None, replicas)
+    if topology == COMPACT:
+        return _compact(vectors, replicas)
+    if topology == SAME_NODE:
+        return _one_node(vectors, None, replicas, domains)
+    level = vectors.space.topology.level(topology)
+    available = vectors.domain_rooms(level)
+    enough = available >= replicas
     if domains:
         enough &= np.array([name in domains for name in level.names], bool)
     if not enough.any():
         return None
-    tightest = int(np.where(enough, there, np.iinfo(np.int64).max).argmin())
-    return _spread(rooms, level.members(tightest), replicas)
+    tightest = int(np.where(enough, available, np.iinfo(np.int64).max).argmin())
+    return _on_fewest_nodes(vectors, level.members(tightest), replicas)
 
 
-def _in_rank_order(rooms: FitVectors, counts: Counts) -> Counts:
-    """Nodes of a domain side by side, the widest level first; then as the inventory has them."""
+def _in_rank_order(vectors: FitVectors, counts: Counts) -> Counts:
+    """Sort the chosen nodes by topology domain, widest level first, and then by inventory order."""
     if len(counts) == 1:
         return counts
-    at = np.array([index for index, _ in counts])
-    levels = [level.ids[at] for level in rooms.space.topology.useful()]  # the widest one last: the first to sort by
-    return [counts[k] for k in np.lexsort((at, *levels)).tolist()]
+    indices = np.array([index for index, _ in counts])
+    # `lexsort` uses its last key as the primary key, and the widest level comes last.
+    levels = [level.ids[indices] for level in vectors.space.topology.useful()]
+    return [counts[k] for k in np.lexsort((indices, *levels)).tolist()]
 
 
-# ------------------------------------------------------------------------------------------------------- whole nodes
+# -------------------------------------------------------------------------------------- Same-node and compact placement
 
 
 def _one_node(
-    rooms: FitVectors, members: Ints | None, replicas: int, names: frozenset[str] = frozenset()
+    vectors: FitVectors, members: Ints | None, replicas: int, names: frozenset[str] = frozenset()
 ) -> Counts | None:
-    """All on one node: the best of those that have the room, the first of them."""
-    room, score = rooms.room, rooms.score
-    if members is None and replicas == 1 and not names:  # where there is no room the score says so
-        return [(rooms.best(), 1)] if rooms.total else None
+    """Place all replicas on the highest-scoring node that fits them, or return None. The lowest index wins a tie."""
+    fit_counts, score = vectors.room, vectors.score
+    if members is None and replicas == 1 and not names:  # Full nodes score -inf, so no filter is needed.
+        return [(vectors.best(), 1)] if vectors.total else None
     if members is not None:
-        room, score = room[members], score[members]
-    elif not any(rooms.having[replicas:]):
+        fit_counts, score = fit_counts[members], score[members]
+    elif not any(vectors.having[replicas:]):
         return None
-    enough = room >= replicas
+    enough = fit_counts >= replicas
     if names:
-        enough &= np.array([one.node.name in names for one in rooms.space.order], bool)
+        enough &= np.array([node_space.node.name in names for node_space in vectors.space.order], bool)
     if not enough.any():
         return None
     best = int(np.where(enough, score, -np.inf).argmax())
     return [(best if members is None else int(members[best]), replicas)]
 
 
-def _compact(rooms: FitVectors, replicas: int) -> Counts | None:
-    """Empty nodes filled wholly, the largest first, then the tightest node that holds the rest. Finds an answer
-    whenever there is one: the rest is least after the largest nodes."""
-    room = rooms.room
-    empty = np.flatnonzero((room > 0) & (room == rooms.capacity))
-    empty = empty[np.argsort(-room[empty], kind="stable")]
-    sizes = room[empty].tolist()
-    partly = room.copy()
-    partly[empty] = 0
-    most_partly = int(partly.max(initial=0))
-    left, filled = replicas, 0
-    while left > max(most_partly, sizes[filled] if filled < len(sizes) else 0):
+def _compact(vectors: FitVectors, replicas: int) -> Counts | None:
+    """Fill empty nodes completely, largest first, and put the remaining replicas on the node with the tightest fit.
+
+    This finds a compact placement whenever one exists, because the largest nodes leave the smallest remainder.
+    """
+    fit_counts = vectors.room
+    empty = np.flatnonzero((fit_counts > 0) & (fit_counts == vectors.capacity))
+    empty = empty[np.argsort(-fit_counts[empty], kind="stable")]
+    sizes = fit_counts[empty].tolist()
+    on_used_nodes = fit_counts.copy()
+    on_used_nodes[empty] = 0
+    max_on_used_node = int(on_used_nodes.max(initial=0))
+    remaining, filled = replicas, 0
+    while remaining > max(max_on_used_node, sizes[filled] if filled < len(sizes) else 0):
         if filled == len(sizes):
             return None
-        left -= sizes[filled]
+        remaining -= sizes[filled]
         filled += 1
     counts = [(int(index), size) for index, size in zip(empty[:filled].tolist(), sizes, strict=False)]
-    if left:
-        free = room.copy()
+    if remaining:
+        free = fit_counts.copy()
         free[empty[:filled]] = 0
-        counts.append((int(np.where(free >= left, free, np.iinfo(np.int64).max).argmin()), left))
+        counts.append((int(np.where(free >= remaining, free, np.iinfo(np.int64).max).argmin()), remaining))
     return counts
 
 
-# ------------------------------------------------------------------------------------------------------- many nodes
+# ------------------------------------------------------------------------------------------------- Multi-node placement
 
 
-def _spread(rooms: FitVectors, members: Ints | None, replicas: int) -> Counts | None:
-    """As few nodes as can be, then as few domains. `members`: only these nodes (None = all)."""
-    counts = _one_node(rooms, members, replicas)
+def _on_fewest_nodes(vectors: FitVectors, members: Ints | None, replicas: int) -> Counts | None:
+    """Place replicas on as few nodes as possible, preferring nodes in the same topology domain.
+
+    `members` holds the indices of the allowed nodes, or None to allow all nodes.
+    """
+    counts = _one_node(vectors, members, replicas)
     if counts is not None:
         return counts
-    fewest = _fewest_nodes(rooms.having if members is None else _having(rooms, members), replicas)
+    fewest = _min_node_count(vectors.having if members is None else _histogram(vectors, members), replicas)
     if fewest is None:
         return None
-    for level in rooms.space.topology.useful():
-        for domain in _tightest_domains(rooms, level, members, replicas):
+    for level in vectors.space.topology.useful():
+        for domain in _tightest_domains(vectors, level, members, replicas):
             inside = level.members(domain) if members is None else members[level.ids[members] == domain]
-            if _fewest_nodes(_having(rooms, inside), replicas) == fewest:
-                return _pack(rooms, inside, replicas)
-    return _pack(rooms, np.arange(len(rooms.room)) if members is None else members, replicas)
+            if _min_node_count(_histogram(vectors, inside), replicas) == fewest:
+                return _pack(vectors, inside, replicas)
+    return _pack(vectors, np.arange(len(vectors.room)) if members is None else members, replicas)
 
 
-def _tightest_domains(rooms: FitVectors, level: Level, members: Ints | None, replicas: int) -> list[int]:
-    """Domains that hold the gang, the tightest first; a few."""
+def _tightest_domains(vectors: FitVectors, level: Level, members: Ints | None, replicas: int) -> list[int]:
+    """Return up to `MAX_DOMAINS_TRIED` topology domains that fit the gang, with the tightest fit first."""
     if members is None:
-        there = rooms.domain_rooms(level)
+        available = vectors.domain_rooms(level)
     else:
-        there = np.bincount(level.ids[members], weights=rooms.room[members], minlength=level.count).astype(np.int64)
-    enough = np.flatnonzero(there >= replicas)
+        available = np.bincount(level.ids[members], weights=vectors.room[members], minlength=level.count).astype(
+            np.int64
+        )
+    enough = np.flatnonzero(available >= replicas)
     if enough.size > TIGHTEST_TRIED:
-        bound = np.partition(there[enough], TIGHTEST_TRIED - 1)[TIGHTEST_TRIED - 1]
-        enough = enough[there[enough] <= bound]
-    chosen: list[int] = enough[np.argsort(there[enough], kind="stable")][:TIGHTEST_TRIED].tolist()
+        cutoff = np.partition(available[enough], TIGHTEST_TRIED - 1)[TIGHTEST_TRIED - 1]
+        enough = enough[available[enough] <= cutoff]
+    chosen: list[int] = enough[np.argsort(available[enough], kind="stable")][:TIGHTEST_TRIED].tolist()
     return chosen
 
 
-def _having(rooms: FitVectors, members: Ints) -> list[int]:
-    """`FitVectors.having` of some nodes."""
-    having: list[int] = np.bincount(rooms.room[members]).tolist()
-    return having
+def _histogram(vectors: FitVectors, members: Ints) -> list[int]:
+    """Return a list whose element n counts the nodes in `members` on which exactly n replicas fit."""
+    histogram: list[int] = np.bincount(vectors.room[members]).tolist()
+    return histogram
 
 
-def _fewest_nodes(having: list[int], replicas: int) -> int | None:
-    """How many nodes the gang needs at least; None when all together are too few."""
-    found = _threshold(having, replicas)
-    if found is None:
+def _min_node_count(histogram: list[int], replicas: int) -> int | None:
+    """Return the minimum number of nodes that the gang needs, or None if it does not fit on all nodes combined."""
+    fill = _greedy_fill(histogram, replicas)
+    if fill is None:
         return None
-    above, at_bound, rest = found[1:]
-    return above + at_bound + (rest > 0)
+    above, at_cutoff, remainder = fill[1:]
+    return above + at_cutoff + (remainder > 0)
 
 
-def _threshold(having: list[int], replicas: int) -> tuple[int, int, int, int] | None:
-    """(bound, nodes with more room than that, nodes with just that room that are filled, replicas left for one more
-    node): what filling the roomiest nodes first comes to. No node has room for all."""
-    counts = having[:replicas]
-    left, above = replicas, 0
-    for bound in range(len(counts) - 1, 0, -1):
-        count = counts[bound]
-        if count * bound >= left:
-            return bound, above, left // bound, left % bound
-        left -= count * bound
+def _greedy_fill(histogram: list[int], replicas: int) -> tuple[int, int, int, int] | None:
+    """Compute the result of filling nodes in descending order of free capacity, without sorting them.
+
+    `histogram[n]` counts the nodes on which exactly n replicas fit. No single node may fit the whole gang.
+
+    Return (cutoff, nodes filled above the cutoff, nodes filled at the cutoff, replicas left for one more node), or None
+    if the gang does not fit. For example, 9 replicas on nodes that fit 4, 3, 3 and 1 give (3, 1, 1, 2).
+    """
+    counts = histogram[:replicas]
+    remaining, above = replicas, 0
+    for cutoff in range(len(counts) - 1, 0, -1):
+        count = counts[cutoff]
+        if count * cutoff >= remaining:
+            return cutoff, above, remaining // cutoff, remaining % cutoff
+        remaining -= count * cutoff
         above += count
     return None
 
 
-def _pack(rooms: FitVectors, members: Ints, replicas: int) -> Counts | None:
-    """The roomiest nodes filled, the rest of the gang on the tightest other node that holds it."""
-    room = rooms.room[members]
-    found = _threshold(_having(rooms, members), replicas)
-    if found is None:
+def _pack(vectors: FitVectors, members: Ints, replicas: int) -> Counts | None:
+    """Fill the nodes with the most free capacity, and put the remaining replicas on the node with the tightest fit."""
+    fit_counts = vectors.room[members]
+    fill = _greedy_fill(_histogram(vectors, members), replicas)
+    if fill is None:
         return None
-    bound, _, at_bound, rest = found
-    full = members[room > bound]
-    equal = members[room == bound]
-    chosen = np.concatenate([full, _choose(rooms, equal, at_bound)])
-    counts = [(index, int(rooms.room[index])) for index in chosen.tolist()]
-    if rest:
-        free = rooms.room.copy()
+    cutoff, _, at_cutoff, remainder = fill
+    full = members[fit_counts > cutoff]
+    tied = members[fit_counts == cutoff]
+    chosen = np.concatenate([full, _break_tie(vectors, tied, at_cutoff)])
+    counts = [(index, int(vectors.room[index])) for index in chosen.tolist()]
+    if remainder:
+        free = vectors.room.copy()
         free[chosen] = 0
-        counts += _rest(rooms, members, free, rest)
+        counts += _place_remainder(vectors, members, free, remainder)
     return counts
 
 
-def _rest(rooms: FitVectors, members: Ints, free: Ints, rest: int) -> Counts:
-    """The tightest of the members for the last replicas, the best of those alike."""
-    there = free[members]
-    tight = members[there == there[there >= rest].min()]
-    return [(int(tight[rooms.score[tight].argmax()]), rest)]
+def _place_remainder(vectors: FitVectors, members: Ints, free: Ints, remainder: int) -> Counts:
+    """Place the remaining replicas on the node with the tightest fit, breaking ties by score."""
+    available = free[members]
+    tight = members[available == available[available >= remainder].min()]
+    return [(int(tight[vectors.score[tight].argmax()]), remainder)]
 
 
-def _choose(rooms: FitVectors, equal: Ints, count: int) -> Ints:
-    """`count` of these nodes, which have equal room: from few domains, those with most of them first; then by score,
-    then as the inventory has them."""
-    if count == 0 or count >= equal.size:
-        return equal[:count]
-    for level in rooms.space.topology.useful()[::-1]:
-        ids = level.ids[equal]
-        having = np.bincount(ids, minlength=level.count)
-        order = np.argsort(-having, kind="stable")
-        sums = np.cumsum(having[order])
-        last = int(np.searchsorted(sums, count))  # the domain that is not taken wholly
-        before = order[:last]
-        taken = equal[np.isin(ids, before)]
-        inside = equal[ids == order[last]]
-        if last or inside.size < equal.size:
-            return np.concatenate([taken, _choose(rooms, inside, count - taken.size)])
-    score = rooms.score[equal]
-    bound = np.partition(score, equal.size - count)[equal.size - count]
-    better = equal[score > bound]
-    return np.concatenate([better, equal[score == bound][: count - better.size]])
+def _break_tie(vectors: FitVectors, tied: Ints, count: int) -> Ints:
+    """Choose `count` nodes from candidates with equal free capacity, using few topology domains.
+
+    Domains with more candidates are used first. Remaining ties are broken by score and then by inventory order.
+    """
+    if count == 0 or count >= tied.size:
+        return tied[:count]
+    for level in vectors.space.topology.useful()[::-1]:
+        ids = level.ids[tied]
+        domain_sizes = np.bincount(ids, minlength=level.count)
+        order = np.argsort(-domain_sizes, kind="stable")
+        sums = np.cumsum(domain_sizes[order])
+        last = int(np.searchsorted(sums, count))  # the last domain needed, which may be only partly used
+        full_domains = order[:last]
+        taken = tied[np.isin(ids, full_domains)]
+        inside = tied[ids == order[last]]
+        if last or inside.size < tied.size:
+            return np.concatenate([taken, _break_tie(vectors, inside, count - taken.size)])
+    score = vectors.score[tied]
+    cutoff = np.partition(score, tied.size - count)[tied.size - count]
+    better = tied[score > cutoff]
+    return np.concatenate([better, tied[score == cutoff][: count - better.size]])

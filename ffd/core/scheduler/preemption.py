@@ -1,19 +1,30 @@
-"""Preemption and reclaim: which running gangs stop so that a gang gets what it is due. Whole gangs, never uselessly.
+"""Preemption and quota reclaim: choose the running gangs to stop so that a pending gang can start.
 
-Lent capacity comes back first: a tenant within its nominal quota takes from those beside it that hold more than their
-own. Then, inside one project, a higher priority takes from a lower one. The victims are those with the least work to
-lose (GPU time, else processor time, since the start or the last checkpoint); none is stopped unless the gang then fits,
-and none that turns out to be unneeded. Rules as in Kueue's preemption; least lost work is ours.
+As in Kueue, there are two reasons to preempt, and victims are considered in this order:
 
-An example: `a` and `b` own 4 nodes each and may borrow. An elastic gang of `a`, 4 to 8 nodes, runs on all 8 when one
-like it comes for `b`.
+1. Reclaim: a tenant within its nominal quota preempts sibling tenants that exceed theirs.
+2. Priority: a gang preempts lower-priority gangs in its own project.
 
-    1. `b` is due 4 nodes, the least that its gang accepts: the gang of `a` is stopped, and 4 nodes are promised.
-    2. All 8 are free then. The gang of `b` starts on 4: on more it would hold what is due to `a`, be stopped for that,
-       that for it, and so on (`safe_size`).
-    3. The gang of `a` starts again on the other 4. Nobody can claim anything any more.
+Unlike Kueue, ffd prefers the victims that would lose the least work, measured in GPU time (or CPU time) since their
+start or last checkpoint. Victims are always whole gangs, and none is stopped unless the pending gang then fits.
 
-Called by `scheduler.cycle` and `explain.checks`. Never here: stopping anything (step), grace (finish).
+The search simulates evicting candidates, cheapest first, until the gang fits. It then spares every victim that is not
+needed. For example, a gang needs 4 GPUs on one node, and all nodes are full:
+
+    candidate   node   GPUs   lost GPU hours   result
+    A           n1     1      1                spared, because C alone frees enough GPUs
+    B           n2     2      2                spared, because the gang goes to n1
+    C           n1     4      5                preempted: the gang fits once A, B and C are evicted
+    D           n2     4      9                not needed
+
+Elastic gangs need an extra rule to avoid preemption loops. Suppose that tenants `a` and `b` each have a nominal quota
+of 4 nodes and a gang that accepts 4 to 8 nodes. The gang of `a` is running on all 8 when the gang of `b` arrives:
+
+1. `b` reclaims its minimum of 4 nodes, which stops the whole gang of `a`.
+2. All 8 nodes are now free, but `safe_size` limits `b` to 4. If `b` took more, `a` would preempt it in turn.
+3. The gang of `a` restarts on the other 4 nodes, and neither tenant has anything left to reclaim.
+
+This module only selects the victims. `core.step` stops them.
 """
 
 from __future__ import annotations
@@ -44,9 +55,11 @@ from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
 
 LENT, LOWER_PRIORITY = 0, 1
-LOOKED_MOST_COUNT = 256  # victims that are tried at most: more would hold the loop up
-SPARED_COUNT = 256  # of those, how many one gang may take at first, of which some are not needed after all
-Victim = tuple[int, int, int, int, AttemptId]  # why, work lost (`_of_one_project`), priority, order of admission, who
+LOOKED_MOST_COUNT = 256  # A longer search would stall the event loop.
+SPARED_COUNT = 256  # maximum number of victims before the unnecessary ones are spared
+# (reason, lost work, priority, admission sequence, attempt). The smallest tuple is preempted first. The reason is
+# `LENT` for quota reclaim, or `LOWER_PRIORITY`.
+Victim = tuple[int, int, int, int, AttemptId]
 
 
 def choose_victims(
@@ -57,47 +70,57 @@ def choose_victims(
     block: QuotaBlock | None,
     now_ms: int,
 ) -> Reservation | None:
-    """Who must stop, and where the gang then goes; None when nobody may be stopped for it, or it would not help."""
+    """Choose preemption victims for a gang, and return a reservation with the victims and the gang's placement.
+
+    Return None if preemption is unnecessary, is not allowed, or would not let the gang start.
+    """
     shape = candidate.lane.kind.shape
-    victims = _victims(state, shape, live, block, now_ms)
-    if not victims or (block is None and _is_hopeless(state, shape, victims)):
+    victims = _candidate_victims(state, shape, live, block, now_ms)
+    if not victims or (block is None and _cannot_free_enough_gpus(state, shape, victims)):
         return None
-    with SimulatedEviction(state, shape, live.tenant, domains) as attempted:
-        if attempted.fits() is not None:
-            return None  # what is ending anyway will do
-        chosen = _fewest(state, attempted, victims)
+    with SimulatedEviction(state, shape, live.tenant, domains) as simulation:
+        if simulation.fits() is not None:
+            return None  # The attempts that are already stopping will free enough resources.
+        chosen = _minimal_victims(state, simulation, victims)
         if not 0 < len(chosen) <= state.policy.victims_count:
             return None
-        places = attempted.fits_without(chosen)
+        places = simulation.fits_without(chosen)
         assert places is not None
         for attempt in chosen:
-            attempted.end(attempt)
+            simulation.end(attempt)
         if not is_safe(state, live.tenant, shape.ask, len(places)):
             return None
-    whole = tuple(sorted(chosen))
-    counts_on = (*whole, *_ending(state, places, is_quota=block is not None))
-    start_at_ms = max(now_ms + grace_ms(state, who) for who in counts_on)
+    victim_ids = tuple(sorted(chosen))
+    counts_on = (*victim_ids, *_stopping_attempts(state, places, is_quota=block is not None))
+    start_at_ms = max(now_ms + grace_ms(state, attempt) for attempt in counts_on)
     lane, made_at_count = candidate.lane, state.lanes.admitted_count
-    return Reservation(candidate.entry, shape.ask, start_at_ms, places, counts_on, made_at_count, whole, lane)
+    return Reservation(candidate.entry, shape.ask, start_at_ms, places, counts_on, made_at_count, victim_ids, lane)
 
 
-def _is_hopeless(state: State, shape: Shape, victims: list[Victim]) -> bool:
-    """A gang that does not fit now and must be on one node: has none GPUs enough even when all of these have ended? A
-    quick look, by numbers alone: most looks for victims are in vain."""
-    ask, gang, nodes = shape.ask, shape.gang, state.space.nodes
-    if gang.topology != SAME_NODE or not gang.topology_required or ask.gpu_millis != WHOLE_MILLIS or not ask.gpu_count:
+def _cannot_free_enough_gpus(state: State, shape: Shape, victims: list[Victim]) -> bool:
+    """Return whether a `same-node` gang would lack GPUs on every node even after all candidates were preempted.
+
+    Most victim searches fail, so this cheap check of GPU counts runs before the simulation.
+    """
+    request, gang, nodes = shape.ask, shape.gang, state.space.nodes
+    if (
+        gang.topology != SAME_NODE
+        or not gang.topology_required
+        or request.gpu_millis != WHOLE_MILLIS
+        or not request.gpu_count
+    ):
         return False
-    freed: dict[str, int] = {}  # GPUs, by node
+    freed: dict[str, int] = {}  # node name -> number of GPUs
     for attempt in (*state.holders.stopping, *(attempt for _, _, _, _, attempt in victims)):
         for place in held(state, attempt)[0]:
             freed[place.node] = freed.get(place.node, 0) + len(place.gpus)
-    most = max((nodes[name].whole_count + count for name, count in freed.items() if name in nodes), default=0)
-    return most < ask.gpu_count * shape.sizes()[-1]
+    max_free_gpus = max((nodes[name].whole_count + count for name, count in freed.items() if name in nodes), default=0)
+    return max_free_gpus < request.gpu_count * shape.sizes()[-1]
 
 
-def _ending(state: State, places: tuple[Place, ...], *, is_quota: bool) -> Iterator[AttemptId]:
-    """What is ending anyway, and was taken to have ended: on the nodes of these places, or anywhere."""
-    nodes = {place.node for place in places}  # only asked
+def _stopping_attempts(state: State, places: tuple[Place, ...], *, is_quota: bool) -> Iterator[AttemptId]:
+    """Yield the stopping attempts on the nodes in `places`, or on all nodes if the gang is waiting for quota."""
+    nodes = {place.node for place in places}  # membership tests only
     for attempt in state.holders.stopping:
         if is_quota or any(place.node in nodes for place in held(state, attempt)[0]):
             yield attempt
@@ -106,66 +129,84 @@ def _ending(state: State, places: tuple[Place, ...], *, is_quota: bool) -> Itera
 def patient_until_ms(
     state: State, shape: Shape, tenant: Tenant, domains: frozenset[str], block: QuotaBlock, now_ms: int
 ) -> int:
-    """A gang that quota forbids now: will it be allowed, and fit, by itself within the patience of the policy? Then
-    this is when to look again, whether what ends first by forecast has ended; else 0."""
-    relief, holders = _relief(state, shape, block), state.holders
-    ends = ends_of(state, now_ms, with_gpus=relief.is_by_gpus)
-    soon = takewhile(lambda end: end[0] <= now_ms + state.policy.patience_ms, ends)
-    row: dict[AttemptId, int] = {}
-    for at_ms, _, who in soon:
-        if who in holders and who not in holders.stopping and relief.by(who):
-            row.setdefault(who, at_ms)
-    if not row:
+    """Return the time until which to defer preemption for a quota-blocked gang, or 0 not to defer it.
+
+    Preemption is deferred if the attempts expected to end within `patience_ms` would free enough quota and capacity.
+    The result is the earliest of their end times.
+    """
+    candidates, allocations = _release_candidates(state, shape, block), state.holders
+    ends = ends_of(state, now_ms, with_gpus=candidates.is_by_gpus)
+    ending_soon = takewhile(lambda end: end[0] <= now_ms + state.policy.patience_ms, ends)
+    end_times: dict[AttemptId, int] = {}
+    for at_ms, _, attempt in ending_soon:
+        if attempt in allocations and attempt not in allocations.stopping and candidates.by(attempt):
+            end_times.setdefault(attempt, at_ms)
+    if not end_times:
         return 0
-    with SimulatedEviction(state, shape, tenant, domains) as attempted:
-        return min(row.values()) if attempted.fits_without(row) is not None else 0
+    with SimulatedEviction(state, shape, tenant, domains) as simulation:
+        return min(end_times.values()) if simulation.fits_without(end_times) is not None else 0
 
 
-def _relief(state: State, shape: Shape, block: QuotaBlock | None) -> ReleaseCandidates:
-    """Who may help a gang, which this quota forbids now."""
+def _release_candidates(state: State, shape: Shape, block: QuotaBlock | None) -> ReleaseCandidates:
+    """Return a filter for the attempts that could unblock a gang by ending.
+
+    If the gang is blocked by a quota on a resource other than GPUs, every attempt qualifies.
+    """
     return ReleaseCandidates(state, shape.ask, is_any=block is not None and not block.resource.startswith("gpus"))
 
 
 def may_preempt(state: State, shape: Shape, live: LiveWorkflow) -> bool:
-    """Could there be anybody to stop for it? A quick look: something is due to it, or its tenant runs what is less
-    urgent."""
+    """Check cheaply whether a gang could reclaim quota or preempt lower-priority work in its project."""
     if live.tenant.has_quota and levels_due(shape, live.tenant):
         return True
     return state.policy.preempt == "all" and state.holders.are_below(live.row.priority, live.tenant.path)
 
 
 def grace_ms(state: State, attempt: AttemptId) -> int:
-    """How long it may go on when it is told to stop."""
+    """Return how long an attempt may keep running after a stop request."""
     task = state.workflows[attempt.workflow].dag.tasks[attempt.task]
     return task.checkpoint.grace_ms if task.checkpoint else state.limits.stop_grace_ms
 
 
-def _victims(state: State, shape: Shape, live: LiveWorkflow, block: QuotaBlock | None, now_ms: int) -> list[Victim]:
-    """Whoever may be stopped for it and would help, those first whose work is the least loss. So many at most as
-    one preemption may stop, or as there are nodes: on a large cluster the cheapest are thinly spread, and it may take
-    a whole node. Where its own quota is in the way, what others hold does not matter."""
-    relief = _relief(state, shape, block)
-    found: list[Victim] = []
+def _candidate_victims(
+    state: State, shape: Shape, workflow: LiveWorkflow, block: QuotaBlock | None, now_ms: int
+) -> list[Victim]:
+    """Return the candidate victims for a gang, in the order in which they should be preempted.
+
+    The list is limited to `victims_count` or the node count, whichever is larger, up to `MAX_CANDIDATES`. A large
+    cluster needs more candidates to free a whole node, because the cheapest ones are scattered.
+
+    Other tenants are not considered if the gang is blocked by its own tenant's quota.
+    """
+    candidates = _release_candidates(state, shape, block)
+    victims: list[Victim] = []
     if state.policy.preempt == "all":
-        less_urgent = (one for one in relief.of(live.tenant.path) if one[2].row.priority < live.row.priority)
-        found += _of_one_project(state, LOWER_PRIORITY, less_urgent, now_ms)
+        lower_priority = (
+            allocation
+            for allocation in candidates.of(workflow.tenant.path)
+            if allocation[2].row.priority < workflow.row.priority
+        )
+        victims += _project_victims(state, LOWER_PRIORITY, lower_priority, now_ms)
     if block is None or block.is_pool:
-        found += _borrowers(state, shape, live, relief, now_ms)
-    looked_count = min(LOOKED_MOST_COUNT, max(state.policy.victims_count, len(state.space.nodes)))
-    return _by_node(state, shape, found)[:looked_count] or nsmallest(looked_count, found)
+        victims += _reclaim_victims(state, shape, workflow, candidates, now_ms)
+    limit = min(LOOKED_MOST_COUNT, max(state.policy.victims_count, len(state.space.nodes)))
+    return _order_by_node_cost(state, shape, victims)[:limit] or nsmallest(limit, victims)
 
 
-def _by_node(state: State, shape: Shape, victims: list[Victim]) -> list[Victim]:
-    """For a gang that takes whole nodes: those on nodes that would be empty without them, the nodes first on which the
-    least work is lost. Empty for other gangs, and where there is no such node."""
-    ask, nodes = shape.ask, state.space.nodes
-    size = ask.gpu_count * shape.sizes()[-1]
-    if shape.gang.topology not in (SAME_NODE, COMPACT) or ask.gpu_millis != WHOLE_MILLIS or not ask.gpu_count:
+def _order_by_node_cost(state: State, shape: Shape, victims: list[Victim]) -> list[Victim]:
+    """Order the candidate victims so that the nodes that are cheapest to empty come first.
+
+    Only candidates on nodes whose GPUs can all be freed are included. Return an empty list if there is no such node, or
+    if the gang does not need whole nodes.
+    """
+    request, nodes = shape.ask, state.space.nodes
+    gang_gpus = request.gpu_count * shape.sizes()[-1]
+    if shape.gang.topology not in (SAME_NODE, COMPACT) or request.gpu_millis != WHOLE_MILLIS or not request.gpu_count:
         return []
     lost: dict[str, int] = {}
-    freed = {name: one.whole_count for name, one in nodes.items() if 0 < one.node.gpu_count <= size}
-    ending = [(0, 0, 0, 0, attempt) for attempt in state.holders.stopping]
-    for _, work, _, _, attempt in (*ending, *victims):
+    freed = {name: one.whole_count for name, one in nodes.items() if 0 < one.node.gpu_count <= gang_gpus}
+    stopping = [(0, 0, 0, 0, attempt) for attempt in state.holders.stopping]
+    for _, work, _, _, attempt in (*stopping, *victims):
         for place in held(state, attempt)[0]:
             if place.node in freed:
                 lost[place.node] = lost.get(place.node, 0) + work
@@ -173,132 +214,157 @@ def _by_node(state: State, shape: Shape, victims: list[Victim]) -> list[Victim]:
     cost = {name: work for name, work in lost.items() if freed[name] >= nodes[name].node.gpu_count}
 
     def rank(victim: Victim) -> tuple[int, int, str, Victim] | None:
-        why, _lost, _priority, _sequence, attempt = victim
+        reason, _lost, _priority, _sequence, attempt = victim
         places, _ = held(state, attempt)
-        there = [(cost[place.node], place.node) for place in places if place.node in cost]
-        return (why, *min(there), victim) if there else None
+        node_costs = [(cost[place.node], place.node) for place in places if place.node in cost]
+        return (reason, *min(node_costs), victim) if node_costs else None
 
-    return [victim for _why, _cost, _node, victim in sorted(filter(None, map(rank, victims)))]
+    return [victim for _reason, _cost, _node, victim in sorted(filter(None, map(rank, victims)))]
 
 
-def _borrowers(
-    state: State, shape: Shape, live: LiveWorkflow, relief: ReleaseCandidates, now_ms: int
+def _reclaim_victims(
+    state: State, shape: Shape, workflow: LiveWorkflow, candidates: ReleaseCandidates, now_ms: int
 ) -> Iterator[Victim]:
-    """Those who hold what is due to it, for as long as their tenant would hold more than its own."""
-    over = borrowing_siblings(levels_due(shape, live.tenant), amounts(shape.ask, 1))
-    for path in state.holders.tenants() if over else ():
+    """Yield candidate victims from the tenants that are borrowing quota that this gang may reclaim."""
+    borrower_paths = borrowing_siblings(levels_due(shape, workflow.tenant), amounts(shape.ask, 1))
+    for path in state.holders.tenants() if borrower_paths else ():
         tenant = state.tenancy.tenant(path)
-        if tenant is not live.tenant and any(level.path in over for level in tenant.chain()):
-            yield from _of_one_project(state, LENT, relief.of(path), now_ms)
+        if tenant is not workflow.tenant and any(level.path in borrower_paths for level in tenant.chain()):
+            yield from _project_victims(state, LENT, candidates.of(path), now_ms)
 
 
-def _of_one_project(state: State, why: int, holders: Iterable[Held], now_ms: int) -> list[Victim]:
-    """Those of them that run and that nobody stops yet. The less urgent ones come first, whatever work they lose: an
-    urgent one would stop them in turn, and the work of both would be lost. So it counts for at least as much."""
-    found: list[Victim] = []
-    for order, attempt, live in holders:
-        item = live.tasks[attempt.task].items[attempt.item]
+def _project_victims(state: State, reason: int, allocations: Iterable[Held], now_ms: int) -> list[Victim]:
+    """Turn one project's launching and running attempts into candidate victims.
+
+    Each candidate's lost work is raised to at least that of all lower-priority candidates, so that those are preempted
+    first. Otherwise a high-priority victim would preempt them next, and both would lose their work.
+    """
+    victims: list[Victim] = []
+    for sequence, attempt, workflow in allocations:
+        item = workflow.tasks[attempt.task].items[attempt.item]
         if item.state == "admitted":
-            state.lanes.leave()  # in this very cycle: it can be stopped in the next one
+            state.lanes.leave()  # The attempt was just admitted and cannot be preempted until the next cycle.
         if item.live is not None and item.state in ("launching", "running"):
-            found.append((why, work_lost(live, attempt, item.live, now_ms), live.row.priority, order, attempt))
-    if len({priority for _, _, priority, _, _ in found}) > 1:
-        most = 0
-        for k, (_, lost, priority, order, attempt) in enumerate(sorted(found, key=itemgetter(2, 1))):
-            most = max(most, lost)
-            found[k] = (why, most, priority, order, attempt)
-    return found
+            victims.append(
+                (reason, work_lost(workflow, attempt, item.live, now_ms), workflow.row.priority, sequence, attempt)
+            )
+    if len({priority for _, _, priority, _, _ in victims}) > 1:
+        max_lost = 0
+        for k, (_, lost, priority, sequence, attempt) in enumerate(sorted(victims, key=itemgetter(2, 1))):
+            max_lost = max(max_lost, lost)
+            victims[k] = (reason, max_lost, priority, sequence, attempt)
+    return victims
 
 
 def work_lost(live: LiveWorkflow, attempt: AttemptId, running: Attempt, now_ms: int) -> int:
-    """What is lost when this attempt stops now: GPU milliseconds (processor milliseconds where it has no GPU), since
-    its last checkpoint, else since it began."""
+    """Estimate the work that an attempt would lose if it were preempted now.
+
+    The result is the milliseconds since its start or last checkpoint, multiplied by its size. Each GPU counts as 1,000.
+    For an attempt without GPUs, each CPU counts as 1.
+    """
     since_ms = max(0, now_ms - max(running.running_at_ms or now_ms, running.saved_at_ms))
-    ask = live.dag.tasks[attempt.task].resources
-    weight = ask.gpu_count * 1_000 or ask.cpu_millis // 1_000 or 1
+    request = live.dag.tasks[attempt.task].resources
+    weight = request.gpu_count * 1_000 or request.cpu_millis // 1_000 or 1
     return since_ms * weight * len(running.places)
 
 
 def levels_due(shape: Shape, tenant: Tenant) -> tuple[Tenant, ...]:
-    """The levels above a project at which the gang would be within what is guaranteed, and beside which somebody holds
-    some of that: it is lent. Empty = nothing is due to it, or nobody has it."""
-    asked = shape.asked
-    return tuple(level for level in tenant.chain() if lends(level, asked) and is_within_nominal_quota(level, asked))
+    """Return the tenants, among `tenant` and its ancestors, that could reclaim quota for a gang of this shape.
+
+    A tenant qualifies if the gang fits within its nominal quota and a sibling is borrowing a requested resource.
+    """
+    requested = shape.asked
+    return tuple(
+        level for level in tenant.chain() if lends(level, requested) and is_within_nominal_quota(level, requested)
+    )
 
 
 def lends(level: Tenant, asked: Amounts) -> bool:
-    """Does somebody beside this level hold something of what it has a quota of, and is asked?"""
-    above = level.parent
-    return above is not None and any(resource in level.row.quotas and above.lent.get(resource) for resource in asked)
+    """Return whether any child of the tenant's parent borrows a requested resource covered by the tenant's quotas."""
+    parent = level.parent
+    return parent is not None and any(resource in level.row.quotas and parent.lent.get(resource) for resource in asked)
 
 
 def borrowing_siblings(due: tuple[Tenant, ...], asked: Amounts) -> frozenset[str]:
-    """Paths of the levels beside one that is due that hold more than their own of what is asked; only to be asked."""
+    """Return the paths of the borrowing siblings from which the tenants in `due` may reclaim a requested resource.
+
+    Use the set only for membership tests, because its order is not deterministic.
+    """
     return frozenset(
         level.path
-        for beside in due
-        for level in (beside.parent.children.values() if beside.parent else ())
-        if level is not beside and _is_over(level, beside, asked)
+        for lender in due
+        for level in (lender.parent.children.values() if lender.parent else ())
+        if level is not lender and _borrows_from(level, lender, asked)
     )
 
 
 def holds_lent(due: tuple[Tenant, ...], shape: Shape, tenant: Tenant) -> bool:
-    """Does `tenant` hold more than its own of what is asked, at a level beside one that is due?"""
-    asked = amounts(shape.ask, 1)
+    """Return whether `tenant` or an ancestor is borrowing resources that a sibling in `due` may reclaim."""
+    requested = amounts(shape.ask, 1)
     for level in tenant.chain():
-        for beside in due:
-            if level is not beside and level.parent is beside.parent and _is_over(level, beside, asked):
+        for lender in due:
+            if level is not lender and level.parent is lender.parent and _borrows_from(level, lender, requested):
                 return True
     return False
 
 
 def safe_size(state: State, tenant: Tenant, shape: Shape, promised: int) -> int:
-    """Others were stopped so that a gang of this shape may start with the promised number of replicas. The most with
-    which it may start: more only of what nobody who waits could claim."""
-    more = range(promised + 1, shape.gang.replicas + 1)
-    return promised + bisect_left(more, True, key=lambda size: not is_safe(state, tenant, shape.ask, size))
+    """Return the largest size at which an elastic gang may start after preempting for `promised` replicas.
+
+    The gang gets additional replicas only if no pending gang could reclaim their resources.
+    """
+    larger_sizes = range(promised + 1, shape.gang.replicas + 1)
+    return promised + bisect_left(larger_sizes, True, key=lambda size: not is_safe(state, tenant, shape.ask, size))
 
 
 def is_safe(state: State, tenant: Tenant, ask: Resources, replicas: int) -> bool:
-    """If `tenant` held so many replicas more, could it keep them? Not if some of that is due to somebody who waits."""
+    """Return whether a tenant could start these replicas without another tenant's pending gang reclaiming them."""
     if not state.tenancy.has_quotas:
         return True
     with state.tenancy.trial():
         state.tenancy.charge(tenant, amounts(ask, replicas))
         for level in tenant.chain():
-            for beside in level.parent.children.values() if level.parent is not None else ():
-                if beside is not level and beside.row.quotas and _claims(state, beside, level):
+            for lender in level.parent.children.values() if level.parent is not None else ():
+                if lender is not level and lender.row.quotas and _has_pending_reclaim(state, lender, level):
                     return False
     return True
 
 
-def _claims(state: State, beside: Tenant, level: Tenant) -> bool:
-    """Does anything wait below `beside` to which some of what `level` holds is due? An elastic gang will do with its
-    least size in the end."""
-    for branch in state.lanes.branches.get(beside.path, {}).values():
-        ask, gang = branch.kind.shape.ask, branch.kind.shape.gang
-        is_owed = is_within_nominal_quota(beside, amounts(ask, gang.min_replicas or gang.replicas))
-        if is_owed and _is_over(level, beside, amounts(ask, 1)) and has_work(state, branch):
+def _has_pending_reclaim(state: State, lender: Tenant, borrower: Tenant) -> bool:
+    """Return whether `lender` or a descendant has a pending gang that could reclaim resources from `borrower`.
+
+    An elastic gang counts at its minimum size, which it will eventually accept.
+    """
+    for branch in state.lanes.branches.get(lender.path, {}).values():
+        request, gang = branch.kind.shape.ask, branch.kind.shape.gang
+        is_within_nominal = is_within_nominal_quota(lender, amounts(request, gang.min_replicas or gang.replicas))
+        if is_within_nominal and _borrows_from(borrower, lender, amounts(request, 1)) and has_work(state, branch):
             return True
     return False
 
 
-def _is_over(level: Tenant, beside: Tenant, asked: Amounts) -> bool:
-    """Of what is guaranteed to the one beside it; without a quota of its own nothing is its own. Nobody has a right to
-    what is guaranteed to the other alone, or each could take from the other by what the other has no quota of (L7)."""
-    quotas = level.row.quotas
-    if any(quotas[r].nominal for r in asked if r in quotas and r not in beside.row.quotas):
+def _borrows_from(borrower: Tenant, lender: Tenant, requested: Amounts) -> bool:
+    """Return whether `borrower` exceeds its nominal quota for a requested resource for which `lender` has a quota.
+
+    A missing quota counts as zero. Return False if the request includes a resource for which only `borrower` has a
+    quota. Otherwise two tenants with quotas on different resources could preempt each other forever (invariant L7).
+    """
+    quotas = borrower.row.quotas
+    if any(quotas[r].nominal for r in requested if r in quotas and r not in lender.row.quotas):
         return False
-    for resource in asked:
-        if resource in beside.row.quotas:
-            own = quotas.get(resource)
-            if level.usage.get(resource, 0) > (own.nominal if own else 0):
+    for resource in requested:
+        if resource in lender.row.quotas:
+            quota = quotas.get(resource)
+            if borrower.usage.get(resource, 0) > (quota.nominal if quota else 0):
                 return True
     return False
 
 
 class SimulatedEviction:
-    """The state as if some attempts had ended, for as long as it is open; everything that is stopping has ended."""
+    """A dry run that tests whether a pending gang would fit after some attempts were evicted.
+
+    On entry, the attempts that are already stopping are treated as ended. All changes are undone on exit.
+    """
 
     def __init__(self, state: State, shape: Shape, tenant: Tenant, domains: frozenset[str]) -> None:
         self._state = state
@@ -313,43 +379,43 @@ class SimulatedEviction:
         self._tenancy.__enter__()
         for attempt in self._state.holders.stopping:
             self.end(attempt)
-        self._keep_promises()
+        self._apply_reservations()
         return self
 
-    def _keep_promises(self) -> None:
-        """What others are being stopped for already is not there for this one."""
+    def _apply_reservations(self) -> None:
+        """Allocate the capacity and quota reserved by earlier preemptions, so that this gang cannot count on them."""
         state = self._state
-        for found in state.reservations.values():
-            places = promised_places(state, found) if found.victims else None
+        for reservation in state.reservations.values():
+            places = promised_places(state, reservation) if reservation.victims else None
             if places is not None:
-                state.space.take(places, found.ask)
-                state.tenancy.charge(*promised(state, found))
+                state.space.take(places, reservation.ask)
+                state.tenancy.charge(*promised(state, reservation))
 
     def __exit__(self, *error: Any) -> None:
         self._tenancy.__exit__(*error)
         self._space.__exit__(*error)
 
     def end(self, attempt: AttemptId) -> None:
-        """As if it had ended."""
-        live, places, ask, amounts = self._holding(attempt)
-        self._state.tenancy.discharge(live.tenant, amounts)
-        self._space.give(places, ask)
+        """Simulate evicting an attempt by releasing its capacity and quota."""
+        workflow, places, request, amounts = self._allocation_of(attempt)
+        self._state.tenancy.discharge(workflow.tenant, amounts)
+        self._space.give(places, request)
 
     def undo(self, attempt: AttemptId) -> None:
-        """It has not ended after all."""
-        live, places, ask, amounts = self._holding(attempt)
-        self._state.tenancy.charge(live.tenant, amounts)
-        self._space.take(places, ask)
+        """Undo a simulated eviction by allocating the attempt's capacity and quota again."""
+        workflow, places, request, amounts = self._allocation_of(attempt)
+        self._state.tenancy.charge(workflow.tenant, amounts)
+        self._space.take(places, request)
 
-    def _holding(self, attempt: AttemptId) -> tuple[LiveWorkflow, tuple[Place, ...], Resources, Amounts]:
-        live = self._state.workflows[attempt.workflow]
-        running = live.tasks[attempt.task].items[attempt.item].live
+    def _allocation_of(self, attempt: AttemptId) -> tuple[LiveWorkflow, tuple[Place, ...], Resources, Amounts]:
+        workflow = self._state.workflows[attempt.workflow]
+        running = workflow.tasks[attempt.task].items[attempt.item].live
         assert running is not None
-        ask = self._state.ask_of(attempt, live)
-        return live, running.places, ask, amounts_on(ask, len(running.places), running.models)
+        request = self._state.ask_of(attempt, workflow)
+        return workflow, running.places, request, amounts_on(request, len(running.places), running.models)
 
     def fits(self) -> tuple[Place, ...] | None:
-        """Where the gang would go."""
+        """Return a placement for the gang at its smallest acceptable size, or None if it lacks quota or capacity."""
         state, shape = self._state, self._shape
         size = shape.sizes()[-1]
         if check_gang(state.tenancy, self._tenant, shape.ask, size) is not None:
@@ -358,7 +424,7 @@ class SimulatedEviction:
         return find_places(state.space, shape.ask, shape.gang, size, self._domains, models)
 
     def fits_without(self, attempts: Iterable[AttemptId]) -> tuple[Place, ...] | None:
-        """Where it would go if these ended as well."""
+        """Return the placement that the gang would get if these attempts were also evicted, or None."""
         with self.trial():
             for attempt in attempts:
                 self.end(attempt)
@@ -366,49 +432,54 @@ class SimulatedEviction:
 
     @contextmanager
     def trial(self) -> Iterator[None]:
-        """What ends within it has not ended afterwards."""
+        """Start a nested dry run whose evictions are undone on exit."""
         with self._state.space.trial(), self._state.tenancy.trial():
             yield
 
     def fair(self, victims: list[Victim]) -> list[AttemptId]:
-        """Of victims, in their order, those who may be stopped if all before them are: a tenant keeps what is its
-        own."""
-        state, found = self._state, list[AttemptId]()
-        due = levels_due(self._shape, self._tenant)
+        """Return the candidates that may still be preempted after the candidates before them have been evicted.
+
+        Reclaim takes no more victims from a tenant once that tenant is back within its nominal quota.
+        """
+        state, eligible = self._state, list[AttemptId]()
+        lenders = levels_due(self._shape, self._tenant)
         with state.tenancy.trial():
-            for why, _, _, _, attempt in victims:
+            for reason, _, _, _, attempt in victims:
                 tenant = state.workflows[attempt.workflow].tenant
-                if why == LOWER_PRIORITY or holds_lent(due, self._shape, tenant):
-                    _, _, _, charged = self._holding(attempt)
+                if reason == LOWER_PRIORITY or holds_lent(lenders, self._shape, tenant):
+                    _, _, _, charged = self._allocation_of(attempt)
                     state.tenancy.discharge(tenant, charged)
-                    found.append(attempt)
-        return found
+                    eligible.append(attempt)
+        return eligible
 
 
-def _fewest(state: State, attempted: SimulatedEviction, victims: list[Victim]) -> list[AttemptId]:
-    """The first of them without whom the gang fits, and of those only whom it takes: most hold nothing where it goes.
-    Empty when all of them would not do."""
-    found = fewest(iter(attempted.fair(victims)), attempted.end, attempted.trial, attempted.fits)
-    if found is None:
+def _minimal_victims(state: State, simulation: SimulatedEviction, victims: list[Victim]) -> list[AttemptId]:
+    """Return a minimal set of victims that lets the gang fit, or an empty list if none is found.
+
+    Start with the shortest sufficient prefix of the candidates. Most of these are not on the gang's nodes, so try to
+    drop those in one step before checking the rest individually.
+    """
+    result = fewest(iter(simulation.fair(victims)), simulation.end, simulation.trial, simulation.fits)
+    if result is None:
         return []
-    chosen, places = found
-    nodes = {place.node for place in places}  # only asked
-    there = [who for who in chosen if any(place.node in nodes for place in held(state, who)[0])]
-    if attempted.fits_without(there) is not None:
-        chosen = there
-    return _spared(attempted, chosen) if len(chosen) <= SPARED_COUNT else []
+    chosen, places = result
+    nodes = {place.node for place in places}  # membership tests only
+    on_gang_nodes = [attempt for attempt in chosen if any(place.node in nodes for place in held(state, attempt)[0])]
+    if simulation.fits_without(on_gang_nodes) is not None:
+        chosen = on_gang_nodes
+    return _drop_unneeded(simulation, chosen) if len(chosen) <= SPARED_COUNT else []
 
 
-def _spared(attempted: SimulatedEviction, chosen: list[AttemptId]) -> list[AttemptId]:
-    """Without each that is not needed after all, the dearest first."""
+def _drop_unneeded(simulation: SimulatedEviction, chosen: list[AttemptId]) -> list[AttemptId]:
+    """Return the victims that are really needed, after trying to spare each one, most expensive first."""
     needed = list(chosen)
-    with attempted.trial():
+    with simulation.trial():
         for attempt in chosen:
-            attempted.end(attempt)
+            simulation.end(attempt)
         for attempt in reversed(chosen):
-            attempted.undo(attempt)
-            if attempted.fits() is not None:
+            simulation.undo(attempt)
+            if simulation.fits() is not None:
                 needed.remove(attempt)
             else:
-                attempted.end(attempt)
+                simulation.end(attempt)
     return needed

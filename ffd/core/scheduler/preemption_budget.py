@@ -1,7 +1,11 @@
-"""For which gangs it is looked whom to stop: so many in one cycle, none twice, none of which it is known that nobody
-can be stopped.
+"""Limit the searches for preemption victims in one scheduling cycle.
 
-Made and asked by `scheduler.cycle`, once for each cycle. Never here: whom to stop (`scheduler.preemption`).
+A search is expensive and usually fails. A cycle therefore runs only a few searches, and at most one for each
+combination of tenant, shape and priority. It skips searches that are known to fail.
+
+For example, if six different gangs could preempt, the first four get a search and the other two wait for the next
+cycle. A failed search for a GPU gang is cached until allocations, nodes or quotas change, so it does not use up that
+cycle's budget too.
 """
 
 from __future__ import annotations
@@ -18,108 +22,121 @@ from ffd.core.spec import Resources
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
 
-PREEMPTIONS_COUNT = 4  # looks for victims in one cycle: the head of the line has the right to it, not everybody
+PREEMPTIONS_COUNT = 4  # The gangs at the front of the queue get these searches.
 
 
 class VictimSearchBudget:
-    """The looks of one cycle. In a rehearsal nothing is remembered beyond it."""
+    """One cycle's budget of searches for preemption victims. A dry run caches no results for later cycles."""
 
     def __init__(self, state: State) -> None:
         self.left_count = PREEMPTIONS_COUNT if state.policy.preempt != "off" else 0
         self.in_vain = FailedVictimSearches(state)
         self._state = state
-        self._is_real = not state.lanes.journal.is_open
-        self._looked: dict[tuple[Tenant, Shape, int], None] = {}  # only asked
-        self._put_off: dict[Lane, None] = {}  # with more looks it would have been looked for them
+        self._uses_cache = not state.lanes.journal.is_open
+        self._searched: dict[tuple[Tenant, Shape, int], None] = {}  # membership tests only
+        self._postponed: dict[Lane, None] = {}  # lanes skipped because the budget ran out
 
     def begin(self, lane: Lane, live: LiveWorkflow, now_ms: int) -> bool:
-        """Is it to be looked for a gang of this lane and workflow now? Then that is one of the looks."""
-        state, shape, who = self._state, lane.kind.shape, (live.tenant, lane.kind.shape, live.row.priority)
-        is_for, now = (live.tenant.path, live.row.priority), self._stamps()
+        """Return whether to search for victims for this gang now. If so, deduct one search from the budget."""
+        state, shape, search_key = self._state, lane.kind.shape, (live.tenant, lane.kind.shape, live.row.priority)
+        cache_key, versions = (live.tenant.path, live.row.priority), self._versions()
         if state.policy.preempt == "off":
             return False
-        if self._is_real and shape.was_in_vain(is_for, now, state.holders.stamp):
-            self.in_vain.add(*who)
+        if self._uses_cache and shape.was_in_vain(cache_key, versions, state.holders.stamp):
+            self.in_vain.add(*search_key)
             return False
-        if who in self._looked or (self._is_real and shape.is_patient(is_for, now, now_ms)):
+        if search_key in self._searched or (self._uses_cache and shape.is_patient(cache_key, versions, now_ms)):
             return False
         if not may_preempt(state, shape, live):
-            self._remember(shape, live, is_without_room=False)
+            self._cache_failure(shape, live, is_without_room=False)
             return False
         if not self.left_count:
-            self._put_off[lane] = None
+            self._postponed[lane] = None
             return False
-        self._looked[who] = None
+        self._searched[search_key] = None
         self.left_count -= 1
         return True
 
     def wait(self, lane: Lane, live: LiveWorkflow, until_ms: int) -> None:
-        """It will start by itself: not to be looked for again before this instant."""
-        if self._is_real:
+        """Defer the gang's next victim search until `until_ms`, because it should start soon without preemption."""
+        if self._uses_cache:
             self._state.lanes.patient[lane] = until_ms
-            lane.kind.shape.wait_for((live.tenant.path, live.row.priority), until_ms, self._stamps())
+            lane.kind.shape.wait_for((live.tenant.path, live.row.priority), until_ms, self._versions())
 
     def give_up(self, lane: Lane, live: LiveWorkflow, block: QuotaBlock | None) -> None:
-        """Nobody can be stopped for it, whom quota forbids now (`block`) or room."""
-        self._remember(lane.kind.shape, live, is_without_room=True)
-        if block is not None and self._is_real:
+        """Record a failed victim search. `block` is the quota that blocks the gang, or None if it lacks capacity."""
+        self._cache_failure(lane.kind.shape, live, is_without_room=True)
+        if block is not None and self._uses_cache:
             self._state.lanes.roomless[lane] = self._state.space.version
 
     def put_off(self, news: Iterable[Lane]) -> dict[Lane, None]:
-        """At the end, with the news that are left: for whom it was not looked because others used up the looks."""
-        is_short = not self.left_count and self._state.policy.preempt != "off"
-        return {lane: None for lane in (*self._put_off, *news) if is_short and lane.branch.lane is lane}
+        """Return the lanes that got no victim search because the budget ran out.
 
-    def _stamps(self) -> tuple[int, int, int]:
-        """As long as these are the same, so is for a gang of GPUs what others hold of what matters to it."""
+        Call this at the end of the cycle, passing the lanes that were not checked yet as `news`.
+        """
+        is_exhausted = not self.left_count and self._state.policy.preempt != "off"
+        return {lane: None for lane in (*self._postponed, *news) if is_exhausted and lane.branch.lane is lane}
+
+    def _versions(self) -> tuple[int, int, int]:
+        """Return the versions of the GPU allocations, inventory and tenant settings, to validate cached searches."""
         state = self._state
         return state.holders.gpu_stamp, state.space.inventory_version, state.tenancy.rules_count
 
-    def _remember(self, shape: Shape, live: LiveWorkflow, *, is_without_room: bool) -> None:
-        """That nobody can be stopped: for gangs of GPUs beyond this cycle."""
+    def _cache_failure(self, shape: Shape, live: LiveWorkflow, *, is_without_room: bool) -> None:
+        """Record that a gang has no preemption victims. For a GPU gang, cache this result for later cycles too."""
         state = self._state
         self.in_vain.add(live.tenant, shape, live.row.priority)
-        if shape.ask.has_gpus and self._is_real:
-            is_by_all = depends_on_all(state, shape, live.tenant, is_without_room=is_without_room)
-            stamp = state.holders.stamp if is_by_all else ANY_STAMP
-            shape.give_up_for((live.tenant.path, live.row.priority), self._stamps(), stamp)
+        if shape.ask.has_gpus and self._uses_cache:
+            depends_on_any = depends_on_all(state, shape, live.tenant, is_without_room=is_without_room)
+            stamp = state.holders.stamp if depends_on_any else ANY_STAMP
+            shape.give_up_for((live.tenant.path, live.row.priority), self._versions(), stamp)
 
 
 class FailedVictimSearches:
-    """For whom nobody could be stopped in this cycle. Could what is admitted after them be stopped for one of them? A
-    quick look, which costs the same for many of them."""
+    """A summary of the gangs that found no preemption victims in this cycle.
+
+    It detects whether a gang admitted later could be a victim for one of them. The cost of this check does not depend
+    on the number of failed searches.
+    """
 
     def __init__(self, state: State) -> None:
-        self._is_by_priority = state.policy.preempt == "all"
-        self._priorities: dict[Tenant, int] = {}  # the highest
-        self._due: dict[Tenant, dict[str, None]] = {}  # what is due to somebody right below this level
+        self._preempts_by_priority = state.policy.preempt == "all"
+        self._priorities: dict[Tenant, int] = {}  # highest priority among each tenant's failed searches
+        self._reclaimable: dict[Tenant, dict[str, None]] = {}  # parent tenant -> resources that a child could reclaim
 
     def add(self, tenant: Tenant, shape: Shape, priority: int) -> None:
         self._priorities[tenant] = max(priority, self._priorities.get(tenant, priority))
         for level in tenant.chain() if tenant.has_quota else ():
             if level.parent is not None and is_within_nominal_quota(level, shape.asked):
-                bounded = (resource for resource in shape.asked if resource in level.row.quotas)
-                self._due.setdefault(level.parent, {}).update(dict.fromkeys(bounded))
+                limited = (resource for resource in shape.asked if resource in level.row.quotas)
+                self._reclaimable.setdefault(level.parent, {}).update(dict.fromkeys(limited))
 
     def may_stop(self, live: LiveWorkflow, ask: Resources, replicas: int) -> bool:
-        """What will hold this much is less urgent than one of them, or makes its tenant borrow beside one of them."""
+        """Return whether a gang that is about to be admitted could be a victim for one of the failed searches.
+
+        This is possible if it has a lower priority in the same project, or if it borrows quota that a sibling tenant
+        could reclaim.
+        """
         priority = live.row.priority
-        if self._is_by_priority and priority < self._priorities.get(live.tenant, priority):
+        if self._preempts_by_priority and priority < self._priorities.get(live.tenant, priority):
             return True
-        if not self._due:
+        if not self._reclaimable:
             return False
-        asked = amounts(ask, replicas)
+        requested = amounts(ask, replicas)
         for level in live.tenant.chain():
-            for resource in self._due.get(level.parent, ()) if level.parent is not None else ():
+            for resource in self._reclaimable.get(level.parent, ()) if level.parent is not None else ():
                 quota = level.row.quotas.get(resource)
-                if level.usage.get(resource, 0) + asked.get(resource, 0) > (quota.nominal if quota else 0):
+                if level.usage.get(resource, 0) + requested.get(resource, 0) > (quota.nominal if quota else 0):
                     return True
         return False
 
 
 def depends_on_all(state: State, shape: Shape, tenant: Tenant, *, is_without_room: bool) -> bool:
-    """That nobody can be stopped for a gang of GPUs: may it be otherwise because of who holds none? They may be in the
-    way on its nodes; hold what a quota bounds besides GPUs; be whom it follows."""
+    """Return whether allocations without GPUs could change the result of a failed victim search for a GPU gang.
+
+    Such allocations matter if they count against a quota that the gang needs. If the gang failed to fit
+    (`is_without_room`), they can also occupy its nodes or belong to a task that it must run near.
+    """
     if any(not resource.startswith("gpus") for resource in shape.resources & tenant.quoted):
         return True
     return is_without_room and (bool(shape.follows) or is_tight(state.space, shape.ask))

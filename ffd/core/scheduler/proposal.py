@@ -1,6 +1,6 @@
-"""What a scheduling cycle proposes, and whether it still holds: the second half of plan and verify.
+"""Scheduling proposals and their verification.
 
-Made by `scheduler.cycle`; verified by `core.step` right before it is applied. Never here: finding anything.
+`scheduler.cycle` creates proposals, and `core.step` verifies each one just before applying it (design rule 10).
 """
 
 from __future__ import annotations
@@ -13,7 +13,15 @@ from ffd.core.state.apply import State
 
 
 class Proposal:
-    """One gang, and where each of its replicas goes. With a `promise`: nowhere yet, its `victims` must stop first."""
+    """A proposal to admit a gang, or to preempt other gangs for it.
+
+    Attributes:
+        attempt: The ID that the gang's new attempt will have.
+        places: The placement of each replica. Empty for a preemption.
+        lane: The gang's lane in the ready queue.
+        promise: For a preemption, the reservation that protects the freed resources.
+        victims: The attempts to preempt. Empty for an admission.
+    """
 
     __slots__ = ("attempt", "lane", "places", "promise", "victims")
 
@@ -28,13 +36,16 @@ class Proposal:
 
 
 def verify(state: State, proposal: Proposal) -> bool:
-    """Is this proposal right against the state as it is now: item ready, quota there, every replica fits where it says;
-    victims alive and not yet told to stop?"""
+    """Return whether a proposal is valid in the current state.
+
+    The item must be ready and allowed to run. An admission must be within quota, and every replica must fit at its
+    placement. For a preemption, every victim must be launching or running.
+    """
     attempt = proposal.attempt
-    found = state.find(attempt)
-    if found is None:
+    target = state.find(attempt)
+    if target is None:
         return False
-    live, task, item = found
+    live, task, item = target
     if item.state != "ready" or item.number + 1 != attempt.attempt:
         return False
     if live.row.state != "running" or live.is_doomed(attempt.task) or not live.tenant.is_open:
@@ -42,17 +53,17 @@ def verify(state: State, proposal: Proposal) -> bool:
     if proposal.victims:
         return all(_can_be_stopped(state, victim) for victim in proposal.victims)
     vertex = task.vertex
-    ask = vertex.spec.resources
+    request = vertex.spec.resources
     if live.tenant.has_quota:
-        held = vertex.held(len(proposal.places), state.models_of(proposal.places, ask))
-        if check_quota(live.tenant, held) is not None:
+        usage = vertex.held(len(proposal.places), state.models_of(proposal.places, request))
+        if check_quota(live.tenant, usage) is not None:
             return False
-    return not state.space.fits(proposal.places, ask)
+    return not state.space.fits(proposal.places, request)
 
 
 def _can_be_stopped(state: State, victim: AttemptId) -> bool:
-    found = state.current(victim)
-    if found is None:
+    current = state.current(victim)
+    if current is None:
         return False
-    _, _, item, _ = found
+    _, _, item, _ = current
     return item.state in ("launching", "running")

@@ -1,9 +1,22 @@
-"""Who is next: the most urgent gang of the tenant with the lowest share, level by level down the tenant tree.
+"""Fair-share queue order: choose the next gang by hierarchical dominant resource fairness (DRF).
 
-Hierarchical dominant resource fairness: at each level the child with the lowest weighted dominant share goes first
-(Ghodsi et al., NSDI 2011; Bhattacharya et al., SoCC 2013), a child within its nominal quota before one that would
-borrow; inside a project by priority with what waiting earned, then submit order, then the longest remaining path of the
-workflow. Called by `core.scheduler.cycle`. Never here: whether it fits.
+The search descends the tenant tree from the root (Ghodsi et al., NSDI 2011; Bhattacharya et al., SoCC 2013). At each
+level, tenants with nominal quota left go before tenants that must borrow. After that, the lowest weighted dominant
+share wins, and then the least recently served tenant. For example, without quotas:
+
+    tenant               share   order
+    research             40%
+      research/llm       35%     third
+      research/vision    5%      second
+    teaching             20%     first
+
+`research/vision` has the lowest share, but `teaching` goes first because only siblings are compared.
+
+Within a project, gangs are ordered by priority including aging, then by submission order, and then by the longest
+remaining path through the workflow.
+
+Each kind of pending item has its own tree of heaps (see `queue.groups`). `peek` finds the first gang of one kind, and
+`Heads` merges all kinds.
 """
 
 from __future__ import annotations
@@ -27,14 +40,14 @@ from ffd.core.quota.fair_share import own_share_billionths, share_billionths
 from ffd.core.quota.tenant_tree import UNKNOWN, Tenant
 from ffd.core.state.apply import State
 
-SPARE_COUNT: Final = 16  # old items that a heap may hold before it is rid of them
+SPARE_COUNT: Final = 16  # A heap is rebuilt when it has this many entries more than twice the number of children.
 
-# Keys along the path in the tenant tree, rank less what waiting earned, entry, order of the kind (no two are equal).
+# (branch keys from the root down, rank after aging, entry, index of the kind). The index makes each value unique.
 Urgency = tuple[object, ...]
 
 
 class Candidate:
-    """The next one of its kind. `urgency`: the smallest goes first."""
+    """A pending gang that the scheduler could try next. The candidate with the smallest `urgency` goes first."""
 
     __slots__ = ("entry", "lane", "order", "urgency")
 
@@ -46,97 +59,102 @@ class Candidate:
 
 
 def peek(state: State, kind: Kind, order: int) -> Candidate | None:
-    """The next gang of this kind; None when nothing of it may go. Drops what does not hold any more."""
-    if _is_alone(state):
+    """Return the next eligible gang of a kind, or None. Stale queue entries are removed along the way."""
+    if _is_single_project(state):
         for lane in kind.lanes.values():
             head = _head(state, lane)
             return None if head is None else Candidate((), *head, order, lane)
-    return _best(state, kind.root, (), order)
+    return _first_in_subtree(state, kind.root, (), order)
 
 
 def head_of(state: State, lane: Lane) -> Candidate | None:
-    """The next gang of one lane, whoever's turn it is; None when it has none that may go."""
-    head = _head(state, lane, is_all=True)
+    """Return the first eligible gang in a lane, or None. This ignores fair share and works on blocked lanes."""
+    head = _head(state, lane, include_blocked=True)
     return None if head is None else Candidate((), *head, 0, lane)
 
 
-def _is_alone(state: State) -> bool:
-    """Does only one project wait, which no quota bounds? Then there is nothing to compare between tenants."""
+def _is_single_project(state: State) -> bool:
+    """Return whether tenant ordering can be skipped, because only one project is pending and no quotas exist."""
     projects = state.lanes.projects
     return len(projects) == 1 and not state.tenancy.has_quotas
 
 
-def _best(state: State, branch: Branch, path: tuple[Key, ...], order: int) -> Candidate | None:
-    """The next gang below `branch`, to which these keys lead."""
+def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], order: int) -> Candidate | None:
+    """Return the next gang in a branch's subtree, or None. `path` holds the sort keys from the root to the branch."""
     if branch.is_closed:
         return None
     if branch.fresh:
-        _sort_in(state, branch)
+        _update_heap(state, branch)
     tenant, lane = branch.tenant, branch.lane
     head = _head(state, lane) if lane is not None and not branch.is_own_closed else None
-    is_beside = head is not None and tenant.children and tenant.parent is not None  # at the root: all in one line
-    own = _own_key(state, tenant) if is_beside else None
+    # A tenant's own lane competes with its children. The root is exempt, because its lane is the single queue for all
+    # projects.
+    competes_with_children = head is not None and tenant.children and tenant.parent is not None
+    own_key = _own_key(state, tenant) if competes_with_children else None
     heap = branch.heap
     while heap:
         key, child = heap[0]
         if key != child.key or not child.is_queued:
             heappop(heap)
             continue
-        if (own is not None and own < key) or (key[KEY_BORROWS] and branch.closed_pool):
-            break  # the others would borrow as well
-        found = _best(state, child, (*path, key), order)
-        if found is not None:
-            return found
+        if (own_key is not None and own_key < key) or (key[KEY_BORROWS] and branch.closed_pool):
+            break  # The tenant's own lane goes first, or all remaining children would borrow from an exhausted pool.
+        candidate = _first_in_subtree(state, child, (*path, key), order)
+        if candidate is not None:
+            return candidate
         state.lanes.journal.shuts(child)
         heappop(heap)
-        child.is_queued, child.is_known = False, True  # until something comes, or changes, below it
+        child.is_queued, child.is_known = False, True  # Skip the child until its subtree changes.
     if head is None or lane is None:
         return None
-    return Candidate(path if own is None else (*path, own), *head, order, lane)
+    return Candidate(path if own_key is None else (*path, own_key), *head, order, lane)
 
 
-def _head(state: State, lane: Lane, *, is_all: bool = False) -> tuple[int, Entry] | None:
-    if lane.blocked_at == state.space.version and not is_all:
-        is_seen = lane.looked_in_cycle == state.lanes.cycle_count
-        if is_seen or lane.kind.shape not in state.reservations:
+def _head(state: State, lane: Lane, *, include_blocked: bool = False) -> tuple[int, Entry] | None:
+    if lane.blocked_at == state.space.version and not include_blocked:
+        was_visited = lane.looked_in_cycle == state.lanes.cycle_count
+        if was_visited or lane.kind.shape not in state.reservations:
             return None
     return lane.head(state, bonus_of(state, lane))
 
 
 def bonus_of(state: State, lane: Lane) -> AgingBonus | None:
-    """What waiting earned the entries of this lane; None = nothing."""
+    """Return the priority aging calculator for a lane, or None if aging is off."""
     policy = state.policy
-    most = policy.aging_points_count if state.is_fair else 0
-    return state.lanes.bonus(lane, policy.aging_admissions_count, most) if most else None
+    max_points = policy.aging_points_count if state.is_fair else 0
+    return state.lanes.bonus(lane, policy.aging_admissions_count, max_points) if max_points else None
 
 
-def _sort_in(state: State, branch: Branch) -> None:
-    """Give the fresh children their keys. A heap with many old items is made anew."""
+def _update_heap(state: State, branch: Branch) -> None:
+    """Compute the sort keys of new and changed children, and push them onto the branch's heap.
+
+    The heap is rebuilt if it has accumulated too many outdated entries.
+    """
     for child in branch.fresh:
-        key = _key(child, _known_share(state, child.tenant))
-        is_there = child.is_stale and key == child.key
+        key = _key(child, _cached_share(state, child.tenant))
+        is_unchanged = child.is_stale and key == child.key
         child.is_stale, child.is_known = False, True
-        if is_there:
+        if is_unchanged:
             continue
         child.key = key
         heappush(branch.heap, (key, child))
         if branch.closed_pool and key[KEY_BORROWS] and child.tenant.has_own(branch.closed_pool):
-            branch.closed_pool = ""  # it need not borrow this
+            branch.closed_pool = ""  # This child has its own quota left for the exhausted resource.
     branch.fresh = []
     if len(branch.heap) > SPARE_COUNT + 2 * len(branch.children):
         branch.heap = [(child.key, child) for child in branch.children.values() if child.is_queued and child.key]
         heapify(branch.heap)
 
 
-def _known_share(state: State, tenant: Tenant) -> int:
-    """Its share as it was when `refresh` was called last: worked out once, whatever number of kinds compare it."""
+def _cached_share(state: State, tenant: Tenant) -> int:
+    """Return the tenant's share, which is cached until `refresh` sees that the tenant has changed."""
     if tenant.known_share < 0:
         tenant.known_share = share_billionths(state.tenancy, tenant)
     return tenant.known_share
 
 
 def key_of(state: State, branch: Branch) -> Key:
-    """What orders a branch among its siblings, as it is now."""
+    """Compute the current sort key that orders a branch among its siblings."""
     return _key(branch, share_billionths(state.tenancy, branch.tenant))
 
 
@@ -146,23 +164,26 @@ def _key(branch: Branch, share: int) -> Key:
 
 
 def _own_key(state: State, tenant: Tenant) -> Key:
-    """The tenant's own lane among its children, which it has rarely."""
+    """Return the sort key with which a tenant's own pending items compete against its child tenants."""
     return True, own_share_billionths(state.tenancy, tenant), tenant.served_at_count, ""
 
 
 def borrows(tenant: Tenant, asked: frozenset[str]) -> bool:
-    """Has it nothing left of its own of something that is asked? Then it would get what it may have to give back at
-    once. One that has some left goes by its share, however much it asks: if not, a tenant of large gangs would come
-    last although it holds less than is guaranteed to it (decision 12). Without a quota of it, nothing is its own."""
+    """Return whether the tenant has used up its nominal quota for a requested resource, or has no quota for any.
+
+    Such tenants sort last, because their allocations could be reclaimed immediately. The size of the request is
+    deliberately ignored. Otherwise a tenant with large gangs would sort last even while below its nominal quota
+    (decision 12).
+    """
     quotas = tenant.row.quotas
-    known = [tenant.usage.get(name, 0) >= quota.nominal for name, quota in quotas.items() if name in asked]
-    return not known or any(known)
+    exhausted = [tenant.usage.get(name, 0) >= quota.nominal for name, quota in quotas.items() if name in asked]
+    return not exhausted or any(exhausted)
 
 
 def refresh(state: State) -> None:
-    """Take in what changed in the tenant tree since the last time: usage, weights, quotas, the size of the cluster."""
-    if _is_alone(state):
-        return  # what changed is kept until it matters
+    """Update the queue order after changes to usage, weights, quotas or cluster capacity."""
+    if _is_single_project(state):
+        return  # The changes stay recorded until the tenant order matters again.
     if state.lanes.passed:
         state.lanes.offer_passed(state.space.version)
     for tenant in state.tenancy.take_changed():
@@ -175,113 +196,123 @@ def refresh(state: State) -> None:
 
 
 def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
-    """Quota said no: nothing of this kind is tried again in this part of the tree until something changes there. False:
-    there is no such part, because all projects stand in one line (`fifo`, `sjf`)."""
-    below: Branch | None = None
+    """Skip the lane's kind in the subtree that a quota blocks, until the tenant with that quota changes.
+
+    Return False if there is no such subtree, because all projects share one queue (`fifo` and `sjf`).
+    """
+    subtree: Branch | None = None
     branch: Branch | None = lane.branch
     while branch is not None and branch.tenant.path != block.tenant:
-        below, branch = branch, branch.parent
+        subtree, branch = branch, branch.parent
     if branch is None:
         return False
     state.lanes.journal.shuts(branch)
     branch.is_known = lane.branch.is_known = True
     if block.is_full:
         branch.is_closed = True
-    elif below is None:
+    elif subtree is None:
         branch.is_own_closed = True
-    elif below.tenant.reserve.get(block.resource):
-        lane.branch.is_own_closed = True  # its members keep some of it for themselves, which it may not have
+    elif subtree.tenant.reserve.get(block.resource):
+        lane.branch.is_own_closed = True  # Other tenants in the subtree may still use their withheld quota.
         branch.refused.append(lane.branch)
     else:
-        below.is_closed = below.is_known = True
-        branch.refused.append(below)
-        if below.key and below.key[KEY_BORROWS]:
+        subtree.is_closed = subtree.is_known = True
+        branch.refused.append(subtree)
+        if subtree.key and subtree.key[KEY_BORROWS]:
             # Later siblings borrow too. A sibling with no nominal quota for this resource must borrow that resource.
-            behind = (child for child in branch.children.values() if child.key and child.key[KEY_BORROWS])
-            if not any(child.tenant.has_own(block.resource) for child in behind):
+            borrowers = (child for child in branch.children.values() if child.key and child.key[KEY_BORROWS])
+            if not any(child.tenant.has_own(block.resource) for child in borrowers):
                 branch.closed_pool = block.resource
     return True
 
 
 def in_order(state: State) -> Iterator[list[Lane]]:
-    """The lanes of one tenant after the other, as they would be looked at now if none of them changed a share. Those of
-    one list stand side by side: their heads decide. Found as they are asked for: the first cost little."""
+    """Yield groups of lanes in scheduling order, assuming that the shares stay as they are.
+
+    The lanes in a group belong to one tenant and have the same sort key, so their first items decide their order. The
+    groups are computed lazily, which makes it cheap to read only the first few.
+    """
     refresh(state)
     roots = [kind.root for kind in state.lanes.kinds.values()]
-    waiting: list[tuple[tuple[Key, ...], bool, list[Branch]]] = [((), False, roots)] if roots else []
-    while waiting:
-        path, is_own, branches = heappop(waiting)
+    heap: list[tuple[tuple[Key, ...], bool, list[Branch]]] = [((), False, roots)] if roots else []
+    while heap:
+        path, is_own, branches = heappop(heap)
         if is_own:
             yield [branch.lane for branch in branches if branch.lane is not None]
             continue
-        own = [branch for branch in branches if branch.lane is not None]
-        if own:
-            tenant = own[0].tenant
-            heappush(waiting, ((*path, _own_key(state, tenant)) if tenant.children else path, True, own))
-        for key, below in _children(state, branches).items():
-            heappush(waiting, ((*path, key), False, below))
+        with_lanes = [branch for branch in branches if branch.lane is not None]
+        if with_lanes:
+            tenant = with_lanes[0].tenant
+            heappush(heap, ((*path, _own_key(state, tenant)) if tenant.children else path, True, with_lanes))
+        for key, children in _children(state, branches).items():
+            heappush(heap, ((*path, key), False, children))
 
 
 def _children(state: State, branches: list[Branch]) -> dict[Key, list[Branch]]:
-    """What is right below these branches of one tenant, by its key."""
+    """Group the children of one tenant's branches by sort key."""
     by_tenant: dict[str, list[Branch]] = {}
     for branch in branches:
         for path, child in branch.children.items():
             by_tenant.setdefault(path, []).append(child)
-    found: dict[Key, list[Branch]] = {}
+    by_key: dict[Key, list[Branch]] = {}
     for children in by_tenant.values():
         share = share_billionths(state.tenancy, children[0].tenant)
         for child in children:
-            found.setdefault(_key(child, share), []).append(child)
-    return found
+            by_key.setdefault(_key(child, share), []).append(child)
+    return by_key
 
 
 def path_of(state: State, branch: Branch) -> tuple[Key, ...]:
-    """The keys that lead from the root to this branch, as they are now."""
+    """Return the current sort keys along the path from the root to this branch."""
     path: list[Key] = []
     if branch.tenant.children:
         path.append(_own_key(state, branch.tenant))
-    at: Branch | None = branch
-    while at is not None and at.parent is not None:
-        path.append(key_of(state, at))
-        at = at.parent
+    current: Branch | None = branch
+    while current is not None and current.parent is not None:
+        path.append(key_of(state, current))
+        current = current.parent
     return tuple(reversed(path))
 
 
 class Heads:
-    """The next gang of each kind, the most urgent first. Shares only grow within a cycle, so a head that was looked at
-    again and did not change is the next one."""
+    """A heap that merges the first gang of each kind into one queue order.
+
+    The heap is updated lazily. Shares only grow during a cycle, so a gang that is still on top after its key is
+    recomputed must be the next gang overall.
+    """
 
     def __init__(self, state: State, kinds: list[Kind]) -> None:
         self._state = state
         self._kinds = kinds
         refresh(state)
-        found = (peek(state, kind, order) for order, kind in enumerate(kinds))
-        self._heap = [(candidate.urgency, candidate) for candidate in found if candidate is not None]
+        candidates = (peek(state, kind, order) for order, kind in enumerate(kinds))
+        self._heap = [(candidate.urgency, candidate) for candidate in candidates if candidate is not None]
         heapify(self._heap)
 
     def next(self, done: set[Shape]) -> Candidate | None:
-        """The most urgent one; it stays until something about it changes, or `drop`. Shapes that are `done` are left
-        out."""
+        """Return the most urgent gang whose shape is not in `done`, or None.
+
+        The gang is not removed. It is returned again until the queue changes or `drop` is called.
+        """
         heap = self._heap
         while heap:
-            seen, candidate = heap[0]
+            old_urgency, candidate = heap[0]
             kind = self._kinds[candidate.order]
             if kind.shape in done:
                 heappop(heap)
                 continue
             refresh(self._state)
-            fresh = peek(self._state, kind, candidate.order)
-            if fresh is None:
+            current = peek(self._state, kind, candidate.order)
+            if current is None:
                 heappop(heap)
                 continue
-            urgency = fresh.urgency
-            if urgency != seen:
-                heapreplace(heap, (urgency, fresh))
+            urgency = current.urgency
+            if urgency != old_urgency:
+                heapreplace(heap, (urgency, current))
             if heap[0][0] == urgency:
-                return fresh
+                return current
         return None
 
     def drop(self) -> None:
-        """No more of the kind that `next` gave, in this cycle."""
+        """Skip the gang that `next` returned, and all gangs of the same kind, for the rest of the cycle."""
         heappop(self._heap)

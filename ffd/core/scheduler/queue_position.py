@@ -1,7 +1,7 @@
-"""Who goes before a waiting gang, and why: tenants by their shares, level by level; inside its project by priority,
-what waiting earned, and submit order. Bounded: it looks at so many tenants and gangs, not at all that wait.
+"""Compute a pending gang's queue position for `ffd why`, and explain which tenants and gangs are ahead of it.
 
-Called by `explain`. Never here: the order itself (admit.order).
+The order is defined in `scheduler.queue_order`. Only a limited number of tenants and gangs are examined, so the result
+can be a lower bound.
 """
 
 from __future__ import annotations
@@ -26,30 +26,39 @@ from ffd.core.scheduler.queue_order import bonus_of, key_of
 from ffd.core.state.apply import State
 from ffd.core.text import counted, some
 
-TENANTS_LOOKED_COUNT = 1_000  # at each level
-GANGS_LOOKED_COUNT = 1_000  # of its own project
+TENANTS_LOOKED_COUNT = 1_000  # per level of the tenant tree
+GANGS_LOOKED_COUNT = 1_000  # within the gang's own project
 
 
 class Before(NamedTuple):
-    """A tenant that goes first, and the level beside it to which the gang belongs (`own`); shares in billionths."""
+    """A tenant that is ahead of a pending gang in the queue.
+
+    Attributes:
+        tenant: The tenant that is ahead.
+        own: The sibling of `tenant` to which the pending gang belongs.
+        has_lower_share: Whether `tenant` has a lower share than `own`.
+        is_within: Whether `tenant` has nominal quota left while `own` would have to borrow.
+        share: The share of `tenant`, in billionths.
+        own_share: The share of `own`, in billionths.
+    """
 
     tenant: str
     own: str
     has_lower_share: bool
-    is_within: bool  # within what is guaranteed to it, while the other would borrow
+    is_within: bool
     share: int
     own_share: int
 
 
 class Ahead(NamedTuple):
-    """`tenants` go first; of its own project the gangs counted here. `is_exact` False: there are more."""
+    """The tenants, and the gangs in the same project, that are ahead of a pending gang."""
 
     tenants: tuple[Before, ...]
-    hidden_count: int  # tenants that the reader may not see
-    urgent: int  # gangs of a higher priority
-    older: int  # of the same priority
-    aged: int  # of a lower one, which waited longer
-    is_exact: bool
+    hidden_count: int  # tenants that the user may not see
+    urgent: int  # gangs with a higher priority
+    older: int  # gangs with the same priority that were submitted earlier
+    aged: int  # gangs with a lower priority that are ahead because of aging
+    is_exact: bool  # False if the search reached its limit, so that more may be ahead
 
     @property
     def before_count(self) -> int:
@@ -57,14 +66,14 @@ class Ahead(NamedTuple):
 
     @property
     def position(self) -> int:
-        """1 = next; a tenant that goes first counts as one."""
+        """The queue position, starting at 1, or 0 if it is unknown. Each tenant ahead counts as one position."""
         return self.before_count + 1 if self.is_exact else 0
 
     def facts(self) -> dict[str, object]:
         return {
             "tenants": [
-                {"tenant": one.tenant, "share": one.share / BILLION, "own_share": one.own_share / BILLION}
-                for one in self.tenants[:20]
+                {"tenant": rival.tenant, "share": rival.share / BILLION, "own_share": rival.own_share / BILLION}
+                for rival in self.tenants[:20]
             ],
             "tenant_count": len(self.tenants) + self.hidden_count,
             "higher_priority_count": self.urgent,
@@ -75,74 +84,79 @@ class Ahead(NamedTuple):
 
 
 def ahead_of(state: State, lane: Lane, it: Subject, sight: Visibility) -> Ahead:
-    """Whoever goes before this item, as shares are now."""
-    tenants, hidden, is_all_tenants = _tenants(state, lane, sight)
-    urgent, older, aged, is_all = _own(state, lane, it)
-    return Ahead(tuple(tenants), hidden, urgent, older, aged, is_all and is_all_tenants)
+    """Return the tenants and gangs that are ahead of a pending item, based on the current shares."""
+    tenants, hidden, has_all_tenants = _tenants_ahead(state, lane, sight)
+    urgent, older, aged, has_all_gangs = _gangs_ahead(state, lane, it)
+    return Ahead(tuple(tenants), hidden, urgent, older, aged, has_all_gangs and has_all_tenants)
 
 
-def _tenants(state: State, lane: Lane, sight: Visibility) -> tuple[list[Before], int, bool]:
-    found: list[Before] = []
+def _tenants_ahead(state: State, lane: Lane, visibility: Visibility) -> tuple[list[Before], int, bool]:
+    tenants: list[Before] = []
     hidden, is_exact = 0, True
-    at = lane.branch
-    while at.parent is not None:
-        mine = key_of(state, at)
-        beside = islice(at.parent.tenant.children.values(), TENANTS_LOOKED_COUNT)
-        is_exact = is_exact and len(at.parent.tenant.children) <= TENANTS_LOOKED_COUNT
-        for tenant in beside:
+    current = lane.branch
+    while current.parent is not None:
+        own_key = key_of(state, current)
+        siblings = islice(current.parent.tenant.children.values(), TENANTS_LOOKED_COUNT)
+        is_exact = is_exact and len(current.parent.tenant.children) <= TENANTS_LOOKED_COUNT
+        for tenant in siblings:
             branches = state.lanes.branches.get(tenant.path)
-            if tenant is at.tenant or not branches or not tenant.is_open:
+            if tenant is current.tenant or not branches or not tenant.is_open:
                 continue
             key = min(key_of(state, branch) for branch in branches.values())
-            if key < mine and any(has_work(state, branch) for branch in branches.values()):
-                if sight.tenant(tenant.path):
-                    found.append(_before(tenant.label, at.tenant.label, key, mine))
+            if key < own_key and any(has_work(state, branch) for branch in branches.values()):
+                if visibility.tenant(tenant.path):
+                    tenants.append(_compare_tenants(tenant.label, current.tenant.label, key, own_key))
                 else:
                     hidden += 1
-        at = at.parent
-    return found, hidden, is_exact
+        current = current.parent
+    return tenants, hidden, is_exact
 
 
-def _before(tenant: str, own: str, key: Key, mine: Key) -> Before:
-    share, own_share = key[KEY_SHARE], mine[KEY_SHARE]
-    return Before(tenant, own, share < own_share, mine[KEY_BORROWS] and not key[KEY_BORROWS], share, own_share)
+def _compare_tenants(tenant: str, own: str, key: Key, own_key: Key) -> Before:
+    share, own_share = key[KEY_SHARE], own_key[KEY_SHARE]
+    return Before(tenant, own, share < own_share, own_key[KEY_BORROWS] and not key[KEY_BORROWS], share, own_share)
 
 
 def has_work(state: State, branch: Branch) -> bool:
-    """Does anything wait there that may start?"""
+    """Return whether a branch or any of its descendants has a pending item that is eligible to start."""
     if branch.lane is not None and branch.lane.head(state, None) is not None:
         return True
     return any(has_work(state, child) for child in branch.children.values())
 
 
-def _own(state: State, lane: Lane, it: Subject) -> tuple[int, int, int, bool]:
-    """Gangs of its own project that are more urgent: by priority, by submit order, by what waiting earned."""
-    entry = entry_of(state, it, lane)
+def _gangs_ahead(state: State, lane: Lane, item: Subject) -> tuple[int, int, int, bool]:
+    """Count the gangs that are ahead of an item in its own project.
+
+    Return the counts by reason (priority, submission order, aging), followed by whether the counts are complete.
+    """
+    entry = entry_of(state, item, lane)
     bonus = bonus_of(state, lane)
-    stands = _stands(lane, entry, it.key)
-    if stands is None:
+    queued_entry = _find_entry(lane, entry, item.key)
+    if queued_entry is None:
         return 0, GANGS_LOOKED_COUNT, 0, False
-    rank = stands[ENTRY_RANK]
-    mine = (rank - bonus.of(stands) if bonus else rank, stands)
+    rank = queued_entry[ENTRY_RANK]
+    urgency = (rank - bonus.of(queued_entry) if bonus else rank, queued_entry)
     by_priority = by_order = by_aging = 0
-    left = GANGS_LOOKED_COUNT
+    budget = GANGS_LOOKED_COUNT
     for branch in state.lanes.branches.get(lane.branch.tenant.path, {}).values():
-        own = branch.lane
-        for other in own.ahead(mine, bonus, left) if own is not None and left else ():
-            left -= 1
-            if own is not None and state.is_eligible(other, own):
+        project_lane = branch.lane
+        for other in project_lane.ahead(urgency, bonus, budget) if project_lane is not None and budget else ():
+            budget -= 1
+            if project_lane is not None and state.is_eligible(other, project_lane):
                 by_priority += other[ENTRY_RANK] < rank
                 by_order += other[ENTRY_RANK] == rank
                 by_aging += other[ENTRY_RANK] > rank
-    return by_priority, by_order, by_aging, left > 0
+    return by_priority, by_order, by_aging, budget > 0
 
 
-def _stands(lane: Lane, entry: Entry, key: tuple[int, int, int]) -> Entry | None:
-    """Its entry as it is in the lane, found among the first; None = too far behind. One that is not there yet stands
-    as it would."""
-    behind = (entry[ENTRY_RANK], (*entry[:ENTRY_READY_SINCE], 1 << 62, 0))
+def _find_entry(lane: Lane, entry: Entry, key: tuple[int, int, int]) -> Entry | None:
+    """Find an item's actual queue entry near the front of its lane.
+
+    Return None if the item is too far back, or `entry` itself if the item has not been queued yet.
+    """
+    upper_bound = (entry[ENTRY_RANK], (*entry[:ENTRY_READY_SINCE], 1 << 62, 0))
     count = 0
-    for other in lane.ahead(behind, None, GANGS_LOOKED_COUNT):
+    for other in lane.ahead(upper_bound, None, GANGS_LOOKED_COUNT):
         count += 1
         if item_key(other) == key and other[ENTRY_RANK] == entry[ENTRY_RANK]:
             return other
@@ -150,28 +164,28 @@ def _stands(lane: Lane, entry: Entry, key: tuple[int, int, int]) -> Entry | None
 
 
 def ahead_text(ahead: Ahead) -> str:
-    """Who goes first, in words."""
+    """Describe the tenants and gangs that are ahead of a pending item."""
     if not ahead.is_exact and not ahead.tenants:
-        return f"more than {GANGS_LOOKED_COUNT} gangs are ahead of it"
-    parts = [_tenant_text(one) for one in ahead.tenants[:3]]
+        return f"more than {GANGS_LOOKED_COUNT} gangs are ahead in the queue"
+    parts = [_tenant_text(rival) for rival in ahead.tenants[:3]]
     if len(ahead.tenants) > 3:
         parts.append(f"{len(ahead.tenants) - 3} more tenants")
     if ahead.hidden_count:
-        parts.append(f"{counted(ahead.hidden_count, 'other tenant')} with a lower share, or less borrowed")
-    for count, why in (
+        parts.append(f"{counted(ahead.hidden_count, 'other tenant')} with a lower share or unused nominal quota")
+    for count, reason in (
         (ahead.urgent, "with a higher priority"),
         (ahead.older, "with the same priority, submitted earlier"),
         (ahead.aged, "that waited longer"),
     ):
         if count:
-            parts.append(f"{counted(count, 'gang')} of its project {why}")
-    return "ahead of it: " + some(parts, most=6) if parts else "next in line"
+            parts.append(f"{counted(count, 'gang')} in this project {reason}")
+    return "ahead in the queue: " + some(parts, most=6) if parts else "next in line"
 
 
-def _tenant_text(one: Before) -> str:
-    if one.is_within:
-        return f"tenant {one.tenant} (within what is guaranteed to it; {one.own} would borrow)"
-    if not one.has_lower_share:
-        return f"tenant {one.tenant} (it has as much, {one.share / BILLION:.1%}, and was served longer ago)"
-    shares = f"{one.share / BILLION:.1%} of the cluster for its weight; {one.own} has {one.own_share / BILLION:.1%}"
-    return f"tenant {one.tenant} (has {shares})"
+def _tenant_text(rival: Before) -> str:
+    if rival.is_within:
+        return f"tenant {rival.tenant} (within its nominal quota, while {rival.own} would have to borrow)"
+    if not rival.has_lower_share:
+        return f"tenant {rival.tenant} (same share of {rival.share / BILLION:.1%}, but served less recently)"
+    shares = f"{rival.share / BILLION:.1%}, compared with {rival.own_share / BILLION:.1%} for {rival.own}"
+    return f"tenant {rival.tenant} (weighted share of {shares})"

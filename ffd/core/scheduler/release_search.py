@@ -1,9 +1,14 @@
-"""Whose end makes room for a gang, and how few ends it takes: what reservations and preemption have in common.
+"""Find how many running attempts must end before a gang fits.
 
-What holds no GPU does not keep a gang of GPUs waiting, unless something else is short on its nodes: thousands of small
-tasks on the same machines are neither forecast for it nor stopped for it.
+Backfill orders the attempts by expected end time, and preemption orders them by lost work. Both then need the shortest
+prefix that frees enough resources, which is found by exponential search followed by binary search. If 6 attempts must
+end, the search tries these prefixes:
 
-Called by `scheduler.backfill` and `scheduler.preemption`. Never here: who may be stopped, or in what order things end.
+    prefix length   1    2    4    8     6     5
+    gang fits       no   no   no   yes   yes   no
+
+For a GPU gang, attempts without GPUs are ignored unless their node is short of another requested resource. Thousands of
+small CPU tasks on the same nodes therefore neither slow down the search nor get preempted.
 """
 
 from __future__ import annotations
@@ -23,34 +28,40 @@ T = TypeVar("T")
 
 
 class ReleaseCandidates:
-    """Who could help a gang that asks this much of space by ending. `is_any`: anybody, whatever it holds."""
+    """A filter for the running attempts whose resources could help a pending request fit.
+
+    If `is_any` is set or the request needs no GPUs, every attempt qualifies.
+    """
 
     def __init__(self, state: State, ask: Resources, *, is_any: bool = False) -> None:
         self._state = state
-        self._is_any = is_any or not ask.has_gpus
-        self._tight = frozenset[str]() if self._is_any else tight_nodes(state.space, ask)  # only asked
+        self._accepts_all = is_any or not ask.has_gpus
+        # Use this set only for membership tests, because its order is not deterministic.
+        self._bottleneck_nodes = frozenset[str]() if self._accepts_all else tight_nodes(state.space, ask)
 
     @property
     def is_by_gpus(self) -> bool:
-        """Could only the end of one that holds GPUs help?"""
-        return not self._is_any and not self._tight
+        """Whether only attempts with GPUs can free resources that the request needs."""
+        return not self._accepts_all and not self._bottleneck_nodes
 
     def by(self, attempt: AttemptId) -> bool:
-        """Could the end of this one help, which holds something?"""
-        if self._is_any or attempt in self._state.holders.with_gpus:
+        """Return whether ending this running attempt could help the request fit."""
+        if self._accepts_all or attempt in self._state.holders.with_gpus:
             return True
-        return bool(self._tight) and any(place.node in self._tight for place in held(self._state, attempt)[0])
+        return bool(self._bottleneck_nodes) and any(
+            place.node in self._bottleneck_nodes for place in held(self._state, attempt)[0]
+        )
 
     def of(self, tenant: str) -> Iterable[Held]:
-        """Those of one tenant whose end could help, oldest first."""
-        holders = self._state.holders
-        if self._is_any or self.is_by_gpus:
-            return holders.of(tenant, with_gpus=self.is_by_gpus)
-        return (one for one in holders.of(tenant) if self.by(one[1]))
+        """Return the tenant's allocations whose release could help the request fit, oldest first."""
+        allocations = self._state.holders
+        if self._accepts_all or self.is_by_gpus:
+            return allocations.of(tenant, with_gpus=self.is_by_gpus)
+        return (allocation for allocation in allocations.of(tenant) if self.by(allocation[1]))
 
 
 def held(state: State, attempt: AttemptId) -> tuple[tuple[Place, ...], Resources]:
-    """What a live attempt holds: its places, and of each so much."""
+    """Return a live attempt's placements and the resources allocated to each replica."""
     live = state.workflows[attempt.workflow]
     running = live.tasks[attempt.task].items[attempt.item].live
     assert running is not None
@@ -63,36 +74,49 @@ def fewest(
     trial: Callable[[], AbstractContextManager[object]],
     fits: Callable[[], T | None],
 ) -> tuple[list[AttemptId], T] | None:
-    """The fewest of a row that must end, the first ones first, until `fits` gives something, and what; None when not
-    even all of them will do. `end` ends one of them within a `trial`, which undoes it.
+    """Find the shortest prefix of a sequence of attempts that must end before a gang fits.
 
-    By doubling, then by halving, each step upon the one before: none is ended more often than three times, and most of
-    a long row is not even asked for. Whether it fits must not change back as more end."""
-    known: list[AttemptId] = []
+    The search builds on its earlier steps through nested dry runs, so it does not release the whole prefix again for
+    each probe.
+
+    Args:
+        row: The attempts in the order in which they would end. Only as many as needed are read.
+        end: Releases one attempt's resources.
+        trial: Starts a dry run that undoes the `end` calls on exit.
+        fits: Returns a result if the gang fits, and otherwise None. Once it succeeds, it must keep succeeding as more
+            attempts end.
+
+    Returns:
+        The prefix and the result of `fits`, or None if ending all attempts is not enough.
+    """
+    attempts: list[AttemptId] = []
 
     def double(count: int) -> tuple[int, T] | None:
-        more = list(islice(row, max(1, count)))
-        known.extend(more)
+        batch = list(islice(row, max(1, count)))
+        attempts.extend(batch)
         with trial():
-            for attempt in more:
+            for attempt in batch:
                 end(attempt)
-            found = fits() if more else None
-            if found is None:  # a row that gave less than it was asked for has no more
-                return double(len(known)) if len(more) == max(1, count) else None
-        return halve(count, len(known), found)
+            result = fits() if batch else None
+            if result is None:  # A short batch means that the iterator is exhausted.
+                return double(len(attempts)) if len(batch) == max(1, count) else None
+        return halve(count, len(attempts), result)
 
-    def halve(low: int, high: int, found: T) -> tuple[int, T]:
-        """It does not fit after `low` have ended, as they have; it does after `high`: then it finds `found`."""
+    def halve(low: int, high: int, result: T) -> tuple[int, T]:
+        """Binary-search for the shortest sufficient prefix, given that length `low` fails and `high` gives `result`.
+
+        The first `low` attempts must already have been released.
+        """
         while high - low > 1:
             middle = (low + high) // 2
             with trial():
-                for attempt in known[low:middle]:
+                for attempt in attempts[low:middle]:
                     end(attempt)
-                earlier = fits()
-                if earlier is None:
-                    return halve(middle, high, found)
-            high, found = middle, earlier
-        return high, found
+                middle_result = fits()
+                if middle_result is None:
+                    return halve(middle, high, result)
+            high, result = middle, middle_result
+        return high, result
 
-    least = double(0)
-    return None if least is None else (known[: least[0]], least[1])
+    shortest = double(0)
+    return None if shortest is None else (attempts[: shortest[0]], shortest[1])

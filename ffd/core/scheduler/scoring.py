@@ -1,12 +1,16 @@
-"""What makes a node good for a request: the policies of placement. The higher the score the better.
+"""Node scoring policies for bin packing. A higher score is better.
 
-    bestfit   the node that is left with least: 0.5 x cpu left / the largest node's + 0.5 x GPUs left / the largest's
-    fgd       floor(100 x sigmoid((F before - F after) / 1000)), F the fragmentation of the node (see `fragment`)
-    default   F before - F after, unrounded; bestfit where that says little, but not for parts of GPUs, whose remainders
-              F knows better; and a pull to the front of the inventory, which keeps its far end whole. What asks no GPU
-              goes first where there is none
+`scheduling.placement` selects the policy. The gain of a placement is the amount by which it reduces the node's GPU
+fragmentation, in milli-GPUs (see `scheduler.fragmentation`).
 
-Called by `rooms`. Never here: whether a request fits.
+* `bestfit` prefers the node with the least free capacity. Free CPU and free GPUs have equal weight, and each is
+  measured relative to the largest node.
+* `fgd` is fragmentation gradient descent. The score is floor(100 * sigmoid(gain / 1000)).
+* `default` starts from the unrounded gain. It adds a small best-fit term, except for fractional GPU requests, for which
+  the gain is the better guide. It also slightly favors nodes early in the inventory, which keeps the last nodes empty.
+  Requests without GPUs go to nodes without GPUs first.
+
+The scorers assume that the request fits on the node.
 """
 
 from __future__ import annotations
@@ -28,42 +32,43 @@ from ffd.core.spec import WHOLE_MILLIS, Resources
 Ints = NDArray[np.int64]
 Floats = NDArray[np.float64]
 
-GPU_FREE_FIRST = 1e6  # what asks no GPU goes where there is none, before all else
-FIT_WEIGHT: Final = 100.0  # thousandths of fragmentation that a node's whole size of bestfit is worth
-FEW_COUNT, FEW_KNOWN_COUNT = 8, 32  # nodes that are judged one by one: when most must be worked out, when few must
-LATELY_COUNT = 1_000  # questions after which older ones count half
-KNOWN_MOST_COUNT = 20_000  # states of nodes whose gain is remembered
-FRONT_WEIGHT: Final = 0.1  # thousandths of fragmentation that one place further to the front of the inventory is worth
+GPU_FREE_FIRST = 1e6  # overriding bonus for placing a request without GPUs on a node without GPUs
+FIT_WEIGHT: Final = 100.0  # weight of the best-fit score, in milli-GPUs of fragmentation
+# The largest number of nodes to score individually instead of as arrays, with a cold and with a warm gain cache.
+FEW_COUNT, FEW_KNOWN_COUNT = 8, 32
+LATELY_COUNT = 1_000  # The cache statistics are halved after this many lookups.
+KNOWN_MOST_COUNT = 20_000
+FRONT_WEIGHT: Final = 0.1  # penalty per position in the inventory, in milli-GPUs of fragmentation
 
 
 class Scorer(Protocol):
-    """`stamp` changes when all scores must be made again."""
+    """A node scoring policy. `stamp` changes whenever all scores must be recomputed."""
 
     @property
     def stamp(self) -> int: ...
 
     @property
     def few_count(self) -> int:
-        """So many nodes are judged faster one by one than as vectors."""
+        """The largest number of nodes for which separate `score` calls are faster than one `scores` call."""
 
     def score(self, space: NodeSpace, ask: Resources) -> float:
-        """Of one node: what `scores` says of it."""
+        """Score one node for a request. The result must match the vectorized `scores` method."""
 
     def scores(self, ask: Resources, at: Ints) -> Floats: ...
 
     def shared(self, space: NodeSpace, free_millis: Sequence[int], ask: Resources) -> int:
-        """Index of the GPU of the node that a fraction should go to."""
+        """Return the index of the node's best GPU for a fractional request."""
 
 
 class BestFit:
-    """Least is left: cpu and GPUs as shares of the largest node's, then slots."""
+    """A scorer that prefers the node with the least free CPU and GPU capacity, and then the fewest free slots."""
 
     stamp: int = 0
     few_count: int = FEW_KNOWN_COUNT
 
     def __init__(self, space: ClusterCapacity, mirror: CapacityArrays) -> None:
-        self._mirror = mirror
-        nodes = [one.node for one in space.order]
+        self._arrays = mirror
+        nodes = [node_space.node for node_space in space.order]
         cpu = max((node.cpu_millis for node in nodes), default=0)
         gpus = max((node.gpu_count for node in nodes), default=0)
         slots = max((node.slot_count for node in nodes), default=0)
@@ -71,33 +76,36 @@ class BestFit:
         self._slot = 1e-6 / slots if slots else 0.0
 
     def score(self, space: NodeSpace, ask: Resources) -> float:
-        left = space.cpu_millis * self._cpu + space.slots * self._slot
-        return -left - sum(space.gpu_millis) * self._gpu
+        free = space.cpu_millis * self._cpu + space.slots * self._slot
+        return -free - sum(space.gpu_millis) * self._gpu
 
     def scores(self, ask: Resources, at: Ints) -> Floats:
-        mirror = self._mirror
-        left = mirror.cpu[at] * self._cpu + mirror.slots[at] * self._slot
-        left += mirror.gpu_millis[at].sum(axis=1) * self._gpu
-        found: Floats = -left
-        return found
+        arrays = self._arrays
+        free = arrays.cpu[at] * self._cpu + arrays.slots[at] * self._slot
+        free += arrays.gpu_millis[at].sum(axis=1) * self._gpu
+        scores: Floats = -free
+        return scores
 
     def shared(self, space: NodeSpace, free_millis: Sequence[int], ask: Resources) -> int:
         return tightest_shared(space, free_millis, ask)
 
 
 class Gradient:
-    """Fragmentation gradient descent. Keeps what the mix makes of each node, and follows the books like a `Rooms`; what
-    it found out for one node it remembers by what is free there: nodes come back to the same few states."""
+    """A scorer that prefers the placement that reduces GPU fragmentation most (fragmentation gradient descent).
+
+    The arrays for vectorized scoring are updated from the capacity index's change log. Results for single nodes are
+    cached by the node's free resources, because nodes keep returning to the same few states.
+    """
 
     def __init__(self, space: ClusterCapacity, mirror: CapacityArrays) -> None:
-        self._space, self._mirror = space, mirror
-        self._stamp, self._seen = -1, -1
+        self._space, self._arrays = space, mirror
+        self._stamp, self._synced_count = -1, -1
         self._fragments = Fragments({}, [])
-        self._known: dict[tuple[object, ...], float] = {}
-        self._asked_count, self._learnt_count = 0, 0  # lately
+        self._cache: dict[tuple[object, ...], float] = {}
+        self._lookup_count, self._miss_count = 0, 0  # recent cache statistics
         self._counts: Ints = np.zeros((0, 0), np.int64)
         self._sums: Ints = self._counts
-        self._useful: Floats = np.zeros(0)
+        self._usable: Floats = np.zeros(0)
 
     @property
     def stamp(self) -> int:
@@ -105,85 +113,92 @@ class Gradient:
 
     @property
     def few_count(self) -> int:
-        return FEW_KNOWN_COUNT if self._learnt_count * 8 <= self._asked_count else FEW_COUNT
+        return FEW_KNOWN_COUNT if self._miss_count * 8 <= self._lookup_count else FEW_COUNT
 
     def judged(self, gains: Floats) -> Floats:
-        """Gains as scores."""
+        """Convert fragmentation gains into scores from 0 to 100."""
         scores: Floats = np.floor(100 / (1 + np.exp(-gains / 1000)))
         return scores
 
-    # ----------------------------------------------------------------------------------------------------- one node
+    # ------------------------------------------------------------------------------------------------- Scoring one node
 
     def score(self, space: NodeSpace, ask: Resources) -> float:
         return float(self.judged(np.array(self.gain(space, ask))))
 
     def gain(self, space: NodeSpace, ask: Resources) -> float:
-        """`gains` of one node."""
+        """Return how much placing one replica would reduce the node's GPU fragmentation."""
         if not space.gpu_millis or not (ask.gpu_count or ask.cpu_millis) or not self._space.mix.typical:
             return 0.0
         state = self._state(space, ask)
         _kind, bounds_before, bounds_after = state
         if not ask.gpu_count and bounds_before == bounds_after:
-            return 0.0  # no typical request asks just these cpus
+            return 0.0  # The remaining CPU still fits the same typical requests.
         key = (*state, ask.gpu_count, ask.gpu_millis, tuple(sorted(space.gpu_millis)))
-        self._asked_count += 1
-        found = self._known.get(key)
-        if found is None:
-            found = self._learn(key, self._fragments.gain(*state, np.array(space.gpu_millis), ask))
-        return found
+        self._lookup_count += 1
+        gain = self._cache.get(key)
+        if gain is None:
+            gain = self._store(key, self._fragments.gain(*state, np.array(space.gpu_millis), ask))
+        return gain
 
     def shared(self, space: NodeSpace, free_millis: Sequence[int], ask: Resources) -> int:
         if not self._space.mix.typical:
             return tightest_shared(space, free_millis, ask)
         state = self._state(space, ask)
         key = (*state, ask.gpu_millis, *free_millis)
-        found = self._known.get(key)
-        if found is None:
+        gpu_index = self._cache.get(key)
+        if gpu_index is None:
             gains = self._fragments.gpu_gains(*state, np.array(free_millis), ask)
-            found = self._learn(key, int(self.judged(gains).argmax()))
-        return int(found)
+            gpu_index = self._store(key, int(self.judged(gains).argmax()))
+        return int(gpu_index)
 
-    def _state(self, space: NodeSpace, ask: Resources) -> tuple[int, int, int]:
-        """(kind, cpu bounds that are met, those that are met when the cpus of the request are gone)."""
+    def _state(self, space: NodeSpace, request: Resources) -> tuple[int, int, int]:
+        """Return the node's kind, and how many typical CPU requests fit on it before and after the placement."""
         if self._stamp != self._space.mix.stamp:
-            self._renew()
+            self._rebuild()
         bounds, cpu = self._fragments.cpu_bounds, space.cpu_millis
-        return self._mirror.kind_of[space.index], bisect_right(bounds, cpu), bisect_right(bounds, cpu - ask.cpu_millis)
+        return (
+            self._arrays.kind_of[space.index],
+            bisect_right(bounds, cpu),
+            bisect_right(bounds, cpu - request.cpu_millis),
+        )
 
-    def _learn(self, key: tuple[object, ...], value: float) -> float:
-        if len(self._known) >= KNOWN_MOST_COUNT:
-            self._known.clear()
-        self._known[key] = value
-        self._learnt_count += 1
-        if self._asked_count > LATELY_COUNT:
-            self._asked_count, self._learnt_count = self._asked_count // 2, self._learnt_count // 2
+    def _store(self, key: tuple[object, ...], value: float) -> float:
+        if len(self._cache) >= KNOWN_MOST_COUNT:
+            self._cache.clear()
+        self._cache[key] = value
+        self._miss_count += 1
+        if self._lookup_count > LATELY_COUNT:
+            self._lookup_count, self._miss_count = self._lookup_count // 2, self._miss_count // 2
         return value
 
-    def _renew(self) -> None:
-        """The mix is another one."""
-        self._fragments = Fragments(self._space.mix.typical, self._mirror.kind_nodes)
-        self._known.clear()
-        self._stamp, self._seen = self._space.mix.stamp, -1
+    def _rebuild(self) -> None:
+        """Rebuild the fragmentation tables and clear the cache after the request mix has changed."""
+        self._fragments = Fragments(self._space.mix.typical, self._arrays.kind_nodes)
+        self._cache.clear()
+        self._stamp, self._synced_count = self._space.mix.stamp, -1
 
-    # ---------------------------------------------------------------------------------------------------- all nodes
+    # ----------------------------------------------------------------------------------------------- Vectorized scoring
 
     def scores(self, ask: Resources, at: Ints) -> Floats:
         return self.judged(self.gains(ask, at))
 
     def gains(self, ask: Resources, at: Ints) -> Floats:
-        """F before - F after, of each of these nodes; for a part of a GPU on the one that is best for it."""
+        """Return how much one replica would reduce fragmentation on each node whose index is in `at`.
+
+        A fractional request is assumed to use the node's best GPU.
+        """
         if not self._space.mix.typical:
             return np.zeros(at.size)
-        self._follow()
-        mirror, fragments = self._mirror, self._fragments
-        counts, sums, before = self._counts[at], self._sums[at], self._useful[at]
-        shares = fragments.shares(mirror.kinds[at], fragments.met(mirror.cpu[at] - ask.cpu_millis))
+        self._sync()
+        arrays, fragments = self._arrays, self._fragments
+        counts, sums, before = self._counts[at], self._sums[at], self._usable[at]
+        shares = fragments.shares(arrays.kinds[at], fragments.met(arrays.cpu[at] - ask.cpu_millis))
         if not ask.gpu_count:
             return fragments.useful(shares, counts, sums) - before
         if ask.gpu_millis == WHOLE_MILLIS:
             taken = ask.gpu_count * WHOLE_MILLIS
             return fragments.useful(shares, counts - ask.gpu_count, sums - taken) - before + taken
-        free = np.sort(mirror.gpu_millis[at], axis=1)
+        free = np.sort(arrays.gpu_millis[at], axis=1)
         differs = np.ones(free.shape, bool)
         differs[:, 1:] = free[:, 1:] != free[:, :-1]
         rows, columns = np.nonzero(differs & (free >= ask.gpu_millis))
@@ -192,60 +207,65 @@ class Gradient:
         starts = np.flatnonzero(np.diff(rows, prepend=-1))
         return np.maximum.reduceat(useful, starts) - before + ask.gpu_millis
 
-    def _follow(self) -> None:
-        space, mirror = self._space, self._mirror
-        mirror.follow()
+    def _sync(self) -> None:
+        space, arrays = self._space, self._arrays
+        arrays.follow()
         if self._stamp != space.mix.stamp:
-            self._renew()
-        changed = space.changed_since(self._seen) if self._seen >= 0 else None
+            self._rebuild()
+        changed = space.changed_since(self._synced_count) if self._synced_count >= 0 else None
         fragments = self._fragments
         if changed is None:
-            self._counts, self._sums = fragments.enough(mirror.gpu_millis)
-            shares = fragments.shares(mirror.kinds, fragments.met(mirror.cpu))
-            self._useful = fragments.useful(shares, self._counts, self._sums)
+            self._counts, self._sums = fragments.enough(arrays.gpu_millis)
+            shares = fragments.shares(arrays.kinds, fragments.met(arrays.cpu))
+            self._usable = fragments.useful(shares, self._counts, self._sums)
         elif changed:
-            at = np.array(sorted(dict.fromkeys(changed)), np.int64)  # np.unique loads numpy.ma: 20 ms
-            self._counts[at], self._sums[at] = fragments.enough(mirror.gpu_millis[at])
-            shares = fragments.shares(mirror.kinds[at], fragments.met(mirror.cpu[at]))
-            self._useful[at] = fragments.useful(shares, self._counts[at], self._sums[at])
-        self._seen = space.change_count
+            indices = np.array(
+                sorted(dict.fromkeys(changed)), np.int64
+            )  # np.unique would spend 20 ms importing numpy.ma.
+            self._counts[indices], self._sums[indices] = fragments.enough(arrays.gpu_millis[indices])
+            shares = fragments.shares(arrays.kinds[indices], fragments.met(arrays.cpu[indices]))
+            self._usable[indices] = fragments.useful(shares, self._counts[indices], self._sums[indices])
+        self._synced_count = space.change_count
 
     def fragment_millis(self) -> tuple[float, int]:
-        """(F of all nodes together, idle thousandths of GPUs)."""
-        self._follow()
-        idle = int(np.maximum(self._mirror.gpu_millis, 0).sum())
-        return idle - float(self._useful.sum()), idle
+        """Return the cluster's fragmented and total idle GPU capacity, both in thousandths of a GPU."""
+        self._sync()
+        idle = int(np.maximum(self._arrays.gpu_millis, 0).sum())
+        return idle - float(self._usable.sum()), idle
 
 
 class Blend(Gradient):
-    """The default: the gradient, with less to break ties by chance. Weights were found on the openb default trace (see
-    bench/scheduling/openb.py), where each of the three parts is worth 0.1 to 0.3 points of allocation."""
+    """The default scorer, which combines fragmentation gain, best fit and inventory order.
+
+    The weights were tuned on the openb default trace (bench/scheduling/openb.py). On that trace, each of the three
+    terms improves GPU allocation by 0.1 to 0.3 percentage points.
+    """
 
     def __init__(self, space: ClusterCapacity, mirror: CapacityArrays) -> None:
         super().__init__(space, mirror)
         self._fit = BestFit(space, mirror)
 
     def score(self, space: NodeSpace, ask: Resources) -> float:
-        is_free = not (space.has_gpus or ask.gpu_count or ask.mig_count)
-        found = (GPU_FREE_FIRST if is_free else self.gain(space, ask)) - FRONT_WEIGHT * space.index
+        is_cpu_only = not (space.has_gpus or ask.gpu_count or ask.mig_count)
+        score = (GPU_FREE_FIRST if is_cpu_only else self.gain(space, ask)) - FRONT_WEIGHT * space.index
         if ask.gpu_millis == WHOLE_MILLIS or not self._space.mix.typical:
-            found += FIT_WEIGHT * self._fit.score(space, ask)
-        return found
+            score += FIT_WEIGHT * self._fit.score(space, ask)
+        return score
 
     def scores(self, ask: Resources, at: Ints) -> Floats:
-        found = self.gains(ask, at) - FRONT_WEIGHT * at
+        scores = self.gains(ask, at) - FRONT_WEIGHT * at
         if ask.gpu_millis == WHOLE_MILLIS or not self._space.mix.typical:
-            found += FIT_WEIGHT * self._fit.scores(ask, at)
+            scores += FIT_WEIGHT * self._fit.scores(ask, at)
         if not (ask.gpu_count or ask.mig_count):
-            found[~self._mirror.has_gpus[at]] += GPU_FREE_FIRST
-        return found
+            scores[~self._arrays.has_gpus[at]] += GPU_FREE_FIRST
+        return scores
 
     def judged(self, gains: Floats) -> Floats:
         return gains
 
 
 def scorer_of(space: ClusterCapacity, mirror: CapacityArrays) -> Scorer:
-    """The scorer of the policy."""
+    """Create the scorer selected by the `scheduling.placement` setting."""
     if space.policy.placement == "bestfit":
         return BestFit(space, mirror)
     return Gradient(space, mirror) if space.policy.placement == "fgd" else Blend(space, mirror)
