@@ -17,14 +17,14 @@ from bench.daemon import scratch
 from bench.table import show, verdict
 from bench.tui import in_terminal
 from ffd.daemon import bootstrap
-from ffd.demo.serve import Asked, cluster
+from ffd.demo.serve import DemoOptions, cluster
 
 WARMUP_S, SECONDS = 10, 60
 ROUNDS = 3
 DAY_S = 86_400
 
 
-async def cost(options: Asked) -> tuple[float, float]:
+async def cost(options: DemoOptions) -> tuple[float, float]:
     """Run the demo and return (CPU use in percent of a core, tasks started per simulated day)."""
     bootstrap.tune()
     with scratch() as directory:
@@ -47,7 +47,7 @@ def main() -> None:
     baseline_s = min(in_terminal([sys.executable, "-c", "import ffd.tui.app, ffd.demo.serve"]) for _ in range(ROUNDS))
     command = [sys.executable, "-m", "ffd.cli.main", "demo"]
     first_s = min(in_terminal(command, until="● running".encode()) for _ in range(ROUNDS))
-    cpu, per_day = anyio.run(cost, Asked())
+    cpu, per_day = anyio.run(cost, DemoOptions())
     show(
         [
             ("time until the dashboard shows workflows", f"{first_s:.1f} s", verdict(first_s, 2, 1, less=True)),

@@ -149,7 +149,7 @@ def _proto_page(name: str, text: str) -> Iterator[str]:
         for comment, call, request, response in calls:
             yield f"| **{call}** | {request} | {response.removeprefix('.ffd.v1.')} | {_comment(comment)} |"
         yield ""
-    messages = re.findall(r"^message \w+ \{\n.*?^\}", body, re.MULTILINE | re.DOTALL)
+    messages = re.findall(r"(?:^//[^\n]*\n)*^message \w+ \{(?:\}|\n.*?^\})", body, re.MULTILINE | re.DOTALL)
     yield "```proto"
     yield "\n".join(messages)
     yield "```"

@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 import anyio
 
 from ffd.client.client import Client
-from ffd.demo.serve import Asked, cluster
+from ffd.demo.serve import DemoOptions, cluster
 from ffd.tui.app import Dashboard
 
 PICTURE = Path(__file__).with_name("dashboard.svg")
@@ -24,7 +24,7 @@ FONTS = re.compile(r"@font-face \{.*?\}\s*", re.DOTALL)
 
 async def draw() -> str:
     with TemporaryDirectory(prefix="ffd-demo-") as directory:
-        async with cluster(Path(directory), Asked()) as running, await Client.connect(running.address) as client:
+        async with cluster(Path(directory), DemoOptions()) as running, await Client.connect(running.address) as client:
             app = Dashboard(client, name=running.address, is_demo=True)
             async with app.run_test(size=SIZE) as pilot:
                 await anyio.sleep(WARMUP_S)

@@ -24,7 +24,7 @@ from typing import Annotated, Any, get_args, get_origin, get_type_hints
 import msgspec
 
 from ffd import extensions
-from ffd.core.cluster.node_health import FAILURES_COUNT
+from ffd.core.cluster.node_health import MAX_FAILURES
 from ffd.core.document.scalars import InvalidScalar, duration_ms, size_bytes
 from ffd.core.policy import Policy
 from ffd.core.text import did_you_mean
@@ -128,7 +128,7 @@ MAY_BE_ZERO = frozenset(
     }
 )
 AT_MOST = {
-    "scheduling.quarantine_failures_count": FAILURES_COUNT, "scheduling.quarantine_nodes_percent": 100,
+    "scheduling.quarantine_failures_count": MAX_FAILURES, "scheduling.quarantine_nodes_percent": 100,
     "limits.launches_count": 10_000,  # each concurrent launch needs its own worker task
 }  # fmt: skip
 # Upper bound for any integer setting: a petabyte, or 35,000 years. Larger values are typos and could cause overflows.

@@ -14,7 +14,7 @@ from typing import get_args
 import pytest
 
 from ffd.core import commands, effects, events, model, reports
-from ffd.core.event_text import WORDS
+from ffd.core.event_text import EVENT_FORMATTERS
 from ffd.core.lifecycle import ITEM, TASK, WORKFLOW
 from ffd.core.state.apply import _APPLY
 from ffd.core.step import EFFECT, HANDLE, REACT
@@ -24,11 +24,7 @@ from ffd.testing import cluster
 ROOT = Path(__file__).parents[1]
 FFD = ROOT / "ffd"
 FILE_LINES, FUNCTION_LINES = 600, 70
-LONG_FILES = {  # exceptions to FILE_LINES, with the reason
-    "ffd/moved.py": "one table",
-    "ffd/client/client.py": "the documentation of a public class",
-    "ffd/core/state/apply.py": "one handler per event",
-}
+LONG_FILES = {"ffd/moved.py"}  # exceptions to FILE_LINES
 FORBIDDEN_NAMES = {"util", "utils", "common", "helper", "helpers", "base", "manager", "service", "services", "misc"}
 # the one door and what it keeps
 WRITERS = {
@@ -46,6 +42,12 @@ WRITERS = {
     "core/cluster/node_health.py",
 }
 CALLED_BY_NAME = ("__", "test_", "pytest_", "do_")  # prefixes of functions that a dispatcher looks up
+UNREFERENCED = {
+    "ENTRY_CRITICAL_PATH",  # documents a tuple field that is only used for sorting
+    "_again",  # operations of the random store test, called through getattr
+    "_restart",
+    "run_dashboard",  # called by a benchmark's child process
+}
 CATCH_ALL = {"daemon/error_boundary.py"}  # what the roots of the daemon's tasks share
 VIRTUAL_TIME = {"daemon", "sim"}  # tests here run on a loop whose clock is theirs: to sleep is to move it
 
@@ -71,15 +73,22 @@ CORE = sources(FFD / "core")
 # --------------------------------------------------------------------------------------------------- size and names
 
 
+def code_lines(node: ast.AST) -> int:
+    """Count the lines of a module or function, without its docstrings."""
+    strings = [each for each in ast.walk(node) if isinstance(each, ast.Expr) and isinstance(each.value, ast.Constant)]
+    total = node.body[-1].end_lineno - getattr(node, "lineno", 1) + 1
+    return total - sum(each.end_lineno - each.lineno + 1 for each in strings)
+
+
 def test_files_and_functions_are_small() -> None:
-    large = [str(path.relative_to(ROOT)) for path in sources(FFD) if path.read_text().count("\n") > FILE_LINES]
-    large = [name for name in large if name not in LONG_FILES]
-    for path in sources(FFD):
-        for node in ast.walk(parsed(path)):
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                lines = (node.end_lineno or node.lineno) - node.lineno + 1
-                if lines > FUNCTION_LINES:
-                    large.append(f"{where(path, node)} {node.name} has {lines} lines")
+    limits = {ast.Module: FILE_LINES, ast.FunctionDef: FUNCTION_LINES, ast.AsyncFunctionDef: FUNCTION_LINES}
+    large = [
+        f"{where(path, node)} has {code_lines(node)} lines"
+        for path in sources(FFD)
+        if str(path.relative_to(ROOT)) not in LONG_FILES
+        for node in ast.walk(parsed(path))
+        if type(node) in limits and code_lines(node) > limits[type(node)]
+    ]
     assert not large
 
 
@@ -133,7 +142,7 @@ def test_there_is_no_dead_code() -> None:
         f"{where(path, node)} {name}"
         for path in EVERYTHING
         for node, name in definitions(parsed(path))
-        if name not in used and not name.startswith(CALLED_BY_NAME)
+        if name not in used and name not in UNREFERENCED and not name.startswith(CALLED_BY_NAME)
     ]
     assert not unused
 
@@ -338,9 +347,9 @@ EVENTS = set(get_args(events.AnyEvent))
 
 def test_the_tables_of_the_step_are_complete() -> None:
     assert set(HANDLE) == {*get_args(commands.AnyCommand), *get_args(reports.AnyReport)}
-    assert set(_APPLY) == EVENTS and set(WORDS) == EVENTS
+    assert set(_APPLY) == EVENTS and set(EVENT_FORMATTERS) == EVENTS
     assert set(REACT) <= EVENTS and set(EFFECT) <= EVENTS
-    assert set(cluster._PERFORM) == set(get_args(effects.AnyEffect))
+    assert set(cluster._EFFECT_HANDLERS) == set(get_args(effects.AnyEffect))
 
 
 @pytest.mark.parametrize(

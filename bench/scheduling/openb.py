@@ -26,7 +26,7 @@ from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.request_mix import Shape
 from ffd.core.model import Node
 from ffd.core.policy import Policy
-from ffd.core.scheduler.fit_index import finder_of
+from ffd.core.scheduler.fit_index import fit_index_of
 from ffd.core.scheduler.placement import find_places
 from ffd.core.scheduler.scoring import Gradient
 from ffd.core.spec import Gang, Resources
@@ -158,8 +158,8 @@ def simulate(
 
 def fragment_share(space: ClusterCapacity) -> float:
     """Return the percentage of idle GPU capacity that is fragmented."""
-    scorer = finder_of(space).scorer
-    gradient = scorer if isinstance(scorer, Gradient) else Gradient(space, finder_of(space).mirror)
+    scorer = fit_index_of(space).scorer
+    gradient = scorer if isinstance(scorer, Gradient) else Gradient(space, fit_index_of(space).mirror)
     lost, idle = gradient.fragment_millis()
     return 100 * lost / idle
 

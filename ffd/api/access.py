@@ -14,7 +14,7 @@ import msgspec
 
 from ffd.api.authz import permitted
 from ffd.api.engine import Engine
-from ffd.api.limits import ApiLimits, check_name, natural, over, page_size
+from ffd.api.limits import ApiLimits, check_name, check_non_negative, limit_exceeded, page_size
 from ffd.api.logs import LogQuery
 from ffd.core.commands import (
     Approve,
@@ -29,7 +29,7 @@ from ffd.core.commands import (
     Suspend,
     Uncordon,
 )
-from ffd.core.document.scalars import LONGEST_MS
+from ffd.core.document.scalars import MAX_DURATION_MS
 from ffd.core.handlers.tenants import refuse_path
 from ffd.core.model import AttemptId, WorkflowState
 from ffd.core.pages import (
@@ -53,7 +53,7 @@ from ffd.protocol.shapes import Caller, EventBatch, WatchPage
 ALL = "*"
 VERSIONS = (0, public_events.VERSION)  # event format versions: internal (0) and public
 STATES = get_args(WorkflowState)
-Marking = TypeVar("Marking", Cordon, Uncordon, Drain)
+NodeCommand = TypeVar("NodeCommand", Cordon, Uncordon, Drain)
 Control = TypeVar("Control", Cancel, Suspend, Resume, Retry, SetPriority, Approve)
 
 
@@ -179,7 +179,9 @@ class Access(msgspec.Struct, frozen=True):
         if order not in workflows.ORDERS:
             hint = f"use one of {', '.join(workflows.ORDERS)}"
             raise Refusal(f"unknown sort order {order[:80]!r}", field="order", hint=hint)
-        return await self.engine.live_workflows(query, self._scopes_of(query.project), order, natural(skip, "skip"))
+        return await self.engine.live_workflows(
+            query, self._scopes_of(query.project), order, check_non_negative(skip, "skip")
+        )
 
     def _validate_query(self, query: ListQuery) -> ListQuery:
         for state in query.states:
@@ -201,7 +203,7 @@ class Access(msgspec.Struct, frozen=True):
 
     async def attempts(self, ref: str, project: str, task: str, item: int) -> list[AttemptId]:
         return await self.engine.attempts(
-            await self.locate(ref, project), check_name(task, "task", self.limits), natural(item, "item")
+            await self.locate(ref, project), check_name(task, "task", self.limits), check_non_negative(item, "item")
         )
 
     async def spec(self, ref: str, project: str) -> dict[str, Any]:
@@ -265,7 +267,7 @@ class Access(msgspec.Struct, frozen=True):
             is_admin="admin" in self.principal.granted,
         )
 
-    async def given_params(self, ref: str, project: str) -> dict[str, Any]:
+    async def non_default_params(self, ref: str, project: str) -> dict[str, Any]:
         """Return the workflow's parameters whose values differ from their defaults."""
         page = await self.engine.workflow(await self.locate(ref, project, to_change=True))
         declared = (await self.engine.spec(page.id)).get("params", ())
@@ -313,7 +315,7 @@ class Access(msgspec.Struct, frozen=True):
             raise Refusal(f"{self.principal.name} does not have access to any project", code="forbidden", field="scope")
         return tuple(self.scopes)
 
-    async def story(
+    async def read_event_log(
         self, ref: str, project: str, token: str, limit: int, *, version: int = 0
     ) -> WatchPage | EventBatch:
         """Read one page of a workflow's event log.
@@ -377,7 +379,7 @@ class Access(msgspec.Struct, frozen=True):
         return await self.engine.preview_drain(tuple(nodes), dict(labels), _validate_grace(grace_ms))
 
     async def mark_nodes(
-        self, kind: type[Marking], nodes: Sequence[str], labels: Mapping[str, str], key: str, **arguments: Any
+        self, kind: type[NodeCommand], nodes: Sequence[str], labels: Mapping[str, str], key: str, **arguments: Any
     ) -> NodesMarked:
         """Cordon, uncordon or drain the selected nodes. `key` is an idempotency key."""
         check_name(key, "key", self.limits)
@@ -399,7 +401,9 @@ class Access(msgspec.Struct, frozen=True):
 
     def _check_selection(self, nodes: Sequence[str], labels: Mapping[str, str]) -> None:
         if len(labels) > self.limits.labels_count:
-            raise over("labels_count", "the number of labels in the node selector exceeds", self.limits.labels_count)
+            raise limit_exceeded(
+                "labels_count", "the number of labels in the node selector exceeds", self.limits.labels_count
+            )
         for text in (*nodes, *labels, *labels.values()):
             check_name(text, "nodes", self.limits)
 
@@ -415,6 +419,6 @@ def _check_version(version: int) -> None:
 
 
 def _validate_grace(grace_ms: int | None) -> int | None:
-    if grace_ms is not None and natural(grace_ms, "grace_ms") > LONGEST_MS:
-        raise Refusal(f"grace_ms must be at most {LONGEST_MS} (10 years), got {grace_ms}", field="grace_ms")
+    if grace_ms is not None and check_non_negative(grace_ms, "grace_ms") > MAX_DURATION_MS:
+        raise Refusal(f"grace_ms must be at most {MAX_DURATION_MS} (10 years), got {grace_ms}", field="grace_ms")
     return grace_ms

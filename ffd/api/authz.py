@@ -24,7 +24,7 @@ from ffd.plugins.ports import TASK_AUDIENCE, Auth, Permission, Principal
 #   known: any authenticated user
 #   task: a running attempt, identified by its task token
 #   read, write, operate, admin: a user who has that permission (see `ports.INCLUDED`), within the user's projects
-VERBS: Mapping[str, Permission | Literal["public", "known", "task"]] = {
+REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task"]] = {
     "health": "public",
     "ready": "public",
     "schema": "public",
@@ -76,12 +76,12 @@ VERBS: Mapping[str, Permission | Literal["public", "known", "task"]] = {
     "heartbeat": "task",
     "barrier": "task",
 }
-ANYBODY = Principal(name="", projects=())
+ANONYMOUS = Principal(name="", projects=())
 
 
 def permit(principal: Principal, verb: str) -> None:
     """Raise `Refusal` (`forbidden` or `unauthenticated`) unless the caller may perform the operation `verb`."""
-    permission = VERBS[verb]
+    permission = REQUIRED_PERMISSIONS[verb]
     if permission == "public":
         return
     if permission == "task":
@@ -109,7 +109,11 @@ def permit(principal: Principal, verb: str) -> None:
 
 def permitted(principal: Principal) -> tuple[str, ...]:
     """Return the names of the API operations that the user may perform."""
-    return tuple(verb for verb, permission in VERBS.items() if permission in ("public", "known", *principal.granted))
+    return tuple(
+        verb
+        for verb, permission in REQUIRED_PERMISSIONS.items()
+        if permission in ("public", "known", *principal.granted)
+    )
 
 
 CLAIMS_CHARS = 8_192  # longer tokens are not decoded to find their audience
@@ -237,7 +241,7 @@ def _bad_token(reason: str) -> Refusal:
     )
 
 
-class Gate:
+class Authenticator:
     """An authenticator that identifies callers by task token, user token or peer credentials.
 
     The optional `identify` function maps a token issued by the runtime to its attempt.

@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ffd.core.document import makes_files
+from ffd.core.document import has_file_artifacts
 from ffd.core.spec import WHOLE_MILLIS, Spec, Task
 from ffd.plugins.ports import Capabilities
 
 
-class Ability(NamedTuple):
+class CapabilityCheck(NamedTuple):
     """A check for one workflow feature that a runtime may not support.
 
     Attributes:
@@ -27,65 +27,65 @@ class Ability(NamedTuple):
     warning: str
 
 
-ABILITIES = (
-    Ability(
+CAPABILITY_CHECKS = (
+    CapabilityCheck(
         lambda task: bool(task.image),
         lambda capabilities: capabilities.runs_images,
         "`image` is ignored: this daemon runs tasks as local processes, not in containers",
     ),
-    Ability(
+    CapabilityCheck(
         lambda task: isinstance(task.workdir, str) and task.workdir[:1] not in ("", "/", "$"),
         lambda capabilities: capabilities.has_files,
         "a relative `workdir` refers to a directory in the image: tasks on this daemon cannot access the files "
         "next to the workflow file",
     ),
-    Ability(
+    CapabilityCheck(
         lambda task: task.cache is not None and bool(task.cache.files),
         lambda capabilities: capabilities.has_files,
         "tasks with `cache.files` are never cached: this daemon cannot read your local files (for files inside an "
         "image, the image name is already part of the cache key)",
     ),
-    Ability(
-        lambda task: task.cache is not None and makes_files(task),
+    CapabilityCheck(
+        lambda task: task.cache is not None and has_file_artifacts(task),
         lambda capabilities: capabilities.has_files,
         "tasks with a `path` artifact are never cached: this daemon cannot check whether the artifact still exists",
     ),
-    Ability(
+    CapabilityCheck(
         lambda task: bool(task.volumes),
         lambda capabilities: capabilities.claims is not None,
         "`volumes` and `storage` are not mounted: tasks on this daemon see the host's own files at the mount paths",
     ),
-    Ability(
+    CapabilityCheck(
         lambda task: bool(task.secrets),
         lambda capabilities: capabilities.secrets is not None,
         "`secrets` are not set: this daemon's runtime does not support secrets",
     ),
-    Ability(
+    CapabilityCheck(
         lambda task: bool(task.template),
         lambda capabilities: capabilities.templates is not None,
         "`template` is ignored: this daemon's runtime does not support pod templates",
     ),
-    Ability(
+    CapabilityCheck(
         lambda task: task.gang.topology_required and task.gang.topology not in ("any", "compact"),
         lambda capabilities: not capabilities.places_itself,
         "`topology` is not guaranteed: the cluster's own scheduler chooses the nodes",
     ),
-    Ability(
+    CapabilityCheck(
         lambda task: not task.image,
         lambda capabilities: not capabilities.needs_image,
         "tasks without an `image` will fail: this daemon runs containers and has no default image configured",
     ),
-    Ability(
+    CapabilityCheck(
         lambda task: bool(task.function),
         lambda capabilities: capabilities.runs_functions,
         "tasks with `call` will fail: this daemon supports only `run` and `command`",
     ),
-    Ability(
+    CapabilityCheck(
         lambda task: task.resources.gpu_count > 0 and task.resources.gpu_millis < WHOLE_MILLIS,
         lambda capabilities: capabilities.shares_gpus,
         "tasks that request a fraction of a GPU will fail: this daemon allocates only whole GPUs or MIG profiles",
     ),
-    Ability(
+    CapabilityCheck(
         lambda task: task.gang.launcher == "mpi" and task.gang.replicas > 1,
         lambda capabilities: capabilities.spans_mpi,
         "gangs with `launcher: mpi` will fail: this daemon supports MPI only on a single node",
@@ -96,5 +96,5 @@ ABILITIES = (
 def capability_warnings(spec: Spec, capabilities: Capabilities) -> tuple[str, ...]:
     """Return a warning for each feature that the workflow uses and the runtime does not support."""
     tasks = spec.tasks + spec.finally_tasks
-    missing = [check for check in ABILITIES if not check.is_there(capabilities)]
+    missing = [check for check in CAPABILITY_CHECKS if not check.is_there(capabilities)]
     return tuple(check.warning for check in missing if any(map(check.is_asked, tasks)))

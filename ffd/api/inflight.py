@@ -18,7 +18,7 @@ from typing import TypeVar
 import anyio
 import msgspec
 
-from ffd.api.limits import ApiLimits, over
+from ffd.api.limits import ApiLimits, limit_exceeded
 from ffd.errors import Refusal, Unavailable
 
 T = TypeVar("T")
@@ -32,7 +32,7 @@ class _Stream(msgspec.Struct, eq=False):
     refusal: Refusal | None = None
 
 
-class Traffic:
+class RequestTracker:
     """A tracker for the in-flight calls and open streams of one server."""
 
     def __init__(self, limits: ApiLimits) -> None:
@@ -85,10 +85,12 @@ class Traffic:
         counts = Counter(stream.team for stream in self._streams)
         top_team, top_count = counts.most_common(1)[0]
         if top_count <= counts[team] + 1:
-            raise over("watchers_count", "the number of open streams has reached", limit, "close unused streams")
+            raise limit_exceeded(
+                "watchers_count", "the number of open streams has reached", limit, "close unused streams"
+            )
         victim = next(stream for stream in reversed(self._streams) if stream.team == top_team)
         hint = "your team has the most open streams; close the unused ones"
-        victim.refusal = over(
+        victim.refusal = limit_exceeded(
             "watchers_count",
             "this stream was closed to admit another team's stream, because the daemon reached",
             limit,

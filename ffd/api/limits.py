@@ -16,7 +16,7 @@ from ffd.limits import Limits
 ApiLimits = Limits  # the API reads its limits directly from the daemon's `[limits]` table
 
 
-def over(name: str, what: str, limit: int, hint: str = "") -> Refusal:
+def limit_exceeded(name: str, what: str, limit: int, hint: str = "") -> Refusal:
     """Build the error for exceeding the limit `name`.
 
     The message is `what` followed by the limit's name and value, so `what` should read like "the body is larger than".
@@ -25,7 +25,7 @@ def over(name: str, what: str, limit: int, hint: str = "") -> Refusal:
     return Refusal(f"{what} {field} ({limit:,})", code="limit", field=field, hint=hint)
 
 
-def too_much(field: str, name: str, limit: int, hint: str) -> Refusal:
+def value_too_large(field: str, name: str, limit: int, hint: str) -> Refusal:
     """Build the error for a request field whose value exceeds the limit `name`.
 
     Retrying cannot help, so the error code is `invalid` (HTTP 400) instead of `limit`.
@@ -36,11 +36,11 @@ def too_much(field: str, name: str, limit: int, hint: str) -> Refusal:
 def check_name(text: str, field: str, limits: ApiLimits) -> str:
     """Return `text`, or raise `Refusal` (`limit`) if it is longer than `limits.name_chars`."""
     if len(text) > limits.name_chars:
-        raise over("name_chars", f"{field} is longer than", limits.name_chars)
+        raise limit_exceeded("name_chars", f"{field} is longer than", limits.name_chars)
     return text
 
 
-def natural(number: int, field: str) -> int:
+def check_non_negative(number: int, field: str) -> int:
     """Return `number`, or raise `Refusal` (`invalid`) if it is negative."""
     if number < 0:
         raise Refusal(f"{field} must be 0 or more, got {number}", field=field)
@@ -54,7 +54,7 @@ def check_metrics(values: dict[str, Any], limits: ApiLimits) -> dict[str, Any]:
     (`invalid`).
     """
     if len(values) > limits.metrics_count:
-        raise over("metrics_count", "the number of metrics exceeds", limits.metrics_count)
+        raise limit_exceeded("metrics_count", "the number of metrics exceeds", limits.metrics_count)
     for name, value in values.items():
         check_name(name, "metrics", limits)
         if not isinstance(value, int | float):
@@ -71,10 +71,10 @@ def page_size(asked: int, limits: ApiLimits) -> int:
     if asked < 0:
         raise Refusal(f"limit must be positive, got {asked}", field="limit")
     if asked > max(limits.page_count, PAGE_COUNT):
-        raise too_much("limit", "page_count", limits.page_count, "request the results in smaller pages")
+        raise value_too_large("limit", "page_count", limits.page_count, "request the results in smaller pages")
     return min(asked or limits.page_count, limits.page_count)
 
 
-def is_cut(asked: int, count: int, limits: ApiLimits) -> bool:
+def is_truncated(asked: int, count: int, limits: ApiLimits) -> bool:
     """Return whether the page size limit reduced a request for `asked` entries to `count` entries."""
     return asked > count == limits.page_count

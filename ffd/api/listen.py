@@ -25,7 +25,7 @@ GRPC_SCHEMES = ("unix", "grpc", "grpcs")
 HTTP_SCHEMES = ("unix", "http", "https")
 BACKLOG = 512
 # The fractions of the open file limit above which TCP and Unix socket connections, respectively, are rejected.
-CLIENTS_FILES, OWNERS_FILES = 0.5, 0.75
+TCP_FD_FRACTION, UNIX_FD_FRACTION = 0.5, 0.75
 
 
 class Tls(msgspec.Struct, frozen=True):
@@ -45,7 +45,7 @@ class Listener(socket.socket):
     def accept(self) -> tuple[socket.socket, Any]:
         connection, peer = super().accept()
         max_files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        share = OWNERS_FILES if self.family == socket.AF_UNIX else CLIENTS_FILES
+        share = UNIX_FD_FRACTION if self.family == socket.AF_UNIX else TCP_FD_FRACTION
         # A new socket gets the lowest free descriptor, so its number shows how many descriptors are in use.
         if max_files != resource.RLIM_INFINITY and connection.fileno() > max_files * share:
             connection.close()
@@ -53,7 +53,7 @@ class Listener(socket.socket):
         return connection, peer
 
 
-class Bound(msgspec.Struct):
+class BoundSocket(msgspec.Struct):
     """A bound, listening socket.
 
     Attributes:
@@ -79,7 +79,7 @@ class Bound(msgspec.Struct):
                 pass
 
 
-def bind(text: str, schemes: tuple[str, ...], alpn: str, tls: Tls | None, remote_auth: bool) -> Bound:
+def bind(text: str, schemes: tuple[str, ...], alpn: str, tls: Tls | None, remote_auth: bool) -> BoundSocket:
     """Bind a listening socket to the address in `text`.
 
     Args:
@@ -89,7 +89,7 @@ def bind(text: str, schemes: tuple[str, ...], alpn: str, tls: Tls | None, remote
     Raises:
         PluginError: If the address is malformed, insecure, in use or not permitted, or has no usable certificate.
     """
-    address = checked(text, schemes, tls, remote_auth)
+    address = parse_listen_address(text, schemes, tls, remote_auth)
     context = _Certificate(tls, alpn).context if address.is_tls and tls is not None else None
     try:
         if address.scheme == "unix":
@@ -99,7 +99,7 @@ def bind(text: str, schemes: tuple[str, ...], alpn: str, tls: Tls | None, remote
         raise PluginError(f"cannot listen on {address}: {error.strerror or error}", hint=_hint(error)) from None
 
 
-def checked(text: str, schemes: tuple[str, ...], tls: Tls | None, remote_auth: bool) -> Address:
+def parse_listen_address(text: str, schemes: tuple[str, ...], tls: Tls | None, remote_auth: bool) -> Address:
     """Parse a listen address, and raise `WrongSettings` if it is malformed or insecure.
 
     `ffd doctor` also runs this check.
@@ -179,7 +179,7 @@ class _Certificate:
         return context
 
 
-def _bind_tcp(address: Address, context: ssl.SSLContext | None) -> Bound:
+def _bind_tcp(address: Address, context: ssl.SSLContext | None) -> BoundSocket:
     host = "127.0.0.1" if address.host == "localhost" else address.host
     family, kind, protocol, _, sockaddr = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM)[0]
     listener = Listener(family, kind, protocol)
@@ -192,10 +192,10 @@ def _bind_tcp(address: Address, context: ssl.SSLContext | None) -> Bound:
         listener.close()
         raise
     bound_address = Address(scheme=address.scheme, host=address.host, port=listener.getsockname()[1])
-    return Bound(listener, bound_address, context)
+    return BoundSocket(listener, bound_address, context)
 
 
-def _bind_unix(address: Address) -> Bound:
+def _bind_unix(address: Address) -> BoundSocket:
     path = Path(address.path).absolute()
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     _remove_stale(path)
@@ -209,7 +209,7 @@ def _bind_unix(address: Address) -> Bound:
     except OSError:
         listener.close()
         raise
-    return Bound(listener, Address(scheme="unix", path=str(path)), None, inode)
+    return BoundSocket(listener, Address(scheme="unix", path=str(path)), None, inode)
 
 
 def _remove_stale(path: Path) -> None:

@@ -33,9 +33,9 @@ from ffd.errors import Refusal
 from ffd.plugins.ports import ListQuery
 from ffd.proto.ffd.v1.live_pb2 import LivePageUpdate
 
-PER_SECOND = 5
-SHARE = 0.02  # the fraction of one CPU core available for refreshing all pages
-QUIET_S = 2.0  # also refresh without commits, because progress and elapsed times are not committed
+MAX_REFRESHES_PER_S = 5
+CPU_SHARE = 0.02  # the fraction of one CPU core available for refreshing all pages
+IDLE_REFRESH_S = 2.0  # also refresh without commits, because progress and elapsed times are not committed
 
 
 class LiveQuery(msgspec.Struct, frozen=True, kw_only=True):
@@ -115,7 +115,7 @@ class LivePage:
     `rows` maps each row's key to its JSON encoding, in display order.
     """
 
-    def __init__(self, query: LiveQuery, access: Access, changes: Changes, turns: Turns) -> None:
+    def __init__(self, query: LiveQuery, access: Access, changes: Changes, turns: RefreshThrottle) -> None:
         self.watchers_count = 0
         self.version = 0
         self.rows: dict[str, bytes] = {}
@@ -148,13 +148,13 @@ class LivePage:
 
     async def _wait_and_refresh(self) -> None:
         if self.version:
-            with anyio.move_on_after(QUIET_S):
+            with anyio.move_on_after(IDLE_REFRESH_S):
                 await self.changes.after(self._number)
             await anyio.sleep_until(self._due_s)
         await self._throttle.take(self, is_urgent=not self.version)
-        self._due_s = anyio.current_time() + 1 / PER_SECOND
+        self._due_s = anyio.current_time() + 1 / MAX_REFRESHES_PER_S
 
-    async def make(self) -> None:
+    async def refresh(self) -> None:
         """Read the rows again, and publish a new version if they have changed."""
         number = self.changes.number  # read this first, so that any later commit triggers another refresh
         rows: dict[str, bytes] = {}
@@ -188,7 +188,7 @@ def _json_array(rows: Any) -> bytes:
     return b"[" + b",".join(rows) + b"]"
 
 
-class Turns:
+class RefreshThrottle:
     """A throttle that limits all page refreshes together to `CPU_SHARE` of one core."""
 
     def __init__(self) -> None:
@@ -204,10 +204,10 @@ class Turns:
             async with self._queue:
                 await anyio.sleep_until(self._next_allowed_s)
         # A refresh reads the state before it first yields, so that cost is charged before the next refresh can start.
-        await Metered(page.make(), self._spend)
+        await Metered(page.refresh(), self._spend)
 
     def _spend(self, took_s: float) -> None:
-        self._next_allowed_s = max(self._next_allowed_s, anyio.current_time()) + took_s / SHARE
+        self._next_allowed_s = max(self._next_allowed_s, anyio.current_time()) + took_s / CPU_SHARE
 
 
 class Metered(Generator[Any, Any, None]):
@@ -241,7 +241,7 @@ class LivePages:
     """The registry of a server's live views that currently have subscribers."""
 
     def __init__(self) -> None:
-        self._throttle = Turns()
+        self._throttle = RefreshThrottle()
         self._pages: dict[tuple[LiveQuery, tuple[str, ...]], LivePage] = {}
 
     async def watch(self, access: Access, query: LiveQuery) -> AsyncIterator[LivePageUpdate]:

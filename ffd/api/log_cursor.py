@@ -37,7 +37,7 @@ class Cursor:
         """Return the offset at which to resume a replica's log, or None if none of the log has been delivered."""
         return self._offsets.get((attempt.task, attempt.item, attempt.attempt), {}).get(rank)
 
-    def is_whole(self, attempt: AttemptId) -> bool:
+    def is_finished(self, attempt: AttemptId) -> bool:
         """Return whether all of the attempt's logs have been delivered."""
         return self._finished.get((attempt.task, attempt.item), 0) >= attempt.attempt
 

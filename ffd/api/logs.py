@@ -20,7 +20,7 @@ from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStre
 
 from ffd.api.engine import Engine
 from ffd.api.inflight import closing
-from ffd.api.limits import ApiLimits, over, too_much
+from ffd.api.limits import ApiLimits, limit_exceeded, value_too_large
 from ffd.api.log_cursor import Cursor
 from ffd.core.model import TERMINAL, AttemptId
 from ffd.core.pages import EventPage, TaskPage
@@ -31,7 +31,7 @@ from ffd.plugins.ports import Chunk
 from ffd.protocol.shapes import LogBatch, LogChunk, LogLines
 
 FROM_THE_BEGINNING = "0.0"
-ELSEWHERE = b"[ffd] this log is stored on another head node; set daemon.logs_dir to a shared directory\n"
+OTHER_NODE_NOTICE = b"[ffd] this log is stored on another head node; set daemon.logs_dir to a shared directory\n"
 IDLE_WAIT_MS = 60_000  # timeout for one `LogStore.wait` call; the end of the attempt also interrupts it
 
 
@@ -85,7 +85,7 @@ async def read(engine: Engine, query: LogQuery, rank: int, limit_bytes: int, lim
         Refusal: If the attempt does not exist (`not_found`) or an argument is missing or out of range (`invalid`).
     """
     if limit_bytes > limits.log_read_bytes:
-        raise too_much(
+        raise value_too_large(
             "limit_bytes",
             "log_read_bytes",
             limits.log_read_bytes,
@@ -268,7 +268,7 @@ class _Follower:
         for event in filter(self._query.wants, events):
             attempt = AttemptId(self._query.workflow, event.task, event.item, event.attempt)
             self._attempt_ended |= self._query.attempt > 0 and self._query.ends_with(event)
-            if self._cursor.is_whole(attempt):
+            if self._cursor.is_finished(attempt):
                 continue
             reading = self._readings.get(attempt) or self._add_attempt(group, attempt)
             reading.has_run |= event.kind == "AttemptRunning"
@@ -286,7 +286,7 @@ class _Follower:
             self._finish(reading)
         if len(self._backlog) + len(ranks) > self._limits.log_backlog_count:
             hint = "follow a single task or item"
-            raise over(
+            raise limit_exceeded(
                 "log_backlog_count",
                 "the number of logs waiting to be read exceeds",
                 self._limits.log_backlog_count,
@@ -341,7 +341,7 @@ class _Follower:
             elif ended:
                 if reading.has_run and offset <= 0 and await self._is_elsewhere(attempt, rank):
                     await self._send.send(
-                        LogLines(attempt.task, attempt.item, attempt.attempt, rank, 0, ELSEWHERE, 0, 0)
+                        LogLines(attempt.task, attempt.item, attempt.attempt, rank, 0, OTHER_NODE_NOTICE, 0, 0)
                     )
                 return
             else:

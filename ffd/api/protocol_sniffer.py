@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 HTTP2_METHOD = b"PRI"
-SILENCE_S = 75.0  # close a new connection if it sends no request within this time
+IDLE_TIMEOUT_S = 75.0  # close a new connection if it sends no request within this time
 
 
 class ProtocolSniffer(asyncio.Protocol):
@@ -40,7 +40,7 @@ class ProtocolSniffer(asyncio.Protocol):
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         self._sniffers.add(self)
-        self._idle_timer = asyncio.get_running_loop().call_later(SILENCE_S, transport.abort)
+        self._idle_timer = asyncio.get_running_loop().call_later(IDLE_TIMEOUT_S, transport.abort)
         if self._is_full():
             transport.abort()
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from ffd.api.authz import Gate, TokenMinter
+from ffd.api.authz import Authenticator, TokenMinter
 from ffd.api.engine import Engine
 from ffd.api.grpc.cluster import Cluster, Health, Logs
 from ffd.api.grpc.live import Live
@@ -18,15 +18,15 @@ from ffd.api.grpc.server import GrpcServer
 from ffd.api.grpc.tasks import Tasks
 from ffd.api.grpc.workflows import Workflows
 from ffd.api.limits import ApiLimits
-from ffd.api.listen import GRPC_SCHEMES, HTTP_SCHEMES, Bound, Tls, bind
+from ffd.api.listen import GRPC_SCHEMES, HTTP_SCHEMES, BoundSocket, Tls, bind
 from ffd.api.live_pages import LivePages
-from ffd.api.server_context import Serving
+from ffd.api.server_context import ServerContext
 from ffd.plugins.ports import Auth, Capabilities
 
 if TYPE_CHECKING:
     from ffd.api.http.server import HttpServer
 
-EVERYTHING = Capabilities(runs_images=True)  # used when the runtime's capabilities are not given
+DEFAULT_CAPABILITIES = Capabilities(runs_images=True)  # used when the runtime's capabilities are not given
 SERVICES = ("ffd.v1.Workflows", "ffd.v1.Tasks", "ffd.v1.Logs", "ffd.v1.Cluster", "ffd.v1.Live")
 
 
@@ -55,14 +55,16 @@ class ApiServer:
         tls: Tls | None = None,
         remote_auth: bool = False,
         allowed_hosts: Sequence[str] = (),
-        capabilities: Capabilities = EVERYTHING,
+        capabilities: Capabilities = DEFAULT_CAPABILITIES,
     ) -> None:
         self._listen = tuple(listen)
         self._http = tuple(http)
         self._tls = tls
         self._remote_auth = remote_auth
         self._allowed_hosts = frozenset(allowed_hosts)
-        self._serving = Serving(engine, Gate(auth, tokens, engine.identify), limits or ApiLimits(), stop, capabilities)
+        self._serving = ServerContext(
+            engine, Authenticator(auth, tokens, engine.identify), limits or ApiLimits(), stop, capabilities
+        )
         self._live = LivePages()
         self._servers: list[GrpcServer | HttpServer] = []
 
@@ -71,7 +73,7 @@ class ApiServer:
 
         If any address cannot be bound, close all sockets and raise `PluginError` before serving any request.
         """
-        bound: list[Bound] = []
+        bound: list[BoundSocket] = []
         try:
             for text in self._listen:
                 bound.append(bind(text, GRPC_SCHEMES, "h2 http/1.1", self._tls, self._remote_auth))
@@ -90,7 +92,7 @@ class ApiServer:
                 listener.close()
             raise
 
-    def _create_grpc_server(self, bound: Bound) -> GrpcServer:
+    def _create_grpc_server(self, bound: BoundSocket) -> GrpcServer:
         serving = self._serving
         services = (
             Workflows(serving),
@@ -102,7 +104,7 @@ class ApiServer:
         )
         return GrpcServer(services, bound, serving.limits, lambda: self._create_http_server(bound))
 
-    def _create_http_server(self, bound: Bound) -> HttpServer:
+    def _create_http_server(self, bound: BoundSocket) -> HttpServer:
         from ffd.api.http.server import HttpServer  # imported lazily: it adds a third of the daemon's imports
 
         return HttpServer(self._serving, bound, self._allowed_hosts)

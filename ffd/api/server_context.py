@@ -10,32 +10,37 @@ from weakref import WeakKeyDictionary
 import anyio
 
 from ffd.api.access import Access
-from ffd.api.authz import ANYBODY, VERBS, Gate, permit
+from ffd.api.authz import ANONYMOUS, REQUIRED_PERMISSIONS, Authenticator, permit
 from ffd.api.engine import Engine
-from ffd.api.inflight import Traffic
+from ffd.api.inflight import RequestTracker
 from ffd.api.limits import ApiLimits
 from ffd.api.peers import REMOTE, identify
 from ffd.api.submission import Submitter
 from ffd.errors import Unavailable, only_error
 from ffd.plugins.ports import Capabilities
 
-LOOK_AGAIN_S = 30.0  # how often the caller of an open stream is authenticated again
+REAUTH_INTERVAL_S = 30.0  # how often the caller of an open stream is authenticated again
 
 
-class Serving:
+class ServerContext:
     """The state shared by all request handlers of one `ApiServer`.
 
     Calling `stop` asks the daemon to shut down and returns immediately.
     """
 
     def __init__(
-        self, engine: Engine, gate: Gate, limits: ApiLimits, stop: Callable[[], None], capabilities: Capabilities
+        self,
+        engine: Engine,
+        gate: Authenticator,
+        limits: ApiLimits,
+        stop: Callable[[], None],
+        capabilities: Capabilities,
     ) -> None:
         self.engine = engine
         self.limits = limits
         self.stop = stop
         self.submitter = Submitter(limits, capabilities)
-        self.traffic = Traffic(limits)
+        self.traffic = RequestTracker(limits)
         self._gate = gate
         self._peers: WeakKeyDictionary[asyncio.BaseTransport, str] = WeakKeyDictionary()
 
@@ -44,8 +49,8 @@ class Serving:
 
         Raises `Refusal` (`unauthenticated` or `forbidden`) if a check fails.
         """
-        principal = ANYBODY
-        if VERBS[verb] != "public":
+        principal = ANONYMOUS
+        if REQUIRED_PERMISSIONS[verb] != "public":
             principal = await self._gate.principal(authorization, "" if authorization else await self._peer(transport))
             permit(principal, verb)
         return Access(self.engine, principal, self.limits)
@@ -62,7 +67,7 @@ class Serving:
 
         async def reauthorize() -> None:
             while True:
-                await anyio.sleep(LOOK_AGAIN_S)
+                await anyio.sleep(REAUTH_INTERVAL_S)
                 if (await self.access(verb, authorization, transport)).principal != access.principal:
                     raise Unavailable(
                         "your permissions changed while the stream was open", hint="reconnect to continue"

@@ -24,11 +24,11 @@ import msgspec
 
 from ffd.api.access import Access, Change
 from ffd.api.capability_warnings import capability_warnings
-from ffd.api.limits import ApiLimits, check_name, over
+from ffd.api.limits import ApiLimits, check_name, limit_exceeded
 from ffd.core.commands import Accepted, Submit
-from ffd.core.document import Fault, Given, files_named, render, resolve_params, tasks_with_files
+from ffd.core.document import Fault, Given, cache_file_paths, render, resolve_params, tasks_with_files
 from ffd.core.spec import Spec
-from ffd.core.workflow.prebuilt import Draft
+from ffd.core.workflow.prebuilt import PrebuiltWorkflow
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins import tenant_policy
 from ffd.plugins.ports import Capabilities
@@ -39,7 +39,7 @@ from ffd.source import compile_source, compile_worker
 _USES = re.compile(rb"""\buse["']?\s*:""")
 DEFAULT_PROJECT = "default"
 FORMATS = ("auto", "yaml", "json")
-NO_PLACE = "tasks with `cache.files` are not cached: the submission has no `base_dir` to locate the files"
+NO_BASE_DIR_WARNING = "tasks with `cache.files` are not cached: the submission has no `base_dir` to locate the files"
 
 
 class _Compiled(msgspec.Struct, frozen=True):
@@ -99,7 +99,7 @@ class Submitter:
         if compiled.cache_files and has_files and submission.base_dir:
             digests = await access.engine.file_digests(submission.base_dir, compiled.cache_files)
         elif compiled.cache_files and has_files:
-            warnings += (NO_PLACE,)
+            warnings += (NO_BASE_DIR_WARNING,)
         if compiled.with_files:
             digests |= await access.engine.lost_artifacts(compiled.with_files)
         result = SubmitResult(0, "", project, warnings=warnings)
@@ -118,18 +118,20 @@ class Submitter:
             no_cache=submission.no_cache,
             file_digests=digests,
             labels=submission.labels,
-            draft=await anyio.to_thread.run_sync(Draft, compiled.spec, compiled.row) if compiled.row else None,
+            draft=await anyio.to_thread.run_sync(PrebuiltWorkflow, compiled.spec, compiled.row)
+            if compiled.row
+            else None,
         )
         return result, command
 
-    async def change(self, access: Access, submission: Submission, ref: str, project: str) -> Change:
+    async def compile_update(self, access: Access, submission: Submission, ref: str, project: str) -> Change:
         """Compile an updated workflow file for retrying an existing workflow.
 
         Fields that are evaluated at submission use the workflow's existing parameters unless the submission overrides
         them. The core resolves the final parameter values.
         """
         self._check(submission)
-        existing = await access.given_params(ref, project)
+        existing = await access.non_default_params(ref, project)
         existing = {name: value for name, value in existing.items() if name not in submission.params_text}
         merged = msgspec.structs.replace(submission, params={**existing, **submission.params})
         compiled = await self._compile(merged, access.principal.projects)
@@ -146,7 +148,7 @@ class Submitter:
     def _check(self, submission: Submission) -> None:
         limits = self._limits
         if _size(submission) > limits.document_bytes:
-            raise over("document_bytes", "the workflow file is larger than", limits.document_bytes)
+            raise limit_exceeded("document_bytes", "the workflow file is larger than", limits.document_bytes)
         if submission.format not in FORMATS:
             raise Refusal(
                 f"unknown workflow file format {submission.format[:40]!r}",
@@ -158,7 +160,7 @@ class Submitter:
         if "\0" in submission.base_dir:
             raise Refusal("base_dir must not contain a NUL character", field="base_dir")
         if len(submission.labels) > limits.labels_count:
-            raise over("labels_count", "the number of labels exceeds", limits.labels_count)
+            raise limit_exceeded("labels_count", "the number of labels exceeds", limits.labels_count)
         for name, value in submission.labels.items():
             check_name(name, "labels", limits)
             check_name(value, "labels", limits)
@@ -170,7 +172,7 @@ class Submitter:
         if duplicates:
             raise Refusal(f"parameter {min(duplicates)} is set in both params and params_text", field="params")
         if len(msgspec.json.encode([submission.params, submission.params_text])) > limits.params_bytes:
-            raise over("params_bytes", "the parameters are larger than", limits.params_bytes)
+            raise limit_exceeded("params_bytes", "the parameters are larger than", limits.params_bytes)
 
     async def _compile(self, submission: Submission, projects: tuple[str, ...]) -> _Compiled:
         digest = _source_digest(submission)
@@ -230,7 +232,9 @@ class Submitter:
         `Refusal` (`limit`) if the batch has too many entries.
         """
         if len(submissions) > self._limits.submits_count:
-            raise over("submits_count", "the number of workflows in the batch exceeds", self._limits.submits_count)
+            raise limit_exceeded(
+                "submits_count", "the number of workflows in the batch exceeds", self._limits.submits_count
+            )
         results: list[SubmitResult | FfdError] = []
         commands: list[tuple[int, Submit]] = []
         for submission in submissions:
@@ -291,7 +295,7 @@ def _compile_params(submission: Submission) -> Given:
 
 async def _compile_in_subprocess(submission: Submission) -> bytes:
     """Compile the workflow file in a subprocess, and return the encoded result."""
-    request = compile_worker.question(
+    request = compile_worker.encode_request(
         submission.source, submission.filename, submission.format, _compile_params(submission), submission.documents
     )
     process = await anyio.run_process(compile_worker.COMMAND, input=request, check=False, stderr=None)
@@ -349,8 +353,8 @@ def _compile(
         warnings,
         capability_warnings(spec, capabilities),
         by_params,
-        tenant_policy.asked(spec),
-        files_named(spec),
+        tenant_policy.requested_resources(spec),
+        cache_file_paths(spec),
         tasks_with_files(spec),
         row if keeps_row else b"",
     )

@@ -14,9 +14,9 @@ import msgspec
 
 from ffd.api.access import Access
 from ffd.api.limits import check_name
-from ffd.core.commands import OfTenants, RemoveTenant, SetQuota, SetTenant, TenantSet
+from ffd.core.commands import AnyTenantCommand, RemoveTenant, SetQuota, SetTenant, TenantSet
 from ffd.core.pages import QuotaPage, SharePage, TenantPage
-from ffd.core.resources import amount_of
+from ffd.core.resources import parse_amount
 from ffd.errors import Refusal
 
 ROOTS = ("/", "-")  # names for the root tenant; `-` is for URL paths, where `/` is a separator
@@ -94,7 +94,9 @@ async def remove_tenant(access: Access, tenant: str, key: str) -> TenantSet:
     return await _send_command(access, RemoveTenant, path_of(access, tenant), key)
 
 
-async def _send_command(access: Access, kind: type[OfTenants], tenant: str, key: str, **arguments: Any) -> TenantSet:
+async def _send_command(
+    access: Access, kind: type[AnyTenantCommand], tenant: str, key: str, **arguments: Any
+) -> TenantSet:
     check_name(key, "key", access.limits)
     payload = msgspec.json.encode([kind.__name__, tenant, sorted(arguments.items())])
     command = kind(
@@ -124,5 +126,5 @@ def _quota_fields(resource: str, change: Any) -> dict[str, int | None] | None:
     if change is None:
         return None
     if not isinstance(change, dict):
-        return {"nominal": amount_of(resource, change), "borrow_max": 0, "lend_max": None}
-    return {name: None if value is None else amount_of(resource, value) for name, value in change.items()}
+        return {"nominal": parse_amount(resource, change), "borrow_max": 0, "lend_max": None}
+    return {name: None if value is None else parse_amount(resource, value) for name, value in change.items()}

@@ -9,12 +9,12 @@ import click
 
 from ffd import __version__
 from ffd.cli import output
-from ffd.cli.session import Session, Verb, pass_session
+from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.core.storage_format import FORMAT
 from ffd.view import terminal
 
 SHELLS = ("bash", "zsh", "fish")
-VARIABLE = "_FFD_COMPLETE"
+COMPLETION_ENV_VAR = "_FFD_COMPLETE"
 
 
 @click.command()
@@ -33,7 +33,7 @@ def version(form: str) -> None:
     output.emit_object(page, form, lambda: f"ffd {__version__} (storage format {FORMAT})\n", __version__)
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @output.object_option
 @pass_session
 def whoami(session: Session, form: str) -> None:
@@ -67,4 +67,4 @@ def completion(ctx: click.Context, shell: str) -> None:
     completion_class = get_completion_class(shell)
     if completion_class is None:
         raise click.UsageError(f"shell completion is not available for {shell}")
-    output.write(completion_class(ctx.find_root().command, {}, "ffd", VARIABLE).source() + "\n")
+    output.write(completion_class(ctx.find_root().command, {}, "ffd", COMPLETION_ENV_VAR).source() + "\n")

@@ -9,7 +9,7 @@ import click
 
 from ffd.cli import output
 from ffd.cli.output import Column
-from ffd.cli.session import KEY, DurationType, Session, Verb, pass_session, read_labels, shared_options
+from ffd.cli.session import KEY, ClientCommand, DurationType, Session, pass_session, read_labels, shared_options
 from ffd.core.text import counted
 from ffd.view import formatting, terminal
 
@@ -76,7 +76,7 @@ def nodes(ctx: click.Context, form: str) -> None:
 nodes.params.extend(shared_options())
 
 
-@nodes.command(cls=Verb)
+@nodes.command(cls=ClientCommand)
 @click.argument("node")
 @output.object_option
 @pass_session
@@ -137,14 +137,14 @@ WHY = click.option("--why", metavar="TEXT", default="", help="Record a reason, w
 
 
 def _print_node_states(marked: NodesMarked, state: str) -> None:
-    for line in formatting.marked(marked, state):
+    for line in formatting.node_results(marked, state):
         output.write(terminal.cell(line) + "\n")
     if marked.stopping_count:
         count = marked.stopping_count
         terminal.say(f"{count} attempt{' is' if count == 1 else 's are'} being stopped")
 
 
-@nodes.command(cls=Verb)
+@nodes.command(cls=ClientCommand)
 @NAMES
 @LABEL
 @WHY
@@ -158,7 +158,7 @@ def cordon(session: Session, names: tuple[str, ...], labels: dict[str, str], why
     _print_node_states(session.call(lambda client: client.cordon(names, labels=labels, why=why, key=key)), "cordoned")
 
 
-@nodes.command(cls=Verb)
+@nodes.command(cls=ClientCommand)
 @NAMES
 @LABEL
 @KEY
@@ -168,7 +168,7 @@ def uncordon(session: Session, names: tuple[str, ...], labels: dict[str, str], k
     _print_node_states(session.call(lambda client: client.uncordon(names, labels=labels, key=key)), "open")
 
 
-@nodes.command(cls=Verb)
+@nodes.command(cls=ClientCommand)
 @NAMES
 @LABEL
 @click.option("--dry-run", is_flag=True, help="Only show which tasks would be stopped and where they could restart.")
@@ -221,10 +221,10 @@ def _format_drain_preview(page: DrainPage) -> str:
         Column("LOST WORK", lambda stop: terminal.duration(stop.lost_ms), right=True),
         Column("SINCE", lambda stop: "checkpoint" if stop.has_checkpoint else "start"),
         Column("GRACE", lambda stop: terminal.duration(stop.grace_ms), right=True),
-        Column("RESTARTS ON", lambda stop: formatting.some(stop.elsewhere, 4) if stop.elsewhere else "waits"),
+        Column("RESTARTS ON", lambda stop: formatting.truncated_list(stop.elsewhere, 4) if stop.elsewhere else "waits"),
     ]
     count = len(page.stops)
-    headline = f"draining {formatting.some(page.nodes, 4)} would stop {counted(count, 'attempt')}"
+    headline = f"draining {formatting.truncated_list(page.nodes, 4)} would stop {counted(count, 'attempt')}"
     if count:
         headline += f" with {page.replica_count} replicas on {formatting.cpus(page.gpu_millis)} GPUs"
         headline += f"; {terminal.duration(page.lost_gpu_ms)} of GPU time would be lost"
@@ -235,7 +235,7 @@ def _format_drain_preview(page: DrainPage) -> str:
 # -------------------------------------------------------------------------------------------------------- GPUs, queue
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @output.output_option
 @pass_session
 def gpus(session: Session, form: str) -> None:
@@ -278,7 +278,7 @@ def _largest_gang(page: GpuPage) -> str:
     return f"{counted(page.gang_replicas, 'node')} x {page.gang_gpus_count} GPUs"
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @output.output_option
 @pass_session
 def queue(session: Session, form: str) -> None:

@@ -10,11 +10,11 @@ import click
 from ffd import contexts
 from ffd.cli import output
 from ffd.cli.output import Column
-from ffd.cli.session import Session, Verb, pass_session
+from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.errors import Refusal
 from ffd.view import terminal
 
-TOKEN_CHARS = 16_384
+MAX_TOKEN_CHARS = 16_384
 
 
 class Setting(NamedTuple):
@@ -30,7 +30,7 @@ def config() -> None:
     """Show client and daemon settings."""
 
 
-@config.command(cls=Verb)
+@config.command(cls=ClientCommand)
 @click.option("--origin", is_flag=True, help="Show where each value comes from.")
 @output.output_option
 @pass_session
@@ -55,7 +55,7 @@ def view(session: Session, origin: bool, form: str) -> None:
     output.emit_list(rows, columns, form, lambda row: str(row.key))
 
 
-@config.command(cls=Verb)
+@config.command(cls=ClientCommand)
 @click.option("--config", "file", metavar="FILE", envvar="FFD_CONFIG", help="Path to the daemon's settings file.")
 @output.output_option
 def daemon(file: str | None, form: str) -> None:
@@ -166,7 +166,7 @@ def set_(name: str, where: str | None, project: str | None, token_stdin: bool) -
     if project is not None:
         values["project"] = project
     if token_stdin:
-        values["token"] = sys.stdin.read(TOKEN_CHARS).strip()
+        values["token"] = sys.stdin.read(MAX_TOKEN_CHARS).strip()
     if "address" not in values:
         raise click.UsageError("a new context requires --address")
     validated = {key: contexts.check_text(key, value) for key, value in values.items() if value}

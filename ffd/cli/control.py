@@ -13,7 +13,7 @@ import click
 import msgspec
 
 from ffd.cli import exit_codes, output, refs
-from ffd.cli.session import KEY, DurationType, Session, Verb, pass_session
+from ffd.cli.session import KEY, ClientCommand, DurationType, Session, pass_session
 from ffd.errors import Refusal
 from ffd.view import formatting, terminal
 
@@ -29,17 +29,19 @@ PRIORITY_MAX = 1000
 REFS = click.argument("targets", type=refs.WORKFLOW, metavar="REF...", nargs=-1, required=True)
 
 
-def each(session: Session, targets: tuple[refs.Target, ...], act: Callable[[Client, str], Awaitable[Done]]) -> int:
+def for_each_workflow(
+    session: Session, targets: tuple[refs.Target, ...], act: Callable[[Client, str], Awaitable[Done]]
+) -> int:
     """Call `act` for each workflow, print the workflow's new state, and return the exit code."""
 
     async def act_and_describe(client: Client, target: refs.Target) -> str:
         done = await act(client, target.workflow)
         return f"{done.handle} {done.state}"
 
-    return each_of(session, targets, act_and_describe)
+    return for_each_target(session, targets, act_and_describe)
 
 
-def each_of(
+def for_each_target(
     session: Session, targets: tuple[refs.Target, ...], act: Callable[[Client, refs.Target], Awaitable[str]]
 ) -> int:
     """Call `act` for each target and print the string that it returns.
@@ -53,7 +55,7 @@ def each_of(
             try:
                 message = await act(client, target)
             except Refusal as refusal:
-                for line in exit_codes.lines_of(refusal, about=target.workflow):
+                for line in exit_codes.format_error(refusal, about=target.workflow):
                     terminal.say(line)
                 code = code or exit_codes.code_of(refusal)
                 continue
@@ -63,7 +65,7 @@ def each_of(
     return session.call(work)
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @REFS
 @click.option("--now", is_flag=True, help="Skip the workflow's `finally` tasks.")
 @KEY
@@ -78,10 +80,10 @@ def cancel(session: Session, targets: tuple[refs.Target, ...], now: bool, key: s
         done = await client.cancel(ref, now=now, key=key)
         return msgspec.structs.replace(done, state=formatting.state(done.state, "cancelled"))
 
-    return each(session, targets, act)
+    return for_each_workflow(session, targets, act)
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @REFS
 @KEY
 @pass_session
@@ -90,19 +92,19 @@ def suspend(session: Session, targets: tuple[refs.Target, ...], key: str) -> int
 
     Running tasks continue. Use `ffd resume` to let new tasks start again.
     """
-    return each(session, targets, lambda client, ref: client.suspend(ref, key=key))
+    return for_each_workflow(session, targets, lambda client, ref: client.suspend(ref, key=key))
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @REFS
 @KEY
 @pass_session
 def resume(session: Session, targets: tuple[refs.Target, ...], key: str) -> int:
     """Resume suspended workflows."""
-    return each(session, targets, lambda client, ref: client.resume(ref, key=key))
+    return for_each_workflow(session, targets, lambda client, ref: client.resume(ref, key=key))
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @click.argument("targets", type=refs.TARGET, metavar="REF/TASK...", nargs=-1, required=True)
 @click.option("--reject", is_flag=True, help="Reject the tasks, so that they fail without starting.")
 @click.option("--reason", default="", metavar="TEXT", help="Record a reason for the approval or rejection.")
@@ -124,10 +126,10 @@ def approve(session: Session, targets: tuple[refs.Target, ...], reject: bool, re
         done = await client.approve(target.workflow, target.task, reject=reject, reason=reason, key=key)
         return f"{done.handle}/{target.task} {'rejected' if reject else 'approved'}"
 
-    return each_of(session, targets, act)
+    return for_each_target(session, targets, act)
 
 
-@click.command("set", cls=Verb)
+@click.command("set", cls=ClientCommand)
 @click.argument("target", type=refs.WORKFLOW, metavar="REF")
 @click.argument("changes", nargs=-1, required=True, metavar="KEY=VALUE")
 @KEY
@@ -150,13 +152,13 @@ def set_(session: Session, target: refs.Target, changes: tuple[str, ...], key: s
         if not value.isascii() or not value.isdecimal() or int(value) > PRIORITY_MAX:
             raise click.BadParameter(f'priority: expected a number from 0 to {PRIORITY_MAX}, got "{value}"')
         priority = int(value)
-    return each(session, (target,), lambda client, ref: client.set_priority(ref, priority, key=key))
+    return for_each_workflow(session, (target,), lambda client, ref: client.set_priority(ref, priority, key=key))
 
 
 # ------------------------------------------------------------------------------------------------------------- wait
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @REFS
 @click.option(
     "--timeout",
@@ -184,7 +186,7 @@ def wait(session: Session, targets: tuple[refs.Target, ...], timeout_ms: int, wa
         with anyio.move_on_after(timeout_ms / 1000 if timeout_ms else None):
             for page in pages:
                 handle = page.handle
-                workflow_code = _report_wait_result(await until(client, page, wanted), wanted)
+                workflow_code = _report_wait_result(await wait_for_state(client, page, wanted), wanted)
                 code = code or workflow_code
             return code
         awaited = "has not ended" if wanted == "ended" else f"is not {wanted}"
@@ -205,7 +207,7 @@ def _report_wait_result(page: WorkflowPage, wanted: str) -> int:
     return exit_codes.BY_STATE[page.state] or exit_codes.FAILED
 
 
-async def until(client: Client, page: WorkflowPage, wanted: str) -> WorkflowPage:
+async def wait_for_state(client: Client, page: WorkflowPage, wanted: str) -> WorkflowPage:
     """Wait until the workflow reaches the state `wanted` or ends, then return its current status.
 
     The value "ended" matches any terminal state. The event subscription starts at the commit that `page` reflects, so

@@ -10,7 +10,7 @@ import click
 
 from ffd import contexts
 from ffd.cli import output
-from ffd.cli.session import Session, Verb, pass_session, run_async
+from ffd.cli.session import ClientCommand, Session, pass_session, run_async
 from ffd.errors import Refusal
 from ffd.view import terminal
 
@@ -131,7 +131,7 @@ def read_text(path: str) -> str:
         raise Refusal(f"{path}: {error.strerror or error}", field="--config") from None
 
 
-@daemon.command(cls=Verb)
+@daemon.command(cls=ClientCommand)
 @output.object_option
 @pass_session
 def status(session: Session, form: str) -> None:
@@ -159,7 +159,7 @@ def _format_status(page: DaemonPage, address: str) -> str:
     return "".join(f"{key + ':':<12}{terminal.cell(text)}\n" for key, text in rows if text)
 
 
-@daemon.command(cls=Verb)
+@daemon.command(cls=ClientCommand)
 @pass_session
 def stop(session: Session) -> None:
     """Stop the daemon.

@@ -19,14 +19,14 @@ from ffd.protocol.address import state_address
 from ffd.view import terminal
 
 if TYPE_CHECKING:
-    from ffd.demo.serve import Asked
+    from ffd.demo.serve import DemoOptions
 
-END_S = 5.0  # time allowed for the cluster process to exit before it is killed
-WHAT = """\
+SHUTDOWN_TIMEOUT_S = 5.0  # time allowed for the cluster process to exit before it is killed
+INTRO = """\
 Simulating a cluster of {nodes:,} nodes with 8 GPUs each, at {speed:g}x speed.
 To use other ffd commands with this cluster, run this in another terminal:
 """
-VERBS = """
+EXAMPLE_COMMANDS = """
   ffd ls                 list workflows
   ffd queue              list pending items in scheduling order
   ffd why REF            explain why a workflow is waiting
@@ -69,9 +69,9 @@ def demo(ctx: click.Context, speed: float, nodes_count: int, seed: int, is_plain
 
     Outside a terminal, --no-tui is implied.
     """
-    from ffd.demo.serve import Asked
+    from ffd.demo.serve import DemoOptions
 
-    options = Asked(speed=speed, nodes_count=nodes_count, seed=seed)
+    options = DemoOptions(speed=speed, nodes_count=nodes_count, seed=seed)
     directory = Path(tempfile.mkdtemp(prefix="ffd-demo-"))
     try:
         if is_plain or not (sys.stdin.isatty() and sys.stdout.isatty()):
@@ -82,27 +82,27 @@ def demo(ctx: click.Context, speed: float, nodes_count: int, seed: int, is_plain
         shutil.rmtree(directory, ignore_errors=True)
 
 
-async def _serve(directory: Path, options: Asked) -> None:
+async def _serve(directory: Path, options: DemoOptions) -> None:
     """Run the simulated cluster in this process until a signal or `ffd daemon stop` stops it."""
     from ffd.daemon import bootstrap
     from ffd.demo.serve import cluster
 
-    with bootstrap.ended_by_signals():
+    with bootstrap.cancel_on_signals():
         bootstrap.tune()
         async with cluster(directory, options) as running:
-            terminal.say(WHAT.format(nodes=options.nodes_count, speed=options.speed))
+            terminal.say(INTRO.format(nodes=options.nodes_count, speed=options.speed))
             print(f"  export FFD_ADDRESS={running.address}", flush=True)
-            terminal.say(f"{VERBS}\nPress ctrl+c to stop the demo.")
+            terminal.say(f"{EXAMPLE_COMMANDS}\nPress ctrl+c to stop the demo.")
             await running.daemon.stopping.wait()
 
 
-def _run_dashboard(ctx: click.Context, directory: Path, options: Asked) -> None:
+def _run_dashboard(ctx: click.Context, directory: Path, options: DemoOptions) -> None:
     """Open the dashboard and run the simulated cluster in a subprocess, so that neither blocks the other."""
     import msgspec
 
     address = state_address(str(directory))
-    intro = WHAT.format(nodes=options.nodes_count, speed=options.speed)
-    terminal.say(f"{intro}\n  export FFD_ADDRESS={address}\n{VERBS}\nStarting ...")
+    intro = INTRO.format(nodes=options.nodes_count, speed=options.speed)
+    terminal.say(f"{intro}\n  export FFD_ADDRESS={address}\n{EXAMPLE_COMMANDS}\nStarting ...")
     command = [sys.executable, "-m", "ffd.demo", str(directory), msgspec.json.encode(options).decode()]
     with (
         tempfile.TemporaryFile("w+") as errors,
@@ -120,7 +120,7 @@ def _run_dashboard(ctx: click.Context, directory: Path, options: Asked) -> None:
             process.terminate()
             process.stdin.close()  # the subprocess reads stdin until EOF
             try:
-                process.wait(END_S)
+                process.wait(SHUTDOWN_TIMEOUT_S)
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()

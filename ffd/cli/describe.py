@@ -13,7 +13,7 @@ import click
 from ffd.cli import events as event_commands
 from ffd.cli import output, refs, show
 from ffd.cli.items import attempt_columns, columns
-from ffd.cli.session import Session, Verb, pass_session
+from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.view import details, document, formatting, terminal
 
 if TYPE_CHECKING:
@@ -26,10 +26,10 @@ ITEMS_SHOWN = 50
 EVENTS_SHOWN = 10
 # Bookkeeping events that are not shown to users.
 INTERNAL = ("KeyRemembered", "WorkflowForgotten", "SpecAdded", "ResultKept", "InputsRead")
-STORY_PAGES = 20  # users can read longer event logs with `ffd events`
+MAX_EVENT_PAGES = 20  # users can read longer event logs with `ffd events`
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @click.argument("target", type=refs.TARGET, metavar="REF")
 @click.option(
     "--document", "is_document", is_flag=True, help="Show the workflow's definition, with defaults filled in."
@@ -57,14 +57,14 @@ def describe(session: Session, target: refs.Target, is_document: bool, form: str
     parts = session.read(work)
     subject = parts.get("workflow") or parts.get("task") or parts["item"]
     handle = getattr(subject, "handle", "") or subject.workflow
-    output.emit_object(parts, form, lambda: _text(parts), refs.shown(handle, target.task, target.item))
+    output.emit_object(parts, form, lambda: _text(parts), refs.format_ref(handle, target.task, target.item))
 
 
 async def _last_events(client: Client, workflow: str) -> list[EventPage]:
     """Fetch a workflow's most recent events. Return an empty list if its event log is too long to scan."""
     last: deque[EventPage] = deque(maxlen=EVENTS_SHOWN)
     token = "0.0"
-    for _ in range(STORY_PAGES):
+    for _ in range(MAX_EVENT_PAGES):
         page = await client.story(workflow, token=token)  # raw events, because `-o json` prints that form
         if not page.events:
             return list(last)
@@ -100,7 +100,7 @@ def _truncation_note(shown: int, total: int, noun: str) -> str:
 
 
 def _workflow_text(page: WorkflowPage, tasks: list[TaskPage], events: list[EventPage]) -> str:
-    text = _format_fields(details.of_workflow(page, terminal.now_ms()))
+    text = _format_fields(details.describe_workflow(page, terminal.now_ms()))
     if page.cause is not None:
         failed = next((task for task in tasks if task.name == page.cause.task), None)
         text += _cause(refs.Target(page.handle), page.cause, failed)
@@ -114,7 +114,7 @@ def _workflow_text(page: WorkflowPage, tasks: list[TaskPage], events: list[Event
 
 
 def _task_text(page: TaskPage, items: list[ItemPage]) -> str:
-    text = _format_fields(details.of_task(page, items, terminal.now_ms()))
+    text = _format_fields(details.describe_task(page, items, terminal.now_ms()))
     if page.cause is not None:
         text += _cause(refs.Target(page.workflow, page.name), page.cause, page)
     if not page.fanout:
@@ -126,7 +126,7 @@ def _task_text(page: TaskPage, items: list[ItemPage]) -> str:
 
 
 def _item_text(page: ItemPage) -> str:
-    text = _format_fields(details.of_item(page, terminal.now_ms()))
+    text = _format_fields(details.describe_item(page, terminal.now_ms()))
     if page.cause is not None:
         text += _cause(refs.Target(page.workflow, page.task, page.item), page.cause)
     return text + _section("Attempts", output.table(page.attempts, attempt_columns(), "  ") if page.attempts else "")

@@ -25,7 +25,7 @@ import click
 from ffd.cli import embedded, exit_codes, output
 from ffd.cli.daemon import settings_of
 from ffd.cli.output import Column
-from ffd.cli.session import Session, Verb, pass_session, run_async
+from ffd.cli.session import ClientCommand, Session, pass_session, run_async
 from ffd.contexts import Config, Value
 from ffd.errors import FfdError
 from ffd.plugins.ports import Finding
@@ -40,20 +40,20 @@ OK: Final = "ok"
 WARN: Final = "warn"
 FAIL: Final = "fail"
 ROOT = "/"  # the root of the tenant tree
-PYTHON_LEAST = (3, 11)
+MIN_PYTHON = (3, 11)
 SPACE_FAIL_BYTES = 256 << 20
 SPACE_WARN_BYTES = 5 << 30
 SKEW_MS = 2_000
 NVIDIA_SECONDS = 10
 # The [daemon] settings whose paths must exist.
-NAMED = ("tls_cert", "tls_key", "tls_ca", "tokens_file", "token_keys_file", "logs_dir")
+PATH_SETTINGS = ("tls_cert", "tls_key", "tls_ca", "tokens_file", "token_keys_file", "logs_dir")
 SECRET: dict[str, Literal["warn", "fail"]] = {  # the verdict if other users can read the file
     "tls_key": WARN, "tokens_file": FAIL, "token_keys_file": WARN,
 }  # fmt: skip
 FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE = 0x01, 0x02
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @click.option(
     "--config",
     metavar="FILE",
@@ -118,10 +118,10 @@ def _fetch_projects(session: Session, config: Config) -> tuple[str, ...]:
 
 def _check_paths(settings: Settings) -> list[Finding]:
     """Report configured paths that are missing, and secret files that other users can read."""
-    from ffd.plugins.auth.tokens import closed_to
+    from ffd.plugins.auth.tokens import forbidden_mode_bits
 
     findings = []
-    for name in NAMED:
+    for name in PATH_SETTINGS:
         path, check = getattr(settings.daemon, name), name.replace("_", "-")
         if not path:
             continue
@@ -132,7 +132,7 @@ def _check_paths(settings: Settings) -> list[Finding]:
                 Finding(check, FAIL, f"{path}: {error.strerror}", f"create this path or change daemon.{name}")
             )
             continue
-        if name in SECRET and file_stat.st_mode & closed_to(file_stat.st_uid):
+        if name in SECRET and file_stat.st_mode & forbidden_mode_bits(file_stat.st_uid):
             findings.append(
                 Finding(check, SECRET[name], f"{path} is readable by other users", f"run `chmod 600 {path}`")
             )
@@ -141,7 +141,7 @@ def _check_paths(settings: Settings) -> list[Finding]:
 
 def _check_store(settings: Settings) -> list[Finding]:
     """Check that the configured store is compatible with the other settings."""
-    from ffd.daemon.bootstrap import refuse_shared
+    from ffd.daemon.bootstrap import check_shared_store
     from ffd.plugins import optional, registry
 
     daemon, database = settings.daemon, settings.of_plugin("postgres")
@@ -160,7 +160,7 @@ def _check_store(settings: Settings) -> list[Finding]:
     except FfdError:  # `_check_plugins` reports this error
         return []
     try:
-        refuse_shared(settings, store, optional.capabilities_of(runtime, settings.of_plugin(daemon.runtime)))
+        check_shared_store(settings, store, optional.capabilities_of(runtime, settings.of_plugin(daemon.runtime)))
     except FfdError as error:
         return [Finding("store", FAIL, error.message, error.hint)]
     return []
@@ -199,7 +199,7 @@ def _conflicting_packages() -> list[Finding]:
 
 def _check_python(config: Config) -> Finding:
     version = platform.python_version()
-    if sys.version_info < PYTHON_LEAST:
+    if sys.version_info < MIN_PYTHON:
         return Finding("python", FAIL, version, "install Python 3.11 or newer")
     return Finding("python", OK, version)
 
@@ -349,14 +349,14 @@ def _check_socket(config: Config) -> Finding:
 
 def _check_addresses(settings: Settings) -> Finding:
     """Validate the configured listen addresses, including their TLS and authentication requirements."""
-    from ffd.api.listen import GRPC_SCHEMES, HTTP_SCHEMES, Tls, checked
+    from ffd.api.listen import GRPC_SCHEMES, HTTP_SCHEMES, Tls, parse_listen_address
 
     daemon = settings.daemon
     tls = Tls(daemon.tls_cert, daemon.tls_key) if daemon.tls_cert or daemon.tls_key else None
     try:
         for addresses, schemes in ((daemon.listen, GRPC_SCHEMES), (daemon.http, HTTP_SCHEMES)):
             for address in addresses:
-                checked(address, schemes, tls, bool(daemon.tokens_file))
+                parse_listen_address(address, schemes, tls, bool(daemon.tokens_file))
     except FfdError as error:
         return Finding("addresses", FAIL, error.message, error.hint)
     return Finding("addresses", OK, ", ".join((*daemon.listen, *daemon.http)) or "the default per-user socket")

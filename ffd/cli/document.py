@@ -14,8 +14,8 @@ import click
 
 from ffd import __version__
 from ffd.cli import embedded, exit_codes, output
-from ffd.cli.session import Session, Verb, pass_session
-from ffd.cli.source import Source, parse_params, read_source, rendered, say_faults
+from ffd.cli.session import ClientCommand, Session, pass_session
+from ffd.cli.source import Source, parse_params, print_diagnostics, read_source, render_diagnostics
 from ffd.core.text import counted
 from ffd.errors import FfdError
 from ffd.view import terminal
@@ -68,9 +68,9 @@ def lint(files: tuple[str, ...], form: str) -> int:
 
 def _lint_text(source: Source, compiled: Compiled) -> None:
     """Print a file's errors and warnings to stdout, and a one-line summary to stderr."""
-    for text in rendered(source, compiled.faults):
+    for text in render_diagnostics(source, compiled.faults):
         output.write(terminal.accented(text, sys.stdout) + "\n")
-    for text in rendered(source, compiled.warnings):
+    for text in render_diagnostics(source, compiled.warnings):
         output.write(terminal.accented(f"warning: {text}", sys.stdout) + "\n")
     verdict = counted(len(compiled.faults), "error") if compiled.faults else "valid"
     terminal.say(f"{source.filename}: {verdict}")
@@ -143,7 +143,7 @@ def graph(file: str) -> int:
     return exit_codes.OK
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @click.argument("file")
 @click.option(
     "-p", "--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Set a workflow parameter. Can be repeated."
@@ -208,7 +208,7 @@ def _compile_or_report(source: Source, params: dict[str, str] | None = None) -> 
     The result omits fields that depend on a required parameter that is missing from `params`.
     """
     compiled = _compile(source, params)
-    say_faults(source, compiled.faults)
+    print_diagnostics(source, compiled.faults)
     if compiled.spec is not None and compiled.by_params:
         missing = [param.name for param in compiled.spec.params if param.required and param.name not in (params or {})]
         if missing:

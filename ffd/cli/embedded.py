@@ -71,7 +71,7 @@ async def daemon(config: Config, pretend: str) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def saved(config: Config) -> AsyncIterator[Config]:
+async def serve_saved_state(config: Config) -> AsyncIterator[Config]:
     """Serve the saved state read-only on a private socket, and yield a client configuration for that socket."""
     from ffd.daemon.bootstrap import reading
 
@@ -81,15 +81,15 @@ async def saved(config: Config) -> AsyncIterator[Config]:
             yield config._replace(address=Value(address))
 
 
-async def say_unfinished(client: Client, config: Config) -> None:
+async def report_unfinished(client: Client, config: Config) -> None:
     """List any unfinished workflows on stderr, with the command that starts a daemon to continue them."""
     unfinished = await client.list(states=LIVE, limit=OTHERS_SHOWN + 1)
     if unfinished:
-        handles = formatting.some([page.handle for page in unfinished], OTHERS_SHOWN)
-        terminal.say(f"unfinished workflows: {handles}; to continue them, run: {next_daemon(config)}")
+        handles = formatting.truncated_list([page.handle for page in unfinished], OTHERS_SHOWN)
+        terminal.say(f"unfinished workflows: {handles}; to continue them, run: {daemon_start_command(config)}")
 
 
-def next_daemon(config: Config) -> str:
+def daemon_start_command(config: Config) -> str:
     """Return the shell command that starts a daemon on the configured state directory.
 
     The command omits --state for the default directory, because that flag would also change the socket path.

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ffd.cli import output, refs
-from ffd.cli.session import Session, Verb, pass_session
+from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.errors import Refusal
 from ffd.view import terminal
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ffd.core.pages import EventPage, PublicEvent
 
 START = "0.0"  # the beginning of the event log
-PLACE = re.compile(r"[0-9]{1,18}(\.[0-9]{1,18})?")  # an event ID or a commit number
+POSITION_PATTERN = re.compile(r"[0-9]{1,18}(\.[0-9]{1,18})?")  # an event ID or a commit number
 FORMATS = click.option(
     "-o",
     "--output",
@@ -46,7 +46,7 @@ def event_line(event: EventPage | PublicEvent, form: str = "text") -> str:
     return terminal.cell(f"{clock}  {handle}  {event.text}") + "\n"
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @click.argument("target", type=refs.WORKFLOW, metavar="[REF]", required=False)
 @click.option(
     "--export",
@@ -70,7 +70,7 @@ def events(
     Without REF, print cluster events, which record changes to nodes, tenants and quotas and who made them.
     """
     ref = target.workflow if target else ""
-    if since and not PLACE.fullmatch(since):
+    if since and not POSITION_PATTERN.fullmatch(since):
         raise Refusal(
             f"--since: {since!r:.80} is not a valid event ID",
             hint="use an ID from the output of --export, such as 12.3",
@@ -83,7 +83,7 @@ def events(
         async for page in read(ref, token=token, project=_project_filter(session, ref), follow=follow):
             if page.gap:
                 terminal.say("-- some events are missing because the daemon no longer stores them --")
-            selected = [event for event in page.events if ref or export or is_of_cluster(event)]
+            selected = [event for event in page.events if ref or export or is_cluster_event(event)]
             output.write("".join(event_line(event, "export" if export else form) for event in selected))
             if mark is not None:
                 _write_mark(mark, page.token)
@@ -94,7 +94,7 @@ def events(
         session.read(work)
 
 
-def is_of_cluster(event: EventPage | PublicEvent) -> bool:
+def is_cluster_event(event: EventPage | PublicEvent) -> bool:
     """Return whether the event concerns nodes or tenants rather than a workflow."""
     return not event.workflow and getattr(event, "kind", "") not in ("SpecAdded", "KeyRemembered")
 
@@ -117,7 +117,7 @@ def _read_mark(path: Path | None) -> str:
         return ""
     except (OSError, UnicodeDecodeError) as error:
         raise Refusal(f"cannot read the --mark file {path}: {error}", field="mark") from None
-    if position and not PLACE.fullmatch(position):
+    if position and not POSITION_PATTERN.fullmatch(position):
         hint = "use a different file, or delete this file to start from the beginning"
         raise Refusal(f"{path} is not a valid --mark file: expected an event ID such as 12.3", hint=hint, field="mark")
     return position
@@ -136,7 +136,7 @@ def _write_mark(path: Path, token: str) -> None:
         raise Refusal(f"cannot write the --mark file {path}: {error.strerror}", field="mark") from None
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @click.argument("target", type=refs.WORKFLOW, metavar="[REF]", required=False)
 @click.option("--all", "from_start", is_flag=True, help="Print past events before following new ones.")
 @FORMATS

@@ -41,7 +41,7 @@ def code_of(error: FfdError) -> int:
     return UNREACHABLE  # scripts must be able to distinguish an unavailable daemon from a failed workflow
 
 
-def lines_of(error: FfdError, about: str = "") -> list[str]:
+def format_error(error: FfdError, about: str = "") -> list[str]:
     """Format an error as an `error:` line and an optional `hint:` line.
 
     If a command has several targets, `about` names the target that failed.

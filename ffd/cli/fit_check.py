@@ -17,8 +17,8 @@ from ffd.core.pages import NodePage
 from ffd.core.scheduler.placement import find_places
 from ffd.core.spec import Spec, Task
 
-PLENTY = sys.maxsize
-CLOSED = ("cordoned", "draining", "quarantined", "lost")
+UNLIMITED = sys.maxsize
+UNSCHEDULABLE_STATES = ("cordoned", "draining", "quarantined", "lost")
 
 
 def verdict(spec: Spec, nodes: Sequence[NodePage] | None) -> str:
@@ -59,7 +59,7 @@ def _build_capacity(nodes: Sequence[NodePage], is_empty: bool) -> ClusterCapacit
                 cpu_millis=page.cpu_millis,
                 memory_bytes=page.memory_bytes,
                 slot_count=page.slot_count,
-                disk_bytes=PLENTY,
+                disk_bytes=UNLIMITED,
                 labels=page.labels,
                 mig=page.mig,
                 numa=page.numa,
@@ -76,11 +76,11 @@ def _build_capacity(nodes: Sequence[NodePage], is_empty: bool) -> ClusterCapacit
                 page.slot_count - page.slot_used_count,
                 page.cpu_millis - page.cpu_used_millis,
                 page.memory_bytes - page.memory_used_bytes,
-                PLENTY,
+                UNLIMITED,
                 gpus,
                 page.gpu_count - page.gpu_used_count,
                 slices,
-                page.state in CLOSED,
+                page.state in UNSCHEDULABLE_STATES,
                 0,
             )
         )

@@ -34,7 +34,7 @@ class Interrupts:
 
     def __init__(self, may_ask: bool) -> None:
         self.may_ask = may_ask
-        self.left: Literal["", "detached", "interrupted"] = ""
+        self.exit_reason: Literal["", "detached", "interrupted"] = ""
         self.pressed = False
 
     async def listen(self, client: Client, follower: Follower, scope: anyio.CancelScope) -> None:
@@ -52,7 +52,7 @@ class Interrupts:
                         group.start_soon(self._cancel, client, follower)
 
     def _stop_following(self, reason: Literal["detached", "interrupted"], scope: anyio.CancelScope) -> None:
-        self.left = reason
+        self.exit_reason = reason
         scope.cancel()
 
     async def _ask(self, client: Client, follower: Follower, scope: anyio.CancelScope) -> None:
@@ -75,5 +75,5 @@ class Interrupts:
         try:
             await client.cancel(follower.ref)
         except (Refusal, Unavailable) as error:
-            for line in exit_codes.lines_of(error):
+            for line in exit_codes.format_error(error):
                 terminal.say(line)

@@ -12,7 +12,7 @@ import click
 
 from ffd.cli import output, refs
 from ffd.cli.output import Column
-from ffd.cli.session import Session, Verb, pass_session
+from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.errors import Refusal
 from ffd.view import formatting, terminal
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from ffd.core.pages import ItemPage
 
 # For tasks with up to this many items, read the event log to find the nodes that finished items ran on.
-HISTORY_COUNT = 10_000
+MAX_ITEMS_WITH_HISTORY = 10_000
 SORTED_BY: dict[str, Callable[[ItemPage], Any]] = {
     "state": lambda page: page.state,
     "took": lambda page: page.ran_ms,
@@ -29,7 +29,7 @@ SORTED_BY: dict[str, Callable[[ItemPage], Any]] = {
 }
 
 
-def found_by(page: ItemPage) -> dict[str, Any]:
+def outputs_and_metrics(page: ItemPage) -> dict[str, Any]:
     """Return an item's outputs merged with its latest progress metrics."""
     return {**page.progress, **page.outputs}
 
@@ -44,14 +44,17 @@ def columns(pages: Sequence[ItemPage]) -> list[Column]:
     return [
         Column("#", lambda page: str(page.item), right=True),
         *(_value_column(name, formatting.values_of) for name in values),
-        Column("STATE", lambda page: formatting.shown(page.state), state=True),
+        Column("STATE", lambda page: formatting.state_label(page.state), state=True),
         *(_value_column(name, lambda page: page.outputs) for name in outputs),
         *(_checksum_column(name) for name in outputs if any(_sha256(page, name) for page in pages)),
         Column("TOOK", lambda page: formatting.ran(page, terminal.now_ms()), right=True),
         Column("TRIES", lambda page: str(page.attempt) if page.attempt else "", right=True),
         *progress,
         Column("NODES", lambda page: ",".join(page.nodes)),
-        Column("CAUSE", lambda page: formatting.ended_how(page.cause) if page.cause else formatting.beside(page)),
+        Column(
+            "CAUSE",
+            lambda page: formatting.exit_description(page.cause) if page.cause else formatting.result_notes(page),
+        ),
     ]
 
 
@@ -60,12 +63,12 @@ def attempt_columns() -> list[Column]:
     return [
         Column("ATTEMPT", lambda page: str(page.attempt), right=True),
         Column("STATE", lambda page: page.state, state=True),
-        Column("STARTED", lambda page: terminal.instant(page.started_at_ms)),
+        Column("STARTED", lambda page: terminal.timestamp(page.started_at_ms)),
         Column(
             "TOOK", lambda page: formatting.took(page.started_at_ms, page.ended_at_ms, terminal.now_ms()), right=True
         ),
         Column("NODES", lambda page: ",".join(page.nodes)),
-        Column("CAUSE", lambda page: formatting.ended_how(page.cause) if page.cause else ""),
+        Column("CAUSE", lambda page: formatting.exit_description(page.cause) if page.cause else ""),
     ]
 
 
@@ -88,17 +91,17 @@ def _sha256(page: ItemPage, name: str) -> str:
     return str(value.get("sha256", "")) if formatting.artifact(value) else ""
 
 
-def in_order(pages: list[ItemPage], by: str, descending: bool) -> list[ItemPage]:
+def sort_items(pages: list[ItemPage], by: str, descending: bool) -> list[ItemPage]:
     """Sort items by a fan-out variable, an output, a metric, or one of `state`, `took` and `item`.
 
     Items without that field come last. Raise `Refusal` if no item has it.
     """
 
     def key(page: ItemPage) -> Any:
-        fields = {**formatting.values_of(page), **found_by(page)}
+        fields = {**formatting.values_of(page), **outputs_and_metrics(page)}
         return fields[by] if by in fields else SORTED_BY[by](page) if by in SORTED_BY else None
 
-    field_names = {name for page in pages for name in (*formatting.values_of(page), *found_by(page))}
+    field_names = {name for page in pages for name in (*formatting.values_of(page), *outputs_and_metrics(page))}
     if pages and by not in field_names and by not in SORTED_BY:
         raise Refusal(
             f"cannot sort by {by!r}: no item has this field",
@@ -124,7 +127,7 @@ async def _only_fanout_task(client: Client, workflow: str) -> str:
     return names[0]
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @click.argument("target", type=refs.TARGET, metavar="REF[/TASK]")
 @click.option(
     "--sort",
@@ -152,11 +155,13 @@ def items(session: Session, target: refs.Target, by: str, descending: bool, form
             return [await refs.find_item(client, target)], ""
         task_target = target if target.task else target._replace(task=await _only_fanout_task(client, target.workflow))
         task = await refs.find_task(client, task_target)
-        history = task.item_count <= HISTORY_COUNT
+        history = task.item_count <= MAX_ITEMS_WITH_HISTORY
         item_pages = [page async for page in client.all_items(task_target.workflow, task_target.task, history=history)]
         names = [] if item_pages else [page.name async for page in client.all_tasks(task_target.workflow)]
-        return item_pages, formatting.stands_for(task_target.task, names) or "no items yet"
+        return item_pages, formatting.subworkflow_hint(task_target.task, names) or "no items yet"
 
     pages, empty = session.read(work)
-    pages = in_order(pages, by, descending) if by else pages
-    output.emit_list(pages, columns(pages), form, lambda page: refs.shown(page.workflow, page.task, page.item), empty)
+    pages = sort_items(pages, by, descending) if by else pages
+    output.emit_list(
+        pages, columns(pages), form, lambda page: refs.format_ref(page.workflow, page.task, page.item), empty
+    )

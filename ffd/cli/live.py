@@ -17,13 +17,13 @@ from rich.text import Text
 from ffd.cli import progress_text
 from ffd.core.pages import PublicEvent, WorkflowPage
 from ffd.view import formatting, terminal
-from ffd.view.workflow_tracker import WARNED, Board, Change, Row
+from ffd.view.workflow_tracker import WARNED, Change, Row, WorkflowTracker
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
 
 REDRAW_SECONDS = 0.2
-ASKS_EVERY = 10  # fetch pending reasons and task progress every two seconds
+REDRAWS_PER_POLL = 10  # fetch pending reasons and task progress every two seconds
 BAR_COLUMNS = 20
 ROWS_SHOWN = {"running": 10, "failed": 5, "waiting": 5}
 RUNNING = ("running", "stopping", "launching", "admitted", "ended", "backoff")
@@ -45,7 +45,7 @@ class Live:
         self.sweeps: dict[str, list[str]] = {}
         self.live: RichLive | None = None
 
-    def begin(self, board: Board) -> None:
+    def begin(self, board: WorkflowTracker) -> None:
         self.board = board
         self.resume()
 
@@ -53,7 +53,7 @@ class Live:
         for change in changes:
             if change.word in ("failed", WARNED) and self.live is not None:
                 style = "red" if change.word == "failed" else "yellow"
-                self.live.console.print(Text(terminal.cell(progress_text.sentence(change, event.at_ms)), style))
+                self.live.console.print(Text(terminal.cell(progress_text.describe_change(change, event.at_ms)), style))
 
     def ended(self, page: WorkflowPage, lines: list[str]) -> None:
         self.pause()
@@ -82,7 +82,7 @@ class Live:
         while True:
             if self.live is not None:
                 self.live.refresh()
-            if redraw_count % ASKS_EVERY == 0:
+            if redraw_count % REDRAWS_PER_POLL == 0:
                 self.reasons = await progress_text.reasons(client, self.board)
                 self.steps = await progress_text.steps(client, self.board)
                 self.sweeps = await progress_text.sweeps(client, self.board)
@@ -107,7 +107,7 @@ class Live:
     def _append_rows(self, text: Text, rows: list[Row], group: str, now_ms: int) -> None:
         limit = min(ROWS_SHOWN[group], max(self.console.height // 4, 1))
         for row in rows[:limit]:
-            line = f"\n  {formatting.shown(row.word):<10} {terminal.fit(row.name, 24):<24} "
+            line = f"\n  {formatting.state_label(row.word):<10} {terminal.fit(row.name, 24):<24} "
             line += self._task_details(row, now_ms)
             text.append(terminal.fit(line, self.console.width), STYLES.get(row.word, ""))
             for item in self.sweeps.get(row.name, []) if group == "running" else []:
@@ -127,7 +127,7 @@ class Live:
                 f"retrying in {terminal.duration(row.retry_at_ms - now_ms)}, attempt {row.attempt} failed"
             )
         if row.word == "failed" and row.cause is not None:
-            return terminal.cell(formatting.ended_how(row.cause))
+            return terminal.cell(formatting.exit_description(row.cause))
         if row.word == "ready":
             return terminal.cell(f"{self.reasons.get(row.name, '')}  {elapsed}".strip())
         if row.word == "waiting":
@@ -140,13 +140,13 @@ class Live:
         unmet = [need for need in row.page.needs if self.board.rows[need].word not in ("succeeded", "skipped")]
         if not unmet:
             return "runs at the end" if row.page.finally_ else ""
-        return f"waiting for {formatting.some(unmet, 3)}"
+        return f"waiting for {formatting.truncated_list(unmet, 3)}"
 
 
 def bar(row: Row) -> str:
     """Format a fan-out's progress bar, e.g. `━━━━━━──────────────  20/64  8 running, 1 failed`."""
-    filled = row.settled_count * BAR_COLUMNS // max(row.item_count, 1)
+    filled = row.finished_count * BAR_COLUMNS // max(row.item_count, 1)
     others = formatting.counts(
         {state: count for state, count in row.counts.items() if state not in ("succeeded", "ready")}
     )
-    return f"{'━' * filled}{'─' * (BAR_COLUMNS - filled)}  {row.settled_count}/{row.item_count}  {others}".rstrip()
+    return f"{'━' * filled}{'─' * (BAR_COLUMNS - filled)}  {row.finished_count}/{row.item_count}  {others}".rstrip()

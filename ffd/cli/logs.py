@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import click
 
 from ffd.cli import refs
-from ffd.cli.session import DurationType, Session, Verb, pass_session
+from ffd.cli.session import ClientCommand, DurationType, Session, pass_session
 from ffd.errors import Refusal
 from ffd.view import formatting, terminal
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 LINE = re.compile(rb"[^\n]*\n|[^\n]+")
 FIRST_FAIL = "first-fail"
-LINE_BYTES = 64 << 10  # longer lines are printed in pieces to limit memory use
+MAX_LINE_BYTES = 64 << 10  # longer lines are printed in pieces to limit memory use
 BAR_SECONDS = 1.0  # minimum interval between progress bar updates on a terminal
 LINE_GUESS_BYTES = 256
 LINE_GUESS_GROWTH = 16
@@ -71,7 +71,7 @@ class PatternType(click.ParamType["re.Pattern[bytes]"]):
             raise click.BadParameter(f'"{value}" is not a valid regular expression: {error}') from None
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @click.argument("target", type=refs.TARGET, metavar="REF")
 @click.option("-f", "--follow", is_flag=True, help="Stream new output until the workflow or task finishes.")
 @click.option(
@@ -129,7 +129,7 @@ def logs(
         elif selected_ranks:
             query = query._replace(ranks=selected_ranks)
         tasks = {page.name: page async for page in client.all_tasks(target.workflow)}
-        printer = Printer(tasks, query.is_one(tasks), grep)
+        printer = Printer(tasks, query.is_single_stream(tasks), grep)
         cursor = ""
         if tail is not None:
             cursor = await _print_tail(query, tail, printer)
@@ -139,7 +139,7 @@ def logs(
         printer.end()
         if not printer.seen and grep is None and tail != 0:
             origin = await _cache_origin(client, tasks, target)
-            subworkflow_hint = formatting.stands_for(target.task, tasks)
+            subworkflow_hint = formatting.subworkflow_hint(target.task, tasks)
             if subworkflow_hint:
                 terminal.say(terminal.cell(f"-- no output: {subworkflow_hint} --"))
             elif origin:
@@ -191,7 +191,7 @@ class Query(NamedTuple):
             cursor=cursor,
         )
 
-    def is_one(self, tasks: Mapping[str, TaskPage]) -> bool:
+    def is_single_stream(self, tasks: Mapping[str, TaskPage]) -> bool:
         """Return whether the query currently matches exactly one log stream, whose lines then need no prefix."""
         pages = [page for page in tasks.values() if self.target.task in ("", page.name)]
         return len(pages) == 1 and (
@@ -266,7 +266,7 @@ async def _first_fail(query: Query) -> Query:
     else:
         cause = (await client.get(target.workflow)).cause
     if cause is None or cause.rank < 0:
-        raise Refusal("no replica has failed", code="not_found", hint=f"ffd why {refs.shown(*target[:3])}")
+        raise Refusal("no replica has failed", code="not_found", hint=f"ffd why {refs.format_ref(*target[:3])}")
     failed_target = target._replace(task=cause.task or target.task, item=cause.item if cause.item >= 0 else target.item)
     return query._replace(target=failed_target, ranks=(cause.rank,), attempt=query.attempt or cause.attempt)
 
@@ -282,8 +282,8 @@ class Printer:
         self.tasks = tasks
         self.grep = grep
         self.is_raw = not sys.stdout.isatty()
-        self.colour = terminal.colours(sys.stdout)
-        self.has_heads = not is_one  # also enabled later if a second stream appears
+        self.colour = terminal.use_color(sys.stdout)
+        self.has_prefixes = not is_one  # also enabled later if a second stream appears
         self.partial: dict[Stream, bytes] = {}
         self.drawn_at_s: dict[Stream, float] = {}  # when each stream's progress bar was last printed
         self.seen: dict[Stream, str] = {}  # the color of each stream that has printed output
@@ -298,11 +298,11 @@ class Printer:
                 terminal.say(f"-- {lines.dropped_bytes} bytes of {self._name(stream)} dropped --")
             data = self.partial.pop(stream, b"") + lines.data
             complete_end = data.rfind(b"\n") + 1
-            if self.is_raw and not self.has_heads and self.grep is None:
+            if self.is_raw and not self.has_prefixes and self.grep is None:
                 complete_end = max(complete_end, data.rfind(b"\r") + 1)  # pass progress bar updates through to a pipe
             self.lines(stream, split(data[:complete_end]))
             rest = data[complete_end:] if self.is_raw else self._print_progress_bar(stream, data[complete_end:])
-            if len(rest) >= LINE_BYTES:
+            if len(rest) >= MAX_LINE_BYTES:
                 self.lines(stream, [rest])
             elif rest:
                 self.partial[stream] = rest
@@ -338,8 +338,8 @@ class Printer:
     def _print_line(self, stream: Stream, line: bytes) -> None:
         if stream not in self.seen:
             self.seen[stream] = COLOURS[len(self.seen) % len(COLOURS)]
-            self.has_heads |= len(self.seen) > 1
-        prefix = f"{self._name(stream)} | " if self.has_heads else ""
+            self.has_prefixes |= len(self.seen) > 1
+        prefix = f"{self._name(stream)} | " if self.has_prefixes else ""
         if prefix and self.colour:
             prefix = f"\x1b[{self.seen[stream]}m{prefix}\x1b[0m"
         if self.is_raw:

@@ -23,7 +23,7 @@ from ffd.errors import FfdError, only_error
 from ffd.view import terminal
 
 
-class Place(NamedTuple):
+class CommandEntry(NamedTuple):
     """A command's import path, with its section and summary in `ffd --help`."""
 
     section: str
@@ -33,51 +33,51 @@ class Place(NamedTuple):
 
 DAILY, DOCUMENTS, CLUSTER, SETUP = "Workflows", "Workflow files", "Cluster and daemon", "Setup"
 
-VERBS: dict[str, Place] = {
-    "run": Place(DAILY, "run:run", "Run a workflow and follow its progress."),
-    "submit": Place(DAILY, "submit:submit", "Submit workflows without waiting for them to finish."),
-    "ls": Place(DAILY, "show:ls", "List workflows, newest first."),
-    "get": Place(DAILY, "show:get", "Show a one-line summary of a workflow, task or item."),
-    "describe": Place(DAILY, "describe:describe", "Show the details of a workflow, task or item."),
-    "items": Place(DAILY, "items:items", "List a task's items with their values and outputs."),
-    "why": Place(DAILY, "why:why", "Explain why a workflow or task is waiting or has failed."),
-    "logs": Place(DAILY, "logs:logs", "Print or follow task logs."),
-    "watch": Place(DAILY, "events:watch", "Print events as they happen."),
-    "events": Place(DAILY, "events:events", "Print or export past events."),
-    "tui": Place(DAILY, "tui:tui", "Open the interactive dashboard."),
-    "wait": Place(DAILY, "control:wait", "Wait for workflows to finish."),
-    "cancel": Place(DAILY, "control:cancel", "Cancel workflows."),
-    "suspend": Place(DAILY, "control:suspend", "Suspend workflows so that no new tasks start."),
-    "resume": Place(DAILY, "control:resume", "Resume suspended workflows."),
-    "approve": Place(DAILY, "control:approve", "Approve or reject tasks that require manual approval."),
-    "retry": Place(DAILY, "retry:retry", "Rerun failed or cancelled tasks and their downstream tasks."),
-    "set": Place(DAILY, "control:set_", "Change the priority of an unfinished workflow."),
-    "lint": Place(DOCUMENTS, "document:lint", "Check workflow files for errors."),
-    "explain": Place(DOCUMENTS, "document:explain", "Show a resolved workflow file and its resource needs."),
-    "graph": Place(DOCUMENTS, "document:graph", "Draw the dependency graph of a workflow file."),
-    "schema": Place(DOCUMENTS, "document:schema", "Print the JSON Schema of workflow files."),
-    "nodes": Place(CLUSTER, "cluster:nodes", "List, cordon and drain nodes."),
-    "gpus": Place(CLUSTER, "cluster:gpus", "Show GPU usage and availability by model."),
-    "queue": Place(CLUSTER, "cluster:queue", "List pending items in scheduling order."),
-    "demo": Place(CLUSTER, "demo:demo", "Try ffd on a busy simulated cluster."),
-    "simulate": Place(CLUSTER, "simulate:simulate", "Simulate a workload to plan capacity and policy."),
-    "tenant": Place(CLUSTER, "tenants:tenant", "Manage tenants."),
-    "quota": Place(CLUSTER, "tenants:quota", "Manage resource quotas."),
-    "share": Place(CLUSTER, "tenants:share", "Show fair shares and set tenant weights."),
-    "daemon": Place(CLUSTER, "daemon:daemon", "Run, inspect and stop the daemon."),
-    "store": Place(CLUSTER, "store:store", "Copy the daemon's state between SQLite and Postgres."),
-    "fsck": Place(CLUSTER, "fsck:fsck", "Check the integrity of a stopped daemon's state."),
-    "whoami": Place(SETUP, "about:whoami", "Show your user and permissions."),
-    "doctor": Place(SETUP, "doctor:doctor", "Check this machine and suggest fixes."),
-    "sdk": Place(SETUP, "sdk:sdk", "Copy the Python SDK next to a program."),
-    "ctx": Place(SETUP, "config:ctx", "Manage contexts (saved daemon connections)."),
-    "config": Place(SETUP, "config:config", "Show client and daemon settings."),
-    "completion": Place(SETUP, "about:completion", "Print a shell completion script."),
-    "version": Place(SETUP, "about:version", "Print the version."),
+COMMANDS: dict[str, CommandEntry] = {
+    "run": CommandEntry(DAILY, "run:run", "Run a workflow and follow its progress."),
+    "submit": CommandEntry(DAILY, "submit:submit", "Submit workflows without waiting for them to finish."),
+    "ls": CommandEntry(DAILY, "show:ls", "List workflows, newest first."),
+    "get": CommandEntry(DAILY, "show:get", "Show a one-line summary of a workflow, task or item."),
+    "describe": CommandEntry(DAILY, "describe:describe", "Show the details of a workflow, task or item."),
+    "items": CommandEntry(DAILY, "items:items", "List a task's items with their values and outputs."),
+    "why": CommandEntry(DAILY, "why:why", "Explain why a workflow or task is waiting or has failed."),
+    "logs": CommandEntry(DAILY, "logs:logs", "Print or follow task logs."),
+    "watch": CommandEntry(DAILY, "events:watch", "Print events as they happen."),
+    "events": CommandEntry(DAILY, "events:events", "Print or export past events."),
+    "tui": CommandEntry(DAILY, "tui:tui", "Open the interactive dashboard."),
+    "wait": CommandEntry(DAILY, "control:wait", "Wait for workflows to finish."),
+    "cancel": CommandEntry(DAILY, "control:cancel", "Cancel workflows."),
+    "suspend": CommandEntry(DAILY, "control:suspend", "Suspend workflows so that no new tasks start."),
+    "resume": CommandEntry(DAILY, "control:resume", "Resume suspended workflows."),
+    "approve": CommandEntry(DAILY, "control:approve", "Approve or reject tasks that require manual approval."),
+    "retry": CommandEntry(DAILY, "retry:retry", "Rerun failed or cancelled tasks and their downstream tasks."),
+    "set": CommandEntry(DAILY, "control:set_", "Change the priority of an unfinished workflow."),
+    "lint": CommandEntry(DOCUMENTS, "document:lint", "Check workflow files for errors."),
+    "explain": CommandEntry(DOCUMENTS, "document:explain", "Show a resolved workflow file and its resource needs."),
+    "graph": CommandEntry(DOCUMENTS, "document:graph", "Draw the dependency graph of a workflow file."),
+    "schema": CommandEntry(DOCUMENTS, "document:schema", "Print the JSON Schema of workflow files."),
+    "nodes": CommandEntry(CLUSTER, "cluster:nodes", "List, cordon and drain nodes."),
+    "gpus": CommandEntry(CLUSTER, "cluster:gpus", "Show GPU usage and availability by model."),
+    "queue": CommandEntry(CLUSTER, "cluster:queue", "List pending items in scheduling order."),
+    "demo": CommandEntry(CLUSTER, "demo:demo", "Try ffd on a busy simulated cluster."),
+    "simulate": CommandEntry(CLUSTER, "simulate:simulate", "Simulate a workload to plan capacity and policy."),
+    "tenant": CommandEntry(CLUSTER, "tenants:tenant", "Manage tenants."),
+    "quota": CommandEntry(CLUSTER, "tenants:quota", "Manage resource quotas."),
+    "share": CommandEntry(CLUSTER, "tenants:share", "Show fair shares and set tenant weights."),
+    "daemon": CommandEntry(CLUSTER, "daemon:daemon", "Run, inspect and stop the daemon."),
+    "store": CommandEntry(CLUSTER, "store:store", "Copy the daemon's state between SQLite and Postgres."),
+    "fsck": CommandEntry(CLUSTER, "fsck:fsck", "Check the integrity of a stopped daemon's state."),
+    "whoami": CommandEntry(SETUP, "about:whoami", "Show your user and permissions."),
+    "doctor": CommandEntry(SETUP, "doctor:doctor", "Check this machine and suggest fixes."),
+    "sdk": CommandEntry(SETUP, "sdk:sdk", "Copy the Python SDK next to a program."),
+    "ctx": CommandEntry(SETUP, "config:ctx", "Manage contexts (saved daemon connections)."),
+    "config": CommandEntry(SETUP, "config:config", "Show client and daemon settings."),
+    "completion": CommandEntry(SETUP, "about:completion", "Print a shell completion script."),
+    "version": CommandEntry(SETUP, "about:version", "Print the version."),
 }
 
 # Map command names from other tools to their ffd equivalents, for "did you mean" hints.
-ELSEWHERE = {
+COMMAND_SUGGESTIONS = {
     "list": "ls", "ps": "ls", "show": "describe", "info": "describe", "tail": "logs",
     "status": "get, or daemon status", "start": "run, or daemon run", "stop": "cancel, or daemon stop",
     "apply": "submit", "create": "submit", "kill": "cancel", "delete": "cancel", "rm": "cancel",
@@ -96,14 +96,14 @@ EPILOG = {
 }
 
 
-class Verbs(click.Group):
+class LazyGroup(click.Group):
     """A click group that imports each command on first use and can list commands without importing them."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return list(VERBS)
+        return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        entry = VERBS.get(cmd_name)
+        entry = COMMANDS.get(cmd_name)
         if entry is None:
             return None
         module, _, name = entry.target.partition(":")
@@ -114,8 +114,12 @@ class Verbs(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         name = args[0]
-        if name not in VERBS and not name.startswith("-") and not ctx.resilient_parsing:
-            hint = f"did you mean {ELSEWHERE[name]}?" if name in ELSEWHERE else did_you_mean(name, VERBS)
+        if name not in COMMANDS and not name.startswith("-") and not ctx.resilient_parsing:
+            hint = (
+                f"did you mean {COMMAND_SUGGESTIONS[name]}?"
+                if name in COMMAND_SUGGESTIONS
+                else did_you_mean(name, COMMANDS)
+            )
             ctx.fail(f'unknown command "{name}"' + (f"; {hint}" if hint else ""))
         return super().resolve_command(ctx, args)
 
@@ -125,9 +129,9 @@ class Verbs(click.Group):
                 formatter.write_text(text)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        for section in dict.fromkeys(entry.section for entry in VERBS.values()):
+        for section in dict.fromkeys(entry.section for entry in COMMANDS.values()):
             with formatter.section(section):
-                formatter.write_dl([(name, entry.text) for name, entry in VERBS.items() if entry.section == section])
+                formatter.write_dl([(name, entry.text) for name, entry in COMMANDS.items() if entry.section == section])
 
     def invoke(self, ctx: click.Context) -> Any:
         """Invoke the command, treating a broken pipe as success. By default, click would exit with code 1."""
@@ -206,7 +210,7 @@ def _report_usage_error(error: click.ClickException) -> int:
 
 def _report_error(error: FfdError) -> int:
     """Print an error to stderr and return its exit code."""
-    for line in exit_codes.lines_of(error):
+    for line in exit_codes.format_error(error):
         terminal.say(line)
     return exit_codes.code_of(error)
 
@@ -219,7 +223,7 @@ def _handle_broken_pipe() -> int:
     return exit_codes.OK
 
 
-@click.command("ffd", cls=Verbs, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
+@click.command("ffd", cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
 @click.version_option(__version__, message="ffd %(version)s")
 @click.pass_context
 def main(ctx: click.Context) -> None:

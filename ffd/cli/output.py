@@ -97,7 +97,7 @@ def table(rows: Sequence[Any], columns: Sequence[Column], indent: str = "", is_w
     On a terminal, states are colored, and lines are truncated to the terminal width unless `is_whole` is true.
     """
     limit = 0 if is_whole else terminal.columns(sys.stdout)
-    use_color = terminal.colours(sys.stdout)
+    use_color = terminal.use_color(sys.stdout)
     grid = [[terminal.cell(column.text(row)) or "-" for column in columns] for row in rows]
     widths = [
         max(terminal.width(cells[index]) for cells in (*grid, [c.title for c in columns]))

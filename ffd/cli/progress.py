@@ -14,11 +14,11 @@ import click
 
 from ffd.cli import output, run_summary
 from ffd.cli.logs import Printer
-from ffd.cli.progress_text import reasons, sentence
+from ffd.cli.progress_text import describe_change, reasons
 from ffd.core.pages import EventPage, PublicEvent, WorkflowPage
 from ffd.errors import only_error
 from ffd.view import terminal
-from ffd.view.workflow_tracker import Board, Change
+from ffd.view.workflow_tracker import Change, WorkflowTracker
 
 if TYPE_CHECKING:
     from ffd.cli.interrupts import Interrupts
@@ -48,7 +48,7 @@ class View(Protocol):
 
     is_raw: bool
 
-    def begin(self, board: Board) -> None: ...
+    def begin(self, board: WorkflowTracker) -> None: ...
 
     def told(self, event: PublicEvent, changes: list[Change]) -> None: ...
 
@@ -72,7 +72,7 @@ class Quiet:
 
     is_raw = False
 
-    def begin(self, board: Board) -> None:
+    def begin(self, board: WorkflowTracker) -> None:
         self.board = board
 
     def told(self, event: PublicEvent, changes: list[Change]) -> None:
@@ -113,7 +113,7 @@ class Plain(Quiet):
     def told(self, event: PublicEvent, changes: list[Change]) -> None:
         self.told_count += 1
         for change in changes:
-            terminal.say(f"{_clock(event.at_ms)} {sentence(change, event.at_ms)}")
+            terminal.say(f"{_clock(event.at_ms)} {describe_change(change, event.at_ms)}")
 
     def ended(self, page: WorkflowPage, lines: list[str]) -> None:
         terminal.say("\n".join(lines))
@@ -179,7 +179,7 @@ class Follower:
         self.known = known
         self.pretend = pretend
         self.state = state
-        self.board: Board | None = None
+        self.board: WorkflowTracker | None = None
         self.token = START
         self._wants_logs = logs
         self._printer: Printer | None = None
@@ -215,7 +215,7 @@ class Follower:
         except BaseExceptionGroup as errors:
             self.view.pause()
             raise only_error(errors) from None
-        if interrupts is not None and interrupts.left:
+        if interrupts is not None and interrupts.exit_reason:
             self.view.pause()
             return None
         page = await client.get(self.ref)
@@ -228,7 +228,7 @@ class Follower:
 
     async def _begin(self, client: Client) -> None:
         tasks = {page.name: page async for page in client.all_tasks(self.ref)}
-        self.board = Board(self.handle, tasks.values())
+        self.board = WorkflowTracker(self.handle, tasks.values())
         is_single_task = len(tasks) == 1 and not any(page.fanout for page in tasks.values())
         if self._wants_logs or (self._wants_logs is None and is_single_task):
             self._printer = Printer(tasks, is_single_task and all(page.replicas == 1 for page in tasks.values()))
@@ -243,7 +243,7 @@ class Follower:
             self._log_cursor = batch.cursor
         printer.end()
 
-    async def _stream_events(self, client: Client, board: Board) -> None:
+    async def _stream_events(self, client: Client, board: WorkflowTracker) -> None:
         """Apply each event to the board and pass it to the view, until the workflow ends."""
         async for batch in client.events(self.ref, token=self.token):
             for event in batch.events:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from ffd.errors import Refusal, Unavailable
 from ffd.view import formatting, terminal
-from ffd.view.workflow_tracker import Board, Change
+from ffd.view.workflow_tracker import Change, WorkflowTracker
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -18,7 +18,7 @@ ITEMS_COUNT = 100  # maximum number of items fetched per fan-out
 ITEMS_SHOWN = 8
 
 
-async def reasons(client: Client, board: Board) -> dict[str, str]:
+async def reasons(client: Client, board: WorkflowTracker) -> dict[str, str]:
     """Fetch the reasons why the first few pending tasks have not started, keyed by task name.
 
     The reasons must be polled, because they depend on other workflows and change without an event.
@@ -32,7 +32,7 @@ async def reasons(client: Client, board: Board) -> dict[str, str]:
     return by_task
 
 
-async def steps(client: Client, board: Board) -> dict[str, str]:
+async def steps(client: Client, board: WorkflowTracker) -> dict[str, str]:
     """Fetch the progress reported by the first few running tasks, keyed by task name.
 
     Progress must be polled, because it is not stored in the event log. Fan-outs are skipped because they have a
@@ -48,7 +48,7 @@ async def steps(client: Client, board: Board) -> dict[str, str]:
     return by_task
 
 
-async def sweeps(client: Client, board: Board) -> dict[str, list[str]]:
+async def sweeps(client: Client, board: WorkflowTracker) -> dict[str, list[str]]:
     """Fetch item summaries, such as `lr=0.001  loss 0.161`, for the first few running fan-outs.
 
     The result is keyed by task name and lists running items first.
@@ -67,7 +67,7 @@ async def sweeps(client: Client, board: Board) -> dict[str, list[str]]:
     return by_task
 
 
-def sentence(change: Change, at_ms: int) -> str:
+def describe_change(change: Change, at_ms: int) -> str:
     """Describe a state change in one line, e.g. `train running on n1 (attempt 2)`."""
     if change.row is None:
         text = f"workflow {change.word}"
@@ -81,4 +81,4 @@ def sentence(change: Change, at_ms: int) -> str:
         text += f" (attempt {change.attempt})"
     if change.word == "backoff" and row.retry_at_ms:
         text += f", retrying in {terminal.duration(row.retry_at_ms - at_ms)}"
-    return terminal.cell(f"{text}: {formatting.ended_how(change.cause)}" if change.cause else text)
+    return terminal.cell(f"{text}: {formatting.exit_description(change.cause)}" if change.cause else text)

@@ -8,13 +8,13 @@ import click
 
 from ffd.errors import Refusal
 from ffd.view import refs
-from ffd.view.refs import Target, shown
+from ffd.view.refs import Target, format_ref
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
     from ffd.core.pages import ItemPage, TaskPage
 
-__all__ = ["TARGET", "WORKFLOW", "Target", "TargetType", "find_item", "find_task", "parse", "shown"]
+__all__ = ["TARGET", "WORKFLOW", "Target", "TargetType", "find_item", "find_task", "format_ref", "parse"]
 
 
 def parse(text: str) -> Target:

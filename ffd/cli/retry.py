@@ -13,9 +13,9 @@ import click
 from ffd.cli import embedded, exit_codes, output, refs
 from ffd.cli.control import REFS
 from ffd.cli.progress import Follower, make_view
-from ffd.cli.run import PRETEND, Run, no_pretending
-from ffd.cli.session import KEY, Session, Verb, pass_session, run_async
-from ffd.cli.source import STDIN, Source, parse_params, read_source, say_refusal
+from ffd.cli.run import PRETEND, Run, pretend_usage_error
+from ffd.cli.session import KEY, ClientCommand, Session, pass_session, run_async
+from ffd.cli.source import STDIN, Source, parse_params, read_source, report_rejection
 from ffd.errors import Refusal
 from ffd.view import formatting, terminal
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from ffd.core.commands import Done
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @REFS
 @click.option(
     "--with",
@@ -79,8 +79,8 @@ def retry(
             return await _retry(client, session, ref, document, dry_run, yes, key), exit_codes.OK
         except Refusal as refusal:
             if document is not None:
-                return None, say_refusal(refusal, source)
-            for line in exit_codes.lines_of(refusal, about=ref):
+                return None, report_rejection(refusal, source)
+            for line in exit_codes.format_error(refusal, about=ref):
                 terminal.say(line)
             return None, exit_codes.code_of(refusal)
 
@@ -90,9 +90,9 @@ def retry(
 
     if dry_run:
         return session.read(work)
-    needs_embedded = session.is_alone()
+    needs_embedded = session.has_no_daemon()
     if pretend and not needs_embedded:
-        raise no_pretending(session.config)
+        raise pretend_usage_error(session.config)
     if not needs_embedded or not embedded.has_state(session.config):
         return session.call(work)
 
@@ -110,7 +110,7 @@ def retry(
             view = make_view("auto")
             return Follower(done.workflow, done.handle, view, updated_path, None, known=page.number, pretend=pretend)
 
-        return run_async(Run(session, begin, pretend).to_the_end)
+        return run_async(Run(session, begin, pretend).run_to_completion)
 
     codes = [follow(target.workflow) for target in targets]
     return next(filter(None, codes), exit_codes.OK)

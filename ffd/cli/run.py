@@ -18,9 +18,9 @@ import click
 from ffd.cli import embedded, exit_codes, output
 from ffd.cli.interrupts import Interrupts
 from ffd.cli.progress import START, Follower, make_view, progress_option
-from ffd.cli.session import Session, Verb, pass_session, run_async, say_wait
-from ffd.cli.source import STDIN, given_params, read_source, say_refusal
-from ffd.cli.submit import Order, params_options
+from ffd.cli.session import ClientCommand, Session, pass_session, report_wait, run_async
+from ffd.cli.source import STDIN, collect_params, read_source, report_rejection
+from ffd.cli.submit import WorkflowSubmission, params_options
 from ffd.errors import FfdError, PluginError, Refusal, Unavailable
 from ffd.view import terminal
 
@@ -37,7 +37,7 @@ PRETEND = click.option(
 Begin = Callable[["Client"], Awaitable[Follower | int]]  # returns an exit code if there is no workflow to follow
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @click.argument("file")
 @params_options
 @click.option(
@@ -79,8 +79,8 @@ def run(
         )
     if logs and progress in ("json", "quiet"):
         raise click.UsageError(f"--logs cannot be combined with --progress {progress}")
-    request = Order(
-        read_source(file), *given_params(pairs, params_file), priority, secrets.token_hex(16), no_cache=no_cache
+    request = WorkflowSubmission(
+        read_source(file), *collect_params(pairs, params_file), priority, secrets.token_hex(16), no_cache=no_cache
     )
     wants_logs = False if progress in ("json", "quiet") else logs
 
@@ -88,7 +88,7 @@ def run(
         try:
             result = await request.send(client, session)
         except Refusal as refusal:
-            return say_refusal(refusal, request.source)
+            return report_rejection(refusal, request.source)
         if detach:
             output.write(terminal.cell(result.handle) + "\n")
             return exit_codes.OK
@@ -100,10 +100,10 @@ def run(
         view = make_view(progress)
         return Follower(result.workflow, result.handle, view, document, wants_logs, pretend=pretend, state=state)
 
-    return run_async(Run(session, begin, pretend, must_stay=detach).to_the_end)
+    return run_async(Run(session, begin, pretend, must_stay=detach).run_to_completion)
 
 
-def no_pretending(config: Config) -> click.UsageError:
+def pretend_usage_error(config: Config) -> click.UsageError:
     """Build the usage error for passing --pretend while a daemon is running."""
     return click.UsageError(f"--pretend cannot be used because a daemon is already running at {config.address.text}")
 
@@ -122,9 +122,9 @@ class Run:
         self.must_stay = must_stay
         self.interrupts = Interrupts(session.may_ask())
         self.follower: Follower | None = None
-        self.said_until_s = -math.inf
+        self.next_outage_report_s = -math.inf
 
-    async def to_the_end(self) -> int:
+    async def run_to_completion(self) -> int:
         """Start the workflow, follow it until it ends, and return the exit code.
 
         An idempotency key prevents a duplicate submission if the connection is lost.
@@ -152,7 +152,7 @@ class Run:
         config = self.session.config
         if config.chosen or embedded.is_listening(config.address.text):
             if self.pretend:
-                raise no_pretending(config)
+                raise pretend_usage_error(config)
             return False
         if self.must_stay:
             raise Unavailable(
@@ -176,7 +176,7 @@ class Run:
             client.tell_waits(self._report_outage)
             page = await self.follower.follow(client, self.interrupts)
             if is_embedded and page is not None:
-                await embedded.say_unfinished(client, self.session.config)
+                await embedded.report_unfinished(client, self.session.config)
             return self._exit_code(page, is_embedded)
 
     def _report_outage(self, error: FfdError, left_s: float) -> None:
@@ -186,9 +186,9 @@ class Run:
         progress view's polling and are ignored.
         """
         now_s = time.monotonic()
-        if left_s == math.inf and now_s >= self.said_until_s:
-            self.said_until_s = now_s + OUTAGE_S
-            say_wait(error, left_s)
+        if left_s == math.inf and now_s >= self.next_outage_report_s:
+            self.next_outage_report_s = now_s + OUTAGE_S
+            report_wait(error, left_s)
 
     def _exit_code(self, page: WorkflowPage | None, is_embedded: bool) -> int:
         if page is not None:
@@ -196,7 +196,7 @@ class Run:
         handle = self.follower.handle if self.follower else ""
         if is_embedded:
             terminal.say(f"the running tasks of {handle} continue, but no new tasks will start without a daemon")
-            terminal.say(f"to continue the workflow, run: {embedded.next_daemon(self.session.config)}")
+            terminal.say(f"to continue the workflow, run: {embedded.daemon_start_command(self.session.config)}")
         else:
             terminal.say(f"{handle} continues in the background; to wait for it, run: ffd wait {handle}")
         return exit_codes.INTERRUPTED

@@ -17,14 +17,14 @@ from ffd.view import formatting, refs, terminal
 if TYPE_CHECKING:
     from ffd.client.client import Client
     from ffd.core.pages import ItemPage, WorkflowPage
-    from ffd.view.workflow_tracker import Board, Row
+    from ffd.view.workflow_tracker import Row, WorkflowTracker
 
 ITEMS_SHOWN = 10
 TAIL_BYTES = 4096  # bytes read from the end of a log to find its last line
 
 
 async def lines(
-    client: Client, board: Board, page: WorkflowPage, again: dict[str, str], is_printed: bool, state: str = ""
+    client: Client, board: WorkflowTracker, page: WorkflowPage, again: dict[str, str], is_printed: bool, state: str = ""
 ) -> list[str]:
     """Build the summary of a finished workflow as sanitized lines of text.
 
@@ -43,7 +43,7 @@ async def lines(
         return [*summary, *_format_commands([("output", f"{ffd} logs", page.handle)])]
     if page.cause is not None:
         row = board.rows.get(page.cause.task)
-        log = formatting.log_of(refs.Target(page.handle), page.cause, row.page if row else None)
+        log = formatting.log_ref(refs.Target(page.handle), page.cause, row.page if row else None)
         summary = [terminal.cell(f"{formatting.ended(page)}: {await _describe_failure(client, page, row)}")]
         summary += [] if is_printed else formatting.tail(page.cause)
         summary += [terminal.cell(formatting.counts(page.counts))] if sum(page.counts.values()) > 1 else []
@@ -72,7 +72,7 @@ async def _describe_failure(client: Client, page: WorkflowPage, row: Row | None)
     return line.replace(name, f"{name} ({values})", 1) if values else line
 
 
-async def _result_lines(client: Client, board: Board, page: WorkflowPage, is_printed: bool) -> list[str]:
+async def _result_lines(client: Client, board: WorkflowTracker, page: WorkflowPage, is_printed: bool) -> list[str]:
     """Format the outputs of the workflow's final task, or its last log line if it has no outputs."""
     dependencies = {need for row in board.rows.values() for need in row.page.needs}
     final_tasks = [row for row in board.in_state("succeeded") if row.name not in dependencies and not row.page.finally_]

@@ -32,12 +32,12 @@ async def connect(config: contexts.Config) -> Client:
     from ffd.client.client import Client
 
     client = await Client.connect(config.address.text, project=config.project.text, token=config.token.text)
-    client.tell_waits(say_wait)
+    client.tell_waits(report_wait)
     client.outlast_outages()
     return client
 
 
-def say_wait(error: FfdError, left_s: float) -> None:
+def report_wait(error: FfdError, left_s: float) -> None:
     """Print why the client is waiting for the daemon. `left_s` is the remaining timeout, which may be infinite."""
     from ffd.view import terminal
 
@@ -92,16 +92,16 @@ class Session:
 
             if not embedded.has_state(self.config):
                 await _no_daemon()
-            async with embedded.saved(self.config) as config, self.client(config) as client:
+            async with embedded.serve_saved_state(self.config) as config, self.client(config) as client:
                 result = await work(client)
-                await embedded.say_unfinished(client, self.config)
+                await embedded.report_unfinished(client, self.config)
                 return result
 
         return run_async(lambda: self._with_fallback(body, read_saved_state))
 
     async def _with_fallback(self, body: Callable[[], Awaitable[T]], fallback: Callable[[], Awaitable[T]]) -> T:
         """Run `body`, and call `fallback` if it fails because no daemon is running or configured."""
-        has_no_daemon = self.is_alone()
+        has_no_daemon = self.has_no_daemon()
         try:
             return await body()
         except Unavailable:
@@ -109,7 +109,7 @@ class Session:
                 raise
         return await fallback()
 
-    def is_alone(self) -> bool:
+    def has_no_daemon(self) -> bool:
         """Return whether no daemon address is configured and no daemon listens on the default socket."""
         from ffd.cli import embedded
 
@@ -162,7 +162,7 @@ def shared_options() -> list[click.Option]:
     ]
 
 
-class Verb(click.Command):
+class ClientCommand(click.Command):
     """A click command that connects to a daemon and accepts the global options in addition to its own."""
 
     def __init__(self, *arguments: Any, **kwargs: Any) -> None:

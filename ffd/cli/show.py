@@ -10,7 +10,7 @@ import click
 
 from ffd.cli import items, output, refs
 from ffd.cli.output import Column
-from ffd.cli.session import Session, Verb, pass_session, read_labels
+from ffd.cli.session import ClientCommand, Session, pass_session, read_labels
 from ffd.errors import Refusal
 from ffd.view import formatting, terminal
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from ffd.core.pages import ItemPage, TaskPage, WorkflowPage
 
 REASONS_COUNT = 10  # maximum number of listed workflows whose pending reason is fetched
-PAGE_COUNT = 500  # workflows fetched per request
+PAGE_SIZE = 500  # workflows fetched per request
 STATES = ("accepted", "running", "suspended", "succeeded", "failed", "cancelled")
 
 
@@ -50,7 +50,7 @@ def task_columns() -> list[Column]:
     """Return the columns of the task table, whose rows are `TaskPage` objects."""
     return [
         Column("TASK", lambda page: page.name + (" (finally)" if page.finally_ else "")),
-        Column("STATE", lambda page: formatting.shown(page.state), state=True),
+        Column("STATE", lambda page: formatting.state_label(page.state), state=True),
         Column("SUCCEEDED", lambda page: formatting.succeeded(page.counts), right=True),
         Column("ATTEMPT", lambda page: str(page.attempt) if page.attempt else "", right=True),
         Column(
@@ -63,7 +63,7 @@ def task_columns() -> list[Column]:
     ]
 
 
-async def waits(client: Client, pages: Iterable[WorkflowPage]) -> dict[int, str]:
+async def fetch_pending_reasons(client: Client, pages: Iterable[WorkflowPage]) -> dict[int, str]:
     """Fetch a short reason for each of the first few waiting workflows, keyed by workflow ID."""
     reasons = {}
     for page in list(filter(formatting.may_wait, pages))[:REASONS_COUNT]:
@@ -72,7 +72,7 @@ async def waits(client: Client, pages: Iterable[WorkflowPage]) -> dict[int, str]
     return reasons
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @click.option("--state", "states", multiple=True, type=click.Choice(STATES), help="Filter by state. Can be repeated.")
 @click.option("--name", default="", help="Filter by workflow name.")
 @click.option("--by", default="", help="Filter by the user who submitted the workflow.")
@@ -116,14 +116,14 @@ def ls(
         pages: list[WorkflowPage] = []
         before = 0
         while len(pages) < limit:
-            batch_size = PAGE_COUNT if labels else min(limit - len(pages), PAGE_COUNT)
+            batch_size = PAGE_SIZE if labels else min(limit - len(pages), PAGE_SIZE)
             batch = await client.list(project=project, name=name, states=states, by=by, before=before, limit=batch_size)
             pages += [page for page in batch if labels.items() <= page.labels.items()]
             if len(batch) < batch_size:
                 break
             before = batch[-1].id
         pages = pages[:limit]
-        return pages, await waits(client, pages) if form in ("table", "wide") else {}
+        return pages, await fetch_pending_reasons(client, pages) if form in ("table", "wide") else {}
 
     def name_of(page: WorkflowPage) -> str:
         """Return a reference that uniquely identifies the workflow from within the current project."""
@@ -140,7 +140,7 @@ def ls(
     output.emit_list(pages, workflow_columns(reasons), form, name_of, empty)
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @click.argument("target", type=refs.TARGET, metavar="REF")
 @output.output_option
 @pass_session
@@ -154,12 +154,12 @@ def get(session: Session, target: refs.Target, form: str) -> None:
         if target.task:
             return await refs.find_task(client, target), task_columns()
         page = await client.get(target.workflow)
-        return page, workflow_columns(await waits(client, [page]) if form in ("table", "wide") else {})
+        return page, workflow_columns(await fetch_pending_reasons(client, [page]) if form in ("table", "wide") else {})
 
     page, columns = session.read(work)
     if form in ("table", "wide"):
         output.emit_list([page], columns, form, str)
     else:
         handle = getattr(page, "handle", "") or getattr(page, "workflow", "")
-        name = refs.shown(handle, target.task, target.item)
+        name = refs.format_ref(handle, target.task, target.item)
         output.emit_object(page, form, str, name)

@@ -18,8 +18,8 @@ import click
 
 from ffd.cli import exit_codes
 from ffd.cli.daemon import read_settings
-from ffd.cli.session import DurationType, Session, Verb, pass_session
-from ffd.cli.source import parse_params, read_source, rendered
+from ffd.cli.session import ClientCommand, DurationType, Session, pass_session
+from ffd.cli.source import parse_params, read_source, render_diagnostics
 from ffd.errors import Refusal
 from ffd.view import terminal
 
@@ -41,12 +41,12 @@ PRESETS: dict[str, dict[str, Any]] = {
 }
 FORMATS = ("csv", "jsonl", "yaml", "sacct", "swf", "alibaba")  # csv accepts any table with a header row
 STEPS_COUNT = 200  # simulation steps between checks for ctrl+c and progress updates
-SHOWN_S = 0.2  # interval between progress updates
+PROGRESS_INTERVAL_S = 0.2  # interval between progress updates
 Labelled = list[tuple[str, "Scenario"]]
 C = TypeVar("C", bound=Callable[..., Any])
 
 
-class Asked(NamedTuple):
+class SimulateOptions(NamedTuple):
     """The options of `ffd simulate`, except those that control output."""
 
     workload: str | None
@@ -115,7 +115,7 @@ POLICIES = _options(
 )  # fmt: skip
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @SOURCES
 @CHANGES
 @POLICIES
@@ -143,9 +143,9 @@ def simulate(session: Session, /, html: str | None, form: str, **options: Any) -
 
     Press ctrl+c to stop early and show the partial results.
     """
-    from ffd.simulate.diagnostics import InputFaults
+    from ffd.simulate.diagnostics import InvalidInput
 
-    args = Asked(**{**options, "kind": options["kind"] or ""})
+    args = SimulateOptions(**{**options, "kind": options["kind"] or ""})
     if not args.live and args.nodes is None:
         raise click.UsageError("specify the cluster to simulate with --nodes or --live")
     if args.live and args.nodes is not None:
@@ -153,14 +153,14 @@ def simulate(session: Session, /, html: str | None, form: str, **options: Any) -
     if not args.live and args.workload is None and not args.submits:
         raise click.UsageError("nothing to simulate: specify FILE, --submit or --live")
     try:
-        return finish(_scenarios(session, args), form, html, with_starts=args.live or bool(args.submits))
-    except InputFaults as errors:
+        return run_scenarios(_scenarios(session, args), form, html, with_starts=args.live or bool(args.submits))
+    except InvalidInput as errors:
         for text in errors.texts:
             terminal.say(text)
         raise
 
 
-def _scenarios(session: Session, args: Asked) -> Labelled:
+def _scenarios(session: Session, args: SimulateOptions) -> Labelled:
     """Build the (label, scenario) pairs to simulate, in order."""
     from ffd.simulate import scenario
     from ffd.simulate.estimate import ASSUMED_MS
@@ -199,7 +199,7 @@ def _scenarios(session: Session, args: Asked) -> Labelled:
         )
 
     scenarios = [(policy, build_scenario(policy, change)) for policy in dict.fromkeys((args.policy, *args.baseline))]
-    if args.live and not change.is_nothing and not args.baseline:
+    if args.live and not change.is_empty and not args.baseline:
         return [("as it is", build_scenario(args.policy, Change())), ("changed", scenarios[0][1])]
     return scenarios
 
@@ -225,7 +225,7 @@ def _submit_command(path: str, pairs: tuple[str, ...], session: Session) -> Subm
 
     from ffd.core.commands import Submit
     from ffd.core.document import Given, resolve_params
-    from ffd.simulate.diagnostics import InputFaults
+    from ffd.simulate.diagnostics import InvalidInput
     from ffd.source import compile_source
 
     source = read_source(path)
@@ -233,7 +233,7 @@ def _submit_command(path: str, pairs: tuple[str, ...], session: Session) -> Subm
     compiled = compile_source(source.data, source.filename, given=Given(texts=texts), documents=source.documents)
     spec = compiled.spec
     if spec is None:
-        raise InputFaults(source.filename, compiled.faults, rendered(source, compiled.faults))
+        raise InvalidInput(source.filename, compiled.faults, render_diagnostics(source, compiled.faults))
     params = resolve_params(spec, texts, from_text=True)
     digest = sha256(msgspec.msgpack.encode(spec)).hexdigest()
     project = session.flags.get("project") or spec.project or session.config.project.text or "default"
@@ -243,7 +243,7 @@ def _submit_command(path: str, pairs: tuple[str, ...], session: Session) -> Subm
 # ----------------------------------------------------------------------------------------------------------- running
 
 
-def finish(scenarios: Labelled, form: str, html: str | None, *, with_starts: bool) -> int:
+def run_scenarios(scenarios: Labelled, form: str, html: str | None, *, with_starts: bool) -> int:
     """Run the scenarios in order, print their results and return the exit code.
 
     If the user presses ctrl+c, print the partial results.
@@ -273,7 +273,7 @@ def finish(scenarios: Labelled, form: str, html: str | None, *, with_starts: boo
 
 def _run(run: Run, label: str, is_interrupted: Callable[[], bool], heap: Heap) -> None:
     show_progress, world, recorder = sys.stderr.isatty(), run.world, run.recorder
-    next_s = time.monotonic() + SHOWN_S
+    next_s = time.monotonic() + PROGRESS_INTERVAL_S
     while world.run(run.until_ms, STEPS_COUNT) and not is_interrupted():
         heap.follow()
         if show_progress and time.monotonic() >= next_s:
@@ -282,7 +282,7 @@ def _run(run: Run, label: str, is_interrupted: Callable[[], bool], heap: Heap) -
             status += f"{total.started_count:,} of {total.gang_count:,} gangs started, {total.waiting.level:,} waiting"
             sys.stderr.write(f"\r\x1b[K{terminal.fit(status, terminal.columns(sys.stderr) - 1)}")
             sys.stderr.flush()
-            next_s = time.monotonic() + SHOWN_S
+            next_s = time.monotonic() + PROGRESS_INTERVAL_S
     if show_progress:
         sys.stderr.write("\r\x1b[K")
         sys.stderr.flush()

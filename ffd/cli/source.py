@@ -68,7 +68,7 @@ def parse_params(pairs: Iterable[str]) -> dict[str, str]:
     return params
 
 
-def given_params(pairs: Iterable[str], path: str | None) -> tuple[dict[str, Any], dict[str, str]]:
+def collect_params(pairs: Iterable[str], path: str | None) -> tuple[dict[str, Any], dict[str, str]]:
     """Return the typed parameters from the file at `path` and the string parameters from NAME=VALUE `pairs`.
 
     A parameter in `pairs` overrides the same parameter in the file.
@@ -89,35 +89,35 @@ def read_params(path: str | None) -> dict[str, Any]:
     source = read_source(path)
     parsed = parse_source(source.data, source.filename)
     if parsed.faults:
-        say_faults(source, parsed.faults)
+        print_diagnostics(source, parsed.faults)
         raise click.UsageError(f"{source.filename} is not a valid parameter file")
     if not isinstance(parsed.mapping, dict):
         raise click.UsageError(f"{source.filename}: expected a map of parameters")
     return parsed.mapping
 
 
-def say_refusal(refusal: Refusal, source: Source, about: str = "") -> int:
+def report_rejection(refusal: Refusal, source: Source, about: str = "") -> int:
     """Print why a submission was rejected, including all validation errors, and return the exit code.
 
     If several files were submitted, `about` names the rejected file.
     """
     errors = getattr(refusal, "faults", ())
     if not errors:
-        for line in exit_codes.lines_of(refusal, about):
+        for line in exit_codes.format_error(refusal, about):
             terminal.say(line)
         return exit_codes.code_of(refusal)
-    say_faults(source, errors)
+    print_diagnostics(source, errors)
     terminal.say(f"error: {source.filename}: {counted(len(errors), 'error')}; nothing was submitted")
     return exit_codes.INVALID
 
 
-def say_faults(source: Source, faults: Iterable[Fault]) -> None:
+def print_diagnostics(source: Source, faults: Iterable[Fault]) -> None:
     """Print each validation error to stderr, with its source line and a caret at its position."""
-    for text in rendered(source, faults):
+    for text in render_diagnostics(source, faults):
         terminal.say(text)
 
 
-def rendered(source: Source, faults: Iterable[Fault]) -> list[str]:
+def render_diagnostics(source: Source, faults: Iterable[Fault]) -> list[str]:
     """Format each validation error as a multi-line string that includes its source line."""
     from ffd.core.document import render
     from ffd.source import source_lines

@@ -9,8 +9,8 @@ import click
 
 from ffd.cli import exit_codes, output
 from ffd.cli.progress import progress_option
-from ffd.cli.session import Session, Verb, pass_session
-from ffd.cli.source import Source, given_params, read_source, say_refusal
+from ffd.cli.session import ClientCommand, Session, pass_session
+from ffd.cli.source import Source, collect_params, read_source, report_rejection
 from ffd.errors import Refusal
 from ffd.view import terminal
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 PRIORITY = click.IntRange(0, 1000)
 
 
-class Order(NamedTuple):
+class WorkflowSubmission(NamedTuple):
     """A workflow file together with the parameters and options to submit it with."""
 
     source: Source
@@ -79,7 +79,7 @@ def params_options(command: Any) -> Any:
     return command
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @click.argument("files", nargs=-1, required=True, metavar="FILE...")
 @params_options
 @click.option("--dry-run", is_flag=True, help="Validate the files on the daemon without submitting them.")
@@ -113,8 +113,8 @@ def submit(
     """
     if key and len(files) > 1:
         raise click.UsageError("--idempotency-key can only be used with a single FILE")
-    typed, texts = given_params(pairs, params_file)
-    requests = [Order(read_source(path), typed, texts, priority, key, dry_run, no_cache) for path in files]
+    typed, texts = collect_params(pairs, params_file)
+    requests = [WorkflowSubmission(read_source(path), typed, texts, priority, key, dry_run, no_cache) for path in files]
 
     async def work(client: Client) -> int:
         results, code = await _send_all(client, session, requests, form)
@@ -125,7 +125,7 @@ def submit(
 
 
 async def _send_all(
-    client: Client, session: Session, requests: list[Order], form: str
+    client: Client, session: Session, requests: list[WorkflowSubmission], form: str
 ) -> tuple[list[SubmitResult], int]:
     """Submit every workflow, even if some are rejected.
 
@@ -137,7 +137,7 @@ async def _send_all(
             result = await request.send(client, session)
         except Refusal as refusal:
             filename = request.source.filename if len(requests) > 1 else ""
-            error_code = say_refusal(refusal, request.source, filename)  # print every error, not only the first
+            error_code = report_rejection(refusal, request.source, filename)  # print every error, not only the first
             code = code or error_code
         else:
             _print_result(result, request, form)
@@ -145,7 +145,7 @@ async def _send_all(
     return results, code
 
 
-def _print_result(result: SubmitResult, request: Order, form: str) -> None:
+def _print_result(result: SubmitResult, request: WorkflowSubmission, form: str) -> None:
     for warning in result.warnings:
         terminal.say(f"warning: {warning}")
     if request.dry_run and form == "text":

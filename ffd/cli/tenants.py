@@ -13,7 +13,7 @@ import click
 
 from ffd.cli import output
 from ffd.cli.output import Column
-from ffd.cli.session import KEY, Session, Verb, pass_session
+from ffd.cli.session import KEY, ClientCommand, Session, pass_session
 from ffd.core.quota.parsing import UNBOUNDED, quota_changes
 from ffd.errors import Refusal
 from ffd.view import terminal
@@ -71,7 +71,7 @@ def _state(page: Any) -> str:
     return "enabled" if page.admits else "disabled above"
 
 
-@tenant.command("ls", cls=Verb)
+@tenant.command("ls", cls=ClientCommand)
 @output.output_option
 @pass_session
 def tenant_ls(session: Session, form: str) -> None:
@@ -80,7 +80,7 @@ def tenant_ls(session: Session, form: str) -> None:
     output.emit_list(pages, _tenant_columns(), form, lambda page: str(page.tenant), "no tenants")
 
 
-@tenant.command("get", cls=Verb)
+@tenant.command("get", cls=ClientCommand)
 @TENANT
 @output.output_option
 @pass_session
@@ -90,7 +90,7 @@ def tenant_get(session: Session, name: str, form: str) -> None:
     output.emit_list(pages, _tenant_columns(), form, lambda page: str(page.tenant))
 
 
-@tenant.command("set", cls=Verb)
+@tenant.command("set", cls=ClientCommand)
 @TENANT
 @click.option("--weight", type=float, help="Fair-share weight relative to sibling tenants. New tenants have weight 1.")
 @click.option(
@@ -106,7 +106,7 @@ def tenant_set(session: Session, name: str, weight: float | None, enabled: bool 
     _update_tenant(session, lambda client: client.set_tenant(name, weight=weight, enabled=enabled, key=key), "set")
 
 
-@tenant.command("move", cls=Verb)
+@tenant.command("move", cls=ClientCommand)
 @TENANT
 @click.argument("parent", metavar="PARENT")
 @KEY
@@ -119,7 +119,7 @@ def tenant_move(session: Session, name: str, parent: str, key: str) -> None:
     _update_tenant(session, lambda client: client.set_tenant(name, parent=parent, key=key), f"moved under {parent}")
 
 
-@tenant.command("rm", cls=Verb)
+@tenant.command("rm", cls=ClientCommand)
 @TENANT
 @KEY
 @pass_session
@@ -165,7 +165,7 @@ def _amount(page: QuotaPage, field: str, unset: str) -> str:
     return terminal.size(int(value)) if page.resource in BYTES else f"{value:.12g}"
 
 
-@quota.command("ls", cls=Verb)
+@quota.command("ls", cls=ClientCommand)
 @click.option("--all", "everything", is_flag=True, help="Also show the usage of resources that have no quota.")
 @output.output_option
 @pass_session
@@ -176,7 +176,7 @@ def quota_ls(session: Session, everything: bool, form: str) -> None:
     output.emit_list(selected, _quota_columns(), form, _quota_name, "no quotas")
 
 
-@quota.command("get", cls=Verb)
+@quota.command("get", cls=ClientCommand)
 @TENANT
 @output.output_option
 @pass_session
@@ -190,7 +190,7 @@ def _quota_name(page: QuotaPage) -> str:
     return f"{page.tenant} {page.resource}"
 
 
-@quota.command("set", cls=Verb)
+@quota.command("set", cls=ClientCommand)
 @TENANT
 @click.argument("changes", nargs=-1, required=True, metavar="RESOURCE[.FIELD]=AMOUNT")
 @KEY
@@ -255,7 +255,7 @@ def _share_columns() -> list[Column]:
     ]
 
 
-@share.command("ls", cls=Verb)
+@share.command("ls", cls=ClientCommand)
 @output.output_option
 @pass_session
 def share_ls(session: Session, form: str) -> None:
@@ -268,7 +268,7 @@ def share_ls(session: Session, form: str) -> None:
     output.emit_list(pages, _share_columns(), form, lambda page: str(page.tenant), "no tenants")
 
 
-@share.command("get", cls=Verb)
+@share.command("get", cls=ClientCommand)
 @TENANT
 @output.output_option
 @pass_session
@@ -278,7 +278,7 @@ def share_get(session: Session, name: str, form: str) -> None:
     output.emit_list(pages, _share_columns(), form, lambda page: str(page.tenant))
 
 
-@share.command("set", cls=Verb)
+@share.command("set", cls=ClientCommand)
 @TENANT
 @click.argument("weight", type=float)
 @KEY

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ffd.cli.session import Session, Verb, pass_session
+from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.errors import Refusal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @click.argument("start", nargs=-1, metavar="[SCREEN [REF]]")
 @click.option("--readonly", is_flag=True, help="Disable all actions that make changes.")
 @click.option(

@@ -13,7 +13,7 @@ import click
 
 from ffd.cli import output, refs
 from ffd.cli.output import Column
-from ffd.cli.session import Session, Verb, pass_session
+from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.core.model import TERMINAL
 from ffd.view import formatting, terminal
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from ffd.core.pages import Explain
 
 
-@click.command(cls=Verb)
+@click.command(cls=ClientCommand)
 @click.argument("target", type=refs.TARGET, metavar="REF")
 @click.option("--all", "is_whole", is_flag=True, help="Show all scheduling checks, including those that pass.")
 @click.option(
@@ -76,4 +76,4 @@ def text(page: Explain, is_whole: bool = True) -> str:
 def _headline(page: Explain) -> str:
     """Format the one-sentence answer, with the state highlighted in color."""
     before, state, after = map(terminal.cell, formatting.headline(page))
-    return f"{before}{terminal.paint(state, page.state, terminal.colours(sys.stdout))}{after}"
+    return f"{before}{terminal.paint(state, page.state, terminal.use_color(sys.stdout))}{after}"

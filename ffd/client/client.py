@@ -12,7 +12,7 @@ from typing import Any, Self, TypeVar
 import msgspec
 
 from ffd.client.cluster_client import ClusterCalls, new_key
-from ffd.client.connection import Link
+from ffd.client.connection import Connection
 from ffd.client.live_client import LiveCalls, LivePage
 from ffd.client.tenant_client import TenantCalls
 from ffd.core.commands import Done
@@ -76,7 +76,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
     If you stop reading from an async iterator early, close it, for example with `contextlib.aclosing`.
     """
 
-    def __init__(self, link: Link, project: str) -> None:
+    def __init__(self, link: Connection, project: str) -> None:
         self._link = link
         self._project = project
 
@@ -98,7 +98,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         Raises:
             Refusal: If the address is malformed (`invalid`).
         """
-        return cls(Link(parse_address(address or found_address()), token, timeout_ms), project)
+        return cls(Connection(parse_address(address or found_address()), token, timeout_ms), project)
 
     def in_project(self, project: str) -> Self:
         """Return a client that uses `project` for name lookups and as the default for submissions.
@@ -116,7 +116,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
 
         This does not change the timeout for a daemon that is reachable but slow.
         """
-        self._link.away_s = away_ms / 1000
+        self._link.reconnect_timeout_s = away_ms / 1000
 
     def outlast_outages(self) -> None:
         """Make `watch`, `events` and `follow_log` wait indefinitely for a degraded daemon to recover.
@@ -124,7 +124,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         This applies while the daemon is reachable but cannot serve requests, for example because its database is down.
         The time limit for an unreachable daemon does not change.
         """
-        self._link.outlasts = True
+        self._link.waits_out_outages = True
 
     def tell_waits(self, on_wait: Callable[[FfdError, float], None] | None) -> None:
         """Set a callback to notify when a call has spent about two seconds waiting for an unavailable daemon.
@@ -209,7 +209,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         if len(submission.source) <= ONE_MESSAGE_BYTES:
             request.source = submission.source
             return _result(await self._call_workflows("Submit", request))
-        budget = self._link.patience()
+        budget = self._link.retry_budget()
         while True:
             try:
                 return _result(await self._submit_stream(request, submission.source))
@@ -517,7 +517,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         return pb.WatchRequest(ref=ref, project=self._project, token=token, scope=project, until_now=not follow)
 
     async def _events(self, kind: type[P], request: pb.WatchRequest) -> AsyncIterator[P]:
-        budget = self._link.patience(lasts=not request.until_now)
+        budget = self._link.retry_budget(lasts=not request.until_now)
         while True:
             try:
                 async with self._link.subscribe(WorkflowsStub, "Watch", request, budget) as messages:
@@ -620,7 +620,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
             follow: If false, stop after the existing output instead of waiting for more.
             cursor: The `cursor` of a previously received batch, to resume after that batch.
         """
-        budget = self._link.patience(lasts=follow)
+        budget = self._link.retry_budget(lasts=follow)
         while True:
             request = logs_pb2.FollowLogRequest(
                 ref=ref,

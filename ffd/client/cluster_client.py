@@ -6,7 +6,7 @@ import builtins
 import secrets
 from collections.abc import Mapping, Sequence
 
-from ffd.client.connection import Link
+from ffd.client.connection import Connection
 from ffd.core.commands import NodesMarked
 from ffd.core.model import Rows
 from ffd.core.pages import DaemonPage, DrainPage, GpuPage, NodeDetail, NodePage, QueuePage
@@ -26,7 +26,7 @@ def new_key() -> str:
 class ClusterCalls:
     """A mixin that provides the cluster and daemon methods of `Client`."""
 
-    _link: Link
+    _link: Connection
 
     async def nodes(self) -> builtins.list[NodePage]:
         """List all nodes, sorted by name."""
@@ -51,7 +51,7 @@ class ClusterCalls:
         """
         head, rows = None, Rows()
         async with self._link.subscribe(
-            ClusterStub, "Snapshot", pb.SnapshotRequest(), self._link.patience()
+            ClusterStub, "Snapshot", pb.SnapshotRequest(), self._link.retry_budget()
         ) as messages:
             async for message in messages:
                 if message.HasField("head"):

@@ -24,20 +24,20 @@ from ffd.contexts import add_authority, check_token
 from ffd.errors import FfdError, Refusal, Unanswered, Unavailable, why_unreachable
 from ffd.protocol.address import Address, parse_address
 from ffd.protocol.problem import DetailsCodec, from_grpc
-from ffd.protocol.write_coalescing import GatheredProtocol
+from ffd.protocol.write_coalescing import CoalescingProtocol
 
-EVERYWHERE = ("0.0.0.0", "::")  # bind addresses that mean "all interfaces"
+WILDCARD_HOSTS = ("0.0.0.0", "::")  # bind addresses that mean "all interfaces"
 FIRST_PAUSE_S = 0.05
 LONGEST_PAUSE_S = 1.0
-SILENT_S = 2.0  # waits longer than this are reported to `on_wait`
+NOTIFY_AFTER_S = 2.0  # waits longer than this are reported to `on_wait`
 # Send keepalive pings during calls and streams, so that the client can abandon a hung daemon and find the new leader.
 # TCP alone cannot detect a hang, because the kernel keeps accepting connections for the process.
-ASK_S = 5.0
-SIGN_S = 10.0
-CALLS_COUNT = 128  # opening a call gets slower as the number of concurrent calls grows
+KEEPALIVE_INTERVAL_S = 5.0
+KEEPALIVE_TIMEOUT_S = 10.0
+MAX_CONCURRENT_CALLS = 128  # opening a call gets slower as the number of concurrent calls grows
 
 
-class Link:
+class Connection:
     """A connection to the daemon that reconnects automatically.
 
     `timeout_ms` limits each call, including its retries. It also limits how long a stream tries to reconnect.
@@ -49,14 +49,16 @@ class Link:
         token = check_token(token)
         self._metadata = {"authorization": f"Bearer {token}"} if token else {}
         self._timeout_s = timeout_ms / 1000
-        self.away_s = self._timeout_s  # how long to keep retrying an unreachable daemon
-        self.outlasts = False  # whether long-lived streams wait indefinitely for a reachable but degraded daemon
+        self.reconnect_timeout_s = self._timeout_s  # how long to keep retrying an unreachable daemon
+        self.waits_out_outages = (
+            False  # whether long-lived streams wait indefinitely for a reachable but degraded daemon
+        )
         self.on_wait: Callable[[FfdError, float], None] | None = None  # receives the error and the seconds left
         self._channel: Channel | None = None
         self._stubs: dict[type[Any], Any] = {}
         self._reached = False
         self._connection_failed = False  # whether the latest try ended with a connection error
-        self._call_slots = asyncio.Semaphore(CALLS_COUNT)
+        self._call_slots = asyncio.Semaphore(MAX_CONCURRENT_CALLS)
 
     async def call(self, stub: type[Any], method: str, request: Any) -> Any:
         """Make a unary gRPC call, retrying while the daemon is unavailable.
@@ -66,7 +68,7 @@ class Link:
             Unavailable: If the retries ran out for any other reason.
             FfdError: If the server returned another error.
         """
-        budget, is_unanswered = self.patience(), False
+        budget, is_unanswered = self.retry_budget(), False
         while True:
             try:
                 async with self._call_slots:
@@ -110,15 +112,15 @@ class Link:
                 await stream.send_message(request, end=True)
                 await stream.recv_initial_metadata()
                 self._reached = True
-                with patience.standing():
+                with patience.paused():
                     yield stream
 
-    def patience(self, *, lasts: bool = False) -> RetryBudget:
+    def retry_budget(self, *, lasts: bool = False) -> RetryBudget:
         """Create a retry budget for one call or stream.
 
         Set `lasts` for a long-lived stream. Its budget is unlimited if the client is set to wait out outages.
         """
-        return RetryBudget(self, math.inf if lasts and self.outlasts else self._timeout_s)
+        return RetryBudget(self, math.inf if lasts and self.waits_out_outages else self._timeout_s)
 
     async def aclose(self) -> None:
         """Close the connection; a later call opens it again."""
@@ -156,7 +158,7 @@ class Link:
             if is_long:
                 self._switch_address(self._initial_address)
             return False
-        if leader.host in EVERYWHERE:  # assume that the leader runs on the same host as the standby
+        if leader.host in WILDCARD_HOSTS:  # assume that the leader runs on the same host as the standby
             leader = msgspec.structs.replace(leader, host=self._initial_address.host)
         is_allowed = leader.is_tls or not self._initial_address.is_tls
         if is_allowed:
@@ -179,7 +181,7 @@ class Link:
             raise Unanswered(f"the daemon at {self._address} did not answer within {self._timeout_s:g} s") from None
         except (OSError, StreamTerminatedError, ProtocolError, H2Error) as error:
             self._uncancel(task, cancels_count)
-            if anyio.current_time() - began_s >= SIGN_S:
+            if anyio.current_time() - began_s >= KEEPALIVE_TIMEOUT_S:
                 self._reached = True  # a slow failure suggests that the daemon is hung and may recover
             self._connection_failed = True
             unreachable = self._unreachable(error)
@@ -222,7 +224,7 @@ class Link:
 class RetryBudget:
     """The retry deadline and exponential backoff for one call or stream."""
 
-    def __init__(self, link: Link, timeout_s: float) -> None:
+    def __init__(self, link: Connection, timeout_s: float) -> None:
         self._link = link
         self._timeout_s = timeout_s
         self.renew()
@@ -236,7 +238,7 @@ class RetryBudget:
         self._notify_at = math.inf
 
     @contextmanager
-    def standing(self) -> Iterator[None]:
+    def paused(self) -> Iterator[None]:
         """Pause the retry deadline while a stream is connected, even if the stream is idle."""
         self._saved_budget_s = self.left_s()
         self._reconnect_deadline = math.inf
@@ -252,7 +254,9 @@ class RetryBudget:
         """Sleep until the next retry, or raise `error` if the daemon was never reached or the time has run out."""
         now = anyio.current_time()
         self._reconnect_deadline = (
-            min(self._reconnect_deadline, now + self._link.away_s) if self._link._connection_failed else math.inf
+            min(self._reconnect_deadline, now + self._link.reconnect_timeout_s)
+            if self._link._connection_failed
+            else math.inf
         )
         if not self._link._reached or now + self._backoff_s >= min(self._deadline, self._reconnect_deadline):
             raise error
@@ -267,7 +271,7 @@ class RetryBudget:
         Redirects are not reported, so the callback sees the leader's error instead of the standby's.
         """
         if self._backoff_s == FIRST_PAUSE_S:
-            self._notify_at = now + SILENT_S
+            self._notify_at = now + NOTIFY_AFTER_S
         elif now >= self._notify_at and not redirected and self._link.on_wait is not None:
             self._notify_at = math.inf
             self._link.on_wait(error, min(self._deadline, self._reconnect_deadline) - now)
@@ -276,7 +280,7 @@ class RetryBudget:
 class _Channel(Channel):
     def _protocol_factory(self) -> H2Protocol:
         template = super()._protocol_factory()
-        return GatheredProtocol(template.handler, template.config, template.h2_config)
+        return CoalescingProtocol(template.handler, template.config, template.h2_config)
 
     async def __connect__(self) -> H2Protocol:
         """Connect, and raise `StreamTerminatedError` if the peer closed the connection immediately.
@@ -292,10 +296,10 @@ class _Channel(Channel):
 def _open_channel(address: Address) -> Channel:
     codec = DetailsCodec()
     config = Configuration(
-        _keepalive_time=ASK_S,
-        _keepalive_timeout=SIGN_S,
+        _keepalive_time=KEEPALIVE_INTERVAL_S,
+        _keepalive_timeout=KEEPALIVE_TIMEOUT_S,
         _http2_max_pings_without_data=0,
-        _http2_min_sent_ping_interval_without_data=ASK_S / 2,
+        _http2_min_sent_ping_interval_without_data=KEEPALIVE_INTERVAL_S / 2,
     )
     if address.scheme == "unix":
         return _Channel(path=address.path, status_details_codec=codec, config=config)

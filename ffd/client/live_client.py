@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from ffd.client.connection import Link
+from ffd.client.connection import Connection
 from ffd.core import pages
 from ffd.errors import Unavailable
 from ffd.proto.ffd.v1.live_grpc import LiveStub
@@ -50,7 +50,7 @@ class LivePage(msgspec.Struct, Generic[R], frozen=True):
 class LiveCalls:
     """A mixin that provides `Client.live`."""
 
-    _link: Link
+    _link: Connection
     _project: str
 
     async def live(
@@ -109,7 +109,7 @@ class LiveCalls:
             skip=skip,
             limit=limit,
         )
-        budget = self._link.patience()
+        budget = self._link.retry_budget()
         rows: dict[str, R] = {}
         reconnected = False
         while True:

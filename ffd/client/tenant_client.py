@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ffd.client.cluster_client import new_key
-from ffd.client.connection import Link
+from ffd.client.connection import Connection
 from ffd.core.commands import TenantSet
 from ffd.core.pages import QuotaPage, SharePage, TenantPage
 from ffd.proto.ffd.v1 import cluster_pb2 as pb
@@ -18,7 +18,7 @@ from ffd.protocol.codec import encode_json, from_proto
 class TenantCalls:
     """A mixin that provides the tenant, quota and fair share methods of `Client`."""
 
-    _link: Link
+    _link: Connection
 
     async def tenants(self) -> builtins.list[TenantPage]:
         """List the tenants that you can see, sorted by path.

@@ -14,11 +14,10 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from functools import wraps
+from functools import partial, wraps
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
-from operator import attrgetter
 from types import CodeType, ModuleType
 from typing import TYPE_CHECKING, Any
 
@@ -38,7 +37,7 @@ def install_finder(
         finder = _Finder(moved, now_packages, renamed, old_calls)
         sys.meta_path.insert(0, finder)
         for name in renamed.keys() & sys.modules.keys():  # the package whose import got us here
-            finder.patch(sys.modules[name], name)
+            finder.patch(sys.modules[name])
 
 
 class _Finder:
@@ -48,9 +47,9 @@ class _Finder:
         self, moved: Table, now_packages: Table, renamed: Mapping[str, Table], old_calls: Mapping[str, Table]
     ) -> None:
         self._moved, self._now_packages, self._renamed = moved, now_packages, renamed
-        self._old_calls = dict(old_calls)  # entries are removed as they are applied
+        self._old_calls = {moved.get(path, path): adapters for path, adapters in old_calls.items()}
         self._patched: set[ModuleType] = set()
-        self._patch_on_import = {*now_packages, *renamed, *old_calls}
+        self._patch_on_import = {*now_packages, *renamed, *self._old_calls}
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         package, _, submodule = name.rpartition(".")
@@ -64,14 +63,8 @@ class _Finder:
                     return spec
         return None
 
-    def patch(self, module: ModuleType, imported_as: str) -> None:
-        """Add the module's old names, and the adapters for the path by which it was imported."""
-        self._add_old_names(module)
-        for name, adapter in self._old_calls.pop(imported_as, {}).items():
-            class_name, _, member = name.rpartition(".")
-            _adapt(getattr(module, class_name) if class_name else module, member, adapter)
-
-    def _add_old_names(self, module: ModuleType) -> None:
+    def patch(self, module: ModuleType) -> None:
+        """Add the module's old names and old signatures, once."""
         if module in self._patched or module.__name__ not in self._patch_on_import:
             return
         self._patched.add(module)
@@ -94,28 +87,40 @@ class _Finder:
         for old, current in renamed.items():
             class_name, _, member = old.partition(".")
             if member:
-                _alias_member(getattr(module, class_name), member, current)
+                setattr(getattr(module, class_name), member, _MemberAlias(current))
+        for name, adapter in self._old_calls.get(module.__name__, {}).items():
+            class_name, _, member = name.rpartition(".")
+            _adapt(getattr(module, class_name) if class_name else module, member, adapter)
 
     def _load(self, name: str) -> ModuleType:
         module = import_module(name)
-        self._add_old_names(module)  # compiled modules can import each other without consulting the finder
+        self.patch(module)  # compiled modules can import each other without consulting the finder
         return module
 
 
-def _alias_member(owner: type, old: str, current: str) -> None:
-    """Give a method or an instance attribute a second name."""
-    if callable(getattr(owner, current, None)):
-        setattr(owner, old, next(vars(base)[current] for base in owner.__mro__ if current in vars(base)))
-    else:
-        setattr(owner, old, property(attrgetter(current), lambda self, value: setattr(self, current, value)))
+class _MemberAlias:
+    """A descriptor that forwards an old method or attribute name to the current one, including overrides."""
+
+    def __init__(self, current: str) -> None:
+        self._current = current
+
+    def __get__(self, instance: object, owner: type) -> Any:
+        return getattr(owner, self._current, self) if instance is None else getattr(instance, self._current)
+
+    def __set__(self, instance: object, value: object) -> None:
+        setattr(instance, self._current, value)
 
 
-def _adapt(owner: object, name: str, adapter_name: str) -> None:
-    """Route the calls of a function or method through an adapter in `ffd.compat.old_calls`."""
-    current, adapter = getattr(owner, name, None), getattr(import_module("ffd.compat.old_calls"), adapter_name)
+def _adapt(owner: object, name: str, adapter: str) -> None:
+    """Wrap a function or method so that it also accepts its old calls. `adapter` is a value from OLD_CALLS."""
+    current: Any = getattr(owner, name, None)
+    old, _, new = adapter.partition("=")
+    target = current if new else partial(getattr(import_module("ffd.compat.old_calls"), adapter), current)
 
     def adapted(*args: Any, **kwargs: Any) -> Any:
-        return adapter(current, *args, **kwargs)
+        if new and old in kwargs:
+            kwargs[new] = kwargs.pop(old)
+        return target(*args, **kwargs)
 
     setattr(owner, name, wraps(current)(adapted) if current else adapted)
 
@@ -123,7 +128,7 @@ def _adapt(owner: object, name: str, adapter_name: str) -> None:
 class _AliasLoader(Loader):
     """A loader that registers a module under its old path as well."""
 
-    def __init__(self, current: str, patch: Callable[[ModuleType, str], None]) -> None:
+    def __init__(self, current: str, patch: Callable[[ModuleType], None]) -> None:
         self._current, self._patch = current, patch
 
     def create_module(self, spec: ModuleSpec) -> ModuleType | None:
@@ -131,7 +136,7 @@ class _AliasLoader(Loader):
 
     def exec_module(self, module: ModuleType) -> None:
         current = sys.modules[module.__name__] = import_module(self._current)
-        self._patch(current, module.__name__)
+        self._patch(current)
 
     def get_code(self, name: str) -> CodeType:
         """Return the current module's code, for `python -m OLD_PATH`."""
@@ -143,7 +148,7 @@ class _AliasLoader(Loader):
 class _PatchingLoader(Loader):
     """A wrapper around a module's regular loader that adds the old names after the module is executed."""
 
-    def __init__(self, spec: ModuleSpec, patch: Callable[[ModuleType, str], None]) -> None:
+    def __init__(self, spec: ModuleSpec, patch: Callable[[ModuleType], None]) -> None:
         assert spec.loader is not None
         self._spec, self._loader, self._patch = spec, spec.loader, patch
 
@@ -153,4 +158,4 @@ class _PatchingLoader(Loader):
     def exec_module(self, module: ModuleType) -> None:
         module.__loader__ = self._spec.loader = self._loader
         self._loader.exec_module(module)
-        self._patch(module, self._spec.name)
+        self._patch(module)

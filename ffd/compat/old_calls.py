@@ -73,14 +73,6 @@ def source_text(current: None, self: Any, path: Any) -> Any:
     return self._locate.written(self.origin(path))
 
 
-def is_met(current: Any, *args: Any, **kwargs: Any) -> Any:
-    return current(*args, **_rename(kwargs, "state", "end"))
-
-
-def learn(current: Any, *args: Any, **kwargs: Any) -> Any:
-    return current(*args, **_rename(kwargs, "duration_ms", "sample"))
-
-
 def share_parts(current: Any, tasks: Any = None, *, spec: Any = None) -> None:
     """Accept a whole workflow spec in place of its tasks."""
     source = tasks if spec is None else spec
@@ -118,10 +110,6 @@ def remove_workflows(current: Any, self: Any, workflows: Any = None, *, workflow
     """Accept a single workflow ID in place of a collection."""
     ids = workflows if workflow is None else workflow
     current(self, [ids] if isinstance(ids, int) else ids)
-
-
-def _rename(kwargs: dict[str, Any], old: str, current: str) -> dict[str, Any]:
-    return {current if name == old else name: value for name, value in kwargs.items()}
 
 
 def _workflow_scope(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[list[Any], tuple[Any, ...]]:

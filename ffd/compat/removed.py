@@ -15,10 +15,10 @@ from ffd.cli import items
 from ffd.cli.output import Column
 from ffd.core.commands import SetQuota
 from ffd.core.limits import Limits
-from ffd.core.model import CauseKind, Learnt
+from ffd.core.model import CauseKind, DurationEstimate
 from ffd.core.pages import WorkflowPage
 from ffd.core.queue.groups import Lane
-from ffd.core.quota.admission import check_gang, closed_by
+from ffd.core.quota.admission import check_gang, disabled_by
 from ffd.core.scheduler.feasibility import unschedulable_reason
 from ffd.core.spec import Task
 from ffd.core.state.apply import State
@@ -27,12 +27,12 @@ from ffd.core.workflow.outputs import read_outputs
 from ffd.plugins.store.event_log import OUTDATED
 from ffd.simulate.live import quotas_of
 from ffd.view import formatting, refs, terminal
-from ffd.view.workflow_tracker import Board
+from ffd.view.workflow_tracker import WorkflowTracker
 
 CALL_MODULE = "ffd.sdk.call"
 CAUSE_KINDS: frozenset[str] = frozenset(get_args(CauseKind))
 CHECK_TTL_MS = 60_000
-NO_ESTIMATES: dict[str, Learnt] = {}
+NO_ESTIMATES: dict[str, DurationEstimate] = {}
 NO_IMAGES = "`image` is ignored: this daemon runs tasks as local processes"
 PACKAGE_HOME = str(Path(__file__).parents[2])
 SELF_REPLACING_EVENTS = tuple(prefix for prefix, replaced_by in OUTDATED if prefix == replaced_by)
@@ -47,7 +47,7 @@ def looks_like_task_token(token: str) -> bool:
     return token.count(".") == 2
 
 
-def say_cause(board: Board, page: WorkflowPage) -> None:
+def say_cause(board: WorkflowTracker, page: WorkflowPage) -> None:
     """Print why a workflow failed. Print nothing if it succeeded."""
     if page.cause is not None and page.state != "succeeded":
         row = board.rows.get(page.cause.task)
@@ -73,13 +73,13 @@ def typed_outputs(
 def lane_text(state: State, lane: Lane, live: LiveWorkflow, name: str) -> str:
     """Explain briefly why task `name`, which is first in its lane of the ready queue, is not starting."""
     task = live.dag.tasks[name]
-    if disabled := closed_by(live.tenant):
+    if disabled := disabled_by(live.tenant):
         return f"tenant {disabled.label} is disabled"
     if reason := unschedulable_reason(state, live.tenant, task):
         return f"will never run here: {reason}"
     if block := check_gang(state.tenancy, live.tenant, task.resources, task.gang.min_replicas or task.gang.replicas):
         return block.text()
-    return "no room now" if state.space.version in (lane.kind.shape.blocked_at, lane.blocked_at) else "next cycle"
+    return "no room now" if state.capacity.version in (lane.kind.shape.blocked_at, lane.blocked_at) else "next cycle"
 
 
 def task_counts(task: LiveTask) -> dict[str, int]:

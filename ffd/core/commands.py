@@ -234,5 +234,7 @@ class TenantSet(msgspec.Struct, frozen=True):
 
 
 Answer = Accepted | Done | NodesMarked | TenantSet
-OfTenants = SetTenant | SetQuota | RemoveTenant
-AnyCommand = Submit | Cancel | Suspend | Resume | Retry | SetPriority | Approve | Cordon | Uncordon | Drain | OfTenants
+AnyTenantCommand = SetTenant | SetQuota | RemoveTenant
+AnyCommand = (
+    Submit | Cancel | Suspend | Resume | Retry | SetPriority | Approve | Cordon | Uncordon | Drain | AnyTenantCommand
+)

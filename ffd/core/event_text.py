@@ -15,7 +15,7 @@ from ffd.core.resources import amount_text
 
 def event_text(event: ev.AnyEvent) -> str:
     """Return a human-readable, one-line description of the event. The result is never empty."""
-    return WORDS[type(event)](event)
+    return EVENT_FORMATTERS[type(event)](event)
 
 
 def cause_text(cause: Cause | None) -> str:
@@ -82,7 +82,7 @@ def _nodes_text(e: ev.ItemAdmitted) -> str:
     return ", ".join(nodes[:4]) + (f" and {len(nodes) - 4} more" if len(nodes) > 4 else "")
 
 
-WORDS: dict[type, Callable[[Any], str]] = {
+EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ev.SpecAdded: lambda e: f"workflow definition {e.digest[:12]} added",
     ev.KeyRemembered: lambda e: "idempotency key recorded",
     ev.WorkflowAccepted: lambda e: f"accepted as {e.name}.{e.number}{_by(e.by)}",

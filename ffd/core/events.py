@@ -507,10 +507,10 @@ def _subject_getter(kind: type[Event]) -> Callable[[Any], AttemptId]:
         return lambda event: AttemptId(event.workflow, event.task, -1, 0)
     if "workflow" in fields:
         return lambda event: AttemptId(event.workflow, "", -1, 0)
-    return lambda event: NOBODY
+    return lambda event: NO_SUBJECT
 
 
-NOBODY = AttemptId(0, "", -1, 0)
+NO_SUBJECT = AttemptId(0, "", -1, 0)
 _SUBJECT_GETTERS = {kind: _subject_getter(kind) for kind in get_args(AnyEvent)}
 
 

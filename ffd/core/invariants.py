@@ -12,9 +12,9 @@ from collections.abc import Iterator
 
 from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.node_health import closed_text
-from ffd.core.model import HOLDS_RESERVATION, TERMINAL, Attempt, AttemptId, Item
+from ffd.core.model import ALLOCATED_STATES, TERMINAL, Attempt, AttemptId, Item
 from ffd.core.queue.deferred_work import DeferredWork
-from ffd.core.quota.tenant_tree import ONE_WORKFLOW, Tenancy, Tenant
+from ffd.core.quota.tenant_tree import ONE_WORKFLOW, Tenant, TenantTree
 from ffd.core.resources import amounts_on
 from ffd.core.scheduler.cycle import plan
 from ffd.core.spec import WHOLE_MILLIS, Task
@@ -23,7 +23,7 @@ from ffd.core.workflow.dag import is_met
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
 
-class Broken(AssertionError):
+class InvariantViolation(AssertionError):
     """An invariant violation, raised by callers that check the state after each step."""
 
 
@@ -41,7 +41,7 @@ def check(state: State) -> list[str]:
     ]
     for live in state.workflows.values():
         violations.extend(_check_workflow(live))
-        deferred = state.unfinished.get(live.row.id, DeferredWork())
+        deferred = state.deferred_work.get(live.row.id, DeferredWork())
         violations.extend(_check_tasks(live, deferred))
         violations.extend(_check_slots(live, deferred))
     return violations
@@ -53,10 +53,10 @@ def check(state: State) -> list[str]:
 def _check_capacity(state: State) -> Iterator[str]:
     """Check that free capacity equals total capacity minus allocations (S7), and that no GPU is overbooked (S3)."""
     recomputed = ClusterCapacity(state.policy)
-    recomputed.closed = state.space.closed
+    recomputed.closed = state.capacity.closed
     recomputed.replace(state.nodes)
     allocated: Counter[tuple[str, str, int]] = Counter()  # allocated thousandths of each GPU and MIG slice
-    for attempt, running, live in state.reserved():
+    for attempt, running, live in state.active_attempts():
         recomputed.take(running.places, live.dag.tasks[attempt.task].resources)
         profile = live.dag.tasks[attempt.task].resources.mig_profile
         for place in running.places:
@@ -65,19 +65,19 @@ def _check_capacity(state: State) -> Iterator[str]:
     for (node, device, index), millis in allocated.items():
         if millis > WHOLE_MILLIS:
             yield f"S3 {device} {index} of {node} is allocated {millis / WHOLE_MILLIS:g} times"
-    if list(recomputed.nodes) != list(state.space.nodes):
-        yield f"S7 the capacity index has nodes {list(state.space.nodes)}, expected {list(recomputed.nodes)}"
+    if list(recomputed.nodes) != list(state.capacity.nodes):
+        yield f"S7 the capacity index has nodes {list(state.capacity.nodes)}, expected {list(recomputed.nodes)}"
         return
     for name, expected in recomputed.nodes.items():
-        if state.space.nodes[name].free() != expected.free():
-            yield f"S7 free capacity on {name} is {state.space.nodes[name].free()}, expected {expected.free()}"
+        if state.capacity.nodes[name].snapshot() != expected.snapshot():
+            yield f"S7 free capacity on {name} is {state.capacity.nodes[name].snapshot()}, not {expected.snapshot()}"
 
 
 def _check_node_health(state: State) -> Iterator[str]:
     """Check that the capacity index agrees with node health (S7), and that every quarantine has an end time (L6)."""
     closed = {name: closed_text(mark) for name, mark in state.health.marks.items() if mark.is_closed}
-    if closed != state.space.closed:
-        yield f"S7 the unschedulable nodes are {state.space.closed}, but node health records give {closed}"
+    if closed != state.capacity.closed:
+        yield f"S7 the unschedulable nodes are {state.capacity.closed}, but node health records give {closed}"
     for name, mark in state.health.marks.items():
         if (mark.quarantine == "closed") != bool(mark.until_at_ms):
             yield f"L6 {name} has quarantine state {mark.quarantine or 'none'} but end time {mark.until_at_ms}"
@@ -91,16 +91,16 @@ def _check_counters(state: State) -> Iterator[str]:
     users = Counter(live.row.spec for live in state.workflows.values())
     for name, actual, expected in (
         ("item_count", state.item_count, items),
-        ("the allocation index", sorted(state.holders), sorted(_active_attempts(state))),
+        ("the allocation index", sorted(state.allocations), sorted(_active_attempts(state))),
         ("dag_users", {digest: n for digest, n in state.dag_users.items() if n}, dict(users)),
         ("the list of loaded specs", sorted(state.dags), sorted(users)),
         ("the idempotency key ring", sorted(state.key_ring.values()), sorted(state.keys)),
     ):
         if actual != expected:
             yield f"S7 {name} is {actual}, but recomputing it from the rows gives {expected}"
-    for tenant in state.holders.tenants():
-        lowest = min(live.row.priority for _, _, live in state.holders.of(tenant))
-        if not state.holders.are_below(lowest + 1, tenant):
+    for tenant in state.allocations.tenants():
+        lowest = min(live.row.priority for _, _, live in state.allocations.of(tenant))
+        if not state.allocations.has_lower_priority(lowest + 1, tenant):
             yield f"S7 an attempt of {tenant} with priority {lowest} is missing from the priority index"
 
 
@@ -117,10 +117,10 @@ def _check_tenants(state: State) -> Iterator[str]:
 
     If a quota was lowered below the tenant's usage, the usage may stay at the level it had then.
     """
-    recomputed = Tenancy()
+    recomputed = TenantTree()
     for live in state.workflows.values():
         recomputed.charge(recomputed.tenant(live.row.project), ONE_WORKFLOW)
-    for attempt, running, live in state.reserved():
+    for attempt, running, live in state.active_attempts():
         request = live.dag.tasks[attempt.task].resources
         recomputed.charge(recomputed.tenant(live.row.project), amounts_on(request, len(running.places), running.models))
     recomputed.declare({path: node.row for path, node in state.tenancy.nodes.items()})
@@ -166,12 +166,12 @@ def _check_tasks(live: LiveWorkflow, deferred: DeferredWork) -> Iterator[str]:
     for name, task in live.tasks.items():
         label = f"{live.row.handle}/{name}"
         parents = [(need, live.tasks[need.task]) for need in live.dag.tasks[name].needs]
-        ended = [(need, parent.end) for need, parent in parents if parent.row.state in TERMINAL]
+        ended = [(need, parent.outcome) for need, parent in parents if parent.row.state in TERMINAL]
         unheard, unmet = len(parents) - len(ended), len(parents) - sum(is_met(need, end) for need, end in ended)
-        if (task.unheard, task.unmet) != (unheard, unmet):
+        if (task.unfinished_needs, task.unmet) != (unheard, unmet):
             yield (
                 f"S7 {label} has {unheard} unfinished and {unmet} unsatisfied dependencies, "
-                f"but its counters are {task.unheard} and {task.unmet}"
+                f"but its counters are {task.unfinished_needs} and {task.unmet}"
             )
         if task.row.state == "open":
             yield from _check_open_task(live, name, task, label, deferred)
@@ -188,7 +188,7 @@ def _check_tasks(live: LiveWorkflow, deferred: DeferredWork) -> Iterator[str]:
 def _check_open_task(
     live: LiveWorkflow, name: str, task: LiveTask, label: str, deferred: DeferredWork
 ) -> Iterator[str]:
-    states = Counter("due" if task.is_due(item) else item.state for item in task.items)
+    states = Counter("due" if task.awaits_retry(item) else item.state for item in task.items)
     remaining = sum(count for state, count in states.items() if state not in TERMINAL)
     if (task.left, task.failed, task.cancelled) != (remaining, states["failed"], states["cancelled"]):
         yield (
@@ -203,8 +203,8 @@ def _check_open_task(
         yield f"S28 {label} is open without the required approval"
     if (task.row.cause is None) != (not states["failed"]):
         yield f"S10 {label} has {states['failed']} failed items, but its failure cause is {task.row.cause}"
-    if live.is_doomed(name):
-        order, number = deferred.settle or (len(live.dag.names), 0)
+    if live.is_aborted(name):
+        order, number = deferred.finalize_from or (len(live.dag.names), 0)
         task_order = task.vertex.order
         processed = task.items if task_order < order else task.items[:number] if task_order == order else ()
         active = [item.state for item in processed if item.state not in TERMINAL and item.state != "stopping"]
@@ -217,15 +217,15 @@ def _check_waiting_task(
 ) -> Iterator[str]:
     if task.items:
         yield f"S21 {label} is waiting but already has {len(task.items)} items"
-    if live.is_doomed(name):
-        if deferred.settle is None or task.vertex.order < deferred.settle[0]:
+    if live.is_aborted(name):
+        if deferred.finalize_from is None or task.vertex.order < deferred.finalize_from[0]:
             yield f"S16 {live.row.handle} is ending as {live.row.verdict}, but {label} is still waiting"
-    elif name in deferred.judge:
+    elif name in deferred.evaluations:
         pass
     elif not live.is_finally(name) or live.row.finalizing:
         ended = [need for need in live.dag.tasks[name].needs if live.tasks[need.task].row.state in TERMINAL]
-        is_unsatisfiable = not all(is_met(need, live.tasks[need.task].end) for need in ended)
-        if not task.unmet or (is_unsatisfiable and not (task.vertex.hears_all and task.unheard)):
+        is_unsatisfiable = not all(is_met(need, live.tasks[need.task].outcome) for need in ended)
+        if not task.unmet or (is_unsatisfiable and not (task.vertex.awaits_all_needs and task.unfinished_needs)):
             yield f"L2 {label} is still waiting although its dependencies are resolved"
 
 
@@ -237,7 +237,7 @@ def _check_unapproved_task(
             f"S28 {label} should not be waiting for approval "
             f"(unsatisfied dependencies: {task.unmet}, approvers: {task.vertex.spec.approve})"
         )
-    if live.is_doomed(name) and (deferred.settle is None or task.vertex.order < deferred.settle[0]):
+    if live.is_aborted(name) and (deferred.finalize_from is None or task.vertex.order < deferred.finalize_from[0]):
         yield f"S16 {live.row.handle} is ending as {live.row.verdict}, but {label} is still waiting for approval"
     if any(item.state not in TERMINAL for item in task.items):
         yield f"S28 {label} is waiting for approval but has active items"
@@ -261,7 +261,7 @@ def _check_item(live: LiveWorkflow, name: str, item: Item, attempt: AttemptId) -
     task, label = live.dag.tasks[name], attempt.label()
     if item.state in ("admitted", "ended"):
         yield f"S9 {label} is still in the transient state {item.state} after a step"
-    if (item.live is not None) != (item.state in HOLDS_RESERVATION):
+    if (item.live is not None) != (item.state in ALLOCATED_STATES):
         yield f"S9 {label} is {item.state}, but its active attempt is {item.live}"
     if item.live is not None:
         yield from _check_attempt(task, item, item.live, label)
@@ -311,22 +311,22 @@ def _check_slots(live: LiveWorkflow, deferred: DeferredWork) -> Iterator[str]:
     held = 0
     for name, task in live.tasks.items():
         task_limit, order = live.dag.tasks[name].max_parallel, live.dag.vertices[name].order
-        is_infeasible = order in live.hopeless
+        is_infeasible = order in live.infeasible
         if not live.is_bounded(name) and not is_infeasible:
             continue
-        numbers = [number for number in range(len(task.items)) if (order, number) in live.placed]
+        numbers = [number for number in range(len(task.items)) if (order, number) in live.slot_holders]
         held += len(numbers)
         if task.active != len(numbers):
             yield f"S7 {label}/{name} counts {task.active} max_parallel slots, but {len(numbers)} are held"
-        unused = [number for number in numbers if task.items[number].state not in ("ready", *HOLDS_RESERVATION)]
-        slotless = [n for n, item in enumerate(task.items) if item.live and (order, n) not in live.placed]
+        unused = [number for number in numbers if task.items[number].state not in ("ready", *ALLOCATED_STATES)]
+        slotless = [n for n, item in enumerate(task.items) if item.live and (order, n) not in live.slot_holders]
         if unused or slotless:
             yield f"S7 {label}/{name}: items {unused} hold an unused max_parallel slot, and {slotless} run without one"
-        if live.is_doomed(name):
+        if live.is_aborted(name):
             continue  # the items of an aborted task do not wait for slots, even if they have not ended yet
-        awaiting_lookup = deferred.recalled(name)
+        awaiting_lookup = deferred.awaiting_cache_lookup(name)
         ready = [n for n, item in enumerate(task.items) if item.state == "ready" and n not in awaiting_lookup]
-        waiting = [number for number in ready if (order, number) not in live.placed]
+        waiting = [number for number in ready if (order, number) not in live.slot_holders]
         if is_infeasible:
             if waiting != ready:
                 yield f"L2 {label}/{name} cannot run on this cluster, but some of items {ready} hold max_parallel slots"
@@ -334,28 +334,28 @@ def _check_slots(live: LiveWorkflow, deferred: DeferredWork) -> Iterator[str]:
         if sorted(waiting) != sorted(n for n in task.backlog or () if task.items[n].state == "ready"):
             yield f"S7 {label}/{name}: items {waiting} have no max_parallel slot, but the backlog is {task.backlog}"
         workflow_limit = live.dag.spec.max_parallel
-        if waiting and not live.is_full(name) and not (workflow_limit and len(live.placed) >= workflow_limit):
+        if waiting and not live.is_full(name) and not (workflow_limit and len(live.slot_holders) >= workflow_limit):
             yield (
                 f"L2 {label}/{name}: items {waiting} are waiting although a max_parallel slot is free "
                 f"(task limit {task_limit}, workflow limit {workflow_limit})"
             )
-    if held != len(live.placed):
-        yield f"S7 {label} counts {len(live.placed)} max_parallel slots, but {held} are held"
+    if held != len(live.slot_holders):
+        yield f"S7 {label} counts {len(live.slot_holders)} max_parallel slots, but {held} are held"
 
 
 def _check_queue(state: State) -> Iterator[str]:
     """Check that each schedulable item is queued exactly once, and that the scheduler has not missed any work (L2)."""
     queued: Counter[tuple[int, ...]] = Counter()
-    for lane in state.lanes.lanes.values():
+    for lane in state.ready_queue.lanes.values():
         queued.update(entry[1:2] + entry[3:5] for entry in lane.entries() if state.is_eligible(entry, lane))
         if lane.count != sum(1 for _ in lane.entries()):
             yield f"S7 a ready queue lane of {lane.project} has an incorrect entry count of {lane.count}"
     for live in state.workflows.values():
         for name, task in live.tasks.items():
             for number, item in enumerate(task.items):
-                if item.state == "ready" and live.holds_place(name, number) and _may_be_queued(live, name):
+                if item.state == "ready" and live.holds_slot(name, number) and _may_be_queued(live, name):
                     count = queued[live.row.id, live.dag.vertices[name].order, number]
-                    deferred = state.unfinished.get(live.row.id)
+                    deferred = state.deferred_work.get(live.row.id)
                     if count != (deferred is None or deferred.is_queued(name, number)):
                         yield f"L2 {live.row.handle}/{name}[{number}] is ready but appears in the queue {count} times"
     if not state.wants_cycle():
@@ -371,8 +371,8 @@ def _is_any_stopping(state: State) -> bool:
 
     The attempt's exit will trigger a scheduling cycle, so a preemption that is already possible can wait until then.
     """
-    return any(running.stop_cause is not None for _, running, _ in state.reserved())
+    return any(running.stop_cause is not None for _, running, _ in state.active_attempts())
 
 
 def _may_be_queued(live: LiveWorkflow, name: str) -> bool:
-    return live.row.state == "running" and not live.is_doomed(name) and live.tenant.is_open
+    return live.row.state == "running" and not live.is_aborted(name) and live.tenant.is_open

@@ -43,9 +43,9 @@ NODE_CAUSES: frozenset[str] = frozenset({"node-lost", "gpu-error", "launch"})
 # The causes that a runtime may report for a replica. Any other cause is treated as "error".
 RUNTIME_CAUSES: frozenset[str] = frozenset({"error", "oom", "timeout"}) | INFRASTRUCTURE_CAUSES
 # An attempt that is stopped for one of these causes ends as cancelled.
-DOOMED_CAUSES: frozenset[str] = frozenset({"cancelled", "fail-fast", "workflow-timeout"})
+CANCELLATION_CAUSES: frozenset[str] = frozenset({"cancelled", "fail-fast", "workflow-timeout"})
 TERMINAL: frozenset[str] = frozenset({"succeeded", "failed", "skipped", "cancelled"})
-HOLDS_RESERVATION: frozenset[str] = frozenset({"admitted", "launching", "running", "stopping"})
+ALLOCATED_STATES: frozenset[str] = frozenset({"admitted", "launching", "running", "stopping"})
 # An open task is displayed with the first of these states that any of its items has. "running" precedes "stopping"
 # because a fan-out keeps making progress when one of its items is preempted or times out.
 STATE_PRECEDENCE: tuple[ItemState, ...] = (
@@ -368,7 +368,7 @@ class Timer(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True):
 
 # A task's duration estimate: (sequence number, name, sample count, mean). The row's slot is the sequence number modulo
 # the table size. See `core.workflow.duration_estimates`.
-Learnt = tuple[int, str, int, int]
+DurationEstimate = tuple[int, str, int, int]
 
 
 REMOVED = b""  # as the value of a meta row, tells the store to delete the row

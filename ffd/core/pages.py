@@ -300,7 +300,7 @@ class RetryPage(Page, frozen=True, kw_only=True):
     lost: tuple[str, ...] = ()
 
 
-RETRY_TASKS_COUNT = 1_000
+MAX_RETRY_PREVIEW_TASKS = 1_000
 
 
 class Check(Page, frozen=True, kw_only=True):

@@ -28,10 +28,10 @@ MODEL_PREFIX: Final = "gpus/"
 RESOURCES = ("gpus", "cpus", "memory", "storage", "pods", "workflows")
 GPU_MILLIS: Final = 1_000
 GPU_SLICES = 7  # number of compute slices in a GPU that is partitioned with MIG
-LARGEST = 2.0**60  # applies to every resource, in the resource's unit
+MAX_AMOUNT = 2.0**60  # applies to every resource, in the resource's unit
 
 
-def shift(books: dict[str, int], amounts: Amounts, sign: int) -> None:
+def add_amounts(books: dict[str, int], amounts: Amounts, sign: int) -> None:
     """Add `amounts` to the totals in `books`, or subtract them if `sign` is -1. Remove totals that reach zero."""
     for resource, amount in amounts.items():
         total = books.get(resource, 0) + (amount if sign > 0 else -amount)
@@ -67,7 +67,7 @@ def amounts_on(ask: Resources, replicas: int, models: tuple[str, ...]) -> dict[s
     millis_per_entry = ask.gpu_count * ask.gpu_millis * (replicas if len(models) == 1 else 1)
     for model in models if millis_per_entry else ():
         if model:
-            shift(totals, {f"{MODEL_PREFIX}{model}": millis_per_entry}, 1)
+            add_amounts(totals, {f"{MODEL_PREFIX}{model}": millis_per_entry}, 1)
     return totals
 
 
@@ -98,7 +98,9 @@ def capacity_of(nodes: Sequence[Node]) -> dict[str, int]:
     node_by_size = dict(zip(sizes, nodes, strict=True))
     capacity: dict[str, int] = {}
     for size, count in Counter(sizes).items():
-        shift(capacity, {resource: count * amount for resource, amount in _capacity_of(node_by_size[size]).items()}, 1)
+        add_amounts(
+            capacity, {resource: count * amount for resource, amount in _capacity_of(node_by_size[size]).items()}, 1
+        )
     return capacity
 
 
@@ -125,7 +127,7 @@ def _capacity_of(node: Node) -> dict[str, int]:
     return {resource: amount for resource, amount in totals.items() if amount}
 
 
-def amount_of(resource: str, value: Any) -> int:
+def parse_amount(resource: str, value: Any) -> int:
     """Parse a user-supplied amount into the resource's internal unit. Raise `Refusal` if the value is invalid."""
     field = f"quotas.{resource[:80]}"
     # In a what-if query, "+64" means 64 more. Accepting it here would silently set the quota to 64.
@@ -137,7 +139,7 @@ def amount_of(resource: str, value: Any) -> int:
             return size_bytes(value)
         number = float(value) if isinstance(value, int | float | str) and not isinstance(value, bool) else -1.0
         scaled = number if resource in COUNTS or resource in BYTES else number * 1_000
-        if 0 <= scaled <= LARGEST and abs(scaled - round(scaled)) < 1e-6:
+        if 0 <= scaled <= MAX_AMOUNT and abs(scaled - round(scaled)) < 1e-6:
             return round(scaled)
     except (ValueError, OverflowError):
         pass

@@ -223,7 +223,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         """Return whether the output is an artifact, which has the type `json` and the value {uri, size, sha256}."""
         return f"{ARTIFACT}{output}" in self.env
 
-    def lies_elsewhere(self, artifact: str) -> bool:
+    def is_external_artifact(self, artifact: str) -> bool:
         """Return whether the artifact is declared as an external URI. Such an artifact has no size or checksum."""
         location = self.env[f"{ARTIFACT}{artifact}"]
         return SCHEME.match(location.parts[0] if isinstance(location, Template) else location) is not None
@@ -232,7 +232,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         """Return the types of the artifact's fields that expressions can read, keyed by `artifact.field`."""
         return (
             {f"{artifact}.uri": "uri"}
-            if self.lies_elsewhere(artifact)
+            if self.is_external_artifact(artifact)
             else {f"{artifact}.uri": "uri", f"{artifact}.size": "int", f"{artifact}.sha256": "string"}
         )
 
@@ -261,13 +261,13 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     rules: int = 1  # version of the failure semantics (see `Dag.is_failure_allowed`); new specs use the latest
 
 
-RULES: Final = 2
-JOINT: Final = "__"  # joins the name of a `use` task and a task of its sub-workflow, e.g. train__fit
+SEMANTICS_VERSION: Final = 2
+SUBWORKFLOW_SEPARATOR: Final = "__"  # joins the name of a `use` task and a task of its sub-workflow, e.g. train__fit
 
 _EMPTY: dict[str, Any] = {}
 _DICT_FIELDS = ("bindings", "with_", "env", "files", "matrix", "outputs", "file_names", "secrets")
 _INTERNED_FIELDS = ("resources", "gang", "timeouts")
-PARTS_COUNT = 4_096  # maximum number of distinct interned values
+INTERN_CACHE_SIZE = 4_096  # maximum number of distinct interned values
 
 
 def share_parts(tasks: Iterable[Task]) -> None:
@@ -287,7 +287,7 @@ def share_parts(tasks: Iterable[Task]) -> None:
                 msgspec.structs.force_setattr(task, field, interned)
 
 
-@lru_cache(PARTS_COUNT)
+@lru_cache(INTERN_CACHE_SIZE)
 def _intern(part: Any) -> Any:
     """Return the first cached object that equals `part`."""
     return part

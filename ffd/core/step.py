@@ -22,7 +22,7 @@ from ffd.core.handlers.step_context import StepContext
 from ffd.core.handlers.submit import submit
 from ffd.core.handlers.tenants import note_usage, remove_tenant, set_quota, set_tenant
 from ffd.core.model import Cause
-from ffd.core.scheduler.backfill import fulfil, promise
+from ffd.core.scheduler.backfill import fulfil, register_preemption
 from ffd.core.scheduler.cycle import Cycle
 from ffd.core.scheduler.proposal import Proposal, verify
 from ffd.core.state.apply import State
@@ -62,7 +62,7 @@ REACT: dict[type, Stage] = {
     ev.WorkflowFinalizing: completion.finalize,
     ev.WorkflowEnded: completion.forget,
     ev.TaskApproved: completion.task_approved,
-    ev.TaskOpened: queue_timeouts.judge_opened,
+    ev.TaskOpened: queue_timeouts.check_task_feasibility,
     ev.TaskEnded: completion.task_ended,
     ev.ItemAdmitted: launch.begin,
     ev.AttemptEnded: completion.attempt_ended,
@@ -111,16 +111,16 @@ def step(
         HANDLE[type(message)](work, message)
         _dispatch_events(work)
     work.input_index = -1
-    while state.unfinished or state.leaving:
+    while state.deferred_work or state.deferred_frees:
         completion.resume_deferred_work(work)
         _dispatch_events(work)
-        if work.room <= 0 or not any(deferred.recall for deferred in state.unfinished.values()):
+        if work.room <= 0 or not any(deferred.cache_lookups for deferred in state.deferred_work.values()):
             break  # the loop repeats only when cache hits lead to further cache lookups
     is_done = _schedule(work)
-    if state.turns:
-        queue_timeouts.begin_turns(work)
+    if state.slot_grants:
+        queue_timeouts.mark_queued_items(work)
         _dispatch_events(work)
-    if not is_done or state.unfinished or state.leaving:
+    if not is_done or state.deferred_work or state.deferred_frees:
         work.effect(effects.Again())
     note_usage(work)
     rows, listings = state.take_rows() if keeps_rows else state.drop_rows()
@@ -155,8 +155,8 @@ def _schedule(work: StepContext) -> bool:
     state = work.state
     all_verified = True
     while all_verified and state.wants_cycle():
-        state.lanes.is_dirty = False
-        state.lanes.seen_version = state.space.version
+        state.ready_queue.is_dirty = False
+        state.ready_queue.seen_version = state.capacity.version
         # `state.now_ms` never decreases, so overdue reservations stay overdue if the clock moves backward.
         cycle = Cycle(state, state.now_ms)
         while (proposal := cycle.next()) is not None:
@@ -166,22 +166,22 @@ def _schedule(work: StepContext) -> bool:
                 cycle.refuse(proposal)
                 all_verified = False
         _dispatch_events(work)
-        state.lanes.drop_empty()
-        if cycle.is_loosened or any(not shape.kinds_count for shape in state.reservations):
-            state.lanes.is_dirty = True  # dropping an unneeded reservation may allow a new one
+        state.ready_queue.drop_empty()
+        if cycle.needs_rerun or any(not shape.kinds_count for shape in state.reservations):
+            state.ready_queue.is_dirty = True  # dropping an unneeded reservation may allow a new one
         if not cycle.is_done:
-            state.lanes.is_dirty = True  # the next step continues where this cycle stopped
+            state.ready_queue.is_dirty = True  # the next step continues where this cycle stopped
             return False
-        state.lanes.news = cycle.put_off()
-    if not all_verified or state.lanes.news:
-        state.lanes.is_dirty = True  # the next step handles the remaining items
+        state.ready_queue.preemption_checks = cycle.postponed_lanes()
+    if not all_verified or state.ready_queue.preemption_checks:
+        state.ready_queue.is_dirty = True  # the next step handles the remaining items
     return True
 
 
 def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
     state = work.state
     if proposal.promise is not None:
-        promise(state, proposal.promise)
+        register_preemption(state, proposal.promise)
     for victim in proposal.victims:
         cause = Cause("preempted", "stopped to free resources for a gang that takes precedence")
         task = state.workflows[victim.workflow].dag.tasks[victim.task]

@@ -22,8 +22,8 @@ import ffd
 from ffd.api.engine import Engine
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.engine import DaemonEngine
-from ffd.daemon.error_boundary import root
-from ffd.daemon.leader_election import Leader
+from ffd.daemon.error_boundary import run_guarded
+from ffd.daemon.leader_election import LeaderElection
 from ffd.daemon.leader_term import LeaderTerm
 from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.poison import Poison
@@ -74,7 +74,7 @@ class Daemon:
 
     def stop(self) -> None:
         """Request a graceful shutdown, leaving running tasks untouched. Safe to call more than once."""
-        self.engine.hang_up()
+        self.engine.begin_shutdown()
         self.stopping.set()
 
     async def run(self) -> None:
@@ -94,7 +94,7 @@ class Daemon:
             self._log_startup()
             async with anyio.create_task_group() as group:
                 for name, work in self._tasks():
-                    group.start_soon(root, name, work, self._on_failure)
+                    group.start_soon(run_guarded, name, work, self._on_failure)
                 await self.stopping.wait()
                 self._deps.log.info("stopping", **self._running_tasks_notice())
                 if api is not None:
@@ -110,8 +110,8 @@ class Daemon:
 
     def _running_tasks_notice(self) -> dict[str, Any]:
         """Return log fields that warn the user if tasks will keep running, and holding GPUs, after shutdown."""
-        term = self.engine.reign
-        count = term.state.reserved_count if term is not None else 0
+        term = self.engine.term
+        count = term.state.allocation_count if term is not None else 0
         note = "running tasks continue; to stop them, restart the daemon with `ffd daemon run` and use `ffd cancel`"
         return {"running_count": count, "note": note} if count else {}
 
@@ -153,9 +153,9 @@ class Daemon:
     def _tasks(self) -> list[tuple[str, Callable[[], Awaitable[None]]]]:
         parts = self._deps
         lag = LagSampler(parts.clock, parts.settings.telemetry.loop_lag_ms, parts.log)
-        self.metrics.show_lag(lag)
+        self.metrics.register_lag(lag)
         addresses = "\n".join(dict.fromkeys((self.engine.address, *self.addresses)))
-        leader = Leader(parts, addresses, self._new_term, self._on_standby)
+        leader = LeaderElection(parts, addresses, self._new_term, self._on_standby)
         return [("leader", leader.run), ("retention", Retention(parts, self.engine).run), ("lag", lag.run)]
 
     def _new_term(self, lease_guard: LeaseGuard, poison: Poison) -> LeaderTerm:
@@ -164,12 +164,12 @@ class Daemon:
         )
 
     def _on_term_start(self, term: LeaderTerm) -> None:
-        self.engine.reign, self.engine.leader, self.engine.obstacle = term, None, ""
+        self.engine.term, self.engine.leader, self.engine.obstacle = term, None, ""
         self.entered.set()
         self.settled.set()
 
     def _on_term_end(self) -> None:
-        self.engine.reign = None
+        self.engine.term = None
 
     def _on_standby(self, leader_or_reason: LeaseInfo | str) -> None:
         if isinstance(leader_or_reason, str):

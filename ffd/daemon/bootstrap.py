@@ -34,11 +34,11 @@ from ffd.daemon.app import Daemon
 from ffd.daemon.clock import Clock, Entropy, SystemClock, SystemEntropy
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.engine import DaemonEngine
-from ffd.daemon.error_boundary import root
+from ffd.daemon.error_boundary import run_guarded
 from ffd.daemon.failpoints import Failpoints
-from ffd.daemon.offline_lease import OfflineLease, alone
+from ffd.daemon.offline_lease import OfflineLease, hold_offline_lease
 from ffd.daemon.telemetry import LibraryLogHandler, make_log, watch_loop
-from ffd.daemon.tls_ca import Authority
+from ffd.daemon.tls_ca import CaBundle
 from ffd.daemon.token_keys import token_keys
 from ffd.errors import PluginError, WrongSettings
 from ffd.plugins import optional, registry
@@ -48,10 +48,10 @@ from ffd.settings import Settings
 
 # Task tokens can be long-lived because they only identify an attempt, and calls from superseded attempts are rejected.
 TOKEN_LIFE_S = 400 * 86_400.0
-PASSWORD_MS = 300_000.0  # how long to keep retrying when the store rejects the password
+PASSWORD_RETRY_MS = 300_000.0  # how long to keep retrying when the store rejects the password
 PASSWORD_PAUSE_MS = 2_000.0  # delay between those retries
 # GIL switch interval. The store's writer thread releases the GIL often and cannot afford the default 5 ms to regain it.
-SWITCH_S = 0.0005
+GIL_SWITCH_INTERVAL_S = 0.0005
 # Rows and messages have no reference cycles, so collect garbage rarely and scan few objects at a time. With Python's
 # default thresholds (700, 10, 10), a run of 100,000 tasks caused 2,400 collections, which took 1 s in total and up to
 # 96 ms each.
@@ -88,7 +88,7 @@ async def run(settings: Settings) -> int:
     tune()
     clock, log = SystemClock(), make_log(settings.telemetry.log_level)
     logging.basicConfig(handlers=[LibraryLogHandler(log, clock)], force=True)
-    with ended_by_signals():
+    with cancel_on_signals():
         async with running(settings) as daemon, anyio.create_task_group() as group:
             group.start_soon(watch_loop, clock, log)
             await daemon.daemon.stopping.wait()
@@ -99,11 +99,11 @@ async def run(settings: Settings) -> int:
 def tune() -> None:
     """Tune garbage collection and thread switching for a process that mainly runs a daemon."""
     gc.set_threshold(*GC_THRESHOLD)
-    sys.setswitchinterval(SWITCH_S)
+    sys.setswitchinterval(GIL_SWITCH_INTERVAL_S)
 
 
 @contextmanager
-def ended_by_signals() -> Iterator[None]:
+def cancel_on_signals() -> Iterator[None]:
     """Cancel the enclosed block on SIGTERM or SIGINT, and exit the process immediately on a second signal.
 
     SIGHUP is handled the same way if stderr is a terminal, because it then means that the terminal was closed.
@@ -152,7 +152,7 @@ async def running(settings: Settings, change: Change | None = None) -> AsyncIter
             daemon.settled.set()
             scope.cancel()  # the caller's block cannot continue without the daemon
 
-        daemon_task = asyncio.create_task(root("daemon", daemon.run, failed), name="ffd daemon")
+        daemon_task = asyncio.create_task(run_guarded("daemon", daemon.run, failed), name="ffd daemon")
         try:
             with scope:
                 await daemon.settled.wait()
@@ -216,7 +216,11 @@ async def copy(settings: Settings, source: str, target: str, replace: bool) -> H
         stores = [await _open_exclusively(stack, settings, name, "copy") for name in (source, target)]
         (source_store, lease), (target_store, target_lease) = stores
         return await store_copy.copy(
-            optional.copied(source_store, source), lease, optional.copied(target_store, target), target_lease, replace
+            optional.require_copyable(source_store, source),
+            lease,
+            optional.require_copyable(target_store, target),
+            target_lease,
+            replace,
         )
 
 
@@ -226,7 +230,7 @@ async def _open_exclusively(
     """Open the named store and hold its lease until `stack` is closed."""
     store: Store = await _enter_plugin(stack, registry.make("store", name, _plugin_args(settings, name)))
     owner, ttl_ms = f"{purpose} {_owner(SystemEntropy())}", settings.daemon.lease_ttl_ms
-    return store, await stack.enter_async_context(alone(store, owner, ttl_ms, SystemClock()))
+    return store, await stack.enter_async_context(hold_offline_lease(store, owner, ttl_ms, SystemClock()))
 
 
 # ----------------------------------------------------------------------------------------------------- dependencies
@@ -240,7 +244,7 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies
     runtime_name = settings.daemon.runtime
     store = await _open_store(settings, stack, clock, log)
     capabilities = _capabilities(settings)  # reject an unknown runtime at startup instead of at the first election
-    refuse_shared(settings, store, capabilities)
+    check_shared_store(settings, store, capabilities)
     logs_args = {
         **_plugin_args(settings, capabilities.logs),
         "is_apart": _has_unshared_logs(settings, store, capabilities),
@@ -264,7 +268,7 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies
         make_runtime=lambda: registry.make("runtime", runtime_name, runtime_args),
         owner=_owner(entropy),
         log=log,
-        authority=Authority(settings.daemon.tls_ca, log) if settings.daemon.tls_ca else None,
+        authority=CaBundle(settings.daemon.tls_ca, log) if settings.daemon.tls_ca else None,
         accepted_loss=_loss_marker(plugin_args["state_dir"], settings.daemon.accept_loss),
     )
     return deps, tokens
@@ -275,7 +279,7 @@ async def _open_store(settings: Settings, stack: AsyncExitStack, clock: Clock, l
 
     During a password rotation, the database may be updated before the password file.
     """
-    name, until_ms = settings.daemon.store, clock.monotonic_ms() + PASSWORD_MS
+    name, until_ms = settings.daemon.store, clock.monotonic_ms() + PASSWORD_RETRY_MS
     has_warned = False
     while True:
         try:
@@ -285,7 +289,7 @@ async def _open_store(settings: Settings, stack: AsyncExitStack, clock: Clock, l
             if error.code != "wrong_password" or clock.monotonic_ms() >= until_ms:
                 raise
             if not has_warned:
-                fields = {"reason": error.message, "hint": error.hint, "most_s": PASSWORD_MS / 1000}
+                fields = {"reason": error.message, "hint": error.hint, "most_s": PASSWORD_RETRY_MS / 1000}
                 log.warning("the database rejected the password; retrying", **fields)
                 has_warned = True
         await clock.sleep_ms(PASSWORD_PAUSE_MS)
@@ -325,7 +329,7 @@ def _capabilities(settings: Settings) -> Capabilities:
     return optional.capabilities_of(registry.find("runtime", name), settings.of_plugin(name))
 
 
-def refuse_shared(settings: Settings, store: Store, capabilities: Capabilities) -> None:
+def check_shared_store(settings: Settings, store: Store, capabilities: Capabilities) -> None:
     """Reject a single-machine runtime with a shared store, because a standby elsewhere could not adopt its tasks."""
     if optional.is_shared(store) and capabilities.is_of_one_machine and not settings.local.allow_shared_store:
         daemon = settings.daemon

@@ -35,7 +35,7 @@ class Commits:
         self._at_rest = asyncio.Event()
         self._at_rest.set()
 
-    async def step_apart(self, step: Callable[[], T]) -> T:
+    async def step_in_thread(self, step: Callable[[], T]) -> T:
         """Run a long state update in a worker thread so that it does not block the event loop."""
         self._at_rest.clear()
         try:
@@ -43,12 +43,12 @@ class Commits:
         finally:
             self._at_rest.set()
 
-    async def at_rest(self) -> None:
+    async def wait_readable(self) -> None:
         """Wait until no worker thread is modifying the state. The state is then safe to read until the next `await`."""
         while not self._at_rest.is_set():
             await self._at_rest.wait()
 
-    async def settled(self) -> bool:
+    async def wait_durable(self) -> bool:
         """Wait until all decisions made so far are durable, then return True.
 
         Return False without waiting if the storage is full, because memory may then stay ahead of the store
@@ -65,14 +65,14 @@ class Commits:
             await waiter
         return True
 
-    def reach(self, number: int) -> None:
+    def mark_durable(self, number: int) -> None:
         """Mark commit `number` as durable and wake the readers that are waiting for it."""
         self.durable = number
         self._is_storage_full = False
         while self._waiting and self._waiting[0][0] <= number:
             _wake(self._waiting.popleft()[1])
 
-    def stick(self) -> None:
+    def mark_storage_full(self) -> None:
         """Record that the storage is full and unblock all readers. The next successful commit clears this status."""
         self._is_storage_full = True
         self._wake_all()

@@ -28,16 +28,16 @@ from ffd.core.step import step
 from ffd.daemon.clock import Backoff
 from ffd.daemon.commits import Commits
 from ffd.daemon.dependencies import Dependencies
-from ffd.daemon.inbox import Entry, Inbox, settle
+from ffd.daemon.inbox import Entry, Inbox, resolve_waiter
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins.ports import Batch
 
 STEP_MS = 10.0  # target step duration; even twice this keeps event loop lag well below 50 ms
 GATHER_MS = 2.0  # while a commit is in flight, wait until the queued inputs amount to this much processing time
-LEAST_INPUTS = 8  # lower bound of the adaptive batch size, however slow the previous step was
-LONG_TASKS_COUNT = 1_000  # retrying a finished workflow with more tasks than this runs in a thread
-RETRY_FIRST_MS, RETRY_MOST_MS = 50.0, 2_000.0
+MIN_BATCH_SIZE = 8  # lower bound of the adaptive batch size, however slow the previous step was
+MAX_INLINE_RETRY_TASKS = 1_000  # retrying a finished workflow with more tasks than this runs in a thread
+RETRY_FIRST_MS, RETRY_MAX_MS = 50.0, 2_000.0
 CLOSE_COMMIT_S = 10.0  # grace period for an in-flight commit when the leader term ends
 
 
@@ -47,7 +47,9 @@ def _is_large_retry(entry: Entry) -> bool:
     Only tasks are counted, because their items are processed incrementally in later steps.
     """
     loaded = entry.given.rows if isinstance(entry.given, Retry) else None
-    return isinstance(loaded, State) and any(len(live.tasks) > LONG_TASKS_COUNT for live in loaded.workflows.values())
+    return isinstance(loaded, State) and any(
+        len(live.tasks) > MAX_INLINE_RETRY_TASKS for live in loaded.workflows.values()
+    )
 
 
 class Prepared(msgspec.Struct, frozen=True):
@@ -62,7 +64,7 @@ class Prepared(msgspec.Struct, frozen=True):
     step_ms: float
 
 
-class Pace:
+class BatchSizer:
     """An adaptive batch size that keeps the duration of each step close to `STEP_MS`."""
 
     def __init__(self, limit_count: int) -> None:
@@ -70,13 +72,13 @@ class Pace:
         self._input_ms = 0.05  # moving average of the processing time per input
 
     @property
-    def most(self) -> int:
-        return max(LEAST_INPUTS, min(self._limit_count, int(STEP_MS / self._input_ms)))
+    def max_inputs(self) -> int:
+        return max(MIN_BATCH_SIZE, min(self._limit_count, int(STEP_MS / self._input_ms)))
 
     @property
-    def gather(self) -> int:
+    def min_inputs_while_busy(self) -> int:
         """The number of queued inputs needed to start a step while a commit is in flight."""
-        return max(1, min(self.most, int(GATHER_MS / self._input_ms)))
+        return max(1, min(self.max_inputs, int(GATHER_MS / self._input_ms)))
 
     def took(self, count: int, duration_ms: float) -> None:
         """Update the time estimate with a step that processed `count` inputs in `duration_ms`."""
@@ -113,8 +115,8 @@ class Controller:
         self._inbox = inbox
         self._metrics = metrics
         self._release = release
-        self._batch_sizer = Pace(parts.settings.limits.batch_count)
-        self._backoff = Backoff(parts.entropy, RETRY_FIRST_MS, RETRY_MOST_MS)
+        self._batch_sizer = BatchSizer(parts.settings.limits.batch_count)
+        self._backoff = Backoff(parts.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
         self._unacknowledged: list[Prepared] = []  # unacknowledged decisions: at most one in flight and one queued
         self._queued: Prepared | None = None  # the queued decision
         self._slot_filled = asyncio.Event()
@@ -125,12 +127,12 @@ class Controller:
         """Fail all unanswered requests with `reason` when the leader term ends."""
         for prepared in self._unacknowledged:
             for entry in prepared.entries:
-                settle(entry.waiter, reason)
+                resolve_waiter(entry.waiter, reason)
         for entry in self.suspects:
-            settle(entry.waiter, reason)
+            resolve_waiter(entry.waiter, reason)
         self._commits.close(reason)
 
-    def hurry(self) -> None:
+    def set_commit_deadline(self) -> None:
         """Set a deadline for the in-flight commit so that it cannot block the end of the leader term."""
         self._committing.deadline = anyio.current_time() + CLOSE_COMMIT_S
 
@@ -139,10 +141,12 @@ class Controller:
     async def step_all(self) -> None:
         """Process batches of inputs from the inbox until cancelled or until a step raises."""
         while True:
-            entries = await self._inbox.take(self._batch_sizer.most, self._batch_sizer.gather, self._is_store_idle)
+            entries = await self._inbox.take(
+                self._batch_sizer.max_inputs, self._batch_sizer.min_inputs_while_busy, self._is_store_idle
+            )
             await self._deps.failpoints.reach("step.before")
             if any(map(_is_large_retry, entries)):
-                prepared = await self._commits.step_apart(partial(self.prepare, entries))
+                prepared = await self._commits.step_in_thread(partial(self.prepare, entries))
             else:
                 prepared = self.prepare(entries)
             if prepared is not None:
@@ -176,11 +180,11 @@ class Controller:
         started_ms = clock.monotonic_ms()
         now_ms = clock.wall_ms()
         self.suspects = entries
-        is_typical = not self.state.unfinished and not any(map(_is_large_retry, entries))
+        is_typical = not self.state.deferred_work and not any(map(_is_large_retry, entries))
         decision = step(self.state, [entry.given for entry in entries], now_ms)
         self.suspects = []
         step_ms = clock.monotonic_ms() - started_ms
-        if is_typical and not self.state.unfinished:  # work on a large workflow would distort the estimate
+        if is_typical and not self.state.deferred_work:  # work on a large workflow would distort the estimate
             self._batch_sizer.took(len(entries), step_ms)
         batch = None
         if decision.events:
@@ -264,7 +268,7 @@ class Controller:
         self.degraded = f"storage full: the daemon is rejecting changes ({error.message})"
         hint = "free disk space for the state directory; the daemon will resume automatically"
         self._inbox.refuse_commands(Refusal("the daemon's storage is full", code="storage_full", hint=hint))
-        self._commits.stick()
+        self._commits.mark_storage_full()
         self._deps.log.error("storage is full; retrying the commit", reason=error.message)
 
     def _finish(self, prepared: Prepared) -> None:
@@ -276,6 +280,6 @@ class Controller:
         self._release(prepared.decision, prepared.batch)
         self._inbox.wake()  # wake the step loop after the launcher so that launches run before the next step
         for index, answer in prepared.decision.answers:
-            settle(prepared.entries[index].waiter, answer)
+            resolve_waiter(prepared.entries[index].waiter, answer)
         if prepared.batch is not None:
-            self._commits.reach(prepared.batch.number)
+            self._commits.mark_durable(prepared.batch.number)

@@ -14,7 +14,7 @@ import msgspec
 from ffd.core.model import AttemptId
 from ffd.daemon.clock import Clock, Entropy
 from ffd.daemon.failpoints import Failpoints
-from ffd.daemon.tls_ca import Authority
+from ffd.daemon.tls_ca import CaBundle
 from ffd.plugins.ports import LogStore, Runtime, Store
 from ffd.settings import Settings
 
@@ -43,5 +43,5 @@ class Dependencies(msgspec.Struct, frozen=True):
     mint: Callable[[AttemptId], str]
     owner: str
     log: Any
-    authority: Authority | None = None
+    authority: CaBundle | None = None
     accepted_loss: Path | None = None

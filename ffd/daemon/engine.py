@@ -16,10 +16,10 @@ import anyio.to_thread
 import msgspec
 
 import ffd
-from ffd.core.cluster.node_capacity import NodeSpace
+from ffd.core.cluster.node_capacity import NodeCapacity
 from ffd.core.commands import Accepted, Answer, AnyCommand, Approve, Done, Retry
-from ffd.core.document import files_named, tasks_with_files
-from ffd.core.handlers.approval import too_late
+from ffd.core.document import cache_file_paths, tasks_with_files
+from ffd.core.handlers.approval import late_approval_error
 from ffd.core.limits import Limits as CoreLimits
 from ffd.core.model import AttemptId, Rows, Workflow
 from ffd.core.pages import (
@@ -56,7 +56,7 @@ from ffd.plugins.ports import LeaseInfo, ListQuery, LogStore
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, TaskInputs, WatchPage
 
 T = TypeVar("T")
-LOOP_ROWS_COUNT = 500  # a retry loads a finished workflow in a thread if it has more rows than this
+MAX_INLINE_ROWS = 500  # a retry loads a finished workflow in a thread if it has more rows than this
 
 
 class DaemonEngine:
@@ -68,7 +68,7 @@ class DaemonEngine:
     def __init__(self, parts: Dependencies, metrics: Metrics) -> None:
         self.logs: LogStore = parts.logs
         self.sweeping = asyncio.Lock()
-        self.reign: LeaderTerm | None = None
+        self.term: LeaderTerm | None = None
         self.leader: LeaseInfo | None = None  # the current leader, if it is another daemon
         self.obstacle = ""  # why the lease cannot be acquired, e.g. a full disk
         self.is_stopping = False
@@ -78,13 +78,13 @@ class DaemonEngine:
         self._started_at_ms = parts.clock.wall_ms()
         self._register_gauges()
 
-    def lead(self) -> LeaderTerm:
+    def require_leader(self) -> LeaderTerm:
         """Return the current leader term, or raise Unavailable if this daemon is not the leader.
 
         On a standby, the error's hint lists the leader's addresses, one per line.
         """
-        if self.reign is not None:
-            return self.reign
+        if self.term is not None:
+            return self.term
         if self.is_stopping:
             raise Unavailable("the daemon is stopping", hint="try again after it restarts")
         if self.leader is not None:
@@ -97,18 +97,18 @@ class DaemonEngine:
             )
         raise Unavailable("the daemon is starting", hint="try again in a moment")
 
-    def hang_up(self) -> None:
+    def begin_shutdown(self) -> None:
         """Mark the daemon as stopping and fail pending barrier calls so that they do not delay shutdown."""
         self.is_stopping = True
-        if self.reign is not None:
-            self.reign.ephemeral.close(Unavailable("the daemon is stopping", hint="try again after it restarts"))
+        if self.term is not None:
+            self.term.ephemeral.close(Unavailable("the daemon is stopping", hint="try again after it restarts"))
 
     # ---------------------------------------------------------------------------------------- commands and reports
 
     async def ask(self, command: AnyCommand) -> Answer:
         if isinstance(command, Retry):
             return await self._retry(command)
-        term = self.lead()
+        term = self.require_leader()
         try:
             answer = await term.inbox.ask(command)
         except Refusal as refusal:
@@ -121,10 +121,10 @@ class DaemonEngine:
 
     async def _reject_late_approval(self, command: Approve) -> None:
         """If the workflow has already finished, reject the approval with an explanation from its stored rows."""
-        term, now_ms = self.lead(), self._deps.clock.wall_ms()
+        term, now_ms = self.require_leader(), self._deps.clock.wall_ms()
         if command.workflow not in term.state.workflows:
             raise await term.reads.read(
-                command.workflow, lambda state: too_late(state.workflows[command.workflow], command, now_ms)
+                command.workflow, lambda state: late_approval_error(state.workflows[command.workflow], command, now_ms)
             )
 
     async def _retry(self, command: Retry) -> Answer:
@@ -133,9 +133,9 @@ class DaemonEngine:
         The lock prevents another retry or a retention sweep from changing the rows before the core has processed them.
         """
         async with self.sweeping:
-            term = self.lead()
+            term = self.require_leader()
             if command.workflow not in term.state.workflows:
-                await term.commits.settled()
+                await term.commits.wait_durable()
                 rows = await self._read_ended(command.workflow)
                 digests = await self._current_file_digests(rows, command) | await self._current_stale_artifacts(
                     rows, command
@@ -149,7 +149,7 @@ class DaemonEngine:
         return await anyio.to_thread.run_sync(digests_of, folder, paths, self._deps.settings.limits)
 
     async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
-        rows = [row for _, row in self.lead().state.results]
+        rows = [row for _, row in self.require_leader().state.result_cache]
         return await anyio.to_thread.run_sync(lost_artifacts, rows, tasks) if rows and tasks else {}
 
     async def _current_file_digests(self, rows: Rows | State, command: Retry) -> dict[str, str]:
@@ -169,7 +169,7 @@ class DaemonEngine:
         cache_files = [
             path for path in row.file_digests if not os.path.isabs(path)
         ]  # absolute paths are stale artifacts
-        for path in cache_files if command.mended is None else files_named(command.mended):
+        for path in cache_files if command.mended is None else cache_file_paths(command.mended):
             try:
                 digests |= await self.file_digests(row.base_dir, [path])
             except Refusal:
@@ -188,9 +188,9 @@ class DaemonEngine:
     async def _read_ended(self, workflow: int) -> Rows | State:
         """Read a finished workflow for a retry. Return its rows or, if it is large, a State loaded in a thread."""
         rows = await self._deps.store.read_workflow(workflow)
-        if len(rows.tasks) + len(rows.items) <= LOOP_ROWS_COUNT:
+        if len(rows.tasks) + len(rows.items) <= MAX_INLINE_ROWS:
             return rows
-        return await anyio.to_thread.run_sync(load_ended, rows, self.lead().state.limits)
+        return await anyio.to_thread.run_sync(load_ended, rows, self.require_leader().state.limits)
 
     async def _with_handle(self, term: LeaderTerm, answer: Accepted | Done) -> Answer:
         if isinstance(answer, Accepted):
@@ -199,33 +199,33 @@ class DaemonEngine:
         return Done(answer.workflow, page.handle, page.state, answer.duplicate)
 
     async def tell(self, report: OutputsReported | CheckpointReported) -> None:
-        term = self.lead()
-        term.ephemeral.alive(report.attempt, self._deps.clock.wall_ms())
+        term = self.require_leader()
+        term.ephemeral.record_activity(report.attempt, self._deps.clock.wall_ms())
         await term.inbox.tell(report)
 
     async def identify(self, token: str) -> AttemptId:
-        return await self.lead().identify(token)
+        return await self.require_leader().identify(token)
 
     # -------------------------------------------------------------------------------------------------------- reads
 
     async def resolve(self, text: str, *projects: str, to_change: bool = False) -> int:
-        return await self.lead().names.resolve(text, projects, to_change=to_change)
+        return await self.require_leader().names.resolve(text, projects, to_change=to_change)
 
     async def shared_handles(self, pages: Sequence[WorkflowPage], *projects: str) -> frozenset[int]:
-        names = self.lead().names
+        names = self.require_leader().names
         shared_ids = (
             page.id for page in pages if names.is_shared(page.name, int(page.handle.rpartition(".")[2]), projects)
         )
         return frozenset(shared_ids)
 
     async def projects(self) -> Sequence[str]:
-        return self.lead().names.projects()
+        return self.require_leader().names.projects()
 
     async def workflow(self, workflow: int) -> WorkflowPage:
-        return await self.lead().reads.workflow(workflow)
+        return await self.require_leader().reads.workflow(workflow)
 
     async def workflows(self, query: ListQuery) -> list[WorkflowPage]:
-        term = self.lead()
+        term = self.require_leader()
         return await term.reads.pages(await self._deps.store.list_workflows(query))
 
     async def live_workflows(
@@ -241,7 +241,7 @@ class DaemonEngine:
                 and query.by in ("", row.by)
             )
 
-        return await self.lead().reads.cluster(
+        return await self.require_leader().reads.cluster(
             lambda state: workflows.live_workflow_pages(state, matches, order, skip, query.limit)
         )
 
@@ -251,7 +251,7 @@ class DaemonEngine:
         )
         if not any(page.state == "launching" for page in pages):
             return pages
-        reasons = {attempt.task: reason for attempt, reason in self.lead().obstacles(workflow).items()}
+        reasons = {attempt.task: reason for attempt, reason in self.require_leader().obstacles(workflow).items()}
         return [
             msgspec.structs.replace(page, reason=f"cannot start yet: {reasons[page.name]}")
             if page.state == "launching" and page.name in reasons
@@ -262,7 +262,7 @@ class DaemonEngine:
     async def items(
         self, workflow: int, task: str, after: int = -1, limit: int = 1000, *, history: bool = False
     ) -> list[ItemPage]:
-        progress = self.lead().ephemeral.progress(workflow)
+        progress = self.require_leader().ephemeral.progress(workflow)
         pages = await self._read_task(
             workflow, task, lambda state: workflows.item_pages(state, workflow, task, after, limit, progress=progress)
         )
@@ -282,12 +282,12 @@ class DaemonEngine:
         return await self._read_task(workflow, task, lambda state: workflows.attempt_ids(state, workflow, task, item))
 
     async def spec(self, workflow: int) -> dict[str, Any]:
-        spec = await self.lead().reads.read(workflow, lambda state: state.workflows[workflow].dag.spec)
+        spec = await self.require_leader().reads.read(workflow, lambda state: state.workflows[workflow].dag.spec)
         plain: dict[str, Any] = msgspec.to_builtins(spec)
         return plain
 
     async def preview_retry(self, workflow: int, mended: Spec | None, given: Mapping[str, Any]) -> RetryPage:
-        return await self.lead().reads.read(
+        return await self.require_leader().reads.read(
             workflow, lambda state: workflows.retry_page(state.workflows[workflow], mended, given)
         )
 
@@ -308,7 +308,7 @@ class DaemonEngine:
             return why.explain(state, workflow, task, item, now_ms, projects, what_if)
 
         page = await self._read_task(workflow, task, explain, may_be_none=item < 0)
-        degraded = self.lead().degraded
+        degraded = self.require_leader().degraded
         if not degraded:
             return self._with_start_blocker(page, workflow, task, item)
         storage_check = Check(name="storage", verdict="wait", detail=degraded)
@@ -318,7 +318,7 @@ class DaemonEngine:
 
     def _with_start_blocker(self, page: Explain, workflow: int, task: str, item: int) -> Explain:
         """Append to the explanation's headline the runtime's reason, if any, why a launched task has not started."""
-        for attempt, reason in self.lead().obstacles(workflow).items():
+        for attempt, reason in self.require_leader().obstacles(workflow).items():
             if task in ("", attempt.task) and item in (-1, attempt.item):
                 headline = f"{page.headline}; {attempt.task} cannot start yet: {reason}"
                 return msgspec.structs.replace(page, headline=headline)
@@ -336,35 +336,37 @@ class DaemonEngine:
                 raise workflows.no_task(live.row.handle, task, live.dag.names)
             return view(state)
 
-        return await self.lead().reads.read(workflow, checked)
+        return await self.require_leader().reads.read(workflow, checked)
 
     async def nodes(self, after: str = "", limit: int = 1000) -> list[NodePage]:
-        return await self.lead().reads.cluster(lambda state: cluster.node_pages(state, after, limit))
+        return await self.require_leader().reads.cluster(lambda state: cluster.node_pages(state, after, limit))
 
     async def node(self, name: str) -> NodeDetail:
-        return await self.lead().reads.cluster(lambda state: cluster.node_detail(state, name))
+        return await self.require_leader().reads.cluster(lambda state: cluster.node_detail(state, name))
 
     async def gpus(self) -> list[GpuPage]:
-        return await self.lead().reads.cluster(cluster.gpu_pages)
+        return await self.require_leader().reads.cluster(cluster.gpu_pages)
 
     async def preview_drain(self, nodes: Sequence[str], labels: Mapping[str, str], grace_ms: int | None) -> DrainPage:
         now_ms = self._deps.clock.wall_ms()
-        return await self.lead().reads.cluster(lambda state: cluster.drain_page(state, nodes, labels, grace_ms, now_ms))
+        return await self.require_leader().reads.cluster(
+            lambda state: cluster.drain_page(state, nodes, labels, grace_ms, now_ms)
+        )
 
     async def queue(self, project: str = "") -> list[QueuePage]:
-        return await self.lead().reads.cluster(lambda state: cluster.queue_pages(state, project))
+        return await self.require_leader().reads.cluster(lambda state: cluster.queue_pages(state, project))
 
     async def tenants(self) -> list[TenantPage]:
-        return await self.lead().reads.cluster(tenants.tenant_pages)
+        return await self.require_leader().reads.cluster(tenants.tenant_pages)
 
     async def quotas(self) -> list[QuotaPage]:
-        return await self.lead().reads.cluster(tenants.quota_pages)
+        return await self.require_leader().reads.cluster(tenants.quota_pages)
 
     async def shares(self) -> list[SharePage]:
-        return await self.lead().reads.cluster(tenants.share_pages)
+        return await self.require_leader().reads.cluster(tenants.share_pages)
 
     async def snapshot(self) -> tuple[SnapshotHead, Rows]:
-        await self.lead().commits.settled()
+        await self.require_leader().commits.wait_durable()
         loaded = await self._deps.store.load(None)
         settings = self._deps.settings
         limits = CoreLimits(**{name: getattr(settings.limits, name) for name in CoreLimits.__struct_fields__})
@@ -380,17 +382,17 @@ class DaemonEngine:
     # ------------------------------------------------------------------------------------------------------- events
 
     def changes(self, workflow: int = 0) -> Changes:
-        return self.lead().publisher.changes(Scope(workflow))
+        return self.require_leader().publisher.changes(Scope(workflow))
 
     def watch(
         self, workflow: int = 0, token: str = "", *, projects: tuple[str, ...] = (), follow: bool = True
     ) -> AsyncGenerator[WatchPage, None]:
-        return self._watch(WatchPage, self.lead(), Scope(workflow, projects), position_of(token), follow)
+        return self._watch(WatchPage, self.require_leader(), Scope(workflow, projects), position_of(token), follow)
 
     def events(
         self, workflow: int = 0, token: str = "", *, projects: tuple[str, ...] = (), follow: bool = True
     ) -> AsyncGenerator[EventBatch, None]:
-        return self._watch(EventBatch, self.lead(), Scope(workflow, projects), position_of(token), follow)
+        return self._watch(EventBatch, self.require_leader(), Scope(workflow, projects), position_of(token), follow)
 
     async def _watch(
         self, kind: type[P], term: LeaderTerm, scope: Scope, after: Position | None, follow: bool
@@ -410,7 +412,7 @@ class DaemonEngine:
             after = position_of(token)
 
         async def has_ended() -> bool:
-            return bool(workflow) and workflow not in term.state.workflows and await term.commits.settled()
+            return bool(workflow) and workflow not in term.state.workflows and await term.commits.wait_durable()
 
         async with aclosing(term.publisher.watch(kind, scope, after, has_ended, follow=follow)) as pages:
             async for page in pages:
@@ -423,10 +425,10 @@ class DaemonEngine:
         return await self._read_event_log(EventBatch, workflow, token, limit)
 
     async def _read_event_log(self, kind: type[P], workflow: int, token: str, limit: int) -> P:
-        term, after = self.lead(), position_of(token) or (0, 0)
+        term, after = self.require_leader(), position_of(token) or (0, 0)
         if workflow:
             await self._check_exists(term, workflow)
-        return await term.publisher.story(kind, Scope(workflow), after, limit)
+        return await term.publisher.read_event_log(kind, Scope(workflow), after, limit)
 
     @staticmethod
     async def _check_exists(term: LeaderTerm, workflow: int) -> None:
@@ -436,41 +438,41 @@ class DaemonEngine:
     # --------------------------------------------------------------------------------------------------- for tasks
 
     async def check(self, attempt: AttemptId) -> None:
-        term = self.lead()
-        await term.commits.at_rest()
+        term = self.require_leader()
+        await term.commits.wait_readable()
         if not term.state.is_live(attempt):
-            await term.commits.settled()  # do not stop a running program for a decision that is not durable yet
+            await term.commits.wait_durable()  # do not stop a running program for a decision that is not durable yet
             raise _superseded(attempt)
 
     async def inputs(self, attempt: AttemptId) -> TaskInputs:
         await self.check(attempt)
-        term = self.lead()
+        term = self.require_leader()
         if workflows.has_cache(term.state, attempt):
             # Reading the inputs affects the cache key, so record the read before the task can see them.
             await term.inbox.tell(InputsRead(attempt))
         inputs = TaskInputs(**workflows.task_inputs(term.state, attempt))
-        await term.commits.settled()
+        await term.commits.wait_durable()
         return inputs
 
     async def checkpoint(self, attempt: AttemptId, restart: int = 0) -> dict[str, Any] | None:
         await self.check(attempt)
-        term = self.lead()
+        term = self.require_leader()
         current = term.state.current(attempt)
         if current is None:
             raise _superseded(attempt)
         _, _, item, _ = current
         saved = item.checkpoint
-        await term.commits.settled()
-        return term.ephemeral.agree(attempt, restart, saved) if restart else saved
+        await term.commits.wait_durable()
+        return term.ephemeral.restart_checkpoint(attempt, restart, saved) if restart else saved
 
     async def progress(self, attempt: AttemptId, rank: int, values: dict[str, Any]) -> None:
         await self.check(attempt)
-        self.lead().ephemeral.progressed(attempt, rank, values, self._deps.clock.wall_ms())
+        self.require_leader().ephemeral.progressed(attempt, rank, values, self._deps.clock.wall_ms())
 
     async def heartbeat(self, attempt: AttemptId, rank: int) -> str:
         await self.check(attempt)
-        term = self.lead()
-        term.ephemeral.alive(attempt, self._deps.clock.wall_ms())
+        term = self.require_leader()
+        term.ephemeral.record_activity(attempt, self._deps.clock.wall_ms())
         current = term.state.current(attempt)
         if current is None:
             return ""
@@ -478,12 +480,12 @@ class DaemonEngine:
         cause = running.stop_cause
         if cause is None:
             return ""
-        await term.commits.settled()
+        await term.commits.wait_durable()
         return cause.kind
 
     async def barrier(self, attempt: AttemptId, rank: int, name: str) -> BarrierState:
         await self.check(attempt)
-        term = self.lead()
+        term = self.require_leader()
         current = term.state.current(attempt)
         if current is None:
             raise _superseded(attempt)
@@ -493,13 +495,13 @@ class DaemonEngine:
             raise Refusal(f"rank {rank} is out of range: the gang's ranks are 0 to {replicas - 1}", field="rank")
         barrier, is_new = term.ephemeral.arrive(attempt, rank, name, replicas, running.exited)
         if is_new:  # waiting ranks repeat this call, and the repeats must not count as activity
-            term.ephemeral.alive(attempt, self._deps.clock.wall_ms())
+            term.ephemeral.record_activity(attempt, self._deps.clock.wall_ms())
         return await barrier.passed()
 
     # ---------------------------------------------------------------------------------------------------- the daemon
 
     async def status(self) -> DaemonPage:
-        term, settings = self.reign, self._deps.settings.daemon
+        term, settings = self.term, self._deps.settings.daemon
         page = DaemonPage(
             version=ffd.__version__,
             role=self._role(),
@@ -520,14 +522,14 @@ class DaemonEngine:
             commit_number=term.commits.durable,
             workflow_count=len(term.state.workflows),
             ready_count=term.ready_count(),
-            running_count=term.state.reserved_count,
+            running_count=term.state.allocation_count,
             degraded=term.degraded,
         )
 
     def _role(self) -> Any:
         if self.is_stopping:
             return "stopping"
-        if self.reign is not None:
+        if self.term is not None:
             return "leader"
         return "standby" if self.leader is not None else "starting"
 
@@ -535,11 +537,11 @@ class DaemonEngine:
         return self._metrics.text()
 
     def _register_gauges(self) -> None:
-        def spaces(term: LeaderTerm) -> list[NodeSpace]:
-            return term.state.space.order
+        def spaces(term: LeaderTerm) -> list[NodeCapacity]:
+            return term.state.capacity.order
 
         def gauge(name: str, text: str, read: Callable[[LeaderTerm], int]) -> None:
-            self._metrics.gauge(name, text, lambda: read(self.reign) if self.reign else 0)
+            self._metrics.gauge(name, text, lambda: read(self.term) if self.term else 0)
 
         gauge("ffd_leading", "1 while this daemon is the leader", lambda term: 1)
         gauge("ffd_degraded", "1 while the storage is full", lambda term: int(bool(term.degraded)))
@@ -547,9 +549,11 @@ class DaemonEngine:
         gauge("ffd_live_workflows", "Workflows in memory", lambda term: len(term.state.workflows))
         gauge("ffd_live_items", "Items and waiting tasks in active workflows", lambda term: term.state.item_count)
         gauge("ffd_ready_items", "Pending items in the ready queue", lambda term: term.ready_count())
-        gauge("ffd_reserved_attempts", "Attempts with allocated resources", lambda term: term.state.reserved_count)
-        gauge("ffd_nodes", "Nodes in the cluster", lambda term: len(term.state.space.nodes))
-        gauge("ffd_closed_nodes", "Nodes that accept no new tasks", lambda term: term.state.space.shut_count)
+        gauge("ffd_reserved_attempts", "Attempts with allocated resources", lambda term: term.state.allocation_count)
+        gauge("ffd_nodes", "Nodes in the cluster", lambda term: len(term.state.capacity.nodes))
+        gauge(
+            "ffd_closed_nodes", "Nodes that accept no new tasks", lambda term: term.state.capacity.unschedulable_count
+        )
         gauge("ffd_gpus", "GPUs in the cluster", lambda term: sum(space.node.gpu_count for space in spaces(term)))
         gauge(
             "ffd_free_gpus",

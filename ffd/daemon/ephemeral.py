@@ -16,7 +16,7 @@ from ffd.errors import FfdError, Refusal, copy_of
 from ffd.protocol.shapes import BarrierState
 
 NO_EXITS: Mapping[int, int] = {}
-PROGRESS_COUNT = 100  # metric names accumulated per replica; beyond this, only the latest report is kept
+MAX_PROGRESS_METRICS = 100  # metric names accumulated per replica; beyond this, only the latest report is kept
 
 
 class Barrier:
@@ -56,9 +56,9 @@ class Barrier:
         if exit_code == 0:
             self.arrive(rank)
         elif rank not in self.arrived:
-            self.break_up(Refusal(f"replica {rank} exited before it reached the barrier", code="conflict"))
+            self.abort(Refusal(f"replica {rank} exited before it reached the barrier", code="conflict"))
 
-    def break_up(self, reason: FfdError) -> None:
+    def abort(self, reason: FfdError) -> None:
         if not self.is_passed:
             self.broken = reason
             self._done.set()
@@ -104,14 +104,14 @@ class Ephemeral:
             liveness = attempts[attempt] = AttemptLiveness()
         return liveness
 
-    def alive(self, attempt: AttemptId, at_ms: int) -> None:
+    def record_activity(self, attempt: AttemptId, at_ms: int) -> None:
         self._get_or_create(attempt).active_at_ms = at_ms
 
     def progressed(self, attempt: AttemptId, rank: int, values: dict[str, Any], at_ms: int) -> None:
         liveness = self._get_or_create(attempt)
         liveness.active_at_ms = at_ms
         merged = {**liveness.progress.get(rank, {}), **values}
-        liveness.progress[rank] = merged if len(merged) <= PROGRESS_COUNT else values
+        liveness.progress[rank] = merged if len(merged) <= MAX_PROGRESS_METRICS else values
 
     def active_at_ms(self, attempt: AttemptId) -> int:
         """Return the time of the attempt's last recorded activity, or 0 if there was none."""
@@ -159,7 +159,9 @@ class Ephemeral:
             for barrier in liveness.barriers.values():
                 barrier.end(rank, exit_code)
 
-    def agree(self, attempt: AttemptId, restart: int, saved: dict[str, Any] | None) -> dict[str, Any] | None:
+    def restart_checkpoint(
+        self, attempt: AttemptId, restart: int, saved: dict[str, Any] | None
+    ) -> dict[str, Any] | None:
         """Return the checkpoint from which all processes must resume after restart number `restart`.
 
         The first caller's `saved` value is returned to all later callers. Otherwise a fast process could save a new
@@ -172,7 +174,7 @@ class Ephemeral:
             return saved
         return checkpoint
 
-    def settle(self, attempt: AttemptId) -> None:
+    def end_attempt(self, attempt: AttemptId) -> None:
         """Delete the state of an attempt that has ended, and abort its barriers."""
         attempts = self._workflows.get(attempt.workflow, {})
         liveness = attempts.pop(attempt, None)
@@ -183,7 +185,7 @@ class Ephemeral:
 
     def forget(self, workflow: int) -> None:
         for attempt in list(self._workflows.get(workflow, ())):
-            self.settle(attempt)
+            self.end_attempt(attempt)
 
     def close(self, reason: FfdError) -> None:
         """Abort all barriers when the leader term ends. Waiting replicas repeat their call with the next leader."""
@@ -194,7 +196,7 @@ class Ephemeral:
 
 def _abort_barriers(liveness: AttemptLiveness, reason: FfdError) -> None:
     for barrier in liveness.barriers.values():
-        barrier.break_up(reason)
+        barrier.abort(reason)
 
 
 def _evict_completed_barrier(barriers: dict[str, Barrier]) -> None:

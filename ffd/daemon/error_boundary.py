@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 Failed = Callable[[str, Exception], None]
 
 
-async def outcome_of(work: Callable[[], Awaitable[None]]) -> Exception | None:
+async def capture_error(work: Callable[[], Awaitable[None]]) -> Exception | None:
     """Run `work` and return the exception that it raised, or None if it succeeded.
 
     Use this when a failure for one object must not stop the processing of others.
@@ -23,8 +23,8 @@ async def outcome_of(work: Callable[[], Awaitable[None]]) -> Exception | None:
     return None
 
 
-async def root(name: str, work: Callable[[], Awaitable[None]], failed: Failed) -> None:
+async def run_guarded(name: str, work: Callable[[], Awaitable[None]], failed: Failed) -> None:
     """Run `work`, and call `failed(name, error)` if it raises an exception."""
-    error = await outcome_of(work)
+    error = await capture_error(work)
     if error is not None:
         failed(name, error)

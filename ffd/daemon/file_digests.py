@@ -13,8 +13,8 @@ from hashlib import sha256
 from ffd.errors import Refusal
 from ffd.settings import Limits
 
-PIECE_BYTES = 1 << 20
-LEFT_OUT = "__pycache__"  # skipped when hashing a directory, as are names that start with a dot
+CHUNK_BYTES = 1 << 20
+IGNORED_DIRECTORY = "__pycache__"  # skipped when hashing a directory, as are names that start with a dot
 
 
 def digests_of(folder: str, paths: Iterable[str], limits: Limits) -> dict[str, str]:
@@ -58,7 +58,7 @@ class _Hasher:
         if not stat.S_ISREG(os.stat(path).st_mode):
             return ""  # special files, such as pipes and sockets, have no content to hash
         with open(path, "rb", buffering=0) as file:
-            while chunk := file.read(PIECE_BYTES):
+            while chunk := file.read(CHUNK_BYTES):
                 self._bytes += len(chunk)
                 if self._bytes > self._limits.cache_files_bytes:
                     raise _limit_error("cache_files_bytes", f"more than {self._limits.cache_files_bytes:,} bytes")
@@ -69,7 +69,9 @@ class _Hasher:
 def _walk_files(directory: str) -> Iterator[str]:
     """Yield the relative paths of the files under `directory` in a fixed order, skipping directory symlinks."""
     for parent, subdirectories, files in os.walk(directory, onerror=_raise):
-        subdirectories[:] = sorted(name for name in subdirectories if name != LEFT_OUT and not name.startswith("."))
+        subdirectories[:] = sorted(
+            name for name in subdirectories if name != IGNORED_DIRECTORY and not name.startswith(".")
+        )
         relative = os.path.relpath(parent, directory)
         yield from (
             os.path.normpath(os.path.join(relative, name)) for name in sorted(files) if not name.startswith(".")

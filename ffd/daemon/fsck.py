@@ -18,7 +18,7 @@ from ffd.core.state.apply import State
 from ffd.plugins.ports import Store, StoryEntry
 
 ENTRIES_COUNT = 500  # event log entries per read
-FAULTS_COUNT = 100  # the replay stops after this many problems
+MAX_PROBLEMS = 100  # the replay stops after this many problems
 
 
 async def check(store: Store, limits: Limits | None = None) -> list[str]:
@@ -59,7 +59,7 @@ class Replay:
                     self._problems.append(f"commit {entry.number}, event {index} ({kind}) cannot be replayed: {error}")
                     return self._problems  # later events cannot be checked without this one
             self._state.take_rows()  # discard the changed rows; each workflow is compared when it ends
-            if len(self._problems) >= FAULTS_COUNT:
+            if len(self._problems) >= MAX_PROBLEMS:
                 return self._problems
         for workflow in list(self._state.workflows):
             await self._compare(workflow, self._state.rows_of(workflow))
@@ -162,7 +162,7 @@ def meta_of(state: State, is_whole: bool) -> dict[str, object]:
         "the number of idempotency keys": state.key_count,
         **{f"the latest run number of {name}": number for name, number in state.numbers.items()},
         **{f"idempotency key {scope}": entry for scope, entry in state.keys.items()},
-        **{f"the cached result {key}": row for key, row in state.results},
-        **{f"the duration estimate for {estimate[1]}": estimate for estimate in state.forecast},
+        **{f"the cached result {key}": row for key, row in state.result_cache},
+        **{f"the duration estimate for {estimate[1]}": estimate for estimate in state.duration_estimates},
     }
     return cluster_data | workflow_data if is_whole else cluster_data

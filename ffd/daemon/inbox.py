@@ -154,7 +154,7 @@ class Inbox:
         self._command_error = reason
         if reason is not None:
             while self._commands:
-                settle(self._commands.popleft().waiter, reason)
+                resolve_waiter(self._commands.popleft().waiter, reason)
 
     def close(self, reason: FfdError) -> None:
         """Fail all queued and future inputs with `reason` when the leader term ends."""
@@ -162,10 +162,10 @@ class Inbox:
         self._not_full.set()
         for waiting in (self._commands, self._reports):
             while waiting:
-                settle(waiting.popleft().waiter, reason)
+                resolve_waiter(waiting.popleft().waiter, reason)
 
 
-def settle(waiter: Waiter | None, answer: Answer | FfdError | None) -> None:
+def resolve_waiter(waiter: Waiter | None, answer: Answer | FfdError | None) -> None:
     """Complete `waiter` with a result or an error. Do nothing if it is None or already done."""
     if waiter is None or waiter.done():
         return

@@ -18,22 +18,22 @@ from ffd.core.effects import Launch, Settled, Stop
 from ffd.core.model import AttemptId
 from ffd.daemon.clock import Alarm, Backoff
 from ffd.daemon.dependencies import Dependencies
-from ffd.daemon.error_boundary import outcome_of
+from ffd.daemon.error_boundary import capture_error
 from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import Fenced, PluginError, Unavailable
 from ffd.plugins import optional
 from ffd.plugins.ports import Runtime
 
-RETRY_FIRST_MS, RETRY_MOST_MS = 100.0, 30_000.0
-TURN_MS = 5.0  # a busy worker yields to the event loop after this long
+RETRY_FIRST_MS, RETRY_MAX_MS = 100.0, 30_000.0
+YIELD_INTERVAL_MS = 5.0  # a busy worker yields to the event loop after this long
 FORGET_MS = 50.0  # delay for batching `Runtime.forget` calls, which are not urgent and are cheaper in bulk
 FORGET_COUNT = 1_000  # maximum number of attempts per `Runtime.forget` call
 
-Order = Launch | Stop | Settled
+AttemptEffect = Launch | Stop | Settled
 
 
-class Chain:
+class EffectQueue:
     """The pending effects of one attempt.
 
     Attributes:
@@ -44,8 +44,8 @@ class Chain:
 
     __slots__ = ("alarm", "backoff", "is_full", "orders")
 
-    def __init__(self, order: Order) -> None:
-        self.orders: deque[Order] = deque((order,))
+    def __init__(self, order: AttemptEffect) -> None:
+        self.orders: deque[AttemptEffect] = deque((order,))
         self.alarm: Alarm | None = None
         self.backoff: Backoff | None = None
         self.is_full = False
@@ -58,14 +58,14 @@ class Launcher:
     """
 
     def __init__(
-        self, parts: Dependencies, runtime: Runtime, tenure: LeaseGuard, metrics: Metrics, address: str
+        self, parts: Dependencies, runtime: Runtime, lease_guard: LeaseGuard, metrics: Metrics, address: str
     ) -> None:
         self._deps = parts
         self._runtime = runtime
-        self._lease_guard = tenure
+        self._lease_guard = lease_guard
         self._metrics = metrics
         self.address = address
-        self._queues: dict[AttemptId, Chain] = {}  # bounded by the number of active attempts
+        self._queues: dict[AttemptId, EffectQueue] = {}  # bounded by the number of active attempts
         self._ready: deque[AttemptId] = deque()  # attempts with pending effects and no worker yet
         self._idle: deque[asyncio.Future[None]] = deque()  # one wake-up future per idle worker
         self._to_forget: list[AttemptId] = []
@@ -94,14 +94,14 @@ class Launcher:
 
     # ------------------------------------------------------------------------------------------------------ effects
 
-    def perform(self, order: Order) -> None:
+    def perform(self, order: AttemptEffect) -> None:
         """Queue an effect for execution and return immediately."""
         queue = self._queues.get(order.attempt)
         if queue is None:
             if type(order) is Settled:
                 self._schedule_forget(order.attempt)
                 return
-            self._queues[order.attempt] = Chain(order)
+            self._queues[order.attempt] = EffectQueue(order)
             self._enqueue(order.attempt)
             return
         queue.orders.append(order)
@@ -137,7 +137,7 @@ class Launcher:
                 await waiter
                 last_yield_ms = self._deps.clock.monotonic_ms()
             await self._drain(self._ready.popleft())
-            if self._deps.clock.monotonic_ms() - last_yield_ms > TURN_MS:
+            if self._deps.clock.monotonic_ms() - last_yield_ms > YIELD_INTERVAL_MS:
                 await anyio.lowlevel.checkpoint()
                 last_yield_ms = self._deps.clock.monotonic_ms()
 
@@ -145,14 +145,14 @@ class Launcher:
         """Execute an attempt's pending effects until none remain or one must be retried later."""
         queue = self._queues[attempt]
         while queue.orders:
-            failure = await outcome_of(partial(self._execute, queue.orders[0]))
+            failure = await capture_error(partial(self._execute, queue.orders[0]))
             if failure is None:
                 queue.orders.popleft()
             elif not self._handle_failure(failure, attempt, queue):
                 return  # a retry is scheduled, so free the worker
         del self._queues[attempt]
 
-    def _handle_failure(self, error: Exception, attempt: AttemptId, queue: Chain) -> bool:
+    def _handle_failure(self, error: Exception, attempt: AttemptId, queue: EffectQueue) -> bool:
         """Handle a failed effect. Return True to continue with the queue, or False if a retry was scheduled.
 
         PluginError and Fenced affect the whole daemon and are re-raised. A bug that affects one attempt must not stop
@@ -179,8 +179,8 @@ class Launcher:
         self._schedule_retry(attempt, queue, str(error))
         return False
 
-    def _schedule_retry(self, attempt: AttemptId, queue: Chain, reason: str) -> None:
-        queue.backoff = queue.backoff or Backoff(self._deps.entropy, RETRY_FIRST_MS, RETRY_MOST_MS)
+    def _schedule_retry(self, attempt: AttemptId, queue: EffectQueue, reason: str) -> None:
+        queue.backoff = queue.backoff or Backoff(self._deps.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
         at_ms = self._deps.clock.monotonic_ms() + queue.backoff.next_ms()
         queue.alarm = self._deps.clock.call_at(at_ms, lambda: self._resume(attempt))
         self._metrics.retries.labels("runtime").inc()
@@ -194,13 +194,13 @@ class Launcher:
                 queue.alarm.cancel()
                 self._resume(attempt)
 
-    async def _execute(self, effect: Order) -> None:
+    async def _execute(self, effect: AttemptEffect) -> None:
         if type(effect) is Settled:
             self._schedule_forget(effect.attempt)
             return
         await self._deps.failpoints.reach("launch.before" if type(effect) is Launch else "stop.before")
         if not self._lease_guard.is_valid():
-            await self._lease_guard.valid()
+            await self._lease_guard.wait_until_valid()
         if isinstance(effect, Launch):
             self._metrics.launches.inc()
             await self._runtime.launch(effect, partial(self._credentials, effect.attempt))
@@ -220,7 +220,7 @@ class Launcher:
 
     async def _forget(self) -> None:
         """Tell the runtime, in batches, to discard its records of attempts whose outcome is committed."""
-        backoff = Backoff(self._deps.entropy, RETRY_FIRST_MS, RETRY_MOST_MS)
+        backoff = Backoff(self._deps.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
         while True:
             while not self._to_forget:
                 self._forget_wakeup.clear()

@@ -14,7 +14,7 @@ import anyio
 
 from ffd.daemon.clock import Backoff
 from ffd.daemon.dependencies import Dependencies
-from ffd.daemon.error_boundary import root
+from ffd.daemon.error_boundary import run_guarded
 from ffd.daemon.leader_term import LeaderTerm
 from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.poison import Poison
@@ -22,27 +22,27 @@ from ffd.errors import Fenced, PluginError, Refusal, Unavailable
 from ffd.plugins.ports import Lease, LeaseInfo
 
 STANDBY_MS = 500.0  # longest polling interval of a standby; failover takes at most the lease TTL plus this
-FAILURES_COUNT = 3  # the daemon exits after this many consecutive terms fail without making progress
+MAX_FAILED_TERMS = 3  # the daemon exits after this many consecutive terms fail without making progress
 RELEASE_S = 5.0
 
-NewReign = Callable[[LeaseGuard, Poison], LeaderTerm]
+TermFactory = Callable[[LeaseGuard, Poison], LeaderTerm]
 
 
-class Leader:
+class LeaderElection:
     """The loop that competes for the lease and runs a leader term whenever it wins.
 
     Args:
         address: This daemon's addresses, one per line. They are published in the lease (see `LeaseInfo`).
-        new_reign: Creates a leader term.
+        new_term: Creates a leader term.
         stands_by: Called after each failed acquisition, with the current leader or the reason for the failure.
     """
 
     def __init__(
-        self, parts: Dependencies, address: str, new_reign: NewReign, stands_by: Callable[[LeaseInfo | str], None]
+        self, parts: Dependencies, address: str, new_term: TermFactory, stands_by: Callable[[LeaseInfo | str], None]
     ) -> None:
         self._deps = parts
         self._address = address
-        self._new_term = new_reign
+        self._new_term = new_term
         self._on_standby = stands_by
         self._ttl_ms = parts.settings.daemon.lease_ttl_ms
         self._backoff = Backoff(parts.entropy, 200.0, 5_000.0)
@@ -81,7 +81,7 @@ class Leader:
             return
         self._failures = 1 if has_progressed else self._failures + 1
         self._deps.log.error("the leader term failed; reloading the state", exc_info=failure, failures=self._failures)
-        if self._failures >= FAILURES_COUNT and not self._poison.suspects:
+        if self._failures >= MAX_FAILED_TERMS and not self._poison.suspects:
             raise failure
         await self._deps.clock.sleep_ms(self._backoff.next_ms())
 
@@ -159,7 +159,7 @@ class Leader:
         term = self._new_term(guard, self._poison)
         async with anyio.create_task_group() as group:
             renewing = partial(self._renew, guard, group.cancel_scope)
-            group.start_soon(root, "lease", renewing, partial(_on_renewal_failure, term, group.cancel_scope))
+            group.start_soon(run_guarded, "lease", renewing, partial(_on_renewal_failure, term, group.cancel_scope))
             await term.run()
             group.cancel_scope.cancel()
         if term.has_progressed:

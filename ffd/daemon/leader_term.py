@@ -24,14 +24,14 @@ from ffd.daemon.controller import Controller
 from ffd.daemon.demand import Demand
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.ephemeral import Ephemeral
-from ffd.daemon.error_boundary import root
+from ffd.daemon.error_boundary import run_guarded
 from ffd.daemon.inbox import Entry, Inbox
 from ffd.daemon.launcher import Launcher
 from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.poison import Poison
 from ffd.daemon.publisher import Publisher
 from ffd.daemon.reads import Reads
-from ffd.daemon.ref_resolver import Names
+from ffd.daemon.ref_resolver import RefResolver
 from ffd.daemon.telemetry import Metrics
 from ffd.daemon.timers import Timers
 from ffd.daemon.watcher import Watcher
@@ -40,7 +40,7 @@ from ffd.plugins import optional
 from ffd.plugins.ports import Batch, Runtime
 
 CLOSE_S = 10.0
-PROGRESS_COUNT = 2  # a term has made progress once it has completed this many commits
+MIN_PROGRESS_COMMITS = 2  # a term has made progress once it has completed this many commits
 
 
 class LeaderTerm:
@@ -57,25 +57,25 @@ class LeaderTerm:
     launcher: Launcher
     timers: Timers
     publisher: Publisher
-    names: Names
+    names: RefResolver
     reads: Reads
     demand: Demand | None  # None unless the runtime accepts demand notifications for autoscaling
 
     def __init__(
         self,
         parts: Dependencies,
-        tenure: LeaseGuard,
+        lease_guard: LeaseGuard,
         poison: Poison,
         metrics: Metrics,
         address: str,
         entered: Callable[[LeaderTerm], None],
         left: Callable[[], None],
     ) -> None:
-        self.epoch = tenure.epoch
+        self.epoch = lease_guard.epoch
         self.failure: Exception | None = None
         self.ephemeral = Ephemeral(parts.settings.limits.barriers_count)
         self._deps = parts
-        self._lease_guard = tenure
+        self._lease_guard = lease_guard
         self._poison = poison
         self._metrics = metrics
         self._address = address
@@ -100,18 +100,18 @@ class LeaderTerm:
 
     @property
     def has_progressed(self) -> bool:
-        return hasattr(self, "commits") and self.commits.durable >= self._initial_commit + PROGRESS_COUNT
+        return hasattr(self, "commits") and self.commits.durable >= self._initial_commit + MIN_PROGRESS_COMMITS
 
     def ready_count(self) -> int:
         """Return the number of items in the ready queue, including stale entries."""
-        return sum(lane.count for lane in tuple(self.state.lanes.lanes.values()))
+        return sum(lane.count for lane in tuple(self.state.ready_queue.lanes.values()))
 
     # --------------------------------------------------------------------------------------------------- lifecycle
 
     async def run(self) -> None:
         """Run the term until it is cancelled or a component fails. An error is stored in `failure`, not raised."""
         try:
-            await root("recovery", self._recover, self._on_failure)
+            await run_guarded("recovery", self._recover, self._on_failure)
             if self.failure is None:
                 await self._lead()
         finally:
@@ -127,8 +127,8 @@ class LeaderTerm:
         )
         self._loss_marker = parts.accepted_loss if parts.accepted_loss and parts.accepted_loss.exists() else None
         is_after_loss = parts.settings.daemon.accept_loss or self._loss_marker is not None or may_have_lost_state
-        self._recovery_inputs = await recovery.look(runtime, is_after_loss)
-        self.open_books(state, head.number)
+        self._recovery_inputs = await recovery.initial_reports(runtime, is_after_loss)
+        self.attach_state(state, head.number)
         self.timers = Timers(parts.clock, self.inbox, self._last_activity_ms)
         self.launcher = Launcher(parts, runtime, self._lease_guard, self._metrics, self._address)
         self.watcher = Watcher(parts, runtime, self.inbox, self._poison, self.ephemeral)
@@ -138,16 +138,16 @@ class LeaderTerm:
         notify_demand = optional.demand_of(runtime)
         self.demand = Demand(parts, self.state, notify_demand) if notify_demand is not None else None
         self._effect_handlers = self._effect_table()
-        self._metrics.reigns.inc()
+        self._metrics.leader_terms.inc()
         self._on_start(self)
 
-    def open_books(self, state: State, number: int) -> None:
+    def attach_state(self, state: State, number: int) -> None:
         """Create the inbox and the components that serve reads, for a state loaded at commit `number`."""
         parts, store, limits = self._deps, self._deps.store, self._deps.settings.limits
         self.state = state
         self.inbox = Inbox(limits.inbox_count, parts.failpoints)
         self.commits = Commits(number)
-        self.names = Names(state, store)
+        self.names = RefResolver(state, store)
         self.reads = Reads(state, self.commits, store, limits)
         self.publisher = Publisher(store, self.names, number, limits.watch_backlog_count, parts.clock, self._metrics)
 
@@ -165,16 +165,16 @@ class LeaderTerm:
         async with anyio.create_task_group() as group:
             self._scope = group.cancel_scope
             for name, work in tasks:
-                group.start_soon(root, name, work, self._on_failure)
+                group.start_soon(run_guarded, name, work, self._on_failure)
             try:
                 await anyio.sleep_forever()
             finally:
-                self.controller.hurry()
+                self.controller.set_commit_deadline()
 
     async def _control(self) -> None:
         """Process the recovery reports, replay suspected poison inputs one at a time, then run the step loop."""
         await self._process(self._recovery_inputs)
-        if self._loss_marker is not None and await self.commits.settled():
+        if self._loss_marker is not None and await self.commits.wait_durable():
             self._loss_marker.unlink(missing_ok=True)
         suspects = self._poison.suspects
         while suspects:
@@ -224,7 +224,7 @@ class LeaderTerm:
             self.demand.stepped()
         if batch is not None:
             self.names.learn(batch.listings)
-            self.reads.learn(batch.listings)
+            self.reads.invalidate(batch.listings)
             self.publisher.publish(batch)
             for listing in batch.listings:
                 if not listing.live:
@@ -242,7 +242,7 @@ class LeaderTerm:
         }
 
     def _end_attempt(self, effect: effects.Settled) -> None:
-        self.ephemeral.settle(effect.attempt)
+        self.ephemeral.end_attempt(effect.attempt)
         self.launcher.perform(effect)
 
     def _forget(self, effect: effects.Forget) -> None:

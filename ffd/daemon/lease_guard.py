@@ -35,7 +35,7 @@ class LeaseGuard:
         self._expires_at_ms = asked_at_ms + self.lease.ttl_ms
         self._renewed.set()
 
-    async def valid(self) -> None:
+    async def wait_until_valid(self) -> None:
         """Wait until the lease is valid. If it is never renewed, the leader term ends and cancels the wait."""
         while not self.is_valid():
             self._renewed.clear()

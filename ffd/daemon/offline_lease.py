@@ -13,8 +13,8 @@ from ffd.plugins import optional
 from ffd.plugins.ports import Lease, LeaseInfo, Store
 
 RELEASE_S = 5.0
-LOOKS_COUNT = 10  # acquisition attempts per lease TTL
-PATIENCE = 1.2  # how long to wait, in lease TTLs; a dead holder's lease has expired by then
+POLLS_PER_TTL = 10  # acquisition attempts per lease TTL
+MAX_WAIT_TTLS = 1.2  # how long to wait, in lease TTLs; a dead holder's lease has expired by then
 
 
 class OfflineLease:
@@ -30,7 +30,7 @@ class OfflineLease:
         self._clock = clock
         self._renewed_at_ms = asked_at_ms
 
-    async def keep(self) -> None:
+    async def renew_if_due(self) -> None:
         now_ms = self._clock.monotonic_ms()
         if now_ms - self._renewed_at_ms > self.lease.ttl_ms / 3:
             await self.renew()
@@ -45,7 +45,7 @@ class OfflineLease:
 
 
 @asynccontextmanager
-async def alone(store: Store, owner: str, ttl_ms: int, clock: Clock) -> AsyncIterator[OfflineLease]:
+async def hold_offline_lease(store: Store, owner: str, ttl_ms: int, clock: Clock) -> AsyncIterator[OfflineLease]:
     """Hold the store's lease for the duration of the block. Raises Refusal (conflict) if a daemon holds it.
 
     On a store shared between machines, a killed daemon appears to be the leader until its lease expires. In that case,
@@ -53,9 +53,9 @@ async def alone(store: Store, owner: str, ttl_ms: int, clock: Clock) -> AsyncIte
     """
     started_ms = now_ms = clock.monotonic_ms()
     while isinstance(response := await store.hold(owner, "", ttl_ms, int(now_ms)), LeaseInfo):
-        if not optional.is_shared(store) or now_ms - started_ms > ttl_ms * PATIENCE:
+        if not optional.is_shared(store) or now_ms - started_ms > ttl_ms * MAX_WAIT_TTLS:
             raise _in_use_error(response)
-        await clock.sleep_ms(ttl_ms / LOOKS_COUNT)
+        await clock.sleep_ms(ttl_ms / POLLS_PER_TTL)
         now_ms = clock.monotonic_ms()
     offline_lease = OfflineLease(store, response, clock, now_ms)
     try:

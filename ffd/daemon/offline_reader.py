@@ -16,12 +16,12 @@ from ffd.daemon.telemetry import Metrics
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Lease
 
-NOBODY_LEADS = Unavailable(
+NO_DAEMON_ERROR = Unavailable(
     "no daemon is running, so the saved state is read-only", hint="start a daemon with `ffd daemon run`"
 )
 
 
-class Saved(LeaderTerm):
+class ReadOnlyTerm(LeaderTerm):
     """A stand-in for a leader term that serves reads, rejects commands and runs no background tasks."""
 
     def __init__(self, parts: Dependencies, metrics: Metrics) -> None:
@@ -36,10 +36,10 @@ class Saved(LeaderTerm):
 async def engine(parts: Dependencies) -> DaemonEngine:
     """Load the stored state and return a read-only engine for it."""
     metrics = Metrics()
-    term = Saved(parts, metrics)
+    term = ReadOnlyTerm(parts, metrics)
     state, head = await recovery.load(parts, None)
-    term.open_books(state, head.number)
-    term.inbox.refuse_commands(NOBODY_LEADS)
+    term.attach_state(state, head.number)
+    term.inbox.refuse_commands(NO_DAEMON_ERROR)
     reader = DaemonEngine(parts, metrics)
-    reader.reign = term
+    reader.term = term
     return reader

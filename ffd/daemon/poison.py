@@ -11,7 +11,7 @@ from collections.abc import Hashable, Sequence
 
 from ffd.core.commands import AnyCommand
 from ffd.core.reports import AnyReport
-from ffd.daemon.inbox import Entry, settle
+from ffd.daemon.inbox import Entry, resolve_waiter
 from ffd.errors import FfdError
 
 DROPPED_COUNT = 1_000  # number of dropped reports to remember; the oldest is evicted first
@@ -41,7 +41,7 @@ class Poison:
             self.suspects = [*entries, *self.suspects]
             return False
         for entry in entries:
-            settle(entry.waiter, INTERNAL)
+            resolve_waiter(entry.waiter, INTERNAL)
             key = _report_key(entry.given)
             if key is not None:
                 self._dropped[key] = None
@@ -58,7 +58,7 @@ class Poison:
     def close(self, reason: FfdError) -> None:
         """Fail the remaining suspected inputs with `reason` when the daemon shuts down."""
         while self.suspects:
-            settle(self.suspects.pop().waiter, reason)
+            resolve_waiter(self.suspects.pop().waiter, reason)
 
 
 def _report_key(message: AnyCommand | AnyReport) -> Hashable | None:

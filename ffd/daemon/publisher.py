@@ -25,7 +25,7 @@ from ffd.core import events as ev
 from ffd.core.views.public_events import public_event
 from ffd.core.views.workflows import event_page
 from ffd.daemon.clock import Alarm, Clock
-from ffd.daemon.ref_resolver import NOBODY, Names, Owner
+from ffd.daemon.ref_resolver import NO_OWNER, Owner, RefResolver
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import FfdError, Refusal, copy_of
 from ffd.plugins.ports import Batch, Store, StoryEntry, is_within
@@ -36,8 +36,8 @@ Numbered = tuple[int, ev.AnyEvent]  # an event's index in its commit, and the ev
 LAST = 1 << 62  # an index that sorts after every event in a commit
 CATCH_UP_TIMES = 10  # a subscriber that missed more than this many full buffers gets a gap marker
 HasEnded = Callable[[], Awaitable[bool]]
-STORY_ENTRIES_COUNT = 500  # event log entries per read
-TURN_COUNT = 200  # yield to the event loop after converting this many events
+EVENT_LOG_READ_COUNT = 500  # event log entries per read
+EVENTS_PER_YIELD = 200  # yield to the event loop after converting this many events
 PACE_MS = 10.0  # minimum interval between a subscriber's pages; the end of a workflow is sent immediately
 PAGE_EVENTS_COUNT = 200  # maximum events per page, unless a single commit has more
 
@@ -45,7 +45,7 @@ PAGE_EVENTS_COUNT = 200  # maximum events per page, unless a single commit has m
 P = TypeVar("P", WatchPage, EventBatch)
 
 # Page type -> function that converts a stored event to the format used in that page.
-MAKE: dict[type, Callable[[Commit, int, ev.AnyEvent, Owner], Any]] = {
+EVENT_CONVERTERS: dict[type, Callable[[Commit, int, ev.AnyEvent, Owner], Any]] = {
     WatchPage: lambda commit, index, event, owner: event_page(commit.number, index, commit.at_ms, event, owner.handle),
     EventBatch: lambda commit, index, event, owner: public_event(commit.number, index, commit.at_ms, event, *owner),
 }
@@ -181,7 +181,7 @@ class Changes:
         return self.number
 
     def close(self) -> None:
-        self._publisher.leave(self)
+        self._publisher.unsubscribe(self)
 
 
 class Publisher:
@@ -191,7 +191,7 @@ class Publisher:
     """
 
     def __init__(
-        self, store: Store, names: Names, number: int, limit_count: int, clock: Clock, metrics: Metrics
+        self, store: Store, names: RefResolver, number: int, limit_count: int, clock: Clock, metrics: Metrics
     ) -> None:
         self.number = number
         self._store = store
@@ -294,9 +294,9 @@ class Publisher:
                 elif is_finished:
                     return
         finally:
-            self.leave(subscription)
+            self.unsubscribe(subscription)
 
-    async def story(self, kind: type[P], scope: Scope, after: Position, limit: int) -> P:
+    async def read_event_log(self, kind: type[P], scope: Scope, after: Position, limit: int) -> P:
         """Read one page of events that follow the position `after` from the event log.
 
         Commits are never split, so the page can contain more than `limit` events.
@@ -321,10 +321,10 @@ class Publisher:
 
     def _resubscribe(self, subscription: Subscription) -> Subscription:
         """Replace a subscription with one that starts now. The caller must read missed events from the event log."""
-        self.leave(subscription)
+        self.unsubscribe(subscription)
         return self._subscribe(subscription.scope)
 
-    def leave(self, subscription: Subscription | Changes) -> None:
+    def unsubscribe(self, subscription: Subscription | Changes) -> None:
         """Remove a subscription. Does nothing if it was already removed."""
         subscriptions = self._subscriptions.get(subscription.scope, [])
         if subscription in subscriptions:
@@ -340,12 +340,12 @@ class Publisher:
         return page
 
     async def _page(self, kind: type[P], commits: list[Commit]) -> P:
-        convert = MAKE[kind]
+        convert = EVENT_CONVERTERS[kind]
         events: list[Any] = []
-        owners = {0: NOBODY}
+        owners = {0: NO_OWNER}
         for commit in commits:
             for count, (index, event) in enumerate(commit.events, start=1):
-                if count % TURN_COUNT == 0:
+                if count % EVENTS_PER_YIELD == 0:
                     await anyio.lowlevel.checkpoint()
                 workflow = ev.subject_of(event).workflow
                 owner = owners.get(workflow)
@@ -358,7 +358,7 @@ class Publisher:
 
     async def _replay(self, scope: Scope, after: Position, until: int) -> AsyncIterator[Commit]:
         """Yield whole commits from the event log, oldest first, up to and including commit `until`."""
-        limit, pending = STORY_ENTRIES_COUNT, Commit(0, 0, [])
+        limit, pending = EVENT_LOG_READ_COUNT, Commit(0, 0, [])
         while after[0] <= until:
             entries = await self._store.read_story(after, scope.workflow, limit)
             for entry in entries:

@@ -18,17 +18,17 @@ from ffd.core.limits import Limits
 from ffd.core.model import TERMINAL, Listing, Rows, Workflow
 from ffd.core.pages import WorkflowPage
 from ffd.core.state.apply import State
-from ffd.core.state.reload import load_ended, look_once
+from ffd.core.state.reload import load_ended, view_and_free
 from ffd.core.views.workflows import page_of, workflow_page
 from ffd.daemon.commits import Commits
 from ffd.errors import Refusal
 from ffd.plugins.ports import Store
 
 T = TypeVar("T")
-ENDED_COUNT = 8  # size of the LRU cache of finished workflows, which are often read several times in a row
-ENDED_BYTES = 4 << 20  # a finished workflow is cached only if its rows fit in this size
+MAX_CACHED_WORKFLOWS = 8  # size of the LRU cache of finished workflows, which are often read several times in a row
+MAX_CACHED_WORKFLOW_BYTES = 4 << 20  # a finished workflow is cached only if its rows fit in this size
 ENDED_PAGES_COUNT = 10_000  # number of cached summary pages of finished workflows
-MANY_COUNT = 50_000  # a workflow with more rows than this is assumed to be too large to cache
+MAX_CACHED_ROWS = 50_000  # a workflow with more rows than this is assumed to be too large to cache
 INLINE_BYTES = 64 << 10  # a workflow whose rows exceed this size is decoded in a thread
 INLINE_COUNT = 10_000  # views of an uncached workflow with more tasks and items than this are built in a thread
 
@@ -47,7 +47,7 @@ class Reads:
         self._pages: OrderedDict[int, WorkflowPage] = OrderedDict()
         self._loading: dict[int, object] = {}
 
-    def learn(self, listings: Sequence[Listing]) -> None:
+    def invalidate(self, listings: Sequence[Listing]) -> None:
         """Invalidate the cached data of the workflows that a commit has changed."""
         for listing in listings:
             self.drop(listing.workflow)
@@ -60,23 +60,23 @@ class Reads:
 
     async def read(self, workflow: int, view: Callable[[State], T]) -> T:
         """Apply `view` to a state that contains the workflow. Raises Refusal (not_found) if it does not exist."""
-        await self._commits.at_rest()
+        await self._commits.wait_readable()
         if workflow in self._state.workflows:
             page = view(self._state)
-            if await self._commits.settled():
+            if await self._commits.wait_durable():
                 return page
         else:
-            await self._commits.settled()  # the workflow's final commit must be durable before its rows are read
+            await self._commits.wait_durable()  # the workflow's final commit must be durable before its rows are read
         state = await self._load_stored(workflow)
         if workflow in self._ended or state.item_count <= INLINE_COUNT:
             return view(state)
-        return await anyio.to_thread.run_sync(look_once, view, state)  # safe because this state is not shared
+        return await anyio.to_thread.run_sync(view_and_free, view, state)  # safe because this state is not shared
 
     async def cluster(self, view: Callable[[State], T]) -> T:
         """Apply `view` to the whole in-memory state. While the storage is full, it may include uncommitted changes."""
-        await self._commits.at_rest()
+        await self._commits.wait_readable()
         page = view(self._state)
-        await self._commits.settled()
+        await self._commits.wait_durable()
         return page
 
     async def pages(self, listings: Sequence[Listing]) -> list[WorkflowPage]:
@@ -110,7 +110,7 @@ class Reads:
         uncached = [workflow for workflow in workflows if workflow not in self._pages]
         if not uncached:
             return
-        await self._commits.settled()  # the workflows' final commits must be durable
+        await self._commits.wait_durable()  # the workflows' final commits must be durable
         load_marker = object()
         self._loading.update(dict.fromkeys(uncached, load_marker))
         heads = await self._store.read_heads(uncached)
@@ -149,8 +149,8 @@ class Reads:
             del self._loading[workflow]
             if state.workflows[workflow].row.state in TERMINAL:
                 _cache_put(self._pages, workflow, self._page(state, workflow), ENDED_PAGES_COUNT)
-                if size <= ENDED_BYTES:
-                    _cache_put(self._ended, workflow, state, ENDED_COUNT)
+                if size <= MAX_CACHED_WORKFLOW_BYTES:
+                    _cache_put(self._ended, workflow, state, MAX_CACHED_WORKFLOWS)
         return state
 
 
@@ -163,7 +163,7 @@ def _cache_put(cache: OrderedDict[int, T], workflow: int, value: T, count: int) 
 
 def _size_bytes(rows: Rows) -> int:
     """Return the total size of the rows, or a value above the cache limit if there are too many to sum quickly."""
-    if len(rows.tasks) + len(rows.items) > MANY_COUNT:
-        return ENDED_BYTES + 1
+    if len(rows.tasks) + len(rows.items) > MAX_CACHED_ROWS:
+        return MAX_CACHED_WORKFLOW_BYTES + 1
     groups = (rows.workflows, rows.tasks, rows.items, rows.specs)
     return sum(len(blob) for group in groups for blob in group.values())

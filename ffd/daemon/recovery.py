@@ -25,7 +25,7 @@ async def load(parts: Dependencies, lease: Lease | None) -> tuple[State, Head]:
     """
     await parts.failpoints.reach("recovery.load")
     started_ms = parts.clock.monotonic_ms()
-    with unscanned():
+    with exempt_from_gc():
         loaded = await parts.store.load(lease)
         state = State.load(loaded.rows, parts.settings.limits, parts.settings.scheduling)
     parts.log.info(
@@ -40,7 +40,7 @@ async def load(parts: Dependencies, lease: Lease | None) -> tuple[State, Head]:
 
 
 @contextmanager
-def unscanned() -> Iterator[None]:
+def exempt_from_gc() -> Iterator[None]:
     """Disable garbage collection in the block, then exclude all existing objects from future collections.
 
     Rows have no reference cycles, and repeatedly scanning millions of them would stall the event loop.
@@ -55,7 +55,7 @@ def unscanned() -> Iterator[None]:
             gc.enable()
 
 
-async def look(runtime: Runtime, is_after_loss: bool) -> list[Entry]:
+async def initial_reports(runtime: Runtime, is_after_loss: bool) -> list[Entry]:
     """Return reports of the runtime's nodes and existing replicas, to be processed first in a new leader term.
 
     Listing the replicas also adopts them, so `runtime.watch` reports their exits from now on.

@@ -26,8 +26,8 @@ from ffd.plugins.ports import ListQuery, Store, is_within
 HANDLE = re.compile(r"(?P<name>.+)\.(?P<number>[1-9]\d{0,17})")
 LATEST = "@latest"
 HANDLES_COUNT = 10_000  # number of finished workflows whose project and handle are cached
-NEAR_COUNT = 5  # maximum number of candidates listed for an ambiguous reference
-NEAR_AMONG_COUNT = 2_000  # maximum number of names searched for a "did you mean" suggestion
+MAX_CANDIDATES = 5  # maximum number of candidates listed for an ambiguous reference
+MAX_SUGGESTION_NAMES = 2_000  # maximum number of names searched for a "did you mean" suggestion
 
 
 class Candidate(NamedTuple):
@@ -48,10 +48,10 @@ class Owner(NamedTuple):
     handle: str = ""
 
 
-NOBODY = Owner()
+NO_OWNER = Owner()
 
 
-class Names:
+class RefResolver:
     """A resolver between workflow references and IDs for one leader term.
 
     It keeps the handles of active and recently finished workflows in memory to avoid store queries.
@@ -108,7 +108,7 @@ class Names:
     async def owner(self, workflow: int) -> Owner:
         """Return the project and handle of an active or finished workflow, or `NO_OWNER` if it does not exist."""
         owner = self.known_owner(workflow)
-        if owner is NOBODY and workflow:
+        if owner is NO_OWNER and workflow:
             listing = await self._read_listing(workflow)
             if listing is not None:
                 owner = Owner(listing.project, f"{listing.name}.{listing.number}")
@@ -120,7 +120,7 @@ class Names:
 
         Returns `NO_OWNER` if the workflow is not in the index.
         """
-        return self._owners.get(workflow) or self._ended.get(workflow) or NOBODY
+        return self._owners.get(workflow) or self._ended.get(workflow) or NO_OWNER
 
     def projects(self) -> tuple[str, ...]:
         """Return every project that has ever had a workflow."""
@@ -200,7 +200,7 @@ class Names:
         """
         listings: list[Listing] = []
         for other in self._projects_of.get(name, ()) if name else self._projects:
-            if other != project and _is_in_scope(other, projects) and len(listings) <= NEAR_COUNT:
+            if other != project and _is_in_scope(other, projects) and len(listings) <= MAX_CANDIDATES:
                 listings += await self._store.list_workflows(ListQuery(project=other, name=name, limit=1))
         return [_candidate(listing) for listing in sorted(listings, key=_by_age, reverse=True)]
 
@@ -215,7 +215,7 @@ class Names:
         matches = {project: workflow for project, workflow in live.items() if workflow is not None}
         if len(matches) < len(with_handle):  # the remaining workflows have finished, so query the store
             for scope in projects or ("",):
-                query = ListQuery(project=scope, name=name, number=number, limit=NEAR_COUNT + 1)
+                query = ListQuery(project=scope, name=name, number=number, limit=MAX_CANDIDATES + 1)
                 matches |= {listing.project: listing.workflow for listing in await self._store.list_workflows(query)}
         return matches
 
@@ -223,8 +223,8 @@ class Names:
         """Return the ID of the only workflow whose name starts with `text`. Run numbers are not matched by prefix."""
         listings: list[Listing] = []
         for project, name in self._names(projects):
-            if f"{name}.".startswith(text) and len(listings) <= NEAR_COUNT:
-                query = ListQuery(project=project, name=name, limit=NEAR_COUNT + 1)
+            if f"{name}.".startswith(text) and len(listings) <= MAX_CANDIDATES:
+                query = ListQuery(project=project, name=name, limit=MAX_CANDIDATES + 1)
                 listings.extend(await self._store.list_workflows(query))
         if len(listings) > 1:
             raise _ambiguous(text, [_candidate(listing) for listing in listings])
@@ -241,7 +241,9 @@ class Names:
     def _not_found(self, text: str, projects: tuple[str, ...]) -> Refusal:
         stem = text.partition("@")[0].rpartition(".")[0] or text
         names = [name for _, name in self._names(projects)]
-        hint = did_you_mean(stem, dict.fromkeys(names[-NEAR_AMONG_COUNT:]), most=3) or "list workflows with `ffd ls`"
+        hint = (
+            did_you_mean(stem, dict.fromkeys(names[-MAX_SUGGESTION_NAMES:]), most=3) or "list workflows with `ffd ls`"
+        )
         return Refusal(f"there is no workflow {text[:200]!r}", code="not_found", field="ref", hint=hint)
 
 
@@ -267,5 +269,5 @@ def _ambiguous(text: str, candidates: list[Candidate]) -> Refusal:
     else:
         names = [f"{candidate.workflow} ({candidate.handle} in {candidate.project})" for candidate in candidates]
         hint = "use the numeric workflow ID, or select a project with --project"
-    choices = " or ".join(names[:NEAR_COUNT]) + (" ..." if len(names) > NEAR_COUNT else "")
+    choices = " or ".join(names[:MAX_CANDIDATES]) + (" ..." if len(names) > MAX_CANDIDATES else "")
     return Refusal(f"{text!r} is ambiguous: it could refer to {choices}", code="conflict", field="ref", hint=hint)

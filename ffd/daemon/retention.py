@@ -13,9 +13,9 @@ from ffd.errors import Refusal, Unavailable
 
 FIRST_MS = 10_000  # sweep early, so that a short-lived daemon embedded in `ffd run` also cleans up
 EVERY_MS = 3_600_000
-PARTS_COUNT = 10  # sweeps per retention period, so that data is kept at most 10% too long
-TURN_COUNT = 50  # workflows deleted per transaction
-TURNS_COUNT = 200  # transactions per sweep; remaining workflows are left for the next sweep
+SWEEPS_PER_PERIOD = 10  # sweeps per retention period, so that data is kept at most 10% too long
+SWEEP_BATCH_SIZE = 50  # workflows deleted per transaction
+MAX_SWEEP_BATCHES = 200  # transactions per sweep; remaining workflows are left for the next sweep
 PAUSE_MS = 100
 
 
@@ -30,7 +30,7 @@ class Retention:
         """Delete expired workflows periodically until cancelled."""
         policy, pause_ms = self._deps.settings.retention, FIRST_MS
         shortest_ms = min((kept_ms for kept_ms in (policy.success_ms, policy.failure_ms) if kept_ms), default=0)
-        interval_ms = max(FIRST_MS, min(EVERY_MS, shortest_ms // PARTS_COUNT)) if shortest_ms else EVERY_MS
+        interval_ms = max(FIRST_MS, min(EVERY_MS, shortest_ms // SWEEPS_PER_PERIOD)) if shortest_ms else EVERY_MS
         while True:
             await self._deps.clock.sleep_ms(pause_ms)
             pause_ms = interval_ms
@@ -48,20 +48,22 @@ class Retention:
         A crash during a sweep can leave orphaned logs, which use disk space but are never shown.
         """
         policy, removed = self._deps.settings.retention, 0
-        for _ in range(TURNS_COUNT):
-            term = self._engine.reign
+        for _ in range(MAX_SWEEP_BATCHES):
+            term = self._engine.term
             if term is None:
                 break
             await self._deps.failpoints.reach("retention.before")
             async with self._engine.sweeping:
                 now_ms = self._deps.clock.wall_ms()
-                deleted_ids = await self._deps.store.sweep(now_ms, policy.success_ms, policy.failure_ms, TURN_COUNT)
+                deleted_ids = await self._deps.store.sweep(
+                    now_ms, policy.success_ms, policy.failure_ms, SWEEP_BATCH_SIZE
+                )
             for workflow in deleted_ids:
                 term.reads.drop(workflow)
                 term.names.drop(workflow)
                 await self._deps.logs.remove(workflow)
             removed += len(deleted_ids)
-            if len(deleted_ids) < TURN_COUNT:
+            if len(deleted_ids) < SWEEP_BATCH_SIZE:
                 break
             await self._deps.clock.sleep_ms(PAUSE_MS)
         return removed

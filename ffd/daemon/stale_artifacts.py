@@ -10,9 +10,9 @@ import os
 import stat
 from collections.abc import Collection, Iterable
 
-from ffd.core.cache.result_cache import EACH_PATH, with_artifacts
+from ffd.core.cache.result_cache import WILDCARD_PATH, with_artifacts
 
-MOST_COUNT = 1_000  # maximum number of stale paths recorded per workflow
+MAX_STALE_PATHS = 1_000  # maximum number of stale paths recorded per workflow
 
 
 def lost_artifacts(rows: Iterable[bytes], tasks: Collection[str]) -> dict[str, str]:
@@ -31,7 +31,7 @@ def lost_artifacts(rows: Iterable[bytes], tasks: Collection[str]) -> dict[str, s
             if not change_times[path] or int(change_times[path]) > result.origin.ended_at_ms:
                 stale[path] = change_times[path]
                 newest_ms = max(newest_ms, result.origin.ended_at_ms)
-    return stale if len(stale) <= MOST_COUNT else {EACH_PATH: str(newest_ms + 1)}
+    return stale if len(stale) <= MAX_STALE_PATHS else {WILDCARD_PATH: str(newest_ms + 1)}
 
 
 def _change_time(path: str) -> str:

@@ -16,10 +16,10 @@ from ffd.daemon.offline_lease import OfflineLease
 from ffd.errors import PluginError, Refusal
 from ffd.plugins.ports import CopiedStore, Head, Page
 
-FAULTS_COUNT = 5  # maximum number of problems listed in the error message
+MAX_REPORTED_PROBLEMS = 5  # maximum number of problems listed in the error message
 
 
-class Sums:
+class TableChecksums:
     """A running checksum for each table of a store."""
 
     def __init__(self) -> None:
@@ -31,7 +31,7 @@ class Sums:
         for row in page.rows:
             table.update(self._encode(row))
 
-    def differing(self, other: Sums) -> list[str]:
+    def differing(self, other: TableChecksums) -> list[str]:
         """Return the names of the tables whose checksums differ from those in `other`."""
         digests, other_digests = (
             {name: table.digest() for name, table in sums._tables.items()} for sums in (self, other)
@@ -62,7 +62,7 @@ async def copy(
             hint="check that the source and target are not swapped, then copy to an empty store or use --replace to"
             " delete the target's data",
         )
-    source_sums, target_sums = Sums(), Sums()
+    source_sums, target_sums = TableChecksums(), TableChecksums()
     async with aclosing(_read(source, source_sums, held)) as pages:
         if target_head != head or replace:
             await target.fill(pages, held_target.lease, held.lease.epoch)
@@ -78,16 +78,16 @@ async def copy(
     ).faults
     if problems:
         raise PluginError(
-            f"the copy failed verification: {'; '.join(problems[:FAULTS_COUNT])}",
+            f"the copy failed verification: {'; '.join(problems[:MAX_REPORTED_PROBLEMS])}",
             code="damaged",
             hint="the source is unchanged: check it with `ffd fsck`, then copy again with --replace",
         )
     return head
 
 
-async def _read(store: CopiedStore, sums: Sums, lease: OfflineLease) -> AsyncGenerator[Page]:
+async def _read(store: CopiedStore, sums: TableChecksums, lease: OfflineLease) -> AsyncGenerator[Page]:
     async with aclosing(store.pages()) as pages:
         async for page in pages:
             sums.add(page)
             yield page
-            await lease.keep()
+            await lease.renew_if_due()

@@ -26,9 +26,9 @@ from ffd.daemon.clock import Clock
 LAG_SAMPLE_MS = 1_000.0  # one sample per second uses less than 0.1% of a CPU core
 LAG_SAMPLES_COUNT = 600  # a window of ten minutes
 QUANTILES = (0.5, 0.99, 1.0)
-STANDSTILL_S = 5.0
-HEARSAY_MS = 60_000.0
-SECONDS = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10)
+STALL_TIMEOUT_S = 5.0
+LOG_REPEAT_INTERVAL_MS = 60_000.0
+DURATION_BUCKETS_S = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10)
 
 
 class Metrics:
@@ -45,15 +45,15 @@ class Metrics:
             "ffd_outside_retries_total", "Retried calls to the store or runtime", ["what"], registry=registry
         )
         self.gaps = Counter("ffd_watch_gaps_total", "Times a slow subscriber skipped events", registry=registry)
-        self.reigns = Counter("ffd_reigns_total", "Times this daemon became leader", registry=registry)
+        self.leader_terms = Counter("ffd_reigns_total", "Times this daemon became leader", registry=registry)
         self.poisoned = Counter(
             "ffd_poisoned_inputs_total", "Inputs dropped because they triggered a bug", registry=registry
         )
         self.step_s = Histogram(
-            "ffd_step_seconds", "Time to process a batch of inputs", buckets=SECONDS, registry=registry
+            "ffd_step_seconds", "Time to process a batch of inputs", buckets=DURATION_BUCKETS_S, registry=registry
         )
         self.commit_s = Histogram(
-            "ffd_commit_seconds", "Time to commit a batch to the store", buckets=SECONDS, registry=registry
+            "ffd_commit_seconds", "Time to commit a batch to the store", buckets=DURATION_BUCKETS_S, registry=registry
         )
         self.ended = Counter("ffd_ended_workflows_total", "Finished workflows", ["state"], registry=registry)
         ProcessCollector(registry=registry)  # standard process metrics: memory, CPU time and open files
@@ -62,7 +62,7 @@ class Metrics:
         """Register a gauge with the help string `text`. Each scrape calls `read` to get its value."""
         Gauge(name, text, registry=self.registry).set_function(read)
 
-    def show_lag(self, lag: LagSampler) -> None:
+    def register_lag(self, lag: LagSampler) -> None:
         self.registry.register(lag)
 
     def text(self) -> str:
@@ -116,7 +116,7 @@ async def watch_loop(clock: Clock, log: Any) -> None:
     try:
         while True:
             heartbeats.put(True)
-            await clock.sleep_ms(STANDSTILL_S * 500)
+            await clock.sleep_ms(STALL_TIMEOUT_S * 500)
     finally:
         heartbeats.put(False)
 
@@ -125,7 +125,7 @@ def _run_watchdog(thread: int, heartbeats: SimpleQueue[bool], log: Any) -> None:
     is_running = True
     while is_running:
         try:
-            is_running = heartbeats.get(timeout=STANDSTILL_S)
+            is_running = heartbeats.get(timeout=STALL_TIMEOUT_S)
         except Empty:
             stack = traceback.format_stack(sys._current_frames().get(thread))
             log.error("the event loop is blocked", stack="".join(stack))
@@ -155,7 +155,7 @@ class LibraryLogHandler(logging.Handler):
             self._recent[text] = until_ms, suppressed_count + 1
             return
         self._recent = {message: entry for message, entry in self._recent.items() if now_ms < entry[0]}
-        self._recent[text] = now_ms + HEARSAY_MS, 0
+        self._recent[text] = now_ms + LOG_REPEAT_INTERVAL_MS, 0
         extra = {"repeated": suppressed_count} if suppressed_count else {}
         self._log.log(record.levelno, text, source=record.name, exc_info=record.exc_info, **extra)
 

@@ -24,14 +24,14 @@ from ffd.daemon.clock import Alarm, Clock
 from ffd.daemon.inbox import Inbox
 
 CLOCK_JUMP_MS = 1_000  # a larger shift between the wall clock and the monotonic clock counts as a clock jump
-LEAST_CLEARED_COUNT = 1_000  # rebuild the heap once cancelled timers outnumber active ones by this many
+HEAP_REBUILD_THRESHOLD = 1_000  # rebuild the heap once cancelled timers outnumber active ones by this many
 _DUE_MS: Final = 0  # indexes into a heap entry: (due_ms, sequence, scheduled timer)
 _TIMER: Final = 2
 
-LastSign = Callable[[AttemptId], Awaitable[int]]
+LastActivity = Callable[[AttemptId], Awaitable[int]]
 
 
-class Setting(msgspec.Struct, eq=False):
+class ScheduledTimer(msgspec.Struct, eq=False):
     """A timer in the heap.
 
     Attributes:
@@ -50,15 +50,15 @@ class Timers:
     `last_sign` returns the wall-clock time of an attempt's latest activity, which idle timeouts need.
     """
 
-    def __init__(self, clock: Clock, inbox: Inbox, last_sign: LastSign) -> None:
+    def __init__(self, clock: Clock, inbox: Inbox, last_sign: LastActivity) -> None:
         self._clock = clock
         self._inbox = inbox
         self._last_activity_ms = last_sign
-        self._heap: list[tuple[float, int, Setting]] = []
-        self._active: dict[int, dict[AttemptId, dict[str, Setting]]] = {}  # by workflow, attempt and kind
+        self._heap: list[tuple[float, int, ScheduledTimer]] = []
+        self._active: dict[int, dict[AttemptId, dict[str, ScheduledTimer]]] = {}  # by workflow, attempt and kind
         self._count = 0
         self._sequence = 0  # tie-breaker: timers with the same deadline fire in the order they were set
-        self._idle: deque[Setting] = deque()  # expired idle timers that await the activity lookup
+        self._idle: deque[ScheduledTimer] = deque()  # expired idle timers that await the activity lookup
         self._woken = asyncio.Event()
         self._idle_woken = asyncio.Event()
 
@@ -72,7 +72,7 @@ class Timers:
         timer, wall_ms, now_ms = effect.timer, self._clock.wall_ms(), self._clock.monotonic_ms()
         kinds = self._active.setdefault(timer.attempt.workflow, {}).setdefault(timer.attempt, {})
         self._deactivate(kinds.pop(timer.kind, None))
-        kinds[timer.kind] = scheduled = Setting(timer, wall_ms - now_ms)
+        kinds[timer.kind] = scheduled = ScheduledTimer(timer, wall_ms - now_ms)
         self._count += 1
         self._sequence += 1
         due_ms = now_ms + max(0, effect.at_ms - wall_ms)
@@ -80,7 +80,7 @@ class Timers:
         heappush(self._heap, (due_ms, self._sequence, scheduled))
         if is_first:
             self._woken.set()
-        elif len(self._heap) > 2 * self._count + LEAST_CLEARED_COUNT:
+        elif len(self._heap) > 2 * self._count + HEAP_REBUILD_THRESHOLD:
             self._heap = [entry for entry in self._heap if entry[_TIMER].is_set]
             heapify(self._heap)
 
@@ -102,7 +102,7 @@ class Timers:
             for scheduled in kinds.values():
                 self._deactivate(scheduled)
 
-    def _deactivate(self, scheduled: Setting | None) -> None:
+    def _deactivate(self, scheduled: ScheduledTimer | None) -> None:
         if scheduled is not None:
             scheduled.is_set = False
             self._count -= 1
@@ -139,7 +139,7 @@ class Timers:
                 fired.append(TimerFired(scheduled.timer))
         return fired
 
-    def _drop(self, scheduled: Setting) -> None:
+    def _drop(self, scheduled: ScheduledTimer) -> None:
         attempt = scheduled.timer.attempt
         attempts = self._active[attempt.workflow]
         del attempts[attempt][scheduled.timer.kind]

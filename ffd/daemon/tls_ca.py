@@ -14,7 +14,7 @@ from typing import Any
 from ffd.errors import WrongSettings
 
 
-class Authority:
+class CaBundle:
     """A CA certificate file that is reloaded when it changes.
 
     The constructor raises WrongSettings if the file is unusable. If the file becomes unusable later, a warning is

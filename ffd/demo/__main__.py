@@ -17,12 +17,12 @@ import anyio.to_thread
 import msgspec
 
 from ffd.daemon import bootstrap
-from ffd.demo.serve import Asked, cluster
+from ffd.demo.serve import DemoOptions, cluster
 
 
-async def main(folder: Path, asked: Asked) -> None:
+async def main(folder: Path, asked: DemoOptions) -> None:
     try:
-        with bootstrap.ended_by_signals():
+        with bootstrap.cancel_on_signals():
             bootstrap.tune()
             async with cluster(folder, asked) as running:
                 print(running.address, flush=True)
@@ -32,4 +32,4 @@ async def main(folder: Path, asked: Asked) -> None:
 
 
 if __name__ == "__main__":
-    anyio.run(main, Path(sys.argv[1]), msgspec.json.decode(sys.argv[2], type=Asked))
+    anyio.run(main, Path(sys.argv[1]), msgspec.json.decode(sys.argv[2], type=DemoOptions))

@@ -30,7 +30,7 @@ class Call:
         self.call = None
 
 
-class Ticks:
+class TickClock:
     """A wall clock for `VirtualCluster` that fires timers once per tick while `run` is active."""
 
     def __init__(self, clock: Clock) -> None:

@@ -33,33 +33,33 @@ from ffd.simulate.engine import World
 
 HOURS = 24  # Length of the simulated history.
 RECENT_MS = 600_000  # Skip workflows that finished longer ago than this, in workload time.
-LONE_RECENT_MS = 2 * HOUR_MS  # The cutoff for single-task workflows, which are cheap to simulate.
+SINGLE_TASK_RECENT_MS = 2 * HOUR_MS  # The cutoff for single-task workflows, which are cheap to simulate.
 # Submissions and exits are batched into steps to speed up the simulation. Older steps are longer: a step's length is
 # its age divided by STEP_AGE_DIVISOR, but at least MIN_STEP_MS.
-LEAST_STEP_MS, STEP_PART = 240_000, 4
+MIN_STEP_MS, STEP_AGE_DIVISOR = 240_000, 4
 OWNER, LEASE_MS = "the past of the demo", 60_000
 
 
-class Living(msgspec.Struct, frozen=True):
+class RunningAttempt(msgspec.Struct, frozen=True):
     """A running attempt with its launch request (`order`), simulated behavior and start time."""
 
     order: Launch
     behaviour: Behaviour
     began_at_ms: int
 
-    def rest(self, now_ms: int) -> Behaviour:
+    def remaining_behavior(self, now_ms: int) -> Behaviour:
         """Return the attempt's behavior with the duration reduced to the time remaining at `now_ms`."""
         return replace(self.behaviour, duration_ms=max(1, self.began_at_ms + self.behaviour.duration_ms - now_ms))
 
 
-class Past:
+class History:
     """A simulation of the day before the demo starts. Call `run`, then `store` to save the result."""
 
     def __init__(self, work: Work, nodes: tuple[Node, ...], settings: Settings, logs: Logs, now_ms: int) -> None:
         self._work = work
         self._logs = logs
         self._now_ms = now_ms
-        self._launched: dict[AttemptId, Living] = {}
+        self._launched: dict[AttemptId, RunningAttempt] = {}
         self._decisions: list[tuple[int, Decision]] = []
         # Disable preemption. Selecting victims would double the simulation time, and they would have restarted by now
         # anyway.
@@ -79,15 +79,15 @@ class Past:
     def _submissions(self) -> Iterator[tuple[int, Any, Any]]:
         """Yield the previous day's submissions whose workflows are still running or finished recently."""
         for submission in self._work.submits(-1, HOURS):
-            recent_ms = (LONE_RECENT_MS if isinstance(submission.tag, int) else RECENT_MS) / self._work.speed
-            if submission.at_ms + self._work.least_ms(submission) >= -recent_ms:
+            recent_ms = (SINGLE_TASK_RECENT_MS if isinstance(submission.tag, int) else RECENT_MS) / self._work.speed
+            if submission.at_ms + self._work.min_duration_ms(submission) >= -recent_ms:
                 yield self._round_to_step(self._now_ms + submission.at_ms), submission.command, submission.tag
 
     def _step_times(self) -> list[int]:
         """Return the timestamps of the simulation steps in ascending order, ending at the current time."""
         timestamps, age_ms = [self._now_ms], 0.0
         while age_ms < HOURS * HOUR_MS:
-            age_ms += max(LEAST_STEP_MS, age_ms / STEP_PART)
+            age_ms += max(MIN_STEP_MS, age_ms / STEP_AGE_DIVISOR)
             timestamps.append(self._now_ms - round(age_ms / self._work.speed))
         return timestamps[::-1]
 
@@ -98,7 +98,7 @@ class Past:
     def _behave(self, launch: Launch, tag: Any) -> Behaviour:
         behavior = self._work.behave_as(launch, tag)
         now_ms = self._world.now_ms
-        self._launched[launch.attempt] = Living(launch, behavior, now_ms)
+        self._launched[launch.attempt] = RunningAttempt(launch, behavior, now_ms)
         self._logs.began(launch, behavior, now_ms)
         return replace(behavior, duration_ms=self._round_to_step(now_ms + behavior.duration_ms) - now_ms)
 
@@ -106,12 +106,12 @@ class Past:
         self._launched.pop(event.attempt, None)
         self._logs.ended(event.attempt, at_ms)
 
-    def run(self) -> list[Living]:
+    def run(self) -> list[RunningAttempt]:
         """Simulate up to the current time and return the attempts that are still running."""
         world = self._world
         world.run(self._now_ms)
         self._work.tags.update(world.tags)
-        return [self._launched[attempt] for attempt in world.living()]
+        return [self._launched[attempt] for attempt in world.running_attempts()]
 
     async def store(self, store: Store) -> None:
         """Commit the simulated decisions to `store`, as if a previous leader had written them."""

@@ -21,11 +21,11 @@ from ffd.plugins.simulated_task import Behaviour
 
 LINE_MS = 500
 WIDTH, RATE_WIDTH = 72, 18  # Width of a line including its newline, and width of the last column.
-LINES_MOST = 100_000  # Per log.
+MAX_LINES = 100_000  # Per log.
 POLL_MS = 100
 
 
-class Ran(msgspec.Struct):
+class AttemptLog(msgspec.Struct):
     """The information needed to generate an attempt's logs."""
 
     began_at_ms: int
@@ -41,10 +41,10 @@ class Logs:
     def __init__(self, wall_ms: Callable[[], int], drop: Callable[[int], object]) -> None:
         self._wall_ms = wall_ms
         self._on_remove = drop  # Called with the ID of each workflow that retention deletes.
-        self._logs: dict[int, dict[AttemptId, Ran]] = {}
+        self._logs: dict[int, dict[AttemptId, AttemptLog]] = {}
 
     def began(self, order: Launch, behaviour: Behaviour, at_ms: int) -> None:
-        log = Ran(at_ms, len(order.places), order.resources.gpu_count > 1, behaviour.tail.encode())
+        log = AttemptLog(at_ms, len(order.places), order.resources.gpu_count > 1, behaviour.tail.encode())
         self._logs.setdefault(order.attempt.workflow, {})[order.attempt] = log
 
     def ended(self, attempt: AttemptId, at_ms: int) -> None:
@@ -52,12 +52,12 @@ class Logs:
         if log is not None and not log.ended_at_ms:
             log.ended_at_ms = at_ms
 
-    def _find(self, attempt: AttemptId) -> Ran | None:
+    def _find(self, attempt: AttemptId) -> AttemptLog | None:
         return self._logs.get(attempt.workflow, {}).get(attempt)
 
-    def _lines_count(self, log: Ran) -> int:
+    def _lines_count(self, log: AttemptLog) -> int:
         until_ms = log.ended_at_ms or self._wall_ms()
-        return min(1 + max(0, until_ms - log.began_at_ms) // LINE_MS, LINES_MOST)
+        return min(1 + max(0, until_ms - log.began_at_ms) // LINE_MS, MAX_LINES)
 
     def _size(self, attempt: AttemptId, rank: int) -> int:
         log = self._find(attempt)
@@ -107,7 +107,7 @@ class Logs:
         self._on_remove(workflow)
 
 
-def _line(log: Ran, attempt: AttemptId, rank: int, number: int) -> bytes:
+def _line(log: AttemptLog, attempt: AttemptId, rank: int, number: int) -> bytes:
     """Generate the log line with the zero-based index `number`."""
     noise = (attempt.workflow * 31 + attempt.item * 17 + rank * 7 + number * 13) % 97 / 97
     if log.is_training:

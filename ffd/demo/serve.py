@@ -23,8 +23,8 @@ from ffd.core.reports import AnyReport, ReplicaExited
 from ffd.daemon.bootstrap import Running, running
 from ffd.daemon.clock import Clock, SystemClock
 from ffd.daemon.dependencies import Dependencies
-from ffd.demo.cluster import Runtime, Ticks
-from ffd.demo.history import Past
+from ffd.demo.cluster import Runtime, TickClock
+from ffd.demo.history import History
 from ffd.demo.logs import Logs
 from ffd.demo.work import Work
 from ffd.errors import FfdError
@@ -36,15 +36,15 @@ from ffd.settings import DaemonSettings, Retention, Scheduling, Settings, Teleme
 
 # These durations are in workload time. Divide them by the demo's speed to get real time.
 START_MS = 30_000  # Task startup delay, which represents the image pull and the rendezvous.
-KEPT_MS = 5 * 3_600_000  # Retention period for finished workflows.
+RETENTION_MS = 5 * 3_600_000  # Retention period for finished workflows.
 LOST_EVERY_MS, LOST_MS = 2 * 3_600_000, 1_200_000  # Time between node outages, and the length of each outage.
 LOST_STEP = 389  # Index stride for choosing the next node to fail.
 
 HOURS = 3  # Hours of submissions to generate per batch.
-PATIENT_COUNT = 1_000  # Skip submissions while at least this many tasks are pending.
+MAX_PENDING_TASKS = 1_000  # Skip submissions while at least this many tasks are pending.
 
 
-class Asked(msgspec.Struct, frozen=True, kw_only=True):
+class DemoOptions(msgspec.Struct, frozen=True, kw_only=True):
     """The command-line options of `ffd demo`."""
 
     speed: float = 60
@@ -58,11 +58,11 @@ class Demo:
     Call `prepare` before starting the daemon, then call `run` concurrently with the daemon.
     """
 
-    def __init__(self, asked: Asked, clock: Clock) -> None:
+    def __init__(self, asked: DemoOptions, clock: Clock) -> None:
         self.nodes = parse_pretend(f"{asked.nodes_count}x8:H100")
         self.work = Work(asked.speed, asked.seed, asked.nodes_count)
         self.logs = Logs(clock.wall_ms, lambda workflow: self.work.tags.pop(workflow, None))
-        self.ticks = Ticks(clock)
+        self.ticks = TickClock(clock)
         self.cluster = VirtualCluster(self.nodes, clock=self.ticks)
         self.cluster.listeners.append(self._on_report)
         self._speed = asked.speed
@@ -71,7 +71,7 @@ class Demo:
 
     def settings(self, folder: Path) -> Settings:
         """Return the daemon's settings, with durations scaled to the demo's speed."""
-        retention_ms = round(KEPT_MS / self._speed)
+        retention_ms = round(RETENTION_MS / self._speed)
         return Settings(
             daemon=DaemonSettings(
                 state_dir=str(folder), listen=(state_address(str(folder)),), runtime="virtual", store="memory"
@@ -84,10 +84,10 @@ class Demo:
     async def prepare(self, parts: Dependencies) -> Dependencies:
         """Store a day of simulated history and return `parts` with the demo's runtime and log store."""
         self._begin_ms = self._clock.wall_ms()
-        history = Past(self.work, self.nodes, parts.settings, self.logs, self._begin_ms)
+        history = History(self.work, self.nodes, parts.settings, self.logs, self._begin_ms)
         attempts = history.run()
         await history.store(parts.store)
-        behaviors = {attempt.order.attempt: attempt.rest(self._begin_ms) for attempt in attempts}
+        behaviors = {attempt.order.attempt: attempt.remaining_behavior(self._begin_ms) for attempt in attempts}
         self.cluster.behave = lambda launch, rank: behaviors[launch.attempt]
         for attempt in attempts:
             for rank in range(len(attempt.order.places)):
@@ -117,7 +117,7 @@ class Demo:
         for number in count():
             for submission in self.work.submits(number, HOURS):
                 await self._clock.sleep_ms(self._begin_ms + submission.at_ms - self._clock.wall_ms())
-                if (await engine.status()).ready_count >= PATIENT_COUNT:
+                if (await engine.status()).ready_count >= MAX_PENDING_TASKS:
                     continue
                 with suppress(FfdError):  # The user may have disabled the tenant.
                     response = await engine.ask(submission.command)
@@ -134,7 +134,7 @@ class Demo:
 
 
 @asynccontextmanager
-async def cluster(folder: Path, asked: Asked) -> AsyncIterator[Running]:
+async def cluster(folder: Path, asked: DemoOptions) -> AsyncIterator[Running]:
     """Run the demo daemon for the duration of the context, keeping all of its files in `folder`."""
     demo = Demo(asked, SystemClock())
     async with running(demo.settings(folder), demo.prepare) as daemon, anyio.create_task_group() as group:

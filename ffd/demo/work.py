@@ -18,16 +18,16 @@ from ffd.core.commands import AnyCommand, SetQuota, Submit
 from ffd.core.effects import Launch
 from ffd.plugins.simulated_task import NOOP, Behaviour
 from ffd.simulate.synthetic import RawSynthetic, read_synthetic
-from ffd.simulate.workload import Lengths, Workload
+from ffd.simulate.workload import Durations, Workload
 
 FILE = Path(__file__).with_name("workload.yaml")
 FILE_NODES_COUNT = 1_000  # The cluster size that the file is written for. The load is scaled to other sizes.
 HOUR_MS = 3_600_000
 SEEDS_COUNT = 1_000_000  # Batch seeds reserved for each demo seed.
-GANG_PART = 4  # Skip workflows with a gang that needs more than a quarter of the nodes.
-UNTOLD_MS = 600_000  # Duration of a manually submitted task that does not set VIRTUAL_DURATION.
-SICK_PART = 0.003  # Fraction of nodes on which tasks fail shortly after starting.
-SICK_MS = 120_000
+MAX_GANG_DIVISOR = 4  # Skip workflows with a gang that needs more than a quarter of the nodes.
+DEFAULT_DURATION_MS = 600_000  # Duration of a manually submitted task that does not set VIRTUAL_DURATION.
+FAULTY_NODE_FRACTION = 0.003  # Fraction of nodes on which tasks fail shortly after starting.
+FAULTY_NODE_RUN_MS = 120_000
 PEOPLE = ("ana", "chen", "dmitri", "fatima", "george", "ines", "kofi", "lena", "mateo", "priya", "sam", "yuki")
 
 
@@ -54,10 +54,10 @@ GPU_FAULTS = (
     Fault("", "", "RuntimeError: loss is nan at step 1840\n"),
     *FAULTS,
 )
-SICK = Fault("gpu-error", "XID 79: a GPU has fallen off the bus", "CUDA error: device is lost\n")
+FAULTY_NODE_FAILURE = Fault("gpu-error", "XID 79: a GPU has fallen off the bus", "CUDA error: device is lost\n")
 
 
-class Drawn(NamedTuple):
+class Submission(NamedTuple):
     """A generated submission. `tag` holds the task durations in the format that `Workload` uses."""
 
     at_ms: int
@@ -96,7 +96,7 @@ class Work:
     def _scaled(self, amount: int) -> int:
         return amount * self._nodes_count // FILE_NODES_COUNT
 
-    def submits(self, number: int, hours: int) -> Iterator[Drawn]:
+    def submits(self, number: int, hours: int) -> Iterator[Submission]:
         """Generate one batch of submissions in chronological order.
 
         The batch covers `hours` hours and begins `number * hours` hours after the demo starts. `number` can be
@@ -111,12 +111,12 @@ class Work:
         self._workload = read_synthetic(str(FILE), change=change)
         return self._submissions(self._workload, number * hours * HOUR_MS)
 
-    def _submissions(self, workload: Workload, begin_ms: int) -> Iterator[Drawn]:
+    def _submissions(self, workload: Workload, begin_ms: int) -> Iterator[Submission]:
         for index, (at_ms, command, tag) in enumerate(workload.feed(begin_ms)):
             assert isinstance(command, Submit)
-            if max(task.gang.replicas for task in command.spec.tasks) * GANG_PART <= self._nodes_count:
+            if max(task.gang.replicas for task in command.spec.tasks) * MAX_GANG_DIVISOR <= self._nodes_count:
                 user = PEOPLE[(index * 7 + len(command.project)) % len(PEOPLE)]
-                yield Drawn(round(at_ms / self.speed), replace(self._with_team_prefix(command), by=user), tag)
+                yield Submission(round(at_ms / self.speed), replace(self._with_team_prefix(command), by=user), tag)
 
     def _with_team_prefix(self, command: Submit) -> Submit:
         """Prefix the workflow's name with its team, so that workflow handles are unique across projects."""
@@ -128,7 +128,7 @@ class Work:
             renamed = self._renamed[key] = replace(command, spec=spec, spec_digest=digest)
         return renamed
 
-    def least_ms(self, drawn: Drawn) -> int:
+    def min_duration_ms(self, drawn: Submission) -> int:
         """Return the workflow's duration if its tasks run in sequence without waiting in the queue."""
         tag = drawn.tag
         total = tag if isinstance(tag, int) else sum(tag.longest_ms(task) or 0 for task in tag.slots)
@@ -143,14 +143,17 @@ class Work:
             return replace(NOOP, duration_ms=2 * behavior.duration_ms)
         return behavior
 
-    def behave_as(self, order: Launch, tag: int | Lengths | None) -> Behaviour:
+    def behave_as(self, order: Launch, tag: int | Durations | None) -> Behaviour:
         """Return the simulated duration and outcome of a whole gang, given the task durations in `tag`."""
         if tag is None:
             behavior = self._workload.behave(order, None)
-            return Behaviour(UNTOLD_MS / self.speed) if behavior is NOOP else behavior
+            return Behaviour(DEFAULT_DURATION_MS / self.speed) if behavior is NOOP else behavior
         behavior = self._workload.behave(order, tag)
-        if self._random_fraction(order.places[0].node) < SICK_PART:
-            behavior, failure = replace(behavior, duration_ms=min(SICK_MS, behavior.duration_ms), exit_code=1), SICK
+        if self._random_fraction(order.places[0].node) < FAULTY_NODE_FRACTION:
+            behavior, failure = (
+                replace(behavior, duration_ms=min(FAULTY_NODE_RUN_MS, behavior.duration_ms), exit_code=1),
+                FAULTY_NODE_FAILURE,
+            )
         elif behavior.exit_code:
             failures = GPU_FAULTS if order.resources.gpu_count else FAULTS
             failure = failures[int(self._random_fraction(order.attempt.label()) * len(failures))]

@@ -16,13 +16,13 @@ from typing import TypeVar
 import anyio.to_thread
 
 QUICK_S = 0.002  # Operations run in the event loop while their average duration is below this.
-NEWEST_PART = 0.1  # Weight of the newest sample. One 20 ms operation moves the next ones to a thread.
+SMOOTHING_FACTOR = 0.1  # Weight of the newest sample. One 20 ms operation moves the next ones to a thread.
 THREADS_COUNT = 32  # Maximum threads per disk, including those whose caller was cancelled.
 
 T = TypeVar("T")
 
 
-class Pace:
+class LatencyTracker:
     """An exponential moving average of the duration of disk operations. `mean_s` is the initial estimate."""
 
     def __init__(self, mean_s: float) -> None:
@@ -37,7 +37,7 @@ class Pace:
         try:
             return work(*args)
         finally:
-            self._mean_s += (time.monotonic() - began_s - self._mean_s) * NEWEST_PART
+            self._mean_s += (time.monotonic() - began_s - self._mean_s) * SMOOTHING_FACTOR
 
 
 class Disk:
@@ -48,7 +48,7 @@ class Disk:
     """
 
     def __init__(self, is_shared: bool) -> None:
-        self._latency = Pace(0.0)
+        self._latency = LatencyTracker(0.0)
         self._threads = anyio.CapacityLimiter(THREADS_COUNT)
         self._shared_executor = ThreadPoolExecutor(THREADS_COUNT, "ffd-shared-disk") if is_shared else None
 

@@ -102,7 +102,7 @@ def is_apart(logs: LogStore) -> bool:
     return _supports(logs, ports.DeclaresSeparateLogs) and bool(logs.is_apart)
 
 
-def copied(store: Store, name: str) -> CopiedStore:
+def require_copyable(store: Store, name: str) -> CopiedStore:
     """Return `store` if it supports copying, or raise Refusal. `name` is the plugin name for the error message."""
     if not _supports(store, CopiedStore):
         raise Refusal(f"the {name} store does not support copying", hint="use the sqlite or postgres store")

@@ -10,7 +10,7 @@ import re
 from ffd.core.model import Node
 from ffd.errors import Refusal
 
-NODES_MOST, GPUS_MOST = 20_000, 64
+MAX_NODES, MAX_GPUS_PER_NODE = 20_000, 64
 NODES_PER_RACK, RACKS_PER_BLOCK, NUMA_NODES = 16, 4, 2
 
 _NODE_GROUP = re.compile(r"([0-9]{1,5})x([0-9]{1,2})(?::([A-Za-z0-9._-]{1,40}))?")
@@ -26,7 +26,7 @@ def parse_pretend(text: str) -> tuple[Node, ...]:
     for group in text.split(","):
         match = _NODE_GROUP.fullmatch(group)
         count, gpus = (int(match[1]), int(match[2])) if match else (0, 0)
-        if not match or not 1 <= count <= NODES_MOST - len(nodes) or gpus > GPUS_MOST:
+        if not match or not 1 <= count <= MAX_NODES - len(nodes) or gpus > MAX_GPUS_PER_NODE:
             raise Refusal(
                 f"invalid simulated nodes {text!r}: expected NODESxGPUS:MODEL",
                 field="daemon.pretend",

@@ -54,7 +54,7 @@ class Behaviour(msgspec.Struct, frozen=True, gc=False):
 NOOP = Behaviour()
 
 
-def told_by_environment(order: Launch, rank: int) -> Behaviour:
+def behavior_from_env(order: Launch, rank: int) -> Behaviour:
     """Read a simulated replica's behavior from its environment variables.
 
     The variables are VIRTUAL_DURATION (`90s`, `500ms` or a number of seconds), VIRTUAL_EXIT (0 to 255) and

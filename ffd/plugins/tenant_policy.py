@@ -40,7 +40,7 @@ def tenant_name(project: str) -> str:
     return f"{readable}---{sha256(project.encode()).hexdigest()[:DIGEST_CHARS]}"
 
 
-def filled(rule: str, project: str) -> str:
+def expand_tenant(rule: str, project: str) -> str:
     """Replace `{tenant}` in a setting with the project's tenant name."""
     return rule.replace(TENANT, tenant_name(project)) if TENANT in rule else rule
 
@@ -77,7 +77,7 @@ class RequestedResources(msgspec.Struct, frozen=True):
     templates: frozenset[str]
 
 
-def asked(spec: Spec) -> RequestedResources:
+def requested_resources(spec: Spec) -> RequestedResources:
     tasks = spec.tasks + spec.finally_tasks
     claims = {volume.claim for task in tasks for volume in task.volumes}
     secrets = {secret for task in tasks for secret in task.secrets.values()}
@@ -123,7 +123,7 @@ def check_secrets(secrets: Iterable[str], project: str, allowed: tuple[str, ...]
 
 def _check_names(noun: str, names: Iterable[str], project: str, allowed: tuple[str, ...], field: str) -> None:
     """Raise Refusal (forbidden) unless each name matches a pattern in `allowed`. A trailing `*` matches any suffix."""
-    rules = [filled(rule, project) for rule in allowed]
+    rules = [expand_tenant(rule, project) for rule in allowed]
     for name in names:
         if not any(name == rule or (rule[-1] == "*" and name.startswith(rule[:-1])) for rule in rules):
             detail = f"allowed: {', '.join(rules)}" if rules else f"this daemon allows no {noun}s"

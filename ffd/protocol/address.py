@@ -16,7 +16,13 @@ from ffd.contexts import default_address, default_state_dir, found_address, stat
 from ffd.errors import FfdError, Refusal, Unavailable
 
 __all__ = [
-    "Address", "default_address", "default_state_dir", "found_address", "led_by", "parse_address", "state_address",
+    "Address",
+    "default_address",
+    "default_state_dir",
+    "found_address",
+    "parse_address",
+    "state_address",
+    "with_leader_address",
 ]  # fmt: skip
 
 Scheme = Literal["unix", "grpc", "grpcs", "http", "https"]
@@ -80,7 +86,7 @@ def parse_address(text: str, schemes: tuple[str, ...] = ("unix", "grpc", "grpcs"
     )
 
 
-def led_by(error: FfdError, scheme: str) -> FfdError:
+def with_leader_address(error: FfdError, scheme: str) -> FfdError:
     """Reduce the leader addresses in a standby's error to the one that matches the client's scheme.
 
     The error's hint lists one address per line. The first is used if none matches. Other errors are returned unchanged.

@@ -118,11 +118,11 @@ def from_proto(kind: type[S], message: Any) -> S:
     return kind(**values)
 
 
-def many(values: Iterable[msgspec.Struct]) -> list[Any]:
+def to_protos(values: Iterable[msgspec.Struct]) -> list[Any]:
     return [to_proto(value) for value in values]
 
 
-def fitting(values: Iterable[msgspec.Struct], limit_bytes: int) -> tuple[list[Any], bool]:
+def to_protos_within(values: Iterable[msgspec.Struct], limit_bytes: int) -> tuple[list[Any], bool]:
     """Convert as many structs as fit in `limit_bytes`, always including the first.
 
     Returns the protobuf messages and whether any structs were left out.
@@ -199,7 +199,7 @@ def _field(name: str, proto: FieldDescriptor) -> _Field:
         return _Field(name, name, None, tuple if _is_repeated(proto) else None, proto.containing_oneof is not None)
     struct = _STRUCTS[proto.message_type.full_name]
     if _is_repeated(proto):
-        return _Field(name, name, many, lambda values: tuple(from_proto(struct, value) for value in values), False)
+        return _Field(name, name, to_protos, lambda values: tuple(from_proto(struct, value) for value in values), False)
     return _Field(name, name, to_proto, lambda value: from_proto(struct, value), True)
 
 

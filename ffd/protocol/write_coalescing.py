@@ -12,10 +12,10 @@ from typing import Any
 from grpclib.protocol import H2Protocol
 from h2.events import AlternativeServiceAvailable, UnknownFrameReceived
 
-TURN_BYTES = 64 << 10  # flush immediately above this size, so that the transport's flow control still works
+FLUSH_THRESHOLD_BYTES = 64 << 10  # flush immediately above this size, so that the transport's flow control still works
 
 
-class Gathered(asyncio.Transport):
+class CoalescingTransport(asyncio.Transport):
     """A transport wrapper that coalesces writes. It implements only the methods that grpclib uses."""
 
     def __init__(self, transport: asyncio.Transport) -> None:
@@ -30,7 +30,7 @@ class Gathered(asyncio.Transport):
             self._call_soon(self._flush)
         self._buffer.append(bytes(data))
         self._size += len(data)
-        if self._size > TURN_BYTES:
+        if self._size > FLUSH_THRESHOLD_BYTES:
             self._flush()
 
     def _flush(self) -> None:
@@ -51,12 +51,12 @@ class Gathered(asyncio.Transport):
         return self._transport.get_extra_info(name, default)
 
 
-class GatheredProtocol(H2Protocol):
+class CoalescingProtocol(H2Protocol):
     """The grpclib HTTP/2 protocol with write coalescing."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
-        super().connection_made(Gathered(transport))
+        super().connection_made(CoalescingTransport(transport))
         for kind in (UnknownFrameReceived, AlternativeServiceAvailable):  # must be ignored (RFC 9113, section 5.5)
             self.processor.processors[kind] = _ignore
 

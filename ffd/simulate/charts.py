@@ -125,7 +125,7 @@ def _sums(plot: Plot) -> list[float]:
     return [sum(levels) for levels in zip(*(line.used for line in plot.lines), strict=True)]
 
 
-def tenants_of(results: Sequence[Result]) -> dict[str, int]:
+def tenant_colors(results: Sequence[Result]) -> dict[str, int]:
     """Assign a color index to each plotted tenant. A tenant has the same color in all results."""
     lines: list[Line] = [line for result in results for line in result.plot.lines]
     return {name: number for number, name in enumerate(dict.fromkeys(line.tenant for line in lines))}

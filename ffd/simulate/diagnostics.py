@@ -12,11 +12,11 @@ from ffd.core import text
 from ffd.core.document import Fault, clean, render
 from ffd.errors import Refusal
 
-LISTED_COUNT = 50
-COUNTED_COUNT = 1_000
+MAX_LISTED_ERRORS = 50
+MAX_COUNTED_ERRORS = 1_000
 
 
-class InputFaults(Refusal):
+class InvalidInput(Refusal):
     """An error raised when an input file of a simulation is invalid.
 
     Attributes:
@@ -32,7 +32,7 @@ class InputFaults(Refusal):
         super().__init__(f"{clean(filename)}: {summary}{more}; nothing was simulated")
 
 
-class TooMany(Exception):
+class TooManyErrors(Exception):
     """Raised to stop reading a file that has too many errors. The function that started reading catches it."""
 
 
@@ -46,19 +46,19 @@ class FaultList:
 
     def add(self, fault: Fault, line_text: str = "") -> None:
         self.count += 1
-        if len(self._errors) < LISTED_COUNT:
+        if len(self._errors) < MAX_LISTED_ERRORS:
             self._errors.append((fault, line_text))
-        if self.count >= COUNTED_COUNT:
-            raise TooMany
+        if self.count >= MAX_COUNTED_ERRORS:
+            raise TooManyErrors
 
-    def refuse(self) -> None:
+    def raise_if_any(self) -> None:
         """Raise `InvalidInput` if any errors were added."""
         if not self.count:
             return
         texts = [render(fault, _OneLine(fault.line, text), self.filename) for fault, text in self._errors]
         unlisted_count = self.count - len(self._errors)
         more = f" and at least {unlisted_count} more" if unlisted_count else ""
-        raise InputFaults(self.filename, (fault for fault, _ in self._errors), texts, more)
+        raise InvalidInput(self.filename, (fault for fault, _ in self._errors), texts, more)
 
 
 class _OneLine(list[str]):

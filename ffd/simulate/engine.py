@@ -28,7 +28,7 @@ from ffd.core import effects as ef
 from ffd.core.commands import Accepted, AnyCommand, Approve, Submit
 from ffd.core.decision import Decision
 from ffd.core.events import ApprovalAsked, NodesChanged, NodesUpdated
-from ffd.core.invariants import Broken, check
+from ffd.core.invariants import InvariantViolation, check
 from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Place, Timer
 from ffd.core.reports import (
@@ -45,15 +45,17 @@ from ffd.errors import FfdError
 from ffd.plugins.simulated_task import Behaviour
 
 AnyInput = AnyCommand | AnyReport
-Fed = tuple[int, AnyInput, Any]  # (at_ms, input, tag); `behave` receives the tag for each launch of that workflow
+TimedInput = tuple[
+    int, AnyInput, Any
+]  # (at_ms, input, tag); `behave` receives the tag for each launch of that workflow
 Behave = Callable[[ef.Launch, Any], Behaviour]
 Hook = Callable[[int, Any], None]
 
 # A simulated daemon accepts traces of any size, so the limits on workflows, tasks and items are lifted.
 UNBOUNDED = Limits(live_workflows_count=1 << 60, live_tasks_count=1 << 60, fanout_items_count=1 << 60)
-REFUSALS_COUNT = 20  # how many rejections are stored with their timestamp; the rest are only counted
+MAX_STORED_REJECTIONS = 20  # how many rejections are stored with their timestamp; the rest are only counted
 TERM, KILL = 15, 9
-LEAST_STALE_COUNT = 1_000  # minimum number of stale entries before the timer heap is compacted
+MIN_STALE_TIMERS = 1_000  # minimum number of stale entries before the timer heap is compacted
 
 
 def approve(workflow: int, task: str) -> Approve:
@@ -118,7 +120,7 @@ class World:
         self._timers: list[tuple[int, int, Timer]] = []
         self._armed: dict[int, dict[tuple[str, AttemptId], int]] = {}  # workflow -> (kind, attempt) -> sequence
         self._armed_count = 0
-        self._feeds: list[tuple[int, int, AnyInput, Any, Iterator[Fed]]] = []
+        self._feeds: list[tuple[int, int, AnyInput, Any, Iterator[TimedInput]]] = []
         self._feed_count = 0
         self._sequence = 0
         self._effect_handlers: dict[type, Callable[[Any], None] | None] = {
@@ -137,7 +139,7 @@ class World:
         """Queue inputs for the current time, ahead of any exits, timers and fed inputs that are also due."""
         self._next_inputs += inputs
 
-    def feed(self, inputs: Iterable[Fed]) -> None:
+    def feed(self, inputs: Iterable[TimedInput]) -> None:
         """Add a stream of inputs, which must be sorted by time.
 
         An input with a past timestamp is delivered immediately. Inputs with equal timestamps are delivered in the order
@@ -146,7 +148,7 @@ class World:
         self._feed_count += 1
         self._pull(self._feed_count, iter(inputs))
 
-    def _pull(self, feed_index: int, feed: Iterator[Fed]) -> None:
+    def _pull(self, feed_index: int, feed: Iterator[TimedInput]) -> None:
         entry = next(feed, None)
         if entry is not None:
             at_ms, message, tag = entry
@@ -244,13 +246,13 @@ class World:
                     self.tags[answer.workflow] = tag
             elif isinstance(answer, FfdError):
                 self.refused_count += 1
-                if len(self.refusals) < REFUSALS_COUNT:
+                if len(self.refusals) < MAX_STORED_REJECTIONS:
                     self.refusals.append((self.now_ms, answer))
 
     def _check(self) -> None:
         violations = check(self.state)
         if violations:
-            raise Broken("\n".join([f"at {self.now_ms} ms, step {self.step_count}:", *violations]))
+            raise InvariantViolation("\n".join([f"at {self.now_ms} ms, step {self.step_count}:", *violations]))
 
     # -------------------------------------------------------------------------------- the runtime
 
@@ -282,7 +284,7 @@ class World:
             heappush(self._exits_at_ms, at_ms)
         due.append((token, attempt))
 
-    def living(self) -> list[AttemptId]:
+    def running_attempts(self) -> list[AttemptId]:
         """Return the running attempts in the order in which they started."""
         return list(self._running)
 
@@ -357,7 +359,7 @@ class World:
         self._armed_count += key not in timers
         self._sequence = timers[key] = self._sequence + 1
         heappush(self._timers, (effect.at_ms, self._sequence, timer))
-        if len(self._timers) > 2 * self._armed_count + LEAST_STALE_COUNT:
+        if len(self._timers) > 2 * self._armed_count + MIN_STALE_TIMERS:
             self._timers = [entry for entry in self._timers if self._is_armed(*entry)]
             heapify(self._timers)
 

@@ -20,11 +20,11 @@ from ffd.core.spec import Task
 from ffd.core.state.apply import State
 from ffd.core.text import duration_text
 from ffd.core.workflow.live import LiveWorkflow
-from ffd.plugins.simulated_task import NOOP, Behaviour, told_by_environment
+from ffd.plugins.simulated_task import NOOP, Behaviour, behavior_from_env
 
 ASSUMED_MS = 3_600_000
-TOLD = "taken from VIRTUAL_DURATION"
-LEARNT = "estimated from earlier attempts"
+FROM_ENVIRONMENT = "taken from VIRTUAL_DURATION"
+FROM_HISTORY = "estimated from earlier attempts"
 TIMEOUT = "estimated from timeout.run"
 NAMES_COUNT = 5
 
@@ -34,7 +34,9 @@ class Estimates:
 
     def __init__(self, state: State, assumed_ms: int = ASSUMED_MS) -> None:
         self.state = state
-        self.forecast = state.forecast.copied()  # a copy, so that simulated durations do not feed back into estimates
+        self.forecast = (
+            state.duration_estimates.copied()
+        )  # a copy, so that simulated durations do not feed back into estimates
         self.assumed_ms = assumed_ms
         self.bases: Counter[str] = Counter()
         self.unknown: dict[str, None] = {}  # the first few tasks that got the default duration (an ordered set)
@@ -48,9 +50,9 @@ class Estimates:
         assert current is not None
         live, _, _, attempt = current
         task = live.dag.tasks[order.attempt.task]
-        configured = told_by_environment(_with_environment(order, task), 0)
+        configured = behavior_from_env(_with_environment(order, task), 0)
         if configured is not NOOP:
-            self.bases[TOLD] += 1
+            self.bases[FROM_ENVIRONMENT] += 1
             return configured
         length_ms = self._duration_ms(live, task)
         ran_ms = now_ms - (attempt.running_at_ms or now_ms)
@@ -59,7 +61,7 @@ class Estimates:
     def _duration_ms(self, live: LiveWorkflow, task: Task) -> int:
         basis = self.forecast.basis(live.series, task)
         if basis:
-            self.bases[LEARNT if basis == "learnt" else TIMEOUT] += 1
+            self.bases[FROM_HISTORY if basis == "learnt" else TIMEOUT] += 1
             return self.forecast.duration_ms(live.series, task)
         self.bases[f"assumed to be {duration_text(self.assumed_ms)}"] += 1
         if len(self.unknown) <= NAMES_COUNT:

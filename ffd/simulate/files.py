@@ -17,10 +17,10 @@ from typing import Any, TypeVar, cast
 
 from ffd.core.document import DocumentLimits, Fault, render
 from ffd.core.document.decoding import read_as
-from ffd.core.document.diagnostics import Faults
+from ffd.core.document.diagnostics import Diagnostics
 from ffd.core.document.raw import Raw
 from ffd.errors import Refusal
-from ffd.simulate.diagnostics import FaultList, InputFaults
+from ffd.simulate.diagnostics import FaultList, InvalidInput
 from ffd.source import Parsed, parse_source, source_lines
 
 T = TypeVar("T", bound=Raw)
@@ -28,7 +28,7 @@ STDIN = "-"
 MAGIC = b"\x1f\x8b"
 LINE_CHARS = 32 << 20  # maximum length of one line in a trace
 START_BYTES = 8 << 10  # bytes read to detect a file's format
-BYTES = "surrogateescape"  # decodes invalid UTF-8 to characters from U+DC80 up, so that errors can locate it
+DECODE_ERRORS = "surrogateescape"  # decodes invalid UTF-8 to characters from U+DC80 up, so that errors can locate it
 _INVALID_BYTE = re.compile("[\udc80-\udcff]")
 
 
@@ -42,7 +42,7 @@ def text_lines(path: str) -> Iterator[str]:
         with _open(path) as stream:
             binary: Any = gzip.GzipFile(fileobj=stream) if stream.peek(2)[:2] == MAGIC else stream
             buffered = binary if isinstance(binary, io.BufferedReader) else io.BufferedReader(binary)
-            text = io.TextIOWrapper(buffered, encoding=_encoding(buffered.peek(2)), errors=BYTES, newline="")
+            text = io.TextIOWrapper(buffered, encoding=_encoding(buffered.peek(2)), errors=DECODE_ERRORS, newline="")
             while line := text.readline(LINE_CHARS):
                 number += 1
                 if len(line) >= LINE_CHARS:
@@ -62,10 +62,10 @@ def _raise_encoding_error(path: str, line: int, column: int, byte: int) -> None:
     errors = FaultList(path)
     message = f"the file is not UTF-8: found the invalid byte 0x{byte:02x}"
     errors.add(Fault(message, line=line, column=column, hint="save the file as UTF-8 (in Excel: CSV UTF-8)"))
-    errors.refuse()
+    errors.raise_if_any()
 
 
-def beginning(path: str) -> list[str]:
+def peek_lines(path: str) -> list[str]:
     """Return the first lines of a file or of stdin, without consuming them."""
     try:
         stream = _open(path)
@@ -86,7 +86,7 @@ def _open(path: str) -> io.BufferedReader:
     return cast(io.BufferedReader, sys.stdin.buffer if path == STDIN else Path(path).open("rb", START_BYTES))
 
 
-def read_mapping(path: str, kind: type[T], finish: Callable[[T, Faults, Parsed], Any]) -> Any:
+def read_mapping(path: str, kind: type[T], finish: Callable[[T, Diagnostics, Parsed], Any]) -> Any:
     """Decode a YAML or JSON file as the struct type `kind`, and return `finish(raw, faults, parsed)`.
 
     Invalid parts of the file are omitted from `raw`. Raises `InvalidInput` with all decoding errors and any errors that
@@ -100,12 +100,12 @@ def read_mapping(path: str, kind: type[T], finish: Callable[[T, Faults, Parsed],
     errors: Iterable[Fault] = parsed.faults
     result = None
     if parsed.is_readable:
-        faults = Faults(parsed.locate, DocumentLimits().faults_count)
+        faults = Diagnostics(parsed.locate, DocumentLimits().faults_count)
         raw = read_as(kind, parsed.mapping, (), faults)
         if raw is not None:
             result = finish(raw, faults, parsed)
         errors = sorted((*parsed.faults, *faults.sorted()), key=lambda error: (error.line, error.column))
     if errors:
         lines = source_lines(data)
-        raise InputFaults(path, errors, [render(error, lines, path) for error in errors])
+        raise InvalidInput(path, errors, [render(error, lines, path) for error in errors])
     return result

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from html import escape
 from typing import Any
 
-from ffd.simulate.charts import Scale, gantt, scale_of, span_text, tenants_of, used_chart, waiting_chart
+from ffd.simulate.charts import Scale, gantt, scale_of, span_text, tenant_colors, used_chart, waiting_chart
 from ffd.simulate.result import PLOTTED_COUNT, Result, Share, SizeWaits
 
 # Twelve colors that are distinguishable on light and dark backgrounds, and a gray for all other tenants.
@@ -53,7 +53,7 @@ svg .bar.failed + .inbar, svg .bar.preempted + .inbar, svg .bar.cancelled + .inb
 
 def page(results: Sequence[Result]) -> str:
     """Return the complete HTML report for the results."""
-    colors = tenants_of(results)
+    colors = tenant_colors(results)
     others = len(colors)
     style = STYLE + "".join(
         f".t{number} {{ fill: {color}; }} .t{number}.line {{ fill: none; stroke: {color}; }}\n"

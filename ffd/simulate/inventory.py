@@ -17,12 +17,12 @@ from typing import Annotated, TypeVar
 from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
-from ffd.core.document.diagnostics import Faults
+from ffd.core.document.diagnostics import Diagnostics
 from ffd.core.document.raw import Count, Positive, Raw, Size
 from ffd.core.document.scalars import InvalidScalar, cpu_millis, gpus, size_bytes
 from ffd.core.model import Node
 from ffd.errors import Refusal
-from ffd.plugins.pretend import NODES_MOST, parse_pretend
+from ffd.plugins.pretend import MAX_NODES, parse_pretend
 from ffd.simulate.files import STDIN, read_mapping
 from ffd.source import Parsed
 
@@ -75,7 +75,7 @@ def more_nodes(text: str, there: tuple[Node, ...]) -> tuple[Node, ...]:
     """
     taken = {node.name for node in there}
     added = read_nodes(text)
-    prefixes = ("added", *(f"added{k}" for k in range(2, NODES_MOST)))
+    prefixes = ("added", *(f"added{k}" for k in range(2, MAX_NODES)))
     prefix = next(name for name in prefixes if f"{name}-{added[0].name}" not in taken)
     return tuple(
         replace(
@@ -87,7 +87,7 @@ def more_nodes(text: str, there: tuple[Node, ...]) -> tuple[Node, ...]:
     )
 
 
-def _nodes(raw: RawInventory, errors: Faults, parsed: Parsed) -> tuple[Node, ...]:
+def _nodes(raw: RawInventory, errors: Diagnostics, parsed: Parsed) -> tuple[Node, ...]:
     nodes: list[Node] = []
     names: set[str] = set()
     for index, group in enumerate(raw.nodes):
@@ -95,8 +95,8 @@ def _nodes(raw: RawInventory, errors: Faults, parsed: Parsed) -> tuple[Node, ...
             errors.add(("nodes", index, "name"), f"duplicate node group name `{group.name}`")
         names.add(group.name)
         count = 1 if group.count is UNSET else group.count
-        if len(nodes) + count > NODES_MOST:
-            errors.add(("nodes", index), f"the cluster exceeds the limit of {NODES_MOST} nodes", code="limit")
+        if len(nodes) + count > MAX_NODES:
+            errors.add(("nodes", index), f"the cluster exceeds the limit of {MAX_NODES} nodes", code="limit")
             return ()
         nodes += _group(group, count, index, errors)
     if not nodes:
@@ -104,7 +104,7 @@ def _nodes(raw: RawInventory, errors: Faults, parsed: Parsed) -> tuple[Node, ...
     return tuple(sorted(nodes, key=lambda node: node.name))
 
 
-def _group(group: RawGroup, count: int, index: int, errors: Faults) -> list[Node]:
+def _group(group: RawGroup, count: int, index: int, errors: Diagnostics) -> list[Node]:
     read = _FieldParser(group, index, errors)
     gpu_count, model = read("gpus", gpus, (0, ""))
     labels = {} if group.labels is UNSET else group.labels
@@ -132,7 +132,7 @@ def _group(group: RawGroup, count: int, index: int, errors: Faults) -> list[Node
 class _FieldParser:
     """A parser for the fields of a node group that have their own syntax, such as `H100:8` or `80Gi`."""
 
-    def __init__(self, group: RawGroup, index: int, errors: Faults) -> None:
+    def __init__(self, group: RawGroup, index: int, errors: Diagnostics) -> None:
         self._group, self._index, self._errors = group, index, errors
 
     def __call__(self, field: str, parse: Callable[[object], T], missing: T) -> T:

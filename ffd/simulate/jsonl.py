@@ -28,14 +28,14 @@ from msgspec.structs import replace
 from ffd.core.document import Fault, Locate, Path, compile_document, show_path
 from ffd.core.document.diagnostics import Nowhere
 from ffd.core.spec import Spec, Task
-from ffd.simulate.diagnostics import FaultList, TooMany, did_you_mean
+from ffd.simulate.diagnostics import FaultList, TooManyErrors, did_you_mean
 from ffd.simulate.trace import DEFAULT_PROJECT
-from ffd.simulate.trace.cells import LATEST_S, LONGEST_S, one_line
-from ffd.simulate.workload import LONGEST_MS, Lengths, Workload, declare
+from ffd.simulate.trace.cells import LATEST_S, LONGEST_S, normalize_name
+from ffd.simulate.workload import LONGEST_MS, Durations, Workload, declare_durations
 from ffd.source import Parsed, parse_source
 
-OWN = ("at_s", "duration_s", "exit_code")
-WHOSE = ("name", "project")
+TRACE_FIELDS = ("at_s", "duration_s", "exit_code")
+IDENTITY_FIELDS = ("name", "project")
 _decode = msgspec.json.Decoder().decode
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -58,9 +58,9 @@ def read_jsonl(lines: Iterable[str], filename: str, *, knows: bool = False) -> W
                 reader.read(line, number)
         if not len(reader.workload) and not reader.faults.count:
             reader.faults.add(Fault("the file contains no workflows", line=1, column=1))
-    except TooMany:
+    except TooManyErrors:
         pass
-    reader.faults.refuse()
+    reader.faults.raise_if_any()
     return reader.workload
 
 
@@ -101,7 +101,7 @@ class _Reader:
         at_ms = trace_fields.seconds_ms(("at_s",), document.pop("at_s", None), "the submission time", LATEST_S)
         # Names and projects in a trace can be arbitrary strings, so they bypass validation.
         workflow_name, project = (
-            document.pop(field, "") if isinstance(value.get(field), str) else "" for field in WHOSE
+            document.pop(field, "") if isinstance(value.get(field), str) else "" for field in IDENTITY_FIELDS
         )
         tasks = document.get("tasks")
         lengths: dict[str, list[int]] = {}
@@ -119,8 +119,8 @@ class _Reader:
                 return errors
             spec = replace(
                 compiled.spec,
-                name=one_line(workflow_name) or compiled.spec.name,
-                project=one_line(project).strip("/") or DEFAULT_PROJECT,
+                name=normalize_name(workflow_name) or compiled.spec.name,
+                project=normalize_name(project).strip("/") or DEFAULT_PROJECT,
             )
             template = self._templates[key] = self._add_template(spec, lengths)
         if self._first_ms < 0:
@@ -130,7 +130,7 @@ class _Reader:
             errors.append(Fault(message, "at_s", *locate(("at_s",))))
         if not errors:
             flat = array("q", (length for durations in lengths.values() for length in durations))
-            self.workload.add(at_ms, template[0], Lengths(template[1], flat, codes))
+            self.workload.add(at_ms, template[0], Durations(template[1], flat, codes))
         return errors
 
     def _add_template(self, spec: Spec, lengths: dict[str, list[int]]) -> tuple[int, dict[str, tuple[int, int]]]:
@@ -144,8 +144,8 @@ class _Reader:
             return max(lengths[task.name]) if task.name in lengths else None
 
         if self._declare_durations:
-            spec = declare(spec, longest_ms)
-        return self.workload.shape(spec, spec.project), slots
+            spec = declare_durations(spec, longest_ms)
+        return self.workload.add_template(spec, spec.project), slots
 
 
 class _TraceFields:
@@ -195,7 +195,7 @@ class _TraceFields:
 def _suggest_trace_field(error: Fault) -> Fault:
     """Add a spelling suggestion to an unknown-field error if the field resembles a trace field."""
     field = error.path.rpartition(".")[2]
-    hint = did_you_mean(field, OWN)
+    hint = did_you_mean(field, TRACE_FIELDS)
     if error.code == "unknown_field" and error.hint.startswith("known") and hint.startswith("did you mean"):
         return replace(error, hint=hint)
     return error

@@ -20,7 +20,7 @@ from ffd.core.model import Node, Rows
 from ffd.core.policy import Policy
 from ffd.core.quota.parsing import FIELDS, quota_changes
 from ffd.core.reports import AnyReport, Recovered
-from ffd.core.resources import amount_of
+from ffd.core.resources import parse_amount
 from ffd.core.state.apply import State
 from ffd.errors import Refusal
 from ffd.settings import Scheduling
@@ -58,7 +58,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     submits: tuple[Submit, ...] = ()
 
     @property
-    def is_nothing(self) -> bool:
+    def is_empty(self) -> bool:
         return self == Change()
 
 
@@ -78,10 +78,10 @@ def snapshot_of(number: int, at_ms: int, policy: bytes, limits: bytes, rows: Row
 
 def nodes_of(snapshot: Snapshot) -> tuple[Node, ...]:
     """Return the nodes in the snapshot."""
-    return loaded(replace(snapshot, rows=Rows(meta=snapshot.rows.meta)), snapshot.limits, Policy())[0].nodes
+    return load_snapshot(replace(snapshot, rows=Rows(meta=snapshot.rows.meta)), snapshot.limits, Policy())[0].nodes
 
 
-def loaded(snapshot: Snapshot, limits: Limits, policy: Policy) -> tuple[State, Recovered]:
+def load_snapshot(snapshot: Snapshot, limits: Limits, policy: Policy) -> tuple[State, Recovered]:
     """Load the snapshot's state, and return it with the recovery report that lists the running replicas.
 
     Raises `Refusal` if the rows cannot be decoded.
@@ -90,7 +90,7 @@ def loaded(snapshot: Snapshot, limits: Limits, policy: Policy) -> tuple[State, R
         state = State.load(snapshot.rows, limits, policy)
     except msgspec.DecodeError as error:
         raise Refusal(f"the snapshot cannot be read: {error}", code="unsupported") from None
-    running = [(name, rank) for name, attempt, _ in state.reserved() for rank in range(len(attempt.places))]
+    running = [(name, rank) for name, attempt, _ in state.active_attempts() for rank in range(len(attempt.places))]
     return state, Recovered(tuple(sorted(running)))
 
 
@@ -137,7 +137,7 @@ def quotas_of(state: State, texts: Sequence[str]) -> list[SetQuota]:
 
         def amount(resource: str, field: str, value: str, tenant: str = tenant, quotas: Any = quotas) -> int:
             if value[0] not in "+-":
-                return amount_of(resource, value)
+                return parse_amount(resource, value)
             before = getattr(quotas.get(resource), field, None)
             if before is None:
                 raise Refusal(
@@ -145,7 +145,7 @@ def quotas_of(state: State, texts: Sequence[str]) -> list[SetQuota]:
                     field="--quota",
                     hint="the tenant has no limit of its own; use =AMOUNT without a sign to set one",
                 )
-            change = amount_of(resource, value[1:])
+            change = parse_amount(resource, value[1:])
             return int(max(0, before + (change if value[0] == "+" else -change)))
 
         command = SetQuota(tenant=tenant, changes=quota_changes(pairs, amount), by="simulate")

@@ -23,13 +23,13 @@ from ffd.core.workflow.live import LiveWorkflow
 from ffd.simulate.engine import World
 from ffd.simulate.measure import Distribution, Series
 
-STARTS_COUNT = 200  # maximum start times recorded for workflows that existed when the simulation began
-BARS_COUNT = 400  # the Gantt chart shows this many attempts, chosen by the GPU time that they used
+MAX_STARTS = 200  # maximum start times recorded for workflows that existed when the simulation began
+MAX_BARS = 400  # the Gantt chart shows this many attempts, chosen by the GPU time that they used
 NODES_SHOWN_COUNT = 4
 SIZES = (0, 1, 4, 8, 16, 64, 256)  # upper bounds of the gang size classes, in GPUs (or replicas)
 
 
-class Flow(msgspec.Struct, gc=False):
+class TrackedWorkflow(msgspec.Struct, gc=False):
     """An active workflow and the statistics of its project."""
 
     live: LiveWorkflow
@@ -42,7 +42,7 @@ class Gang(msgspec.Struct, gc=False):
     `amount` is the size of its allocation in thousandths of a GPU, or of a replica if the cluster has no GPUs.
     """
 
-    flow: Flow
+    flow: TrackedWorkflow
     attempt: AttemptId
     ready_at_ms: int
     began_at_ms: int = 0  # time of the first admission
@@ -139,7 +139,7 @@ class Recorder:
         self.starts: list[Start] = []
         self.running: dict[Key, Gang] = {}  # unfinished gangs that were admitted at least once
         self._on_gang = on_gang
-        self._workflows: dict[int, Flow] = {}
+        self._workflows: dict[int, TrackedWorkflow] = {}
         self._bar_count = 0
         self._set_capacity(self.begin_ms, world.state.nodes)
         self._adopt()
@@ -174,7 +174,7 @@ class Recorder:
                             key = (live.row.id, name, number)
                             self.running[key] = Gang(flow, attempt, since_ms, is_old=True)
 
-    def _adopt_running(self, flow: Flow, attempt: AttemptId, running: Attempt) -> None:
+    def _adopt_running(self, flow: TrackedWorkflow, attempt: AttemptId, running: Attempt) -> None:
         task = flow.live.dag.tasks[attempt.task]
         gang = Gang(flow, attempt, running.admitted_at_ms, running.admitted_at_ms, is_old=True)
         self.running[attempt.workflow, attempt.task, attempt.item] = gang
@@ -205,12 +205,12 @@ class Recorder:
 
     # ------------------------------------------------------------------------------------------------- workflows
 
-    def _track_workflow(self, live: LiveWorkflow) -> Flow:
+    def _track_workflow(self, live: LiveWorkflow) -> TrackedWorkflow:
         project = live.row.project
         tenant = self.tenants.get(project)
         if tenant is None:
             tenant = self.tenants[project] = Tenant(project, self.begin_ms)
-        flow = self._workflows[live.row.id] = Flow(live, tenant)
+        flow = self._workflows[live.row.id] = TrackedWorkflow(live, tenant)
         return flow
 
     def _accepted(self, at_ms: int, event: ev.WorkflowAccepted) -> None:
@@ -255,7 +255,7 @@ class Recorder:
             gang = self.running[key] = Gang(flow, attempt, ready_at_ms, at_ms)
             flow.tenant.started_count += 1
             self.total.started_count += 1
-            if len(self.starts) < STARTS_COUNT and flow.live.row.accepted_at_ms <= self.begin_ms:
+            if len(self.starts) < MAX_STARTS and flow.live.row.accepted_at_ms <= self.begin_ms:
                 in_s, waited_s = (at_ms - self.begin_ms) / 1_000, (at_ms - ready_at_ms) / 1_000
                 name = name_of(flow.live, attempt)
                 self.starts.append(Start(name, flow.tenant.name, in_s, waited_s, nodes_text(event.places)))
@@ -356,11 +356,11 @@ class Recorder:
     def _record_bar(self, gang: Gang, at_ms: int, outcome: str) -> None:
         """Keep the attempt for the Gantt chart if it is among the `MAX_BARS` largest by resources times duration."""
         area = gang.amount * (at_ms - gang.admitted_at_ms)
-        if len(self.bars) >= BARS_COUNT and area <= self.bars[0][0]:
+        if len(self.bars) >= MAX_BARS and area <= self.bars[0][0]:
             return
         self._bar_count += 1
         entry = (area, -self._bar_count, self.bar(gang, at_ms, outcome))
-        if len(self.bars) < BARS_COUNT:
+        if len(self.bars) < MAX_BARS:
             heappush(self.bars, entry)
         else:
             heapreplace(self.bars, entry)

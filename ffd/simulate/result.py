@@ -13,7 +13,7 @@ import msgspec
 
 from ffd.core.model import AttemptId
 from ffd.simulate.measure import Distribution, Series
-from ffd.simulate.record import BARS_COUNT, SIZES, STARTS_COUNT, Bar, Recorder, Start, Tenant, name_of
+from ffd.simulate.record import MAX_BARS, MAX_STARTS, SIZES, Bar, Recorder, Start, Tenant, name_of
 
 PLOTTED_COUNT = 12  # tenants that are plotted individually; the others are combined into one line
 OTHERS = "(others)"
@@ -148,7 +148,7 @@ def _bars(recorder: Recorder, end_ms: int) -> list[Bar]:
     """Return Gantt chart bars for the largest finished and running attempts, sorted by start time."""
     bars = [bar for _, _, bar in recorder.bars]
     bars += [recorder.bar(gang, end_ms, "running") for gang in recorder.running.values() if gang.state == "running"]
-    largest = nlargest(BARS_COUNT, bars, key=lambda bar: (bar.amount * (bar.end_ms - bar.begin_ms), bar.name))
+    largest = nlargest(MAX_BARS, bars, key=lambda bar: (bar.amount * (bar.end_ms - bar.begin_ms), bar.name))
     return sorted(largest, key=lambda bar: (bar.begin_ms, bar.name))
 
 
@@ -163,7 +163,7 @@ def _starts(recorder: Recorder, end_ms: int) -> list[Start]:
             continue
         for name, task in live.tasks.items():
             for number, item in enumerate(task.items):
-                if len(starts) >= 2 * STARTS_COUNT:
+                if len(starts) >= 2 * MAX_STARTS:
                     return starts
                 if item.state == "ready" and not item.number:
                     attempt = AttemptId(live.row.id, name, number, 0)

@@ -31,13 +31,13 @@ from ffd.plugins.simulated_task import Behaviour
 from ffd.settings import Scheduling, build
 from ffd.simulate.engine import UNBOUNDED, World
 from ffd.simulate.estimate import ASSUMED_MS, Estimates
-from ffd.simulate.files import beginning, text_lines
+from ffd.simulate.files import peek_lines, text_lines
 from ffd.simulate.jsonl import read_jsonl
-from ffd.simulate.live import Change, Snapshot, changes_of, loaded
+from ffd.simulate.live import Change, Snapshot, changes_of, load_snapshot
 from ffd.simulate.record import Recorder
 from ffd.simulate.synthetic import read_synthetic
-from ffd.simulate.trace import FORMS, Cluster, read_table
-from ffd.simulate.trace.reader import KNOWN
+from ffd.simulate.trace import TRACE_FORMATS, Cluster, read_table
+from ffd.simulate.trace.reader import KNOWN_COLUMNS
 from ffd.simulate.trace.table import header_in
 from ffd.simulate.workload import LONGEST_MS, Workload
 
@@ -119,7 +119,7 @@ def start(scenario: Scenario) -> Run:
     if snapshot is None:
         state, begin_ms, nodes = State(scenario.limits, scenario.policy), 0, scenario.nodes
     else:
-        state, recovered = loaded(snapshot, scenario.limits, scenario.policy)
+        state, recovered = load_snapshot(snapshot, scenario.limits, scenario.policy)
         begin_ms, nodes = snapshot.at_ms, state.nodes
         initial_inputs.append(recovered)
     estimates = Estimates(state, scenario.assumed_ms)
@@ -144,7 +144,7 @@ def _pending_reasons(state: State) -> list[str]:
         for live in state.workflows.values()
         for name, task in live.tasks.items()
         for number, item in enumerate(task.items)
-        if item.state == "ready" and live.holds_place(name, number)
+        if item.state == "ready" and live.holds_slot(name, number)
     )
     reasons = []
     for live, name, number in islice(waiting, STUCK_COUNT):
@@ -167,19 +167,19 @@ def read_workload(
         knows: Whether the scheduler knows each task's duration in advance.
         nodes: The nodes of the simulated cluster.
     """
-    chosen = form or form_of_file(path)
+    chosen = form or detect_format(path)
     if chosen == "yaml":
         return read_synthetic(path, knows=knows)
     if chosen == "jsonl":
         return read_jsonl(text_lines(path), path, knows=knows)
     # `csv` covers all tabular formats. The reader detects the specific format from the header.
-    table = None if chosen == "csv" else FORMS[chosen]
+    table = None if chosen == "csv" else TRACE_FORMATS[chosen]
     return read_table(text_lines(path), path, cluster=Cluster(nodes, node_gpus), form=table, knows=knows)
 
 
-def form_of_file(path: str) -> str:
+def detect_format(path: str) -> str:
     """Detect a file's format from its first lines, falling back to its extension. Raise `Refusal` if both fail."""
-    lines = [line for line in beginning(path) if line.strip()]
+    lines = [line for line in peek_lines(path) if line.strip()]
     start = lines[0].lstrip() if lines else ""
     filename = path.lower().removesuffix(".gz")
     by_extension = next((form for form, extensions in FORMATS.items() if filename.endswith(extensions)), "")
@@ -187,7 +187,7 @@ def form_of_file(path: str) -> str:
         return "jsonl"
     if start.startswith("{"):
         return by_extension if by_extension in ("jsonl", "yaml") else "jsonl" if '"tasks"' in start else "yaml"
-    if by_extension != "yaml" and header_in(lines, KNOWN):
+    if by_extension != "yaml" and header_in(lines, KNOWN_COLUMNS):
         return "csv"
     if start.startswith("JobID "):
         return "sacct"  # written without --parsable2; the reader's error suggests the right command
@@ -197,7 +197,7 @@ def form_of_file(path: str) -> str:
         raise Refusal(
             f"{path}: cannot detect the trace format from the file's name or first lines",
             field=path,
-            hint=f"pass --format with one of: {', '.join(dict.fromkeys([*FORMATS, *FORMS]))}",
+            hint=f"pass --format with one of: {', '.join(dict.fromkeys([*FORMATS, *TRACE_FORMATS]))}",
         )
     return by_extension
 

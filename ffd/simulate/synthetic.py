@@ -36,18 +36,18 @@ from msgspec import UNSET, Meta, UnsetType
 
 from ffd.core.commands import SetQuota, SetTenant
 from ffd.core.document import Path, compile_document
-from ffd.core.document.diagnostics import Faults, Locate
+from ffd.core.document.diagnostics import Diagnostics, Locate
 from ffd.core.document.raw import Duration, Raw
 from ffd.core.document.scalars import InvalidScalar, duration_ms
 from ffd.core.handlers.tenants import quotas_after
 from ffd.core.quota.parsing import quota_changes
-from ffd.core.resources import amount_of
+from ffd.core.resources import parse_amount
 from ffd.core.spec import Spec
 from ffd.core.workflow.fanout import item_count
 from ffd.errors import Refusal
 from ffd.simulate.files import read_mapping
-from ffd.simulate.trace import DEFAULT_PROJECT, NAME, ROWS_COUNT
-from ffd.simulate.workload import LONGEST_MS, Failures, Lengths, Workload, declare
+from ffd.simulate.trace import DEFAULT_PROJECT, MAX_ROWS, NAME
+from ffd.simulate.workload import LONGEST_MS, Durations, Failures, Workload, declare_durations
 from ffd.source import Parsed
 
 Part = Annotated[float, Meta(ge=0, le=1e9)]
@@ -122,19 +122,19 @@ def read_synthetic(
         change: Modifies the parsed file before jobs are generated, e.g. to change the seed or the number of jobs.
     """
 
-    def finish(raw: RawSynthetic, errors: Faults, parsed: Parsed) -> Workload:
+    def finish(raw: RawSynthetic, errors: Diagnostics, parsed: Parsed) -> Workload:
         return _Generator(change(raw), errors, parsed.locate).make(knows)
 
     workload: Workload = read_mapping(path, RawSynthetic, finish)
     return workload
 
 
-def _with_declared_durations(spec: Spec, length: int | Lengths) -> Spec:
-    return declare(spec, lambda task: length if isinstance(length, int) else length.longest_ms(task.name))
+def _with_declared_durations(spec: Spec, length: int | Durations) -> Spec:
+    return declare_durations(spec, lambda task: length if isinstance(length, int) else length.longest_ms(task.name))
 
 
 class _Generator:
-    def __init__(self, raw: RawSynthetic, errors: Faults, locate: Locate) -> None:
+    def __init__(self, raw: RawSynthetic, errors: Diagnostics, locate: Locate) -> None:
         self._raw, self._errors, self._locate = raw, errors, locate
         self._seed = 0 if raw.seed is UNSET else raw.seed
         rate = 0.0 if raw.failures is UNSET else raw.failures.rate
@@ -144,9 +144,9 @@ class _Generator:
         """Generate the jobs. For each job, sample the arrival time, tenant, job type and duration, in that order."""
         raw, errors = self._raw, self._errors
         for_ms = self._parse_duration(("for",), raw.for_)
-        if raw.arrivals.per_hour * for_ms / 3_600_000 > ROWS_COUNT:
+        if raw.arrivals.per_hour * for_ms / 3_600_000 > MAX_ROWS:
             errors.add(
-                ("arrivals", "per_hour"), f"the workload would exceed the limit of {ROWS_COUNT} jobs", code="limit"
+                ("arrivals", "per_hour"), f"the workload would exceed the limit of {MAX_ROWS} jobs", code="limit"
             )
         tenants = list(raw.tenants) if raw.tenants is not UNSET and raw.tenants else [DEFAULT_PROJECT]
         shares = [] if raw.tenants is UNSET else [tenant.share for tenant in raw.tenants.values()]
@@ -173,7 +173,7 @@ class _Generator:
                 assert spec is not None
                 job_spec = _with_declared_durations(spec, length) if knows else spec
                 priority = raw.jobs[job_index].priority
-                templates[key] = self.workload.shape(
+                templates[key] = self.workload.add_template(
                     job_spec, tenants[tenant_index], None if priority is UNSET else priority
                 )
             self.workload.add(round(at_ms), templates[key], length)
@@ -192,7 +192,7 @@ class _Generator:
 
     def _quota(self, location: Path, tenant: str, quota: dict[str, Any]) -> list[SetQuota]:
         try:
-            changes = quota_changes(quota.items(), lambda resource, field, value: amount_of(resource, value))
+            changes = quota_changes(quota.items(), lambda resource, field, value: parse_amount(resource, value))
             command = SetQuota(tenant=tenant, changes=changes, by="simulate")
             if len(location) == 3:  # this is the tenant's complete quota, so check that its fields are consistent
                 quotas_after({}, command)
@@ -229,7 +229,7 @@ class _Generator:
             self._errors.add((*location, *_parse_path(rest, task)), error.message, hint=error.hint, code=error.code)
         return compiled.spec
 
-    def _job_sampler(self, job: RawJob, index: int, spec: Spec | None) -> Callable[[random.Random], int | Lengths]:
+    def _job_sampler(self, job: RawJob, index: int, spec: Spec | None) -> Callable[[random.Random], int | Durations]:
         """Return a function that samples the task durations for one job."""
         location: Path = ("jobs", index)
         if job.tasks is UNSET:
@@ -245,7 +245,7 @@ class _Generator:
             count = item_count(task, task.foreach if isinstance(task.foreach, tuple) else None) if task else 1
             slots[name] = (len(draws), max(1, count))
             draws += [self._duration_sampler((*location, "tasks", name, "duration"), timed.duration)] * max(1, count)
-        return lambda rng: Lengths(slots, array("q", [draw(rng) for draw in draws]))
+        return lambda rng: Durations(slots, array("q", [draw(rng) for draw in draws]))
 
     def _parse_duration(self, path: Path, text: str) -> int:
         try:
@@ -280,7 +280,7 @@ class _Generator:
 class _WeightedChoice:
     """A weighted random choice of a list index."""
 
-    def __init__(self, parts: list[float], path: Path, errors: Faults) -> None:
+    def __init__(self, parts: list[float], path: Path, errors: Diagnostics) -> None:
         self._cumulative = list(accumulate(parts))
         if not parts or self._cumulative[-1] <= 0:
             errors.add(path, "at least one `share` must be greater than 0" if parts else "the list must not be empty")

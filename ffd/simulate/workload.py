@@ -17,14 +17,14 @@ from msgspec.structs import replace
 from ffd.core.commands import AnyCommand, Submit
 from ffd.core.effects import Launch
 from ffd.core.spec import Spec, Task
-from ffd.plugins.simulated_task import Behaviour, told_by_environment
-from ffd.simulate.engine import Fed
+from ffd.plugins.simulated_task import Behaviour, behavior_from_env
+from ffd.simulate.engine import TimedInput
 
 LONGEST_MS = 10 * 365 * 86_400_000  # maximum duration; a larger timestamp is interpreted as Unix time
 _HASH_RANGE = 1 << 32
 
 
-class Lengths(msgspec.Struct, gc=False):
+class Durations(msgspec.Struct, gc=False):
     """The durations and exit codes of the items in one workflow.
 
     Attributes:
@@ -41,7 +41,7 @@ class Lengths(msgspec.Struct, gc=False):
         attempt = order.attempt
         slot = self.slots.get(attempt.task)
         if slot is None:
-            return told_by_environment(order, 0)
+            return behavior_from_env(order, 0)
         start, count = slot
         length_ms = self.lengths_ms[start + min(attempt.item, count - 1)]
         return Behaviour(length_ms, self.exit_codes.get(attempt.task, 0))
@@ -61,7 +61,7 @@ class Failures(msgspec.Struct, frozen=True, gc=False):
     rate: float
     seed: int = 0
 
-    def strike(self, order: Launch, behaviour: Behaviour) -> Behaviour:
+    def inject(self, order: Launch, behaviour: Behaviour) -> Behaviour:
         name = f"{self.seed}/{order.attempt.label()}"
         digest = hashlib.blake2b(name.encode(), digest_size=8).digest()
         if int.from_bytes(digest[:4], "big") >= self.rate * _HASH_RANGE:
@@ -90,18 +90,18 @@ class Workload:
         self._at_ms = array("q")
         self._template_indexes = array("l")
         self._durations_ms = array("q")  # the duration of a single-task job, or -1 if the job is in `_tags`
-        self._tags: dict[int, Lengths | Behaviour | None] = {}
+        self._tags: dict[int, Durations | Behaviour | None] = {}
 
     def __len__(self) -> int:
         return len(self._at_ms)
 
-    def shape(self, spec: Spec, project: str, priority: int | None = None) -> int:
+    def add_template(self, spec: Spec, project: str, priority: int | None = None) -> int:
         """Register a workflow that can be submitted many times, and return the index to pass to `add`."""
         digest = hashlib.sha256(msgspec.msgpack.encode(spec)).hexdigest()
         self._templates.append(Submit(spec=spec, spec_digest=digest, project=project, priority=priority, by="simulate"))
         return len(self._templates) - 1
 
-    def add(self, at_ms: int, shape: int, tag: int | Behaviour | Lengths | None) -> None:
+    def add(self, at_ms: int, shape: int, tag: int | Behaviour | Durations | None) -> None:
         """Add a submission of the registered workflow with index `shape`.
 
         `tag` describes how the tasks behave. An integer is the duration of the only task in milliseconds. With None,
@@ -123,7 +123,7 @@ class Workload:
         first_ms = min(self._at_ms, default=0) if self._begins_with_first else 0
         return 0 if comes_on_top and first_ms <= LONGEST_MS else first_ms
 
-    def feed(self, from_ms: int = 0, begin_ms: int = 0) -> Iterator[Fed]:
+    def feed(self, from_ms: int = 0, begin_ms: int = 0) -> Iterator[TimedInput]:
         """Yield the submissions for `World.feed`, shifting workload time `begin_ms` to simulation time `from_ms`."""
         at_ms, indexes, lengths, tags, submits = (
             self._at_ms,
@@ -142,13 +142,13 @@ class Workload:
         if type(tag) is int:
             behavior = Behaviour(tag)
         elif tag is None:
-            behavior = told_by_environment(order, 0)
+            behavior = behavior_from_env(order, 0)
         else:
             behavior = tag if type(tag) is Behaviour else tag.behaviour(order)
-        return behavior if self.failures is None else self.failures.strike(order, behavior)
+        return behavior if self.failures is None else self.failures.inject(order, behavior)
 
 
-def declare(spec: Spec, length_ms: Callable[[Task], int | None]) -> Spec:
+def declare_durations(spec: Spec, length_ms: Callable[[Task], int | None]) -> Spec:
     """Return `spec` with each task's `timeout.run` set to its duration, which the scheduler then uses for planning.
 
     The tasks do not time out, because an exit is processed before a timer with the same timestamp. A task is left

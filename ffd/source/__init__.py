@@ -25,14 +25,14 @@ from ffd.core.document import (
     Locate,
     Place,
     RawDocument,
+    check_task_count,
     compile_document,
     compile_raw,
-    is_settled,
-    refuse_count,
+    has_no_submit_time_expressions,
 )
 from ffd.core.document.diagnostics import Nowhere, TooManyErrors
-from ffd.source.json_text import RootKeys, has_duplicate_keys, read_json, syntax_fault
-from ffd.source.tree import Builder, Positions, TooMuch
+from ffd.source.json_text import RootKeys, has_duplicate_keys, read_json, report_syntax_error
+from ffd.source.tree import Builder, ParseAborted, Positions
 from ffd.source.yaml_text import read_yaml
 
 # Matches numbers whose formatting is lost in parsing, such as 1.10, 1e-05 and 0.00001.
@@ -182,12 +182,16 @@ def _compile_json(data: bytes, limits: DocumentLimits, name: str) -> Compiled | 
         raw = msgspec.json.decode(data, type=RawDocument)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
-    faults = refuse_count(raw, RootKeys(data), limits)
+    faults = check_task_count(raw, RootKeys(data), limits)
     if faults:
         return Compiled(None, faults)
     if b'"use"' in data and any(task.use is not msgspec.UNSET for task in raw.tasks.values()):
         return None  # Sub-workflows need the full parser, since errors may be in other files.
-    if raw.defaults is not msgspec.UNSET or has_duplicate_keys(data, raw) or (b"${{" in data and not is_settled(raw)):
+    if (
+        raw.defaults is not msgspec.UNSET
+        or has_duplicate_keys(data, raw)
+        or (b"${{" in data and not has_no_submit_time_expressions(raw))
+    ):
         return None
     spec = compile_raw(raw, limits=limits, default_name=name, locate=_FastPathLocator(data))
     return None if spec is None else Compiled(spec)
@@ -218,11 +222,11 @@ def _parse_json(data: bytes, text: str, limits: DocumentLimits) -> Parsed:
         problem = (
             error if isinstance(error, msgspec.DecodeError) else msgspec.DecodeError("invalid Unicode in a string")
         )
-        syntax_fault(data, text, problem, builder)
+        report_syntax_error(data, text, problem, builder)
         return _parse_failure(*builder.faults)
     except RecursionError:
         return _parse_failure(Fault("the workflow file is nested too deeply (limit depth_count)", code="limit"))
-    except TooMuch as error:
+    except ParseAborted as error:
         builder.fault(error.message, error.offset, code="limit")
         return _parse_failure(*builder.faults)
     return Parsed(builder.positions.root, builder.positions, tuple(builder.faults), True)
@@ -232,7 +236,7 @@ def _parse_yaml(text: str, limits: DocumentLimits) -> Parsed:
     builder = Builder(text, limits)
     try:
         read_yaml(text, builder)
-    except TooMuch as error:
+    except ParseAborted as error:
         builder.fault(error.message, error.offset, code="limit")
         return _parse_failure(*builder.faults)
     if any(fault.code == "syntax" for fault in builder.faults):

@@ -20,7 +20,7 @@ from ffd.source import compile_source
 
 COMMAND = (sys.executable, "-P", "-m", "ffd.source.compile_worker")
 NICE = 10
-PIECE_COUNT = 500  # Tasks per chunk. Decoding a chunk holds the GIL.
+TASKS_PER_CHUNK = 500  # Tasks per chunk. Decoding a chunk holds the GIL.
 
 _decode_tasks = msgspec.msgpack.Decoder(tuple[Task, ...]).decode
 
@@ -60,14 +60,14 @@ def _decode_chunk(piece: bytes) -> tuple[Task, ...]:
     return tasks
 
 
-def question(
+def encode_request(
     data: bytes, filename: str, format: str, given: Given, documents: Mapping[str, bytes] | None = None
 ) -> bytes:
     """Encode a compile request for the worker's stdin."""
     return msgspec.msgpack.encode((data, filename, format, given, documents or {}))
 
 
-def answer_to(asked: bytes) -> bytes:
+def handle_request(asked: bytes) -> bytes:
     """Compile the workflow in an encoded request and return the encoded `Answer`."""
     request_type = tuple[bytes, str, str, Given, dict[str, bytes]]
     data, filename, format, given, documents = msgspec.msgpack.decode(asked, type=request_type)
@@ -83,10 +83,13 @@ def answer_to(asked: bytes) -> bytes:
 
 
 def _encode_chunks(tasks: tuple[Task, ...]) -> Iterable[bytes]:
-    return (msgspec.msgpack.encode(tasks[start : start + PIECE_COUNT]) for start in range(0, len(tasks), PIECE_COUNT))
+    return (
+        msgspec.msgpack.encode(tasks[start : start + TASKS_PER_CHUNK])
+        for start in range(0, len(tasks), TASKS_PER_CHUNK)
+    )
 
 
 if __name__ == "__main__":
     os.nice(NICE)
     gc.disable()  # The process is too short-lived to benefit from garbage collection.
-    sys.stdout.buffer.write(answer_to(sys.stdin.buffer.read()))
+    sys.stdout.buffer.write(handle_request(sys.stdin.buffer.read()))

@@ -72,7 +72,7 @@ class RootKeys(Nowhere):
         return (0, 0)
 
 
-def syntax_fault(data: bytes, text: str, error: msgspec.DecodeError, builder: Builder) -> None:
+def report_syntax_error(data: bytes, text: str, error: msgspec.DecodeError, builder: Builder) -> None:
     """Report a msgspec decoding error with its line and column."""
     message = str(error)
     match = _BYTE.search(message)

@@ -29,7 +29,7 @@ class Mark(msgspec.Struct, frozen=True, gc=False):
     end: int
 
 
-class TooMuch(Exception):
+class ParseAborted(Exception):
     """Raised to stop parsing when the file exceeds a limit or has an unsupported structure."""
 
     def __init__(self, message: str, offset: int) -> None:
@@ -194,15 +194,15 @@ class Builder:
         self.nodes_count += nodes_count
         if self.nodes_count > self.limits.expanded_nodes_count:
             limit = f"{self.limits.expanded_nodes_count} values (limit expanded_nodes_count)"
-            raise TooMuch(f"with aliases expanded, the workflow file has more than {limit}", offset)
+            raise ParseAborted(f"with aliases expanded, the workflow file has more than {limit}", offset)
 
     def fault(self, message: str, offset: int, hint: str = "", code: str = "syntax") -> None:
         line, column = self.positions.at(offset)
         self.faults.append(Fault(message, "", line, column, hint, code))
 
-    def too_deep(self, offset: int) -> TooMuch:
+    def too_deep(self, offset: int) -> ParseAborted:
         limit = f"{self.limits.depth_count} levels (limit depth_count)"
-        return TooMuch(f"the workflow file is nested deeper than {limit}", offset)
+        return ParseAborted(f"the workflow file is nested deeper than {limit}", offset)
 
     def _enter(self, container: Any, start: int) -> None:
         self.count(1, start)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from ffd.source.tree import Builder, TooMuch
+from ffd.source.tree import Builder, ParseAborted
 
 _INT = re.compile(r"[-+]?[0-9]+", re.ASCII)
 _OCTAL = re.compile(r"0o[0-7]+", re.ASCII)
@@ -147,7 +147,7 @@ class _Reader:
     def _document(self, event: Any) -> None:
         self._documents += 1
         if self._documents > 1:
-            raise TooMuch(
+            raise ParseAborted(
                 "found a second YAML document, but a workflow file can contain only one", event.start_mark.index
             )
 
@@ -192,7 +192,7 @@ class _Reader:
     def _start(self, event: Any) -> int:
         start: int = event.start_mark.index
         if self.builder.wants_key:
-            raise TooMuch("a key must be a string, not a map or a list", start)
+            raise ParseAborted("a key must be a string, not a map or a list", start)
         self._check_tag(event.tag, start)
         if event.anchor:
             self.anchors[event.anchor] = None  # Mark the value as incomplete to detect recursive aliases.
@@ -220,7 +220,7 @@ class _Reader:
         value, nodes_count = target
         if builder.wants_key:
             if not isinstance(value, str):
-                raise TooMuch("a key must be a string", start)
+                raise ParseAborted("a key must be a string", start)
             builder.key(value, start)
             return
         if name in self._anchor_sources:

@@ -16,7 +16,7 @@ import msgspec
 from ffd.core.commands import Submit
 from ffd.core.document import render, resolve_params
 from ffd.core.model import AttemptId, Node
-from ffd.core.spec import RULES, Gang, Need, NeedOutcome, Resources, Retry, Spec, Task
+from ffd.core.spec import SEMANTICS_VERSION, Gang, Need, NeedOutcome, Resources, Retry, Spec, Task
 from ffd.source import compile_source, source_lines
 
 Needs = str | Iterable[str] | Mapping[str, NeedOutcome]
@@ -44,7 +44,7 @@ def task(name: str, needs: Needs = (), *, replicas: int = 1, retries: int = 0, *
 
 def spec(*tasks: Task, name: str = "demo", finally_tasks: Iterable[Task] = (), **fields: Any) -> Spec:
     """Build a workflow spec from tasks. Extra keyword arguments are passed to `Spec`."""
-    return Spec(name, tasks, tuple(finally_tasks), **{"rules": RULES, **fields})
+    return Spec(name, tasks, tuple(finally_tasks), **{"rules": SEMANTICS_VERSION, **fields})
 
 
 def from_yaml(text: str, name: str = "demo") -> Spec:

@@ -34,7 +34,7 @@ from ffd.core.step import step
 from ffd.errors import FfdError
 from ffd.testing.ledger import Ledger
 
-STEPS_COUNT = 100_000  # a `run` call that needs more steps is assumed to be in an infinite loop
+MAX_STEPS = 100_000  # a `run` call that needs more steps is assumed to be in an infinite loop
 
 
 class Behaviour(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,7 +63,7 @@ class Behaviour(msgspec.Struct, frozen=True, kw_only=True):
 Script = Mapping[str, Behaviour] | Callable[[AttemptId, int], Behaviour]
 
 
-class Broken(AssertionError):
+class InvariantViolation(AssertionError):
     """Raised when an invariant is violated or a run does not terminate. `Cluster` adds its event log to the message."""
 
 
@@ -102,10 +102,10 @@ class Cluster:
         self.is_checked = is_checked
         self.is_broken = False  # a step raised or violated an invariant, so the state is unreliable
         self.behaviours: Script = script or {}
-        self.story: list[tuple[int, ev.AnyEvent]] = []
+        self.event_log: list[tuple[int, ev.AnyEvent]] = []
         self.effects: list[ef.AnyEffect] = []  # every effect emitted so far, in order
-        self.orders: dict[AttemptId, ef.Launch] = {}
-        self.pages: dict[int, dict[str, str]] = {}  # the final task states of each workflow
+        self.launch_requests: dict[AttemptId, ef.Launch] = {}
+        self.final_states: dict[int, dict[str, str]] = {}  # the final task states of each workflow
         self._replicas: dict[tuple[AttemptId, int], _Replica] = {}
         self._timers: dict[Timer, int] = {}
         self._agenda: list[tuple[int, int, Callable[[], None]]] = []
@@ -120,13 +120,13 @@ class Cluster:
         messages = [self._with_rows(message) for message in inputs]
         self.is_broken = True  # reset below if the step succeeds
         decision = step(self.state, messages, self.now_ms)
-        self.story += [(self.now_ms, event) for event in decision.events]
+        self.event_log += [(self.now_ms, event) for event in decision.events]
         self._record_final_states(decision)
         violations = self.ledger.record(decision, self.now_ms)
         if self.is_checked:
             violations += check(self.state)
         if violations:
-            raise Broken("\n".join([*violations, *self.lines()]))
+            raise InvariantViolation("\n".join([*violations, *self.lines()]))
         self.is_broken = False
         self.effects += decision.effects
         for effect in decision.effects:
@@ -142,17 +142,17 @@ class Cluster:
         for event in decision.events:
             if isinstance(event, ev.WorkflowAccepted):
                 spec = self.state.dags.get(event.spec)
-                self.pages[event.workflow] = dict.fromkeys(spec.names if spec else (), "waiting")
+                self.final_states[event.workflow] = dict.fromkeys(spec.names if spec else (), "waiting")
             elif isinstance(event, ev.TaskEnded):
-                self.pages[event.workflow][event.task] = event.state
+                self.final_states[event.workflow][event.task] = event.state
             elif isinstance(event, ev.WorkflowEnded):
-                self.pages[event.workflow][""] = event.state
+                self.final_states[event.workflow][""] = event.state
 
     def restart(self) -> None:
         """Simulate a controller crash: drop all timers, reload the stored state and recover the running replicas."""
         violations = self.ledger.compare(self.state)
         if violations:
-            raise Broken("\n".join([*violations, *self.lines()]))
+            raise InvariantViolation("\n".join([*violations, *self.lines()]))
         self.state = State.load(self.ledger.loadable(), self.limits, self.policy)
         self._timers.clear()
         running = sorted(name for name, replica in self._replicas.items() if replica.is_alive)
@@ -171,7 +171,7 @@ class Cluster:
     def run(self, for_ms: int | None = None) -> None:
         """Advance the virtual clock by `for_ms` or, by default, until no timers or actions remain."""
         until_ms = None if for_ms is None else self.now_ms + for_ms
-        for _ in range(STEPS_COUNT):
+        for _ in range(MAX_STEPS):
             timer = min(self._timers, key=lambda timer: (self._timers[timer], timer), default=None)
             timer_ms = self._timers[timer] if timer is not None else None
             agenda_ms = self._agenda[0][0] if self._agenda else None
@@ -185,7 +185,9 @@ class Cluster:
             elif timer is not None:
                 del self._timers[timer]
                 self.send(reports.TimerFired(timer))
-        raise Broken("\n".join([f"L6 the run did not finish within {STEPS_COUNT} steps", *self.lines()[-50:]]))
+        raise InvariantViolation(
+            "\n".join([f"L6 the run did not finish within {MAX_STEPS} steps", *self.lines()[-50:]])
+        )
 
     # ----------------------------------------------------------------------------------------------------- the runtime
 
@@ -202,7 +204,7 @@ class Cluster:
 
     def _launch(self, request: ef.Launch) -> None:
         if not request.report_only:
-            self.orders[request.attempt] = request
+            self.launch_requests[request.attempt] = request
         for rank in range(len(request.places)):
             existing = self._replicas.get((request.attempt, rank))
             if existing is not None:
@@ -257,7 +259,7 @@ class Cluster:
         """Simulate the loss of a node: report the new inventory, then report each replica on the node as lost."""
         self.send(reports.InventoryReported(tuple(other for other in self.state.nodes if other.name != node)))
         for (attempt, rank), replica in sorted(self._replicas.items(), key=lambda pair: pair[0]):
-            request = self.orders.get(attempt)
+            request = self.launch_requests.get(attempt)
             if replica.is_alive and request is not None and request.places[rank].node == node:
                 lost = reports.ReplicaExited(attempt, rank, kind="node-lost", message=f"{node} is gone")
                 self._end(attempt, rank, lost)
@@ -287,20 +289,20 @@ class Cluster:
         """Format the event log as lines such as `1.100  a[0]#1 running`, with times in seconds since the start."""
         return [
             f"{(at_ms - self._began_at_ms) / 1000:9.3f}  {event_text(event)}"
-            for at_ms, event in self.story
+            for at_ms, event in self.event_log
             if not isinstance(event, _HIDDEN_EVENTS)
             and (not workflow or ev.subject_of(event).workflow in (0, workflow))
         ]
 
     def of(self, kind: type[ev.AnyEvent]) -> Sequence[Any]:
         """Return all events of one type that have been emitted so far."""
-        return [event for _, event in self.story if isinstance(event, kind)]
+        return [event for _, event in self.event_log if isinstance(event, kind)]
 
     def states(self, workflow: int = 1) -> dict[str, str]:
         """Return the state of each task in a workflow, by name. The key "" holds the workflow's own state."""
         live = self.state.workflows.get(workflow)
         if live is None:
-            return self.pages[workflow]
+            return self.final_states[workflow]
         return {"": live.row.state, **{name: task.row.state for name, task in live.tasks.items()}}
 
 

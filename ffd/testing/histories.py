@@ -44,8 +44,8 @@ from ffd.testing import builders
 from ffd.testing.simloop import simulate
 from ffd.testing.simulation import Process, World, crash_somewhere, settings, state_faults
 
-TROUBLE_S = 60.0  # how long failures are injected
-QUIET_S = 7_200.0  # all workflows must finish within this time after the failures stop (L6)
+FAILURE_PERIOD_S = 60.0  # how long failures are injected
+RECOVERY_TIMEOUT_S = 7_200.0  # all workflows must finish within this time after the failures stop (L6)
 WORKFLOWS = 12
 PROJECTS = ("default", "t/a", "t/b", "u")
 TENANTS = ("", "t", "t/a", "t/b", "u")
@@ -57,7 +57,7 @@ def play(seed: int, faults: bool = True) -> list[str]:
     return simulate(_run_seed(seed, faults), seed)
 
 
-def replayed(seed: int) -> list[bytes]:
+def commit_digests(seed: int) -> list[bytes]:
     """Run the scenario for a seed and return the digests of all commits, which must be the same in every run."""
 
     async def main() -> list[bytes]:
@@ -84,7 +84,7 @@ async def _run_seed(seed: int, inject_failures: bool) -> list[str]:
 
 
 async def _run_scenario(world: World, seed: int, inject_failures: bool) -> list[str]:
-    world.trouble = inject_failures
+    world.injects_failures = inject_failures
     async with anyio.create_task_group() as group:
         for name in ("alpha", "beta"):
             _supervise(world, group, name)()
@@ -93,14 +93,14 @@ async def _run_scenario(world: World, seed: int, inject_failures: bool) -> list[
             group.start_soon(_inject_failures, world)
         group.start_soon(_approver, world)
         try:
-            with anyio.fail_after(TROUBLE_S + QUIET_S):
+            with anyio.fail_after(FAILURE_PERIOD_S + RECOVERY_TIMEOUT_S):
                 await _clients(world, seed)
-                await asyncio.sleep(max(0.0, TROUBLE_S - world.loop.time()) if inject_failures else 0)
-                world.trouble = False
+                await asyncio.sleep(max(0.0, FAILURE_PERIOD_S - world.loop.time()) if inject_failures else 0)
+                world.injects_failures = False
                 await _converge(world)
         except TimeoutError:
             world.faults.append(
-                f"L6 work is still unfinished {QUIET_S:.0f} s after the failures stopped: {_unfinished(world)}"
+                f"L6 work is unfinished {RECOVERY_TIMEOUT_S:.0f} s after the failures stopped: {_unfinished(world)}"
             )
         world.stopped = True
         for process in world.processes:
@@ -121,7 +121,7 @@ def _supervise(world: World, group: Any, name: str) -> Callable[[], None]:
     generations = iter(range(10_000))
 
     async def run_and_restart(process: Process) -> None:
-        await process.live()
+        await process.run()
         world.processes.remove(process)
         if not world.stopped:
             await asyncio.sleep(1.0)
@@ -129,7 +129,7 @@ def _supervise(world: World, group: Any, name: str) -> Callable[[], None]:
 
     def start() -> None:
         process = Process(world, f"{name}-{next(generations)}", settings())
-        if world.trouble and world.random["crash"].random() < 0.5:
+        if world.injects_failures and world.random["crash"].random() < 0.5:
             crash_somewhere(process, world.random["crash"])
         world.processes.append(process)
         group.start_soon(run_and_restart, process)
@@ -140,10 +140,10 @@ def _supervise(world: World, group: Any, name: str) -> Callable[[], None]:
 async def _inject_failures(world: World) -> None:
     """Randomly kill or pause daemons, arm failpoints and shift wall clocks until failure injection is turned off."""
     crash, pause = world.random["crash"], world.random["pause"]
-    while world.trouble:
+    while world.injects_failures:
         await asyncio.sleep(crash.uniform(0.2, 4.0))
         running = [process for process in world.processes if process.is_running()]
-        if not running or not world.trouble:
+        if not running or not world.injects_failures:
             continue
         process = crash.choice(running)
         kind = crash.random()
@@ -197,7 +197,7 @@ async def _clients(world: World, seed: int) -> None:
 
 async def _client(world: World, random: Random, number: int) -> None:
     """Submit a random workflow, send it random commands, and check that resubmitting it is idempotent (S2)."""
-    await asyncio.sleep(random.uniform(0.0, TROUBLE_S * 0.7))
+    await asyncio.sleep(random.uniform(0.0, FAILURE_PERIOD_S * 0.7))
     compiled = compile_document(document(random, number))
     assert compiled.spec is not None, compiled.faults
     project = PROJECTS[number % len(PROJECTS)]
@@ -275,10 +275,10 @@ async def _operator(world: World) -> None:
     While failures are being injected, also remove nodes from the cluster temporarily.
     """
     random, number = world.random["operator"], 0
-    while world.loop.time() < TROUBLE_S:
+    while world.loop.time() < FAILURE_PERIOD_S:
         await asyncio.sleep(random.uniform(1.0, 8.0))
         node, number = random.choice(NODES), number + 1
-        if world.trouble and random.random() < 0.3:
+        if world.injects_failures and random.random() < 0.3:
             world.cluster.lose_node(node.name)
             await asyncio.sleep(random.uniform(0.0, 4.0))
             world.cluster.add_node(node)
@@ -292,7 +292,7 @@ async def _operator(world: World) -> None:
 async def _administrator(world: World) -> None:
     """Randomly change quotas and disable, enable or move tenants. Finally enable all tenants and clear all quotas."""
     random, number = world.random["tenants"], 0
-    while world.loop.time() < TROUBLE_S:
+    while world.loop.time() < FAILURE_PERIOD_S:
         await asyncio.sleep(random.uniform(0.5, 6.0))
         tenant, number = random.choice(TENANTS), number + 1
         key: dict[str, Any] = {"key": f"t{number}", "payload_digest": f"t{number}", "by": "adm"}

@@ -48,7 +48,7 @@ class Ledger:
         self.limits = limits or Limits()
         self.rows = Rows()
         self.live: dict[int, bool] = {}
-        self.fold = State(self.limits)
+        self.replayed = State(self.limits)
         self._ended: dict[int, Rows] = {}  # final rows of the workflows that were removed from the replayed state
         self._specs: dict[str, Spec] = {}
         self._digest_of: dict[int, str] = {}
@@ -79,11 +79,11 @@ class Ledger:
 
     def _replay(self, event: ev.AnyEvent, now_ms: int) -> None:
         if isinstance(event, ev.WorkflowReopened):
-            self.fold.adopt(self._ended.pop(event.workflow))
+            self.replayed.adopt(self._ended.pop(event.workflow))
         elif isinstance(event, ev.WorkflowForgotten):
-            self._ended[event.workflow] = self.fold.rows_of(event.workflow)
-        self.fold.apply(event, now_ms)
-        self.fold.take_rows()
+            self._ended[event.workflow] = self.replayed.rows_of(event.workflow)
+        self.replayed.apply(event, now_ms)
+        self.replayed.take_rows()
 
     def _store(self, decision: Decision) -> None:
         rows = decision.rows
@@ -123,7 +123,7 @@ class Ledger:
         """Check that the stored rows and the replayed events both match `state` (S22), and return the differences."""
         violations = []
         stored = State.load(self.loadable(), self.limits)
-        for source, other in (("the stored rows", stored), ("the events", self.fold)):
+        for source, other in (("the stored rows", stored), ("the events", self.replayed)):
             if sorted(other.workflows) != sorted(state.workflows):
                 violations.append(
                     f"S22 {source} have workflows {sorted(other.workflows)}, but memory has {sorted(state.workflows)}"
@@ -139,17 +139,20 @@ class Ledger:
                     violations.append(
                         f"S22 {source} give {name} {getattr(other, name)}, but memory has {getattr(state, name)}"
                     )
-            if list(other.results) != list(state.results) or other.results.size_bytes != state.results.size_bytes:
+            if (
+                list(other.result_cache) != list(state.result_cache)
+                or other.result_cache.size_bytes != state.result_cache.size_bytes
+            ):
                 violations.append(
-                    f"S22 {source} give {len(other.results)} cached results, but memory has {len(state.results)}"
+                    f"S22 {source} give {len(other.result_cache)} cached results; memory has {len(state.result_cache)}"
                 )
-            if other.health.marks != state.health.marks or other.space.closed != state.space.closed:
+            if other.health.marks != state.health.marks or other.capacity.closed != state.capacity.closed:
                 violations.append(
                     f"S22 {source} give node health {other.health.marks}, but memory has {state.health.marks}"
                 )
-            if other.tenancy.books() != state.tenancy.books():
+            if other.tenancy.accounting() != state.tenancy.accounting():
                 violations.append(
-                    f"S22 {source} give tenants {other.tenancy.books()}, but memory has {state.tenancy.books()}"
+                    f"S22 {source} give tenants {other.tenancy.accounting()}; memory has {state.tenancy.accounting()}"
                 )
         return violations
 
@@ -309,7 +312,7 @@ class Ledger:
 
     def _admitted(self, e: ev.ItemAdmitted) -> Iterator[str]:
         a = e.attempt
-        closed = [place.node for place in e.places if self.fold.health.mark(place.node).is_closed]
+        closed = [place.node for place in e.places if self.replayed.health.mark(place.node).is_closed]
         if closed:
             yield f"S17 {a.label()} was admitted to nodes that accept no new work: {closed}"
         item: Item = (a.workflow, a.task, a.item)
@@ -331,7 +334,7 @@ class Ledger:
 
     def _check_tenants(self, e: ev.ItemAdmitted) -> Iterator[str]:
         """Check that the admitted item's tenant and all its ancestors are enabled (S17) and within quota (S6)."""
-        replayed, label = self.fold, e.attempt.label()
+        replayed, label = self.replayed, e.attempt.label()
         request = self._tasks(e.attempt.workflow)[e.attempt.task].resources
         allocation = amounts_on(request, len(e.places), replayed.models_of(e.places, request))
         for node in replayed.workflows[e.attempt.workflow].tenant.chain():
@@ -361,7 +364,7 @@ class Ledger:
 
     def _result_cached(self, e: ev.ResultKept) -> Iterator[str]:
         a = e.attempt
-        entry = self.fold.find(a)
+        entry = self.replayed.find(a)
         live, _, item = entry or (None, None, None)
         if live is None or item is None or item.state != "succeeded" or item.number != a.attempt:
             yield f"S27 the result of {a.label()} was cached although the attempt did not succeed"
@@ -374,7 +377,7 @@ class Ledger:
         if e.result is None:
             return
         a, origin = e.attempt, e.result.origin
-        live = self.fold.workflows[a.workflow]
+        live = self.replayed.workflows[a.workflow]
         cached = self._results.get(AttemptId(origin.workflow, origin.task, max(origin.item, 0), origin.attempt))
         if cached != (live.row.project, e.result.outputs):
             yield f"S27 {a.label()} of {live.row.project} reused outputs {e.result.outputs}, but the cache had {cached}"
@@ -390,7 +393,7 @@ class Ledger:
                 if self._launched.setdefault(effect.attempt, effect) != effect:
                     yield f"S4 {effect.attempt.label()} was launched with two different launch requests"
             elif isinstance(effect, Stop):
-                current = self.fold.current(effect.attempt)
+                current = self.replayed.current(effect.attempt)
                 if current is None:
                     continue
                 _, _, _, running = current

@@ -26,7 +26,7 @@ from ffd.core.reports import InventoryReported
 from ffd.core.spec import Gang, Timeouts
 from ffd.core.state.apply import State
 from ffd.plugins.simulated_task import Behaviour
-from ffd.simulate.engine import UNBOUNDED, Fed, World
+from ffd.simulate.engine import UNBOUNDED, TimedInput, World
 from ffd.testing.builders import gpus, nodes, spec, submit, task
 
 MINUTE_MS, HOUR_MS = 60_000, 3_600_000
@@ -47,7 +47,7 @@ class Mix(msgspec.Struct):
     policy: Policy
     quotas: list[SetQuota] = []
     most: dict[str, int] = {}
-    fed: list[Fed] = []
+    fed: list[TimedInput] = []
 
 
 def mix_of(seed: int) -> Mix:
@@ -86,7 +86,7 @@ def mix_of(seed: int) -> Mix:
     return mix
 
 
-class Played:
+class MixResult:
     """The outcome of a preemption test scenario. The constructor runs the scenario.
 
     Attributes:
@@ -99,7 +99,7 @@ class Played:
         self.mix = mix
         self.stopped: Counter[tuple[Item, AttemptId]] = Counter()
         self.lost_ms = 0
-        self.story: list[str] = []
+        self.event_log: list[str] = []
         self._worked_ms: dict[Item, int] = {}
         self._began: dict[AttemptId, tuple[int, int]] = {}
         world = World(State(UNBOUNDED, mix.policy), lambda order, tag: Behaviour(tag))
@@ -128,7 +128,7 @@ class Played:
         return [*violations, f"L8 {waiting} gangs did not finish"] if waiting else violations
 
     def _log(self, at_ms: int, attempt: AttemptId, message: str) -> None:
-        self.story.append(f"{at_ms / HOUR_MS:6.2f}h  {attempt.workflow}#{attempt.attempt} {message}")
+        self.event_log.append(f"{at_ms / HOUR_MS:6.2f}h  {attempt.workflow}#{attempt.attempt} {message}")
 
     def _admitted(self, at_ms: int, event: ev.ItemAdmitted) -> None:
         self._began[event.attempt] = at_ms, sum(len(place.gpus) for place in event.places)
@@ -157,9 +157,9 @@ def _item(attempt: AttemptId) -> Item:
     return attempt.workflow, attempt.task, attempt.item
 
 
-def play(seed: int) -> Played:
+def play(seed: int) -> MixResult:
     """Generate the scenario for a seed and run it to completion."""
-    return Played(mix_of(seed))
+    return MixResult(mix_of(seed))
 
 
 def _describe(seed: int) -> list[str]:
@@ -174,7 +174,7 @@ def _describe(seed: int) -> list[str]:
             f"{job.gang.min_replicas or job.gang.replicas} to {job.gang.replicas} x {job.resources.gpu_count} GPUs, "
             f"wait {job.gang.wait_ms // MINUTE_MS} min, {length_ms // HOUR_MS}h"
         )
-    return [*lines, *result.story[:100], *result.faults]
+    return [*lines, *result.event_log[:100], *result.faults]
 
 
 if __name__ == "__main__":

@@ -76,13 +76,13 @@ class World:
         self.recorded = 0  # the number of the last commit recorded in the ledger
         self._starts: set[tuple[AttemptId, int]] = set()
         self._admitted: set[AttemptId] = set()
-        self.trouble = True
+        self.injects_failures = True
         self.stopped = False  # the scenario has ended, so daemons are no longer restarted
 
     def process(self) -> Process:
         """Return the leader's process. Raise `Unavailable` if there is no leader."""
         for process in self.processes:
-            if process.is_running() and process.daemon.engine.reign is not None:
+            if process.is_running() and process.daemon.engine.term is not None:
                 return process
         raise Unavailable("no daemon is the leader")
 
@@ -99,7 +99,7 @@ class World:
                     raise
                 await asyncio.sleep(0.5)
 
-    def durable(self, batch: Batch) -> None:
+    def record_commit(self, batch: Batch) -> None:
         """Record a commit that has become durable, and check it against the invariants."""
         if batch.number <= self.recorded:
             return
@@ -243,7 +243,7 @@ class Process:
             self._unpaused.set()
             self.scope.cancel()
 
-    async def live(self) -> None:
+    async def run(self) -> None:
         """Run the daemon until it is killed. If it fails by itself, record the error as a violation."""
         try:
             with self.scope:
@@ -288,7 +288,7 @@ class StoreGate:
     async def commit(self, batch: Batch) -> Head:
         await self._process.awake()
         world = self._process.world
-        chance = world.random["commit"].random() if world.trouble else 1.0
+        chance = world.random["commit"].random() if world.injects_failures else 1.0
         await asyncio.sleep(0.001)
         await self._process.awake()
         if chance < 0.02:
@@ -296,7 +296,7 @@ class StoreGate:
         if chance < 0.03:
             raise Refusal("the disk is full", code="storage_full")
         head = await self._store.commit(batch)
-        world.durable(batch)
+        world.record_commit(batch)
         if chance < 0.05:
             raise Unavailable("simulated disk timeout after the commit was written")
         return head
@@ -331,7 +331,7 @@ class RuntimeGate:
             inventories = [report for report in reports if isinstance(report, InventoryReported)]
             batch = [*late, *(report for report in reports if not isinstance(report, InventoryReported))]
             random, late = self._process.world.random["report"], []
-            if self._process.world.trouble:
+            if self._process.world.injects_failures:
                 batch += [report for report in batch if random.random() < 0.1]
                 random.shuffle(batch)
                 late = [report for report in batch if isinstance(report, ReplicaExited) and random.random() < 0.05]
@@ -365,7 +365,7 @@ def crash_somewhere(process: Process, random: Random) -> None:
 def state_faults(world: World) -> list[str]:
     """Return the invariant violations in the leader's current state, or an empty list if there is no leader."""
     try:
-        term = world.process().daemon.engine.reign
+        term = world.process().daemon.engine.term
     except Unavailable:
         return []
     return check_state(term.state) if term is not None else []

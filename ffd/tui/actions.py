@@ -55,7 +55,7 @@ def _workflow_result(done: Done) -> str:
 def _node_result(marked: NodesMarked, state: str) -> str:
     count = marked.stopping_count
     stopping = f"; {count} attempt{' is' if count == 1 else 's are'} being stopped" if count else ""
-    return f"{', '.join(formatting.marked(marked, state))}{stopping}"
+    return f"{', '.join(formatting.node_results(marked, state))}{stopping}"
 
 
 async def _cancel(client: Client, page: WorkflowPage, typed: str) -> str:
@@ -86,7 +86,7 @@ async def _set_priority(client: Client, page: WorkflowPage, typed: str) -> str:
     return f"{page.handle} now has priority {typed}"
 
 
-class OfTask(NamedTuple):
+class SelectedTask(NamedTuple):
     """The selected task and the workflow that it belongs to."""
 
     workflow: WorkflowPage
@@ -97,12 +97,12 @@ class OfTask(NamedTuple):
         return f"{self.workflow.handle}/{self.page.name}"
 
 
-async def _approve(client: Client, task: OfTask, typed: str) -> str:
+async def _approve(client: Client, task: SelectedTask, typed: str) -> str:
     await client.approve(str(task.workflow.id), task.page.name)
     return f"{task.label} approved"
 
 
-async def _reject(client: Client, task: OfTask, typed: str) -> str:
+async def _reject(client: Client, task: SelectedTask, typed: str) -> str:
     await client.approve(str(task.workflow.id), task.page.name, reject=True, reason=typed)
     return f"{task.label} rejected"
 
@@ -129,7 +129,9 @@ def _drain_preview_lines(page: DrainPage) -> Iterator[Text]:
     for stop in page.stops[:STOPS_SHOWN]:
         lost = f"loses {terminal.duration(stop.lost_ms)} of work" + ("" if stop.has_checkpoint else ", no checkpoint")
         destination = (
-            f"can move to {formatting.some(stop.elsewhere, 2)}" if stop.elsewhere else "would wait for capacity"
+            f"can move to {formatting.truncated_list(stop.elsewhere, 2)}"
+            if stop.elsewhere
+            else "would wait for capacity"
         )
         yield state_styles.line(f"stops {formatting.attempt(stop)}: {lost}; {destination}")
     if len(page.stops) > STOPS_SHOWN:
@@ -141,7 +143,7 @@ def _label(page: WorkflowPage) -> str:
     return f"{page.handle} ({page.project})"
 
 
-OF_WORKFLOWS = (
+WORKFLOW_ACTIONS = (
     Action(
         "x", "cancel", "cancel", lambda page: page.state not in TERMINAL and not page.verdict,
         lambda page: f"Cancel {_label(page)}? Running tasks will be stopped.", _cancel,
@@ -162,7 +164,7 @@ OF_WORKFLOWS = (
         lambda page: f"new priority for {page.handle} (0-1000, now {page.priority})", _set_priority, is_typed=True,
     ),
 )  # fmt: skip
-OF_TASKS = (
+TASK_ACTIONS = (
     Action(
         "a", "approve", "approve", lambda task: task.page.state == "unapproved",
         lambda task: f"Approve {task.label} and allow it to start?", _approve,
@@ -172,7 +174,7 @@ OF_TASKS = (
         lambda task: f"reason for rejecting {task.label} (visible to other users)", _reject, is_typed=True,
     ),
 )  # fmt: skip
-OF_NODES = (
+NODE_ACTIONS = (
     Action(
         "u", "cordon", "cordon", lambda page: page.state in ("ready", "probation"),
         lambda page: f"Cordon {page.name}? Its running tasks continue, but it gets no new tasks.", _cordon,

@@ -34,11 +34,11 @@ from ffd.view import refs, terminal
 if TYPE_CHECKING:
     from ffd.client.client import Client
 
-PLACES: dict[str, Callable[[], Frame]] = {
+TOP_LEVEL_SCREENS: dict[str, Callable[[], Frame]] = {
     "pulse": Pulse, "workflows": Workflows, "queue": Queue, "nodes": Nodes, "gpus": Gpus, "shares": Shares,
     "quotas": Quotas, "daemon": Daemon,
 }  # fmt: skip
-ABOUT: dict[str, type[Why | Logs | Describe]] = {"why": Why, "logs": Logs, "describe": Describe}
+DETAIL_SCREENS: dict[str, type[Why | Logs | Describe]] = {"why": Why, "logs": Logs, "describe": Describe}
 PROJECT = re.compile(r"--project[ =]+(\S+)")  # can appear before or after the reference, as in the CLI
 QUIT = ("q", "quit", "exit")  # accepted at the `:` prompt
 TICK_S = 1.0  # refresh interval for elapsed times
@@ -93,7 +93,7 @@ class Dashboard(App[None], inherit_bindings=False):
         self.push_screen(Pulse())
         if self._start:
             self.call_later(self.go, self._start)
-        self.run_worker(self.feed.watch_over(self.update_frame))
+        self.run_worker(self.feed.monitor_connection(self.update_frame))
         self.set_interval(TICK_S, self.tick)
 
     def tick(self) -> None:
@@ -133,37 +133,43 @@ class Dashboard(App[None], inherit_bindings=False):
         """Hide key bindings that have no effect on the current screen."""
         if action == "show":
             target = self.screen.target() if isinstance(self.screen, Frame) else None
-            return target is not None and not isinstance(self.screen, ABOUT[str(parameters[0])])
+            return target is not None and not isinstance(self.screen, DETAIL_SCREENS[str(parameters[0])])
         return action not in ("go", "help") or isinstance(self.screen, Frame)
 
     def action_show(self, what: str) -> None:
         """Open the `why`, `logs` or `describe` screen for the selected row."""
         if isinstance(self.screen, Frame) and (target := self.screen.target()) is not None:
-            self.push_screen(ABOUT[what](target, self.screen.called()))
+            self.push_screen(DETAIL_SCREENS[what](target, self.screen.target_label()))
 
     def action_go(self) -> None:
         if isinstance(self.screen, Frame):
-            self.screen.type(f"go to {', '.join(PLACES)}, or why, logs, describe REF [--project PROJECT]", "", self.go)
+            self.screen.type(
+                f"go to {', '.join(TOP_LEVEL_SCREENS)}, or why, logs, describe REF [--project PROJECT]", "", self.go
+            )
 
     def go(self, text: str) -> None:
         """Run a navigation command from the `:` prompt, e.g. `nodes` or `why llm.42/train`."""
         command, _, ref = text.partition(" ")
         frame = self.screen
         assert isinstance(frame, Frame)
-        matches = [name for name in (*PLACES, *ABOUT) if name.startswith(command)] if command else []
+        matches = (
+            [name for name in (*TOP_LEVEL_SCREENS, *DETAIL_SCREENS) if name.startswith(command)] if command else []
+        )
         if command in QUIT:
             self.leave()
         elif not matches:
-            frame.say(f"unknown screen {command!r}: use {', '.join((*PLACES, *ABOUT))}" if command else "")
-        elif matches[0] in PLACES:
+            frame.say(
+                f"unknown screen {command!r}: use {', '.join((*TOP_LEVEL_SCREENS, *DETAIL_SCREENS))}" if command else ""
+            )
+        elif matches[0] in TOP_LEVEL_SCREENS:
             while isinstance(self.screen_stack[-2], Frame):
                 self.pop_screen()
             if matches[0] != "pulse":
-                self.push_screen(PLACES[matches[0]]())
+                self.push_screen(TOP_LEVEL_SCREENS[matches[0]]())
         else:
             project_match = PROJECT.search(ref)
             ref, project = (ref.replace(project_match[0], " "), project_match[1]) if project_match else (ref, "")
-            self.run_worker(self._open_for_ref(frame, ABOUT[matches[0]], ref.strip(), project))
+            self.run_worker(self._open_for_ref(frame, DETAIL_SCREENS[matches[0]], ref.strip(), project))
 
     async def _open_for_ref(
         self, frame: Frame, screen_class: type[Why | Logs | Describe], ref: str, project: str
@@ -175,7 +181,7 @@ class Dashboard(App[None], inherit_bindings=False):
                 target = target._replace(workflow=str(page.id))
             self.push_screen(screen_class(target, ref))
         except FfdError as error:
-            frame.complain(error)
+            frame.show_error(error)
 
     def leave(self) -> None:
         """Ask for confirmation, then quit the dashboard."""

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from ffd.core.pages import DaemonPage
     from ffd.protocol.shapes import Caller
 
-ASK_S = 2.0  # interval between health checks
+POLL_INTERVAL_S = 2.0  # interval between health checks
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.2, 5.0  # backoff range for reconnection attempts
 T = TypeVar("T")
 
@@ -48,14 +48,14 @@ class Feed:
         self.lost_at_ms = 0
         self.error: FfdError | None = None  # the reason why the daemon is unavailable
         self.asked_at_ms = 0  # start time of the health check in flight, or 0 if there is none
-        self.answer_ms = 0  # latency of the last successful health check
+        self.latency_ms = 0  # latency of the last successful health check
         client.look_for(0)  # fail immediately on a lost connection, so that the dashboard can show the outage
 
     @property
     def is_live(self) -> bool:
         return self._connected.is_set()
 
-    async def watch_over(self, on_change: Callable[[], None]) -> None:
+    async def monitor_connection(self, on_change: Callable[[], None]) -> None:
         """Poll the daemon's status until cancelled, calling `on_change` after each poll."""
         pause_s = FIRST_PAUSE_S
         while True:
@@ -70,10 +70,10 @@ class Feed:
                 wait_s = pause_s * random.uniform(0.5, 1.0)
                 pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
             else:
-                self.answer_ms = self._now_ms() - self.asked_at_ms
+                self.latency_ms = self._now_ms() - self.asked_at_ms
                 self.lost_at_ms, self.error = 0, None
                 self._connected.set()
-                wait_s, pause_s = ASK_S, FIRST_PAUSE_S
+                wait_s, pause_s = POLL_INTERVAL_S, FIRST_PAUSE_S
             self.asked_at_ms = 0
             on_change()
             with suppress(TimeoutError):

@@ -42,7 +42,7 @@ def _why_task(page: TaskPage, now_ms: int) -> str:
 def _why_item(page: ItemPage, now_ms: int) -> str:
     if page.state == "backoff":
         return f"retrying in {terminal.duration(page.retry_at_ms - now_ms)}"
-    return formatting.ended_how(page.cause) if page.cause else formatting.beside(page)
+    return formatting.exit_description(page.cause) if page.cause else formatting.result_notes(page)
 
 
 def _expected_start(page: QueuePage, now_ms: int) -> str:
@@ -118,7 +118,7 @@ TASKS = Listing(
     "name",
     (
         Column("TASK", lambda page, now: page.name + (" (finally)" if page.finally_ else ""), 14, 30),
-        Column("STATE", lambda page, now: formatting.shown(page.state), 12, is_state=True),
+        Column("STATE", lambda page, now: formatting.state_label(page.state), 12, is_state=True),
         Column("SUCCEEDED", lambda page, now: formatting.succeeded(page.counts), 9, 11, worth=6, is_right=True),
         Column("ATTEMPT", lambda page, now: str(page.attempt or ""), 7, worth=4, is_right=True),
         Column("REPLICAS", lambda page, now: str(page.replicas), 8, worth=3, is_right=True),
@@ -130,14 +130,14 @@ TASKS = Listing(
             is_right=True,
             by=_took_ms,
         ),
-        Column("NODES", lambda page, now: formatting.some(page.nodes, 3), 10, 36, worth=2),
+        Column("NODES", lambda page, now: formatting.truncated_list(page.nodes, 3), 10, 36, worth=2),
         Column("WHY", _why_task, 24, worth=7),
     ),
 )
 GRAPH = TASKS._replace(
     columns=(
         *(column for column in TASKS.columns if column.title not in ("REPLICAS", "NODES", "WHY")),
-        Column("NEEDS", lambda page, now: formatting.some(page.needs, 3), 10, 36, worth=1),
+        Column("NEEDS", lambda page, now: formatting.truncated_list(page.needs, 3), 10, 36, worth=1),
         Column("WHY", _why_task, 20, worth=7),
     )
 )
@@ -149,13 +149,13 @@ ITEMS = Listing(
     "item",
     (
         Column("#", lambda page, now: str(page.item), 6, is_right=True),
-        Column("STATE", lambda page, now: formatting.shown(page.state), 12, is_state=True),
+        Column("STATE", lambda page, now: formatting.state_label(page.state), 12, is_state=True),
         Column("TRIES", lambda page, now: str(page.attempt or ""), 5, worth=4, is_right=True),
         Column("TOOK", lambda page, now: formatting.ran(page, now), 6, worth=5, is_right=True, by=_ran_ms),
         Column("VALUES", lambda page, now: formatting.assigned(formatting.values_of(page)), 10, 30, worth=6),
         Column("PROGRESS", lambda page, now: formatting.progress(page.progress), 12, 30, worth=7),
         Column("OUTPUTS", lambda page, now: formatting.assigned(formatting.outputs(page)), 12, 72, worth=3),
-        Column("NODES", lambda page, now: formatting.some(page.nodes, 3), 10, 36, worth=2),
+        Column("NODES", lambda page, now: formatting.truncated_list(page.nodes, 3), 10, 36, worth=2),
         Column("CAUSE", _why_item, 20, worth=3),
     ),
     "no items yet",

@@ -18,14 +18,14 @@ PLAIN = Style()
 DIM = Style(dim=True)
 BOLD = Style(bold=True)
 SELECTED = Style(reverse=True)
-FOUND = Style(reverse=True, bold=True)
+SEARCH_MATCH = Style(reverse=True, bold=True)
 WARNING = Style(color="yellow", bold=True)
 KEY = Style(color="cyan", bold=True)
 
 ANSI = {"2": "dim", "31": "red", "32": "green", "33": "yellow", "36": "cyan"}  # ANSI code -> Rich style
 STYLES = {word: Style.parse(ANSI[code]) for word, code in terminal.STATE_COLOURS.items()}
 
-SIGNS = {
+SYMBOLS = {
     "accepted": "·", "waiting": "·", "unapproved": "‖", "queued": "○", "ready": "○",
     "admitted": "◐", "launching": "◐", "running": "●", "stopping": "◑", "backoff": "↻", "suspended": "‖",
     "cancelling": "◑", "failing": "◑",
@@ -43,9 +43,9 @@ def style(word: str) -> Style:
     return STYLES.get(word, PLAIN)
 
 
-def signed(word: str) -> str:
+def with_symbol(word: str) -> str:
     """Prefix a state name with its symbol, e.g. `● running`."""
-    return f"{SIGNS[word]} {word}" if word in SIGNS else word
+    return f"{SYMBOLS[word]} {word}" if word in SYMBOLS else word
 
 
 def line(*parts: str | tuple[str, Style]) -> Text:

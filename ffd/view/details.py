@@ -17,7 +17,7 @@ from ffd.view import formatting, terminal
 Facts = list[tuple[str, str]]
 
 
-def of_workflow(page: WorkflowPage, now_ms: int) -> Facts:
+def describe_workflow(page: WorkflowPage, now_ms: int) -> Facts:
     return _without_empty(
         [
             ("Workflow", page.handle),
@@ -30,18 +30,18 @@ def of_workflow(page: WorkflowPage, now_ms: int) -> Facts:
             ("Round", str(page.round) if page.round > 1 else ""),
             ("Labels", ", ".join(f"{key}={value}" for key, value in page.labels.items())),
             ("Params", pairs(page.params)),
-            ("Accepted", terminal.instant(page.accepted_at_ms)),
+            ("Accepted", terminal.timestamp(page.accepted_at_ms)),
             ("Took", formatting.took(page.started_at_ms, page.ended_at_ms, now_ms)),
             ("Items", formatting.counts(page.counts)),
         ]
     )
 
 
-def of_task(page: TaskPage, items: list[ItemPage], now_ms: int) -> Facts:
+def describe_task(page: TaskPage, items: list[ItemPage], now_ms: int) -> Facts:
     return _without_empty(
         [
             ("Task", f"{page.workflow}/{page.name}"),
-            ("State", formatting.shown(page.state)),
+            ("State", formatting.state_label(page.state)),
             ("Reason", page.reason),
             ("Needs", ", ".join(page.needs)),
             ("Approved", formatting.approved(page)),
@@ -58,15 +58,15 @@ def of_task(page: TaskPage, items: list[ItemPage], now_ms: int) -> Facts:
     )
 
 
-def of_item(page: ItemPage, now_ms: int) -> Facts:
+def describe_item(page: ItemPage, now_ms: int) -> Facts:
     return _without_empty(
         [
             ("Item", f"{page.workflow}/{page.task}[{page.item}]"),
-            ("State", formatting.shown(page.state)),
+            ("State", formatting.state_label(page.state)),
             ("Values", pairs(formatting.values_of(page))),
             ("Failures", f"{page.user_failures} caused by the program, {page.infra_failures} by infrastructure"),
-            ("Since", terminal.instant(page.since_at_ms) if page.since_at_ms else ""),
-            ("Next retry", terminal.instant(page.retry_at_ms) if page.state == "backoff" else ""),
+            ("Since", terminal.timestamp(page.since_at_ms) if page.since_at_ms else ""),
+            ("Next retry", terminal.timestamp(page.retry_at_ms) if page.state == "backoff" else ""),
             ("Nodes", ", ".join(page.nodes)),
             ("Took", formatting.ran(page, now_ms)),
             ("Progress", formatting.progress(page.progress)),

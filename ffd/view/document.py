@@ -6,7 +6,7 @@ from typing import Any
 
 from ffd.view import terminal
 
-INSIDE = ("line", "rules", "file_names")  # Spec fields to hide: source line, rules version, names from `files`
+INTERNAL_FIELDS = ("line", "rules", "file_names")  # Spec fields to hide: source line, rules version, names from `files`
 
 SWITCHES = ("cache", "checkpoint")  # shown as `true` when they have no options
 
@@ -26,7 +26,7 @@ def readable(value: Any) -> Any:
     if isinstance(value.get("env"), dict) and isinstance(value.get("outputs"), dict):
         value = _with_artifacts(value)
     value = {key: True if entry == {} and key in SWITCHES else entry for key, entry in value.items()}
-    shown = {key: entry for key, entry in value.items() if entry != {} and key not in INSIDE}
+    shown = {key: entry for key, entry in value.items() if entry != {} and key not in INTERNAL_FIELDS}
     return {key.rstrip("_"): readable(entry) for key, entry in shown.items()}
 
 

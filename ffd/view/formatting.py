@@ -24,12 +24,12 @@ from ffd.core.pages import (
     TaskPage,
     WorkflowPage,
 )
-from ffd.core.spec import JOINT
+from ffd.core.spec import SUBWORKFLOW_SEPARATOR
 from ffd.core.text import counted
 from ffd.view import refs, terminal
 
 ENDING = {"cancelled": "cancelling", "failed": "failing"}  # final state -> label shown until the workflow reaches it
-SHOWN_COUNT = 12  # maximum number of names listed on one line
+MAX_LISTED_NAMES = 12  # maximum number of names listed on one line
 ACTIVE = ("running", "launching", "admitted", "stopping", "ended")  # states in which an item holds resources
 COUNT_ORDER = (
     "running", "launching", "admitted", "stopping", "backoff", "ready", "unapproved", "waiting",
@@ -37,7 +37,7 @@ COUNT_ORDER = (
 )  # fmt: skip
 
 
-def shown(state: str) -> str:
+def state_label(state: str) -> str:
     """Return the display name of a task or item state. The `ready` state is shown as `queued`."""
     return "queued" if state == "ready" else state
 
@@ -48,7 +48,7 @@ def counts(of: Mapping[str, int]) -> str:
     Zero counts are omitted. States appear in a fixed order, with unknown states last.
     """
     states = [*COUNT_ORDER, *sorted(set(of) - set(COUNT_ORDER))]
-    return ", ".join(f"{of[name]} {shown(name)}" for name in states if of.get(name))
+    return ", ".join(f"{of[name]} {state_label(name)}" for name in states if of.get(name))
 
 
 def succeeded(of: Mapping[str, int]) -> str:
@@ -56,12 +56,12 @@ def succeeded(of: Mapping[str, int]) -> str:
     return f"{of.get('succeeded', 0)}/{sum(of.values())}"
 
 
-def settled(of: Mapping[str, int]) -> str:
+def finished_ratio(of: Mapping[str, int]) -> str:
     """Format the number of finished items out of the total, e.g. `3/5`."""
     return f"{sum(of.get(name, 0) for name in TERMINAL)}/{sum(of.values())}"
 
 
-def marked(marked: NodesMarked, word: str) -> list[str]:
+def node_results(marked: NodesMarked, word: str) -> list[str]:
     """Return one result line per node after a cordon, uncordon or drain, e.g. `n1 open`.
 
     If a node remains unavailable for another reason, its line says so, e.g. `n1 still cordoned in Kubernetes`.
@@ -70,7 +70,7 @@ def marked(marked: NodesMarked, word: str) -> list[str]:
     return [f"{name} still {closed[name]}" if name in closed else f"{name} {word}" for name in marked.nodes]
 
 
-def ended_how(cause: Cause) -> str:
+def exit_description(cause: Cause) -> str:
     """Describe how an attempt ended, e.g. `exit code 3 (oom)`, `killed by SIGKILL` or `timeout: ran longer than 1h`."""
     kind, message = cause.kind, cause.message
     if cause.signal:
@@ -121,7 +121,7 @@ def cause_line(cause: Cause, task: TaskPage | None = None, own: bool = False) ->
     if cause.node:
         parts.append(f"on {cause.node}")
     location = " ".join(filter(None, parts))
-    return f"{location}: {ended_how(cause)}" if location else ended_how(cause)
+    return f"{location}: {exit_description(cause)}" if location else exit_description(cause)
 
 
 def cause_block(subject: refs.Target, cause: Cause, task: TaskPage | None = None, title: str = "cause") -> list[str]:
@@ -130,7 +130,7 @@ def cause_block(subject: refs.Target, cause: Cause, task: TaskPage | None = None
     `subject` is the workflow, task or item being described. The failure may have originated in a different task or
     item.
     """
-    log = log_of(subject, cause, task)
+    log = log_ref(subject, cause, task)
     command = [terminal.cell(f"full log:  ffd logs {log}")] if log else []
     return [terminal.cell(f"{title}: {cause_line(cause, task)}"), *tail(cause), *command]
 
@@ -140,7 +140,7 @@ def tail(cause: Cause) -> list[str]:
     return [f"  | {line}" for line in terminal.sanitise(cause.tail).splitlines()]
 
 
-def log_of(subject: refs.Target, cause: Cause, task: TaskPage | None = None) -> str:
+def log_ref(subject: refs.Target, cause: Cause, task: TaskPage | None = None) -> str:
     """Return the `ffd logs` argument that selects the failed replica's log, or "" if nothing ran.
 
     The attempt and rank are included only if there is more than one to choose from.
@@ -152,7 +152,7 @@ def log_of(subject: refs.Target, cause: Cause, task: TaskPage | None = None) -> 
     item = subject.item if cause.item < 0 else cause.item if is_fanout else -1
     attempt = cause.attempt if cause.attempt > 1 else 0
     rank = cause.rank if cause.rank > 0 or (cause.rank == 0 and task is not None and task.replicas > 1) else -1
-    return quoted(refs.shown(subject.workflow, name, item, attempt, rank))
+    return quoted(refs.format_ref(subject.workflow, name, item, attempt, rank))
 
 
 def headline(page: Explain) -> tuple[str, str, str]:
@@ -164,7 +164,7 @@ def headline(page: Explain) -> tuple[str, str, str]:
     link = "" if page.state in TERMINAL else "is in " if page.state == "backoff" else "is "
     position = "next in line" if page.position == 1 else f"number {page.position} in line"
     is_queued = page.position and all(check.verdict != "fail" for check in page.checks)
-    return f"{page.subject} {link}", shown(page.state), rest + (f". It is {position}." if is_queued else "")
+    return f"{page.subject} {link}", state_label(page.state), rest + (f". It is {position}." if is_queued else "")
 
 
 def has_log(cause: Cause) -> bool:
@@ -234,25 +234,29 @@ def approved(page: TaskPage) -> str:
     approval = page.approval
     if approval is None or not approval.by:
         return ""
-    return f"by {approval.by}, {terminal.instant(approval.at_ms)}" + (f": {approval.reason}" if approval.reason else "")
+    return f"by {approval.by}, {terminal.timestamp(approval.at_ms)}" + (
+        f": {approval.reason}" if approval.reason else ""
+    )
 
 
-def beside(page: TaskPage | ItemPage) -> str:
+def result_notes(page: TaskPage | ItemPage) -> str:
     """Return notes about a successful task or item: the source of its cached result, and any warning."""
     return "; ".join(filter(None, (f"cached from {reused(page)}" if page.reused_from else "", page.warning)))
 
 
 def why_task(page: TaskPage) -> str:
     """Explain in one line why a task is not running or how it ended."""
-    return page.reason or (cause_line(page.cause, page, own=True) if page.cause else "") or beside(page)
+    return page.reason or (cause_line(page.cause, page, own=True) if page.cause else "") or result_notes(page)
 
 
-def stands_for(name: str, names: Iterable[str]) -> str:
+def subworkflow_hint(name: str, names: Iterable[str]) -> str:
     """Return a hint that points to a sub-workflow's tasks, or "" if `name` is an ordinary task.
 
     `names` lists all task names in workflow file order.
     """
-    first = next(filter(re.compile(rf"{re.escape(name)}(_\d+)?{JOINT}").match, names), "") if name else ""
+    first = (
+        next(filter(re.compile(rf"{re.escape(name)}(_\d+)?{SUBWORKFLOW_SEPARATOR}").match, names), "") if name else ""
+    )
     return f"{name} is a sub-workflow: specify one of its tasks, e.g. {first}" if first else ""
 
 
@@ -355,7 +359,7 @@ def ranges(numbers: Sequence[int]) -> str:
     return ",".join(str(first) if first == last else f"{first}-{last}" for first, last in runs)
 
 
-def some(names: Sequence[str], count: int) -> str:
+def truncated_list(names: Sequence[str], count: int) -> str:
     """List the first `count` names, e.g. `n1, n2 and 7 more`. Unlike `ffd.core.text.some`, keep duplicates."""
     more = f" and {len(names) - count} more" if len(names) > count else ""
     return ", ".join(names[:count]) + more
@@ -367,15 +371,15 @@ def retry(page: RetryPage) -> str:
     Example: `hs.1: 3 of 5 tasks run again: shard (2 of 8 items), merge, publish`.
     """
     names = [_retried_task_label(task) for task in page.again]
-    omitted_count = page.again_count - SHOWN_COUNT
-    listed = ", ".join(names[:SHOWN_COUNT]) + (f" and {omitted_count} more" if omitted_count > 0 else "")
+    omitted_count = page.again_count - MAX_LISTED_NAMES
+    listed = ", ".join(names[:MAX_LISTED_NAMES]) + (f" and {omitted_count} more" if omitted_count > 0 else "")
     if not names:
         return f"{page.workflow}: no tasks need to run again"
     count = page.again_count + page.kept_count
     text = f"{page.workflow}: {page.again_count} of {counted(count, 'task')} run again: {listed}"
     if not page.lost:
         return text
-    return f"{text}; the updated workflow file discards the results of {some(page.lost, SHOWN_COUNT)}"
+    return f"{text}; the updated workflow file discards the results of {truncated_list(page.lost, MAX_LISTED_NAMES)}"
 
 
 def _retried_task_label(task: RetryTaskPage) -> str:

@@ -54,7 +54,7 @@ def parse(text: str) -> Target:
     )
 
 
-def shown(workflow: str, task: str = "", item: int = -1, attempt: int = 0, rank: int = -1) -> str:
+def format_ref(workflow: str, task: str = "", item: int = -1, attempt: int = 0, rank: int = -1) -> str:
     """Format a reference such as `llm.42/train[3]`. This is the inverse of `parse`."""
     if not task:
         return workflow

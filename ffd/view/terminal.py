@@ -114,7 +114,7 @@ def columns(stream: TextIO) -> int:
         return 80
 
 
-def colours(stream: TextIO) -> bool:
+def use_color(stream: TextIO) -> bool:
     """Return whether to use color: `stream` is a terminal, `NO_COLOR` is unset or empty, and `TERM` is not `dumb`."""
     return stream.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 
@@ -135,7 +135,7 @@ def say(text: str) -> None:
 
 def accented(text: str, stream: TextIO) -> str:
     """Sanitize `text` and, if color is enabled, highlight prefixes such as `error:` and carets under source lines."""
-    return _ACCENTS.sub(_accented, sanitise(text)) if colours(stream) else sanitise(text)
+    return _ACCENTS.sub(_accented, sanitise(text)) if use_color(stream) else sanitise(text)
 
 
 def _accented(match: re.Match[str]) -> str:
@@ -155,7 +155,7 @@ def size(count_bytes: int) -> str:
     raise AssertionError(count_bytes)
 
 
-def instant(at_ms: int) -> str:
+def timestamp(at_ms: int) -> str:
     """Format a timestamp as the local date and time with its UTC offset. Return "-" for 0."""
     return time.strftime("%Y-%m-%d %H:%M:%S%z", time.localtime(at_ms / 1000)) if at_ms else "-"
 

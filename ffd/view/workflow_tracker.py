@@ -15,7 +15,7 @@ from ffd.core.event_text import any_of
 from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Cause
 from ffd.core.pages import PublicEvent, TaskPage
 from ffd.core.text import counted
-from ffd.view.formatting import ENDING, stands_for
+from ffd.view.formatting import ENDING, subworkflow_hint
 
 ITEM_STATES = {
     "attempt.admitted": "admitted",
@@ -33,8 +33,8 @@ WORKFLOW_STATES = {
     "workflow.resumed": "running",
     "workflow.retried": "running",
 }
-WARNED, ASKED = "has a warning:", "is waiting for approval from"  # values of `Change.word`
-STEPS = 10  # number of steps in which a fan-out's progress is reported
+WARNED, AWAITING_APPROVAL = "has a warning:", "is waiting for approval from"  # values of `Change.word`
+PROGRESS_STEPS = 10  # number of steps in which a fan-out's progress is reported
 
 
 class Row:
@@ -76,7 +76,7 @@ class Row:
         return self.page.fanout
 
     @property
-    def settled_count(self) -> int:
+    def finished_count(self) -> int:
         """The number of items in a terminal state."""
         return sum(self.counts.get(state, 0) for state in TERMINAL)
 
@@ -120,7 +120,7 @@ class Change(NamedTuple):
     cause: Cause | None = None
 
 
-class Board:
+class WorkflowTracker:
     """The current state of a workflow and its tasks, reconstructed from events.
 
     Attributes:
@@ -134,7 +134,7 @@ class Board:
         self.verdict = ""
         self.accepted_at_ms = 0
         self.rows = {page.name: Row(page) for page in tasks}
-        self.by_word: dict[str, dict[str, Row]] = {"waiting": dict(self.rows)}
+        self.by_state: dict[str, dict[str, Row]] = {"waiting": dict(self.rows)}
         self.counts: dict[str, int] = {"waiting": len(self.rows)} if self.rows else {}
 
     def apply(self, event: PublicEvent) -> list[Change]:
@@ -152,7 +152,7 @@ class Board:
 
     def in_state(self, *words: str) -> list[Row]:
         """Return the tasks in any of the given states, grouped in argument order."""
-        return [row for state in words for row in self.by_word.get(state, {}).values()]
+        return [row for state in words for row in self.by_state.get(state, {}).values()]
 
     def _row(self, name: str) -> Row:
         """Return a task's row, creating it if needed.
@@ -161,7 +161,7 @@ class Board:
         """
         if name not in self.rows:
             row = self.rows[name] = Row(TaskPage(workflow=self.handle, name=name, state="waiting"))
-            self.by_word["waiting"][name] = row
+            self.by_state["waiting"][name] = row
             self._count(row, 1)
         return self.rows[name]
 
@@ -211,7 +211,7 @@ class Board:
             self._count(row, 1)
         self._index_by_state(row, event.at_ms, "unapproved")
         command = f"{any_of(event.data['approvers'])}: `ffd approve {self.handle}/{row.name}`"
-        return [Change(ASKED, row, detail=command)]
+        return [Change(AWAITING_APPROVAL, row, detail=command)]
 
     def _task(self, event: PublicEvent) -> list[Change]:
         row = self._row(event.task)
@@ -224,7 +224,7 @@ class Board:
             row.counts = {"ready": row.item_count} if row.item_count else {}
             self._count(row, 1)
             self._index_by_state(row, event.at_ms)
-            has_items = row.fanout and not stands_for(row.name, row.page.needs)
+            has_items = row.fanout and not subworkflow_hint(row.name, row.page.needs)
             return [Change("open", row, detail=f"{row.item_count} items")] if has_items else []
         state = event.data["state"]
         if row.word in ("waiting", "unapproved") and not row.items:  # the task ended before it had items
@@ -266,9 +266,9 @@ class Board:
     def _index_by_state(self, row: Row, at_ms: int = 0, state: str = "") -> None:
         """Index a task under `state`, which defaults to the highest-precedence state among its items."""
         state = state or next((candidate for candidate in STATE_PRECEDENCE if candidate in row.counts), "waiting")
-        if state != row.word or row.name not in self.by_word.get(state, {}):
-            self.by_word[row.word].pop(row.name, None)
-            self.by_word.setdefault(state, {})[row.name] = row
+        if state != row.word or row.name not in self.by_state.get(state, {}):
+            self.by_state[row.word].pop(row.name, None)
+            self.by_state.setdefault(state, {})[row.name] = row
             row.word = state
             row.since_at_ms = at_ms
 
@@ -296,8 +296,8 @@ def _item_changes(row: Row, event: PublicEvent, state: str, cause: Cause | None)
     changes = []
     if event.type == "attempt.ended" and event.data["state"] == "failed":
         changes.append(Change("failed", row, event.item or 0, event.attempt, cause=cause))
-    step = row.settled_count * STEPS // max(row.item_count, 1)
-    if step > row.step and row.settled_count < row.item_count:
-        changes.append(Change("step", row, detail=f"{row.settled_count}/{row.item_count}"))
+    step = row.finished_count * PROGRESS_STEPS // max(row.item_count, 1)
+    if step > row.step and row.finished_count < row.item_count:
+        changes.append(Change("step", row, detail=f"{row.finished_count}/{row.item_count}"))
     row.step = max(step, row.step)
     return changes

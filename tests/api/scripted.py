@@ -25,11 +25,11 @@ from ffd.core.commands import (
     Accepted,
     Answer,
     AnyCommand,
+    AnyTenantCommand,
     Done,
     Drain,
     NodesMarked,
     OfNodes,
-    OfTenants,
     Submit,
     TenantSet,
 )
@@ -61,7 +61,7 @@ from ffd.errors import FfdError, Refusal
 from ffd.plugins.auth.local import LocalAuth
 from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.ports import Chunk, ListQuery, Principal, is_within
-from ffd.plugins.runtime.log_truncation import note
+from ffd.plugins.runtime.log_truncation import record_timestamp
 from ffd.protocol.address import parse_address
 from ffd.protocol.problem import DetailsCodec
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, TaskInputs, WatchPage
@@ -95,7 +95,7 @@ class GrownLogs(FileLogs):
     def note(self, attempt: AttemptId, rank: int, at_ms: int) -> None:
         """As the keeper does: all that is there was written before `at_ms`."""
         path = self._directory / f"{attempt.replica_path(rank)}.log"
-        assert note(str(path), at_ms, path.stat().st_size)
+        assert record_timestamp(str(path), at_ms, path.stat().st_size)
 
     def age(self, attempt: AttemptId, rank: int, at_ms: int) -> None:
         """Nothing was written since `at_ms`."""
@@ -222,7 +222,7 @@ class ScriptedEngine:
             answer: Answer = Accepted(page.id, page.handle, page.project)
         elif isinstance(command, OfNodes):
             answer = NodesMarked(command.nodes or ("n1",), stopping_count=3 if isinstance(command, Drain) else 0)
-        elif isinstance(command, OfTenants):
+        elif isinstance(command, AnyTenantCommand):
             answer = TenantSet(command.tenant)
         else:
             page = self.pages[command.workflow]

@@ -14,11 +14,11 @@ import jwt
 import pytest
 
 from ffd.api import peers
-from ffd.api.authz import VERBS, Gate, TokenMinter, permit, permitted
+from ffd.api.authz import REQUIRED_PERMISSIONS, Authenticator, TokenMinter, permit, permitted
 from ffd.core.model import AttemptId
 from ffd.errors import PluginError, Refusal, Unavailable
 from ffd.plugins.auth.local import LocalAuth
-from ffd.plugins.auth.tokens import TokenAuth, add_token, closed_to, digest, new_token
+from ffd.plugins.auth.tokens import TokenAuth, add_token, digest, forbidden_mode_bits, new_token
 from ffd.plugins.ports import Principal
 
 KEY = bytes(range(32))
@@ -45,7 +45,7 @@ def refused(code: str, action: Any, *arguments: Any) -> Refusal:
 # ------------------------------------------------------------------------------------------------------- permissions
 
 
-@pytest.mark.parametrize("verb", sorted(VERBS))
+@pytest.mark.parametrize("verb", sorted(REQUIRED_PERMISSIONS))
 def test_each_verb_admits_exactly_whom_its_permission_names(verb: str) -> None:
     users = {USER, ADMIN, READER, OPERATOR, NOBODY}
     admitted = {
@@ -53,9 +53,9 @@ def test_each_verb_admits_exactly_whom_its_permission_names(verb: str) -> None:
         "operate": {OPERATOR, ADMIN}, "admin": {ADMIN}, "task": {TASK},
     }  # fmt: skip
     for principal in users:
-        assert (verb in permitted(principal)) == (principal in admitted[VERBS[verb]])
+        assert (verb in permitted(principal)) == (principal in admitted[REQUIRED_PERMISSIONS[verb]])
     for principal in (*users, TASK):
-        if principal in admitted[VERBS[verb]]:
+        if principal in admitted[REQUIRED_PERMISSIONS[verb]]:
             permit(principal, verb)
         else:
             with pytest.raises(Refusal):
@@ -134,7 +134,7 @@ def test_signed_claims_of_others_go_to_who_knows_them() -> None:
             return Principal(name=jwt.decode(token, options={"verify_signature": False})["sub"])
 
     token = jwt.encode({"sub": "kim"}, KEY, algorithm="HS256", headers={"kid": "issuer-1"})
-    assert asyncio.run(Gate(Issuer(), MINTER).principal(f"Bearer {token}", "remote")).name == "kim"
+    assert asyncio.run(Authenticator(Issuer(), MINTER).principal(f"Bearer {token}", "remote")).name == "kim"
 
 
 @pytest.mark.parametrize("text", ["", "..", "a.b.c", "x" * 5000, "é.é.é"])
@@ -151,7 +151,7 @@ def test_a_short_key_is_our_bug() -> None:
 
 
 def test_the_gate_tells_tasks_from_users(tmp_path: Path) -> None:
-    gate = Gate(LocalAuth(7), MINTER)
+    gate = Authenticator(LocalAuth(7), MINTER)
     token = MINTER.mint(ATTEMPT, NOW_S + 60)
     assert asyncio.run(gate.principal(f"Bearer {token}", "remote")).attempt == ATTEMPT
     assert asyncio.run(gate.principal("", "unix:uid=7")).admin
@@ -171,7 +171,7 @@ class Anybody:
 
 def test_signed_claims_of_others_are_for_the_auth_plugin() -> None:
     """Tokens of OIDC have three dotted parts, too."""
-    gate = Gate(Anybody(), MINTER)
+    gate = Authenticator(Anybody(), MINTER)
     for token in (
         jwt.encode({"iss": "https://id.example.org", "aud": "ffd", "sub": "ann"}, bytes(32), algorithm="HS256"),
         jwt.encode({"iss": "ffd", "aud": ["ffd.task", "x"]}, bytes(32), algorithm="HS256"),
@@ -298,8 +298,8 @@ def test_a_tokens_file_that_others_can_read_is_refused(tmp_path: Path) -> None:
 def test_a_group_may_read_a_tokens_file_that_root_gave_to_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """As secrets are in a pod."""
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
-    assert not 0o440 & closed_to(0) and 0o444 & closed_to(0) and 0o460 & closed_to(0)
-    assert 0o440 & closed_to(1000)
+    assert not 0o440 & forbidden_mode_bits(0) and 0o444 & forbidden_mode_bits(0) and 0o460 & forbidden_mode_bits(0)
+    assert 0o440 & forbidden_mode_bits(1000)
 
 
 # ------------------------------------------------------------------------------------------------- kernel's testimony

@@ -22,9 +22,9 @@ from ffd.api.limits import ApiLimits
 from ffd.api.listen import Tls
 from ffd.client import connection
 from ffd.client.client import Client, DocumentRefusal, Submission, SubmitResult
-from ffd.client.connection import Link
+from ffd.client.connection import Connection
 from ffd.core.pages import DaemonPage
-from ffd.daemon.tls_ca import Authority
+from ffd.daemon.tls_ca import CaBundle
 from ffd.errors import Refusal, Unanswered, Unavailable
 from ffd.plugins.auth.tokens import TokenAuth, new_token
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
@@ -313,8 +313,8 @@ async def test_a_standby_sends_each_client_the_way_it_came(
 async def test_a_leader_that_hangs_is_left_for_the_one_that_took_over(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection, "ASK_S", 0.01)
-    monkeypatch.setattr(connection, "SIGN_S", 0.01)
+    monkeypatch.setattr(connection, "KEEPALIVE_INTERVAL_S", 0.01)
+    monkeypatch.setattr(connection, "KEEPALIVE_TIMEOUT_S", 0.01)
     frozen = f"unix:{tmp_path}/frozen.sock"
     standby = ScriptedEngine(tmp_path)
     standby.fail = Unavailable("standing by", hint=frozen)
@@ -346,8 +346,8 @@ async def test_a_submit_that_was_never_answered_may_have_succeeded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also when the last thing that was heard is that a daemon is starting."""
-    monkeypatch.setattr(connection, "ASK_S", 0.01)
-    monkeypatch.setattr(connection, "SIGN_S", 0.01)
+    monkeypatch.setattr(connection, "KEEPALIVE_INTERVAL_S", 0.01)
+    monkeypatch.setattr(connection, "KEEPALIVE_TIMEOUT_S", 0.01)
     frozen = f"unix:{tmp_path}/frozen.sock"
     standby = ScriptedEngine(tmp_path)
     standby.fail = Unavailable("standing by", hint=frozen)
@@ -371,7 +371,7 @@ async def test_a_submit_that_was_never_answered_may_have_succeeded(
 async def test_an_encrypted_connection_never_follows_to_a_plain_one() -> None:
     from ffd.protocol.address import parse_address
 
-    found = Link(parse_address("grpcs://a.example:1"), "secret", 1_000)
+    found = Connection(parse_address("grpcs://a.example:1"), "secret", 1_000)
     found._follow("grpc://b.example:1")
     assert str(found._address) == "grpcs://a.example:1"
     found._follow("grpcs://b.example:1")
@@ -411,7 +411,7 @@ def test_tasks_that_start_later_get_a_renewed_authority(new_certificate: Callabl
     path, log = tmp_path / "ca.pem", structlog.testing.CapturingLogger()
     first, second = (Path(new_certificate().cert_file).read_text() for _ in range(2))
     path.write_text(first)
-    authority = Authority(str(path), log)
+    authority = CaBundle(str(path), log)
     assert authority.text() == first
     path.write_text("half a cert")
     assert [authority.text(), authority.text()] == [first, first]
@@ -463,7 +463,7 @@ async def test_a_daemon_that_went_away_may_be_given_up_soon(tmp_path: Path, monk
 
 async def test_a_long_wait_for_a_leader_is_told_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """In the words of whoever should lead, not of the standby that names it."""
-    monkeypatch.setattr("ffd.client.connection.SILENT_S", 0.1)
+    monkeypatch.setattr("ffd.client.connection.NOTIFY_AFTER_S", 0.1)
     told: list[tuple[str, float]] = []
     async with served(tmp_path) as found, found.client(timeout_ms=600_000) as client:
         await client.status()
@@ -482,7 +482,7 @@ async def test_a_long_wait_for_a_leader_is_told_once(tmp_path: Path, monkeypatch
 
 async def test_who_follows_something_may_outlast_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Of a daemon that is there and cannot work; calls give up in their time all the same."""
-    monkeypatch.setattr("ffd.client.connection.SILENT_S", 0.0)
+    monkeypatch.setattr("ffd.client.connection.NOTIFY_AFTER_S", 0.0)
     is_told = anyio.Event()
     async with served(tmp_path) as found, found.client(timeout_ms=400) as client:
         await client.status()

@@ -18,7 +18,7 @@ from http_api import YAML, W, http
 from multidict import CIMultiDict
 from scripted import HELLO, ScriptedEngine
 
-from ffd.api.authz import VERBS
+from ffd.api.authz import REQUIRED_PERMISSIONS
 from ffd.api.http.openapi import describe
 from ffd.api.http.routes import ROUTES
 from ffd.api.limits import ApiLimits
@@ -311,7 +311,7 @@ async def test_every_route_asks_for_its_permission(tmp_path: Path) -> None:
     async with http(tmp_path, auth=nobody) as api:
         for route in ROUTES:
             path = route.path.replace("{id:.+}", "a.1/t").replace("{id}", "a.1").replace("{task}", "t")
-            status = 200 if VERBS[route.verb] == "public" else 401
+            status = 200 if REQUIRED_PERMISSIONS[route.verb] == "public" else 401
             await api.ask(route.method, path, status)
             if status == 401:
                 assert api.headers["WWW-Authenticate"] == "Bearer"

@@ -11,14 +11,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ffd.api.listen import Bound, Tls, bind
+from ffd.api.listen import BoundSocket, Tls, bind
 from ffd.errors import PluginError, Refusal
 from ffd.protocol.address import Address, default_address, found_address, parse_address
 
 GRPC = ("unix", "grpc", "grpcs")
 
 
-def listen(text: str, tls: Tls | None = None, remote_auth: bool = False) -> Bound:
+def listen(text: str, tls: Tls | None = None, remote_auth: bool = False) -> BoundSocket:
     return bind(text, GRPC, "h2", tls, remote_auth)
 
 

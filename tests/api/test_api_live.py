@@ -27,8 +27,8 @@ pytestmark = pytest.mark.anyio
 
 @pytest.fixture(autouse=True)
 def at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(live_pages, "PER_SECOND", 1_000)
-    monkeypatch.setattr(live_pages, "SHARE", 1.0)
+    monkeypatch.setattr(live_pages, "MAX_REFRESHES_PER_S", 1_000)
+    monkeypatch.setattr(live_pages, "CPU_SHARE", 1.0)
 
 
 def names(page: LivePage[Any]) -> list[str]:
@@ -175,7 +175,7 @@ async def _expect_gap(pages: AsyncIterator[LivePage[Any]]) -> None:
 
 
 async def test_a_removed_token_ends_live_pages_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ffd.api.server_context.LOOK_AGAIN_S", 0.01)
+    monkeypatch.setattr("ffd.api.server_context.REAUTH_INTERVAL_S", 0.01)
     auth = Fixed(Principal("u"))
     async with served(tmp_path, auth=auth) as found, found.client() as client:
         pages = client.live(WorkflowPage)

@@ -23,7 +23,7 @@ def apply(steps: list[tuple[str, AttemptId, int, int]]) -> Cursor:
     for what, attempt, rank, offset in steps:
         if what == "advance":
             cursor.advance(attempt, rank, offset)
-        elif not cursor.is_whole(attempt):
+        elif not cursor.is_finished(attempt):
             cursor.finish(attempt)
     return cursor
 
@@ -34,7 +34,7 @@ def test_a_cursor_reads_back_as_it_was(steps: list[tuple[str, AttemptId, int, in
     again = Cursor.decode(cursor.encode())
     assert again.encode() == cursor.encode()
     for _, attempt, rank, _ in steps:
-        assert again.is_whole(attempt) == cursor.is_whole(attempt)
+        assert again.is_finished(attempt) == cursor.is_finished(attempt)
         assert again.offset(attempt, rank) == cursor.offset(attempt, rank)
 
 
@@ -51,7 +51,7 @@ def test_finishing_an_attempt_covers_those_before_it() -> None:
     cursor = Cursor()
     cursor.advance(AttemptId(0, "a", 0, 2), 0, 7)
     cursor.finish(AttemptId(0, "a", 0, 2))
-    assert cursor.is_whole(AttemptId(0, "a", 0, 1)) and not cursor.is_whole(AttemptId(0, "a", 0, 3))
+    assert cursor.is_finished(AttemptId(0, "a", 0, 1)) and not cursor.is_finished(AttemptId(0, "a", 0, 3))
     assert cursor.offset(AttemptId(0, "a", 0, 2), 0) is None
 
 

@@ -12,7 +12,7 @@ from grpclib.exceptions import GRPCError
 from scripted import HELLO, Fixed, channel, served
 
 from ffd.api import server_context
-from ffd.api.inflight import Traffic
+from ffd.api.inflight import RequestTracker
 from ffd.api.limits import ApiLimits
 from ffd.core.pages import HoldPage
 from ffd.errors import Refusal
@@ -88,7 +88,7 @@ async def test_a_user_watches_its_own_projects_alone(tmp_path: Path) -> None:
 async def test_an_open_stream_ends_with_the_rights_of_its_caller(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server_context, "LOOK_AGAIN_S", 0.01)
+    monkeypatch.setattr(server_context, "REAUTH_INTERVAL_S", 0.01)
     auth = Fixed(Principal("u", projects=("mine", "ours")))
     async with served(tmp_path, auth=auth) as found, found.client() as client:
         found.engine.commit({"kind": "X", "workflow": found.engine.add("a", "ours").id})
@@ -110,7 +110,7 @@ async def _expect_end(batches: AsyncIterator[EventBatch]) -> None:
 
 async def test_one_team_does_not_keep_others_from_watching() -> None:
     """All streams may be one team's; who has fewer takes one from who has most, until they have the same."""
-    traffic, ends = Traffic(ApiLimits(watchers_count=4)), list[str]()
+    traffic, ends = RequestTracker(ApiLimits(watchers_count=4)), list[str]()
 
     async def watch(team: str) -> None:
         try:

@@ -17,7 +17,7 @@ from ffd.core.document.scalars import PROJECT
 from ffd.core.spec import Resources
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities, Offer
-from ffd.plugins.tenant_policy import TENANT_CHARS, check_claims, filled, tenant_name
+from ffd.plugins.tenant_policy import TENANT_CHARS, check_claims, expand_tenant, tenant_name
 from ffd.protocol.shapes import Submission
 
 LEVEL = st.text("ab-_.A", min_size=1, max_size=4)
@@ -51,7 +51,7 @@ def test_no_two_projects_have_the_same_name(projects: list[str]) -> None:
 )
 def test_claims_are_allowed_by_name(claim: str, is_allowed: bool) -> None:
     allowed = ("datasets", "{tenant}.*", "tmp-*")
-    assert filled(allowed[1], "a/b") == "a--b.*"
+    assert expand_tenant(allowed[1], "a/b") == "a--b.*"
     if is_allowed:
         check_claims([claim], "a/b", allowed)
         return

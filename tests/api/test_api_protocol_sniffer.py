@@ -96,7 +96,7 @@ async def test_first_bytes_may_come_one_by_one(tmp_path: Path) -> None:
 
 
 async def test_who_says_nothing_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(protocol_sniffer, "SILENCE_S", 0.01)
+    monkeypatch.setattr(protocol_sniffer, "IDLE_TIMEOUT_S", 0.01)
     async with served(tmp_path, http=()) as found:
         reader, writer = await asyncio.open_unix_connection(found.unix.removeprefix("unix:"))
         with anyio.fail_after(10):

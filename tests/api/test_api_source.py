@@ -328,12 +328,12 @@ def test_json_is_read_with_positions_as_it_is_without(value: dict[str, Any]) -> 
 
 def test_a_document_compiled_apart_is_the_same() -> None:
     """In pieces of many tasks, with what was wrong, and with the params that it depends on."""
-    many = {f"t{number}": {"run": "true"} for number in range(3 * compile_worker.PIECE_COUNT + 1)}
+    many = {f"t{number}": {"run": "true"} for number in range(3 * compile_worker.TASKS_PER_CHUNK + 1)}
     good = json.dumps({"name": "many", "tasks": many, "finally": {"last": {"run": "true"}}}).encode()
     for data in (good, b'{"tasks": {"a": {"runn": "true"}}}'):
         found = subprocess.run(
             compile_worker.COMMAND,
-            input=compile_worker.question(data, "", "auto", Given()),
+            input=compile_worker.encode_request(data, "", "auto", Given()),
             capture_output=True,
             check=True,
         )

@@ -10,7 +10,7 @@ import pytest
 from scripted import Fixed, served
 
 from ffd.core.commands import RemoveTenant, SetQuota, SetTenant, TenantSet
-from ffd.core.resources import amount_of
+from ffd.core.resources import parse_amount
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal
 
@@ -114,7 +114,7 @@ async def test_over_http(tmp_path: Path) -> None:
     ],
 )  # fmt: skip
 async def test_amounts_as_people_write_them(resource: str, value: Any, amount: int) -> None:
-    assert amount_of(resource, value) == amount
+    assert parse_amount(resource, value) == amount
 
 
 @pytest.mark.parametrize(
@@ -127,7 +127,7 @@ async def test_amounts_as_people_write_them(resource: str, value: Any, amount: i
 )  # fmt: skip
 async def test_other_amounts_are_refused_by_name(resource: str, value: Any) -> None:
     with pytest.raises(Refusal) as refusal:
-        amount_of(resource, value)
+        parse_amount(resource, value)
     assert refusal.value.field == f"quotas.{resource}" and resource in refusal.value.message
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import anyio.lowlevel
 import pytest
 
-from ffd.protocol.write_coalescing import TURN_BYTES, Gathered
+from ffd.protocol.write_coalescing import FLUSH_THRESHOLD_BYTES, CoalescingTransport
 
 pytestmark = pytest.mark.anyio
 
@@ -34,7 +34,7 @@ class Wire(asyncio.Transport):
 
 async def test_one_write_for_one_turn() -> None:
     wire = Wire()
-    gathered = Gathered(wire)
+    gathered = CoalescingTransport(wire)
     for piece in (b"a", b"b", b"c"):
         gathered.write(piece)
     assert wire.written == []
@@ -47,18 +47,18 @@ async def test_one_write_for_one_turn() -> None:
 async def test_much_leaves_at_once() -> None:
     """So that the transport sees it, and asks the writer to pause."""
     wire = Wire()
-    gathered = Gathered(wire)
-    gathered.write(b"x" * TURN_BYTES)
+    gathered = CoalescingTransport(wire)
+    gathered.write(b"x" * FLUSH_THRESHOLD_BYTES)
     assert wire.written == []
     gathered.write(b"y")
-    assert wire.written == [b"x" * TURN_BYTES + b"y"]
+    assert wire.written == [b"x" * FLUSH_THRESHOLD_BYTES + b"y"]
     await anyio.lowlevel.checkpoint()
     assert len(wire.written) == 1
 
 
 async def test_closing_sends_what_waits() -> None:
     wire = Wire()
-    gathered = Gathered(wire)
+    gathered = CoalescingTransport(wire)
     gathered.write(b"last words")
     gathered.close()
     assert (wire.written, wire.closed, gathered.is_closing()) == ([b"last words"], True, True)

@@ -34,7 +34,7 @@ from ffd.view.document import readable
     ],
 )
 def test_how_it_ended(cause: Cause, said: str) -> None:
-    assert formatting.ended_how(cause) == said
+    assert formatting.exit_description(cause) == said
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ def test_a_document_is_shown_as_one_writes_it() -> None:
 
 def test_a_node_that_others_closed_too_is_not_said_to_be_open() -> None:
     marked = NodesMarked(("n1", "n2"), closed={"n2": "cordoned in Kubernetes"})
-    assert formatting.marked(marked, "open") == ["n1 open", "n2 still cordoned in Kubernetes"]
+    assert formatting.node_results(marked, "open") == ["n1 open", "n2 still cordoned in Kubernetes"]
 
 
 def test_no_line_about_a_command_is_cut_on_a_narrow_terminal() -> None:

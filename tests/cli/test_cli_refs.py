@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ffd.cli.refs import Target, parse, shown
+from ffd.cli.refs import Target, format_ref, parse
 
 
 @pytest.mark.parametrize(
@@ -46,4 +46,4 @@ def test_what_names_nothing_is_refused(text: str) -> None:
     st.integers(-1, 10**9 - 1),
 )
 def test_what_is_shown_is_read_back(workflow: str, task: str, item: int, attempt: int, rank: int) -> None:
-    assert parse(shown(workflow, task, item, attempt, rank)) == Target(workflow, task, item, attempt, rank)
+    assert parse(format_ref(workflow, task, item, attempt, rank)) == Target(workflow, task, item, attempt, rank)

@@ -400,7 +400,7 @@ def test_the_live_view_shows_what_matters(story: Story, monkeypatch: pytest.Monk
     from rich.console import Console
 
     from ffd.cli.live import Live
-    from ffd.view.workflow_tracker import Board
+    from ffd.view.workflow_tracker import WorkflowTracker
 
     network = story.network
     network.task_pages["hello.1"] += [
@@ -414,7 +414,7 @@ def test_the_live_view_shows_what_matters(story: Story, monkeypatch: pytest.Monk
     story.add("ItemAdmitted", "many", 1, 1, places=[["n1", []]])
     story.add("AttemptRunning", "many", 1, 1)
     story.add("TaskOpened", "b", item_count=1, foreach=None)
-    board = Board("hello.1", network.task_pages["hello.1"])
+    board = WorkflowTracker("hello.1", network.task_pages["hello.1"])
     for commit in network.commits:
         board.apply(public(commit[0]))
     live = Live(Console(file=open(os.devnull, "w"), width=100, height=40))  # noqa: SIM115
@@ -434,7 +434,7 @@ def test_the_live_view_shows_what_matters(story: Story, monkeypatch: pytest.Monk
 
 def test_running_tasks_are_asked_how_far_they_are(story: Story) -> None:
     from ffd.cli.progress_text import steps
-    from ffd.view.workflow_tracker import Board
+    from ffd.view.workflow_tracker import WorkflowTracker
 
     network = story.network
     for task in ("hi", "many"):
@@ -442,7 +442,7 @@ def test_running_tasks_are_asked_how_far_they_are(story: Story) -> None:
         story.add("AttemptRunning", task, 0, 1)
         page = ItemPage(workflow="hello.1", task=task, item=0, state="running", progress={"step": 3, "total": 9})
         network.item_pages["hello.1", task] = [page]
-    board = Board("hello.1", network.task_pages["hello.1"])
+    board = WorkflowTracker("hello.1", network.task_pages["hello.1"])
     for commit in network.commits:
         board.apply(public(commit[0]))
     assert anyio.run(steps, Client(network), board) == {"hi": "3/9"}  # of the fan-out a bar tells
@@ -450,7 +450,7 @@ def test_running_tasks_are_asked_how_far_they_are(story: Story) -> None:
 
 def test_a_sweep_shows_what_each_item_found(story: Story) -> None:
     from ffd.cli.progress_text import sweeps
-    from ffd.view.workflow_tracker import Board
+    from ffd.view.workflow_tracker import WorkflowTracker
 
     network = story.network
     story.add("TaskOpened", "many", item_count=3, foreach=None)
@@ -463,7 +463,7 @@ def test_a_sweep_shows_what_each_item_found(story: Story) -> None:
             (0.1, {"state": "ready"}),
         ))
     ]  # fmt: skip
-    board = Board("hello.1", network.task_pages["hello.1"])
+    board = WorkflowTracker("hello.1", network.task_pages["hello.1"])
     for commit in network.commits:
         board.apply(public(commit[0]))
     assert anyio.run(sweeps, Client(network), board) == {"many": ["lr=0.01  3/9 loss=0.5", "lr=0.001  loss 0.1612"]}

@@ -168,13 +168,13 @@ def test_fit_counts_columns_not_characters() -> None:
 def test_colour_is_for_screens_without_no_color(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("NO_COLOR", raising=False)
     monkeypatch.setenv("TERM", "xterm")
-    assert terminal.colours(Screen())
-    assert not terminal.colours(io.StringIO())
+    assert terminal.use_color(Screen())
+    assert not terminal.use_color(io.StringIO())
     monkeypatch.setenv("NO_COLOR", "1")
-    assert not terminal.colours(Screen())
+    assert not terminal.use_color(Screen())
     monkeypatch.delenv("NO_COLOR")
     monkeypatch.setenv("TERM", "dumb")
-    assert not terminal.colours(Screen())
+    assert not terminal.use_color(Screen())
     assert terminal.paint("failed", "failed", False) == "failed"
 
 

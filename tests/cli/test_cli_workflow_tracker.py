@@ -12,14 +12,14 @@ from hypothesis import strategies as st
 from ffd.core.lifecycle import ITEM
 from ffd.core.model import Origin, Result
 from ffd.core.pages import TaskPage
-from ffd.view.workflow_tracker import Board, Change
+from ffd.view.workflow_tracker import Change, WorkflowTracker
 
 
 def task(name: str, fanout: bool = False, replicas: int = 1, needs: tuple[str, ...] = ()) -> TaskPage:
     return TaskPage(workflow="w.1", name=name, state="waiting", fanout=fanout, replicas=replicas, needs=needs)
 
 
-def fold(board: Board, network: Network) -> list[Change]:
+def fold(board: WorkflowTracker, network: Network) -> list[Change]:
     return [change for commit in network.commits for event in commit for change in board.apply(public(event))]
 
 
@@ -30,7 +30,7 @@ def words(changes: list[Change]) -> list[tuple[str, str]]:
 def test_a_task_from_waiting_to_its_end() -> None:
     network = Network()
     story = Story(network)
-    board = Board("w.1", [task("a"), task("b", needs=("a",))])
+    board = WorkflowTracker("w.1", [task("a"), task("b", needs=("a",))])
     story.add("WorkflowAccepted")
     story.add("WorkflowStarted")
     story.add("TaskOpened", "a", item_count=1, foreach=None)
@@ -45,7 +45,7 @@ def test_a_task_from_waiting_to_its_end() -> None:
 def test_a_failed_attempt_that_is_tried_again_is_told_with_its_cause() -> None:
     network = Network()
     story = Story(network)
-    board = Board("w.1", [task("a")])
+    board = WorkflowTracker("w.1", [task("a")])
     story.add("TaskOpened", "a", item_count=1, foreach=None)
     story.attempt("a", "failed", {"kind": "oom", "exit_code": 137}, ends=False)
     story.add("ItemBackedOff", "a", 0, 1, retry_at_ms=9_000, infra=False)
@@ -61,7 +61,7 @@ def test_a_failed_attempt_that_is_tried_again_is_told_with_its_cause() -> None:
 def test_a_fan_out_is_told_in_tenths_with_each_failure() -> None:
     network = Network()
     story = Story(network)
-    board = Board("w.1", [task("many", fanout=True)])
+    board = WorkflowTracker("w.1", [task("many", fanout=True)])
     story.add("TaskOpened", "many", item_count=100, foreach=None)
     for item in range(100):
         story.attempt("many", "failed" if item == 42 else "succeeded", item=item)
@@ -75,7 +75,7 @@ def test_a_fan_out_is_told_in_tenths_with_each_failure() -> None:
 def test_whose_earlier_results_a_task_has() -> None:
     network = Network()
     story = Story(network)
-    board = Board("w.1", [task("one"), task("many", fanout=True)])
+    board = WorkflowTracker("w.1", [task("one"), task("many", fanout=True)])
     result = Result(Origin(1, "etl.3", "prepare", 0, 1, 0), {})
     for name, count in (("one", 1), ("many", 3)):
         story.add("TaskOpened", name, item_count=count, foreach=None)
@@ -89,7 +89,7 @@ def test_whose_earlier_results_a_task_has() -> None:
 def test_a_workflow_that_is_used_has_no_items_to_tell_of() -> None:
     network = Network()
     story = Story(network)
-    board = Board("w.1", [task("a_0__x"), task("a", fanout=True, needs=("a_0__x",)), task("b", fanout=True)])
+    board = WorkflowTracker("w.1", [task("a_0__x"), task("a", fanout=True, needs=("a_0__x",)), task("b", fanout=True)])
     for name in ("a", "b"):
         story.add("TaskOpened", name, item_count=0, foreach=None)
         story.add("TaskEnded", name, state="succeeded", cause=None)
@@ -99,7 +99,7 @@ def test_a_workflow_that_is_used_has_no_items_to_tell_of() -> None:
 def test_a_skipped_task_never_opened() -> None:
     network = Network()
     Story(network).add("TaskEnded", "a", state="skipped", cause=None)
-    board = Board("w.1", [task("a")])
+    board = WorkflowTracker("w.1", [task("a")])
     assert words(fold(board, network)) == [("a", "skipped")]
     assert {word: count for word, count in board.counts.items() if count} == {"skipped": 1}
 
@@ -107,7 +107,7 @@ def test_a_skipped_task_never_opened() -> None:
 def test_a_retry_starts_a_new_round() -> None:
     network = Network()
     story = Story(network)
-    board = Board("w.1", [task("a"), task("b", needs=("a",))])
+    board = WorkflowTracker("w.1", [task("a"), task("b", needs=("a",))])
     story.add("TaskOpened", "a", item_count=1, foreach=None)
     story.attempt("a", "failed", {"kind": "error"})
     story.add("TaskEnded", "a", state="failed", cause={"kind": "error"})
@@ -124,7 +124,7 @@ def test_a_retry_starts_a_new_round() -> None:
 def test_what_had_not_succeeded_of_a_large_task_is_ready_as_soon_as_it_is_retried() -> None:
     network = Network()
     story = Story(network)
-    board = Board("w.1", [task("many", fanout=True)])
+    board = WorkflowTracker("w.1", [task("many", fanout=True)])
     story.add("TaskOpened", "many", item_count=4, foreach=None)
     for item, state in enumerate(("succeeded", "failed", "cancelled", "cancelled")):
         story.add("ItemEnded", "many", item, 1, state=state, cause=None)
@@ -149,7 +149,7 @@ def test_counts_are_the_sum_over_items_whatever_happens(items: int, moves: list[
     """Items walk their lifecycle at random; the board's counts equal a plain recount."""
     network = Network()
     story = Story(network)
-    board = Board("w.1", [task("a", fanout=True), task("b")])
+    board = WorkflowTracker("w.1", [task("a", fanout=True), task("b")])
     story.add("TaskOpened", "a", item_count=items, foreach=None)
     states = ["ready"] * items
     for item, choice in moves:
@@ -163,4 +163,4 @@ def test_counts_are_the_sum_over_items_whatever_happens(items: int, moves: list[
     fold(board, network)
     assert {word: count for word, count in board.counts.items() if count} == Counter([*states, "waiting"])
     assert board.rows["a"].counts == Counter(states)
-    assert [row.name for word in board.by_word for row in board.in_state(word)].count("a") == 1
+    assert [row.name for word in board.by_state for row in board.in_state(word)].count("a") == 1

@@ -19,7 +19,7 @@ def cache_keys():
     cluster = Cluster(nodes(2), lambda attempt, rank: Behaviour(outputs={"x": 1}))
     cluster.send(submit(from_yaml(WORKFLOW)))
     cluster.run()
-    return [event.key for _, event in cluster.story if isinstance(event, events.ResultKept)]
+    return [event.key for _, event in cluster.event_log if isinstance(event, events.ResultKept)]
 
 
 def test_cache_keys_match_release_d9722ce():

@@ -16,7 +16,7 @@ from ffd.core.model import AttemptId  # noqa: E402
 from ffd.plugins.file_io import THREADS_COUNT, Disk  # noqa: E402
 from ffd.plugins.logs.files import FileLogs  # noqa: E402
 from ffd.plugins.logs.memory import MemoryLogs  # noqa: E402
-from ffd.plugins.runtime.log_truncation import note  # noqa: E402
+from ffd.plugins.runtime.log_truncation import record_timestamp  # noqa: E402
 from ffd.testing.conformance.logs import CHECKS, Check, Writer  # noqa: E402
 
 
@@ -30,7 +30,7 @@ class FileWriter:
     async def write(self, attempt: AttemptId, rank: int, data: bytes, at_ms: int) -> None:
         path = self.runs / f"{attempt.replica_path(rank)}.log"
         if path.exists():
-            note(str(path), at_ms, path.stat().st_size)
+            record_timestamp(str(path), at_ms, path.stat().st_size)
         await self.store.write(attempt, rank, data, at_ms)
 
 

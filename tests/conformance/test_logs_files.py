@@ -17,7 +17,7 @@ from ffd.plugins.logs import inotify
 from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.ports import Chunk
 from ffd.plugins.runtime import log_truncation
-from ffd.plugins.runtime.log_truncation import BLOCK_BYTES, LEAST_BYTES, TIMES_BYTES, trim
+from ffd.plugins.runtime.log_truncation import BLOCK_BYTES, MIN_LIMIT_BYTES, TIMES_BYTES, trim
 from ffd.plugins.runtime.sparse_files import punch_hole
 from ffd.testing.conformance.logs import waiting
 from ffd.testing.conformance.runtime import PATIENCE_S, attempt_of, opened
@@ -103,7 +103,7 @@ async def test_closing_lets_waiters_look_for_themselves(log: Log) -> None:
 
 
 def test_without_inotify_a_wait_looks_from_time_to_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inotify.Changes, "next_of", lambda self, path: None)
+    monkeypatch.setattr(inotify.FileWatcher, "next_change", lambda self, path: None)
     in_loop(_waits)(tmp_path)
 
 
@@ -195,11 +195,11 @@ def test_a_log_that_grows_for_long_tells_when(log: Log) -> None:
     times = log.path.with_suffix(".times")
     young = log_truncation.Log(str(log.path), noted_at_ms=time.time_ns() // 1_000_000 + 60_000)
     log.write(b"0\n")
-    assert log_truncation.look_at_all([young], LIMIT) == 2
+    assert log_truncation.check_logs([young], LIMIT) == 2
     assert not times.exists()
     instants = []
     for part in range(1, 4):
-        log_truncation.look_at_all([log_truncation.Log(str(log.path), noted_at_ms=0)], LIMIT)
+        log_truncation.check_logs([log_truncation.Log(str(log.path), noted_at_ms=0)], LIMIT)
         instants.append(time.time_ns() // 1_000_000)
         log.write(b"%d\n" % part)
     since = [asyncio.run(log.store.offset_at(A, 0, at_ms)) for at_ms in (instants[0] - 60_000, *instants)]
@@ -213,7 +213,7 @@ def test_times_are_thinned_out_and_stay_true(log: Log) -> None:
     log.write(b"x")
     count = 4 * TIMES_BYTES // 20
     for number in range(count):
-        assert log_truncation.note(str(log.path), 1_000_000 + number, number)
+        assert log_truncation.record_timestamp(str(log.path), 1_000_000 + number, number)
     times = log.path.with_suffix(".times")
     assert times.stat().st_size <= TIMES_BYTES
     with times.open("a") as file:
@@ -238,7 +238,7 @@ os.write(1, b"the end\n")
 
 def test_a_flood_is_bounded_while_the_task_runs(tmp_path: Path) -> None:
     """The task itself waits until its log was trimmed, then ends well."""
-    limit = 16 * LEAST_BYTES
+    limit = 16 * MIN_LIMIT_BYTES
 
     async def check(world: LocalWorld) -> None:
         log = Log(world.state_dir)

@@ -14,7 +14,7 @@ import pytest
 from runtime_worlds import A, LocalWorld, in_loop, launch_of, run
 
 from ffd.core.reports import ReplicaExited
-from ffd.plugins.runtime.artifacts import Registered, registered, registering
+from ffd.plugins.runtime.artifacts import ParsedArtifacts, parse_artifacts, wrap_with_artifacts
 from ffd.plugins.runtime.exit_report import parse_outputs
 from ffd.testing.conformance.runtime import opened
 
@@ -23,13 +23,13 @@ HELLO = {"size": 5, "sha256": sha256(b"hello").hexdigest()}
 SHELLS = [path for path in map(shutil.which, ("dash", "bash", "busybox")) if path]
 
 
-def registers(folder: Path, script: str, places: dict[str, str], shell: str = "/bin/sh", **env: str) -> Registered:
+def registers(folder: Path, script: str, places: dict[str, str], shell: str = "/bin/sh", **env: str) -> ParsedArtifacts:
     """What a task leaves whose command is run by this shell."""
-    command = registering((*_sh(shell), "-c", script), places, idle_ms=0)
+    command = wrap_with_artifacts((*_sh(shell), "-c", script), places, idle_ms=0)
     output = folder / "output"
     env = {"PATH": os.environ["PATH"], "FFD_OUTPUT": str(output), "FFD_RANK": "0", **env}
     done = subprocess.run([*_sh(shell), *command[1:]], cwd=folder, env=env, check=False)
-    found = registered(output.read_bytes() if output.exists() else b"")
+    found = parse_artifacts(output.read_bytes() if output.exists() else b"")
     assert (done.returncode != 0) == (found.fault != "")
     return found
 
@@ -86,18 +86,18 @@ def test_a_slow_checksum_is_no_silence(tmp_path: Path, shell: str) -> None:
     slow.write_text(f'#!/bin/sh\n{waits}\nexec {shutil.which("sha256sum")} "$@"\n')
     slow.chmod(0o755)
     env = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "FFD_OUTPUT": str(tmp_path / "output"), "FFD_RANK": "0"}
-    command = registering((*_sh(shell), "-c", MAKES), {"m": "m"}, idle_ms=3_000)
+    command = wrap_with_artifacts((*_sh(shell), "-c", MAKES), {"m": "m"}, idle_ms=3_000)
     with log.open("wb") as file:
         subprocess.run([*_sh(shell), *command[1:]], cwd=tmp_path, env=env, stdout=file, stderr=file, check=True)
     assert set(log.read_text().splitlines()) == {f"ffd: {said}"}
-    assert registered((tmp_path / "output").read_bytes()).values["m"]["sha256"] == HELLO["sha256"]
+    assert parse_artifacts((tmp_path / "output").read_bytes()).values["m"]["sha256"] == HELLO["sha256"]
 
 
 @pytest.mark.parametrize("shell", SHELLS, ids=os.path.basename)
 def test_nothing_is_left_that_holds_a_log_open(tmp_path: Path, shell: str) -> None:
     """The next line about a checksum would be due in 20 minutes."""
     env = {"PATH": os.environ["PATH"], "FFD_OUTPUT": str(tmp_path / "output"), "FFD_RANK": "0"}
-    command = registering((*_sh(shell), "-c", MAKES), {"m": "m"}, idle_ms=3_600_000)
+    command = wrap_with_artifacts((*_sh(shell), "-c", MAKES), {"m": "m"}, idle_ms=3_600_000)
     done = subprocess.run(
         [*_sh(shell), *command[1:]], cwd=tmp_path, env=env, capture_output=True, check=True, timeout=300
     )

@@ -46,19 +46,19 @@ def test_as_many_come_as_are_needed_and_go_when_their_time_is_over() -> None:
     def there() -> list[int]:
         return [node.ends_at_ms for node in cluster.inventory() if node.name != "own"]
 
-    spare.lend(())
-    spare.lend((waiting(1, duration_ms=1_000),))
+    spare.scale_up(())
+    spare.scale_up((waiting(1, duration_ms=1_000),))
     assert not clock.calls, "nothing waits, or it takes longer than a spare node stays"
-    spare.lend((waiting(1),))
-    spare.lend((waiting(1),))
+    spare.scale_up((waiting(1),))
+    spare.scale_up((waiting(1),))
     assert there() == [] and len(clock.calls) == 2, "told again, it needs no more"
     clock.pass_ms(10)
     assert there() == [6_010, 6_010]
-    spare.lend((waiting(5),))
+    spare.scale_up((waiting(5),))
     clock.pass_ms(10)
     assert len(there()) == 4, "there are no more"
     clock.pass_ms(990)
     assert len(there()) == 2
-    spare.lend((waiting(1),))
+    spare.scale_up((waiting(1),))
     clock.pass_ms(10)
     assert there() == [7_020, 7_020], "they can be lent again"

@@ -23,7 +23,7 @@ from ffd.core.reports import LaunchFailed, ReplicaStarted
 from ffd.errors import Unavailable
 from ffd.plugins.runtime.local import supervisor
 from ffd.plugins.runtime.local.records import Records
-from ffd.plugins.runtime.local.supervisor import BLANKS, FEW_COUNT, MOST_COUNT, Connection, FilePool, claim
+from ffd.plugins.runtime.local.supervisor import MAX_POOL_SIZE, MIN_POOL_SIZE, POOL_DIR, Connection, FilePool, claim
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 A = attempt_of("a")
@@ -188,12 +188,12 @@ def test_a_record_lock_is_inherited_and_released(tmp_path: Path) -> None:
     os.set_inheritable(held, True)
     child = subprocess.Popen(["cat"], stdin=subprocess.PIPE, close_fds=False)
     os.close(held)
-    sight = records.look((A, 0))
+    sight = records.read_record((A, 0))
     assert sight is not None
     assert (sight.is_held, sight.facts.is_spent) == (True, True)
     assert claim(records.path((A, 0)), "boot") == -1
     child.communicate()
-    after = records.look((A, 0))
+    after = records.read_record((A, 0))
     assert after is not None
     assert not after.is_held
     assert claim(records.path((A, 0)), "boot") == -1
@@ -204,9 +204,9 @@ def test_what_is_barred_is_never_claimed(tmp_path: Path) -> None:
     records.open()
     records.bar((A, 0))
     assert claim(records.path((A, 0)), "boot") == -1
-    records.settle((A, 0))
+    records.archive((A, 0))
     assert records.all_live() == []
-    sight = records.look((A, 0))
+    sight = records.read_record((A, 0))
     assert sight is not None
     assert sight.facts.is_barred
 
@@ -215,11 +215,11 @@ def test_a_start_is_told_with_what_follows() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         connection = Connection(ours)
-        connection.tell(within_ms=60_000, name="a", told="started")
+        connection.queue_message(within_ms=60_000, name="a", told="started")
         assert not connection.is_due()
-        connection.tell(name="b", told="ended")
+        connection.queue_message(name="b", told="ended")
         assert connection.is_due()
-        connection.tell(within_ms=60_000, name="c", told="started")
+        connection.queue_message(within_ms=60_000, name="c", told="started")
         assert connection.is_due()
         connection.send()
         assert not connection.is_due()
@@ -238,27 +238,27 @@ def blanks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FilePool:
 
 def _filled() -> FilePool:
     made = FilePool()
-    while made.are_lacking():
+    while made.needs_refill():
         made.make()
     return made
 
 
 def test_a_file_made_in_advance_is_like_any_other(blanks: FilePool) -> None:
-    blanks.give("second")
+    blanks.link_to("second")
     for name in ("first", "second"):
         os.close(claim(name, "boot"))
     assert Path("second").read_bytes() == Path("first").read_bytes() == b"boot boot\nstart\n"
-    assert len(blanks.stock) == FEW_COUNT - 1
-    blanks.forget_given()
-    assert (os.stat("second").st_nlink, len(os.listdir(BLANKS))) == (1, FEW_COUNT - 1)
+    assert len(blanks.stock) == MIN_POOL_SIZE - 1
+    blanks.unlink_used()
+    assert (os.stat("second").st_nlink, len(os.listdir(POOL_DIR))) == (1, MIN_POOL_SIZE - 1)
 
 
 def test_a_file_made_in_advance_replaces_none(blanks: FilePool) -> None:
     Path("old.log").write_bytes(b"said")
     for name in ("new.log", "old.log", "missing/new.log"):
-        blanks.give(name)
+        blanks.link_to(name)
     assert (Path("new.log").read_bytes(), Path("old.log").read_bytes()) == (b"", b"said")
-    assert len(blanks.stock) == FEW_COUNT - 1
+    assert len(blanks.stock) == MIN_POOL_SIZE - 1
 
 
 def test_where_files_have_one_name_only_they_are_made_as_needed(
@@ -268,46 +268,46 @@ def test_where_files_have_one_name_only_they_are_made_as_needed(
         raise PermissionError(errno.EPERM, "no links here")
 
     monkeypatch.setattr(os, "link", refuse)
-    blanks.give("second")
+    blanks.link_to("second")
     os.close(claim("second", "boot"))
     assert Path("second").read_bytes() == b"boot boot\nstart\n"
-    assert len(blanks.stock) == FEW_COUNT
+    assert len(blanks.stock) == MIN_POOL_SIZE
 
 
 def test_a_full_disk_ends_the_making_until_one_is_asked_for(blanks: FilePool, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> int:
         raise OSError(errno.ENOSPC, "full")
 
-    blanks.give("second")
+    blanks.link_to("second")
     with monkeypatch.context() as full:
         full.setattr(os, "open", refuse)
-        assert blanks.are_lacking()
+        assert blanks.needs_refill()
         blanks.make()
-        assert not blanks.are_lacking()
-    blanks.give("third")
-    assert blanks.are_lacking()
+        assert not blanks.needs_refill()
+    blanks.link_to("third")
+    assert blanks.needs_refill()
 
 
 def test_as_many_are_made_as_were_asked_for_without_a_rest(blanks: FilePool, monkeypatch: pytest.MonkeyPatch) -> None:
-    for count in (FEW_COUNT + 5, FEW_COUNT + 3, MOST_COUNT + 1):
-        blanks.demand.asked_s = -math.inf
-        monkeypatch.setattr(supervisor, "REST_MS", 60_000)
+    for count in (MIN_POOL_SIZE + 5, MIN_POOL_SIZE + 3, MAX_POOL_SIZE + 1):
+        blanks.demand.last_request_s = -math.inf
+        monkeypatch.setattr(supervisor, "IDLE_MS", 60_000)
         for number in range(count):
-            blanks.give(f"{count}.{number}")
-        blanks.forget_given()
-        while blanks.are_lacking():
+            blanks.link_to(f"{count}.{number}")
+        blanks.unlink_used()
+        while blanks.needs_refill():
             blanks.make()
-        assert len(blanks.stock) == min(max(count, FEW_COUNT + 5), MOST_COUNT)
+        assert len(blanks.stock) == min(max(count, MIN_POOL_SIZE + 5), MAX_POOL_SIZE)
 
 
 def test_what_a_warden_leaves_the_next_one_uses(blanks: FilePool) -> None:
     """But nothing that somebody had: it was killed before it took away the first name."""
     for name in ("log", "record", "removed"):
-        blanks.give(name)
+        blanks.link_to(name)
     os.close(claim("removed", "boot"))
     os.unlink("removed")
-    Path(BLANKS, "9.record").touch()  # of another version
+    Path(POOL_DIR, "9.record").touch()  # of another version
     again = FilePool()
     assert sorted(again.stock) == sorted(blanks.stock)
-    assert len(os.listdir(BLANKS)) == FEW_COUNT - 3
-    assert len(_filled().stock) == FEW_COUNT
+    assert len(os.listdir(POOL_DIR)) == MIN_POOL_SIZE - 3
+    assert len(_filled().stock) == MIN_POOL_SIZE

@@ -21,7 +21,7 @@ from ffd.core.spec import Resources
 from ffd.plugins.ports import Found
 from ffd.plugins.runtime.local import processes, supervisor_client
 from ffd.plugins.runtime.local.supervisor import RECORD_FD, SOCKET, claim
-from ffd.plugins.runtime.local.supervisor_client import start_warden
+from ffd.plugins.runtime.local.supervisor_client import start_supervisor
 from ffd.testing.conformance.runtime import NEVER_MS, Watched, Wish, attempt_of, launched_waiting, opened
 
 A = attempt_of("a")
@@ -170,7 +170,7 @@ def test_a_state_directory_may_have_a_long_name(tmp_path: Path) -> None:
 async def test_many_wardens_started_at_once_are_one(world: LocalWorld) -> None:
     runs = world.state_dir / "runs"
     (runs / "live").mkdir(parents=True)
-    await asyncio.gather(*(asyncio.to_thread(start_warden, str(runs)) for _ in range(4)))
+    await asyncio.gather(*(asyncio.to_thread(start_supervisor, str(runs)) for _ in range(4)))
     first = warden_pid(world)
     async with opened(world) as watched:
         await watched.launch(world.order(A, Wish()))

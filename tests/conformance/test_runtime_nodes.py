@@ -19,7 +19,7 @@ from ffd.plugins.runtime.local import cgroup
 from ffd.plugins.runtime.local.machine import this_machine
 from ffd.plugins.runtime.local.runtime import LocalRuntime
 from ffd.plugins.runtime.virtual.runtime import VirtualCluster, VirtualRuntime
-from ffd.plugins.simulated_task import Behaviour, told_by_environment
+from ffd.plugins.simulated_task import Behaviour, behavior_from_env
 from ffd.testing.conformance.runtime import attempt_of
 
 A = attempt_of("a")
@@ -86,7 +86,7 @@ def test_a_gpu_that_shares_the_memory_of_the_machine_has_all_of_it(
 
 def test_a_driver_that_does_not_answer_is_asked_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     a_driver(tmp_path, monkeypatch, "NVIDIA-SMI has failed", code=9)
-    monkeypatch.setattr("ffd.plugins.runtime.local.runtime.LOOK_AGAIN_S", 0.01)
+    monkeypatch.setattr("ffd.plugins.runtime.local.runtime.GPU_RETRY_INTERVAL_S", 0.01)
 
     async def check() -> None:
         runtime = LocalRuntime(tmp_path / "state")
@@ -237,7 +237,7 @@ def test_a_wrong_text_is_refused_in_words(text: str) -> None:
     ],
 )
 def test_a_virtual_replica_does_as_its_environment_says(env: dict[str, str], wanted: Behaviour) -> None:
-    assert told_by_environment(launch_of(A, env=env), 0) == wanted
+    assert behavior_from_env(launch_of(A, env=env), 0) == wanted
 
 
 @pytest.mark.parametrize(
@@ -251,7 +251,7 @@ def test_a_virtual_replica_does_as_its_environment_says(env: dict[str, str], wan
     ],
 )
 def test_what_a_virtual_replica_cannot_do_is_told(env: dict[str, str]) -> None:
-    fault = told_by_environment(launch_of(A, env=env), 0).launch_fault
+    fault = behavior_from_env(launch_of(A, env=env), 0).launch_fault
     (name,) = env
     assert name in fault
     assert repr(env[name]) in fault

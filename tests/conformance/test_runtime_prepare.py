@@ -20,9 +20,9 @@ from ffd.core.spec import Resources, Volume
 from ffd.plugins.runtime import exit_report
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.local import supervisor
-from ffd.plugins.runtime.local.directory_pool import LEAST_COUNT, MOST_COUNT, Folders
+from ffd.plugins.runtime.local.directory_pool import MAX_POOL_SIZE, MIN_POOL_SIZE, DirectoryPool
 from ffd.plugins.runtime.local.prepare import INHERITED, PACKAGE, HostContext, link_sdk, prepare
-from ffd.plugins.runtime.local.records import Facts, exit_of, parse
+from ffd.plugins.runtime.local.records import RecordContents, exit_of, parse
 from ffd.plugins.runtime.local.sdk_copy import SdkCopy
 from ffd.testing.conformance.runtime import CREDENTIALS, attempt_of, exits_of, opened
 
@@ -182,7 +182,7 @@ def test_where_a_replica_is_one_process_it_has_a_rank_in_the_world(tmp_path: Pat
 
 def test_the_port_of_a_gang_is_the_same_for_a_later_daemon(tmp_path: Path) -> None:
     order = launch_of(A, 3, argv=("true",))
-    folders = Folders(str(tmp_path))
+    folders = DirectoryPool(str(tmp_path))
     ports = {prepare(HostContext(folders), order, rank, {}, "").env["MASTER_PORT"] for rank in (0, 1, 2, 0)}
     assert len(ports) == 1
 
@@ -344,7 +344,7 @@ def test_files_do_not_leave_through_a_link(tmp_path: Path) -> None:
     (tmp_path / "base" / "out").symlink_to(tmp_path)
     order = launch_of(A, argv=("true",), base_dir=str(tmp_path / "base"), files={"out/stolen": "x"})
     with pytest.raises(Unstartable, match="not inside"):
-        prepare(HostContext(Folders(str(tmp_path / "root"))), order, 0, {}, "")
+        prepare(HostContext(DirectoryPool(str(tmp_path / "root"))), order, 0, {}, "")
     assert not (tmp_path / "stolen").exists()
 
 
@@ -470,7 +470,7 @@ def test_the_tail_is_the_last_lines(tmp_path: Path, data: bytes, tail: str) -> N
     assert exit_report.read_tail(str(tmp_path / "log"), 100) == tail
 
 
-STARTED = Facts("b", has_started=True, pid=5)
+STARTED = RecordContents("b", has_started=True, pid=5)
 
 
 @pytest.mark.parametrize(
@@ -484,27 +484,27 @@ STARTED = Facts("b", has_started=True, pid=5)
             msgspec.structs.replace(STARTED, boot_id="other"),
             exit_report.Exit(kind="node-lost", message="the machine restarted while it ran"),
         ),
-        (Facts(is_barred=True), exit_report.Exit(message="it was stopped before it started")),
+        (RecordContents(is_barred=True), exit_report.Exit(message="it was stopped before it started")),
     ],
     ids=str,
 )
-def test_how_it_ended(facts: Facts, wanted: exit_report.Exit) -> None:
+def test_how_it_ended(facts: RecordContents, wanted: exit_report.Exit) -> None:
     assert exit_of(facts, "b") == wanted
 
 
 @pytest.mark.parametrize(
     ("data", "facts"),
     [
-        (b"", Facts()),
-        (b"boot b\nstart\npid 5\nexit 3\n", Facts("b", True, 5, 3)),
-        (b"boot b\nstart\npid 5\nsignal 15\n", Facts("b", True, 5, -1, 15)),
-        (b"boot b\nstart\npid 5\nexit 3", Facts("b", True, 5)),
-        (b"boot b\nstart", Facts("b")),
-        (b"boot \xff\nnonsense\n\npid x\nexit -1\n", Facts("\ufffd")),
-        (b"barred\n", Facts(is_barred=True)),
+        (b"", RecordContents()),
+        (b"boot b\nstart\npid 5\nexit 3\n", RecordContents("b", True, 5, 3)),
+        (b"boot b\nstart\npid 5\nsignal 15\n", RecordContents("b", True, 5, -1, 15)),
+        (b"boot b\nstart\npid 5\nexit 3", RecordContents("b", True, 5)),
+        (b"boot b\nstart", RecordContents("b")),
+        (b"boot \xff\nnonsense\n\npid x\nexit -1\n", RecordContents("\ufffd")),
+        (b"barred\n", RecordContents(is_barred=True)),
     ],
 )
-def test_records_are_read_line_by_line(data: bytes, facts: Facts) -> None:
+def test_records_are_read_line_by_line(data: bytes, facts: RecordContents) -> None:
     assert parse(data) == facts
 
 
@@ -514,25 +514,25 @@ def test_as_many_directories_are_made_in_advance_as_were_asked_for(
     spare = tmp_path / "spare"
 
     async def check() -> None:
-        folders = Folders(str(tmp_path))
+        folders = DirectoryPool(str(tmp_path))
         folders.open()
-        for count in (0, LEAST_COUNT + 5, MOST_COUNT + 1):
-            monkeypatch.setattr(supervisor, "REST_MS", 60_000)
+        for count in (0, MIN_POOL_SIZE + 5, MAX_POOL_SIZE + 1):
+            monkeypatch.setattr(supervisor, "IDLE_MS", 60_000)
             for number in range(count):
                 folders.make(str(tmp_path / f"{count}.{number}"))
-            monkeypatch.setattr(supervisor, "REST_MS", 0)
+            monkeypatch.setattr(supervisor, "IDLE_MS", 0)
             folders.fill()
-            expected = max(LEAST_COUNT, min(count, MOST_COUNT))
+            expected = max(MIN_POOL_SIZE, min(count, MAX_POOL_SIZE))
             async with asyncio.timeout(60):
                 while len(os.listdir(spare)) < expected:
                     await anyio.lowlevel.checkpoint()
         await folders.close()
 
     asyncio.run(check())
-    again = Folders(str(tmp_path))
+    again = DirectoryPool(str(tmp_path))
     again.open()
     again.make(str(tmp_path / "again"))
-    assert len(os.listdir(spare)) == MOST_COUNT - 1
+    assert len(os.listdir(spare)) == MAX_POOL_SIZE - 1
 
 
 def test_an_incomplete_sdk_copy_is_repaired(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ import pytest
 
 from ffd.daemon import store_copy
 from ffd.daemon.clock import SystemClock
-from ffd.daemon.offline_lease import OfflineLease, alone
+from ffd.daemon.offline_lease import OfflineLease, hold_offline_lease
 from ffd.errors import PluginError, Refusal, Unavailable
 from ffd.plugins.ports import CopiedStore, Head, ListQuery, Page
 from ffd.plugins.store.postgres.settings import PostgresSettings
@@ -72,7 +72,10 @@ async def fill(store: CopiedStore) -> None:
 
 
 async def copy(source: CopiedStore, target: CopiedStore, replace: bool = False) -> Head:
-    async with alone(source, "a", TTL_MS, SystemClock()) as held, alone(target, "b", TTL_MS, SystemClock()) as other:
+    async with (
+        hold_offline_lease(source, "a", TTL_MS, SystemClock()) as held,
+        hold_offline_lease(target, "b", TTL_MS, SystemClock()) as other,
+    ):
         return await store_copy.copy(source, held, target, other, replace)
 
 
@@ -188,11 +191,11 @@ def test_a_holder_that_was_killed_is_waited_for(tmp_path: Path) -> None:
     async def job(store: PostgresStore) -> None:
         async with store, AsyncExitStack() as stack:
             dead = await lead(store)
-            held = await stack.enter_async_context(alone(store, "one", TTL_MS, SystemClock()))
+            held = await stack.enter_async_context(hold_offline_lease(store, "one", TTL_MS, SystemClock()))
             assert held.lease.epoch == dead.epoch + 1
             alive = create_task(renew(held))
             with pytest.raises(Refusal, match="a daemon runs"):
-                await stack.enter_async_context(alone(store, "other", TTL_MS, SystemClock()))
+                await stack.enter_async_context(hold_offline_lease(store, "other", TTL_MS, SystemClock()))
             alive.cancel()
 
     run(job(postgres(tmp_path, "killed")))

@@ -119,7 +119,7 @@ def test_silence_ends_in_an_error_and_another_may_lead(tmp_path: Path, monkeypat
 
 def test_a_server_that_restarts_is_found_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """All connections break at once, as in a failover."""
-    monkeypatch.setattr(connections, "SURE_S", 0.0)
+    monkeypatch.setattr(connections, "PING_AFTER_IDLE_S", 0.0)
 
     async def job(dsn: str) -> None:
         async with opened(dsn, tmp_path) as store:

@@ -23,7 +23,7 @@ from ffd.plugins.store.sqlite import retention, schema
 from ffd.plugins.store.sqlite import store as sqlite
 from ffd.plugins.store.sqlite import writer as sqlite_writer
 from ffd.plugins.store.sqlite.store import JOBS_COUNT, SqliteStore
-from ffd.plugins.store.sqlite.writer import LOG_FIRST_BYTES, Writer
+from ffd.plugins.store.sqlite.writer import WAL_INITIAL_BYTES, Writer
 from ffd.plugins.store.statedir import filesystem_of, refuse_network
 from ffd.testing.conformance import store as checks
 from ffd.testing.conformance.store_setup import (
@@ -388,7 +388,7 @@ def test_recovery_costs_nothing_for_history(tmp_path: Path) -> None:
     [
         checks.retention_follows_the_policy,
         checks.retention_removes_all_of_a_workflow_and_nothing_else,
-        checks.retention_trims_the_front_of_the_story,
+        checks.retention_trims_the_oldest_events,
     ],
     ids=lambda check: check.__name__,
 )
@@ -443,7 +443,7 @@ def test_the_log_has_its_length_from_the_beginning(tmp_path: Path) -> None:
         async with await SqliteStore.open(tmp_path) as store:
             lease = await lead(store)
             await store.commit(batch(lease.epoch, 1, added("a"), accepted(1)))
-            assert log.stat().st_size == LOG_FIRST_BYTES
+            assert log.stat().st_size == WAL_INITIAL_BYTES
             before = log.read_bytes()
             async with await SqliteStore.open(tmp_path):  # a standby
                 assert log.read_bytes() == before

@@ -197,7 +197,9 @@ def test_known_results_are_kept_since_format_3(tmp_path: Path) -> None:
         async with SqliteStore(stored(tmp_path, 3)) as store:
             assert await check(store) == []
             state = State.load((await store.load(None)).rows)
-            known = {result.origin.ref for result, _ in filter(None, map(state.results.find, dict(state.results)))}
+            known = {
+                result.origin.ref for result, _ in filter(None, map(state.result_cache.find, dict(state.result_cache)))
+            }
             assert known == {"etl.1/prepare[1]", "etl.3/prepare[0]", "etl.4/prepare[2]", "etl.1/merge", "etl.3/merge"}
             live = state.workflows[4]
             origins = [item.origin.ref if item.origin else "" for item in live.tasks["prepare"].items]
@@ -214,7 +216,7 @@ def test_a_database_of_format_2_keeps_results_from_its_first_commit_on(tmp_path:
     async def job() -> None:
         async with SqliteStore(stored(tmp_path, 2)) as store:
             before = (await store.load(None)).rows
-            assert len(State.load(before).results) == 0
+            assert len(State.load(before).result_cache) == 0
             lease = await lead(store)
             number = (await store.load(lease)).head.number
             await store.commit(

@@ -5,7 +5,20 @@ from __future__ import annotations
 from hypothesis import strategies as st
 
 from ffd.core.model import Node
-from ffd.core.spec import RULES, Cache, Checkpoint, Gang, Need, Param, Resources, Retry, Spec, Task, Template, Timeouts
+from ffd.core.spec import (
+    SEMANTICS_VERSION,
+    Cache,
+    Checkpoint,
+    Gang,
+    Need,
+    Param,
+    Resources,
+    Retry,
+    Spec,
+    Task,
+    Template,
+    Timeouts,
+)
 
 NAMES = ("a", "b", "c", "d", "e")
 RACKS = ("red", "blue")
@@ -97,7 +110,7 @@ def specs(draw: st.DrawFn) -> Spec:
         draw(st.sampled_from(("one", "two"))), main, final, priority=draw(st.sampled_from((500, 600))),
         params=(Param("words", "list", default=["a", "b"]),), max_parallel=draw(st.sampled_from((0, 0, 1, 3))),
         fail_fast=draw(st.booleans()), timeout_ms=draw(st.sampled_from((0, 0, 0, 4_000))),
-        rules=draw(st.sampled_from((1, RULES, RULES))),
+        rules=draw(st.sampled_from((1, SEMANTICS_VERSION, SEMANTICS_VERSION))),
     )  # fmt: skip
 
 

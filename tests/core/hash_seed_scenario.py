@@ -50,11 +50,11 @@ def main() -> None:
     cluster.run()
     cluster.send(Retry(workflow=1), Retry(workflow=3))
     cluster.run()
-    events = msgspec.msgpack.encode(cluster.story)
+    events = msgspec.msgpack.encode(cluster.event_log)
     rows = msgspec.msgpack.encode([cluster.ledger.rows.workflows, list(cluster.ledger.rows.items.items())])
     preempted = sum(event.cause.kind == "preempted" for event in cluster.of(AttemptStopping))
     print(
-        len(cluster.story),
+        len(cluster.event_log),
         "events",
         preempted,
         "preempted",

@@ -146,11 +146,11 @@ def test_a_retry_asks_again_and_keeps_what_succeeded(portion_count: int) -> None
     assert workflow_page(cluster.state, 1).counts == {"succeeded": 7, "unapproved": 2}
     cluster.restart()
     assert workflow_page(cluster.state, 1).counts == {"succeeded": 7, "unapproved": 2}
-    before = len(cluster.orders)
+    before = len(cluster.launch_requests)
     ask(cluster)
     cluster.restart()
     cluster.run()
-    again = list(cluster.orders.values())[before:]
+    again = list(cluster.launch_requests.values())[before:]
     assert [(order.attempt.item, order.restored) for order in again] == [(2, {"step": 7}), (7, None)]
     assert cluster.states()["t"] == "succeeded"
 
@@ -169,7 +169,7 @@ def test_a_retried_task_that_does_not_start(end: str) -> None:
     assert workflow_page(cluster.state, 1).counts == {"succeeded": 7, "unapproved": 2}
     ask(cluster)
     cluster.run()
-    assert cluster.states()["t"] == "succeeded" and len(cluster.orders) == 11
+    assert cluster.states()["t"] == "succeeded" and len(cluster.launch_requests) == 11
 
 
 def test_why_one_was_rejected_although_it_has_items() -> None:

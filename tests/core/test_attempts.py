@@ -14,7 +14,7 @@ from ffd.testing.cluster import Behaviour, Cluster
 
 def with_history(cluster: Cluster, name: str, items: range = range(10)) -> list[ItemPage]:
     histories = Histories(name, items)
-    for at_ms, event in cluster.story:
+    for at_ms, event in cluster.event_log:
         histories.note(at_ms, (event,))
     return [histories.added_to(ItemPage(workflow="w.1", task=name, item=item, state="")) for item in items]
 
@@ -35,7 +35,7 @@ def test_an_ended_item_keeps_what_it_reported_last() -> None:
     cluster.send(submit(spec(task("a"))))
     cluster.run()
     histories = Histories("a", range(1))
-    for at_ms, event in cluster.story:
+    for at_ms, event in cluster.event_log:
         ended = isinstance(event, AttemptEnded)
         histories.note(at_ms, (replace(event, metrics={"loss": 0.25}) if ended else event,))
     page = histories.added_to(ItemPage(workflow="w.1", task="a", item=0, state="succeeded"))

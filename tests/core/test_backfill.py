@@ -79,7 +79,7 @@ def test_a_gang_keeps_its_nodes_when_what_runs_there_takes_longer_than_expected(
         {"job[0]": Behaviour(run_ms=3_600_000), "job[2]": Behaviour(run_ms=900_000), "job": Behaviour(run_ms=10_000)},
         policy=Policy(overtakes_count=1, preempt="off"),
     )
-    cluster.state.forecast.learn("default/demo", "job", 10_000)
+    cluster.state.duration_estimates.learn("default/demo", "job", 10_000)
     job = task("job", resources=gpus(1), foreach=(0, 1, 2, 3))
     cluster.send(submit(spec(job)), submit(spec(task("gang", resources=gpus(2)))))
     for _ in range(40):

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from ffd.core import events as ev
-from ffd.core.cache.cache_key import DOES
+from ffd.core.cache.cache_key import HASHED_FIELDS
 from ffd.core.commands import Cancel, Resume, Retry, Suspend
 from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Node
@@ -29,14 +29,14 @@ GIVES = gives(1)
 
 def run(cluster: Cluster, document: Spec, params: dict[str, Any] | None = None, **fields: Any) -> list[str]:
     """Submit, go on to the end; the items that did run."""
-    before = len(cluster.story)
+    before = len(cluster.event_log)
     cluster.send(submit(document, params, **fields))
     cluster.run()
     return ran(cluster, before)
 
 
 def ran(cluster: Cluster, before: int = 0) -> list[str]:
-    admitted = [event.attempt for _, event in cluster.story[before:] if isinstance(event, ev.ItemAdmitted)]
+    admitted = [event.attempt for _, event in cluster.event_log[before:] if isinstance(event, ev.ItemAdmitted)]
     return [f"{attempt.task}{attempt.item or ''}" for attempt in admitted]
 
 
@@ -93,7 +93,7 @@ def test_each_field_of_a_task_is_compared_or_left_out_on_purpose() -> None:
     texts = {"argv", "with_", "env", "files", "file_names", "workdir", "bindings", "checkpoint"}
     beside = {"gang", "needs", "foreach", "matrix", "cache"}  # in part, or by what follows from them
     how = {"when", "resources", "max_parallel", "retry", "timeouts", "line", "allow_failure", "template", "approve"}
-    assert set(Task.__struct_fields__) == {*DOES, *texts, *beside, *how}
+    assert set(Task.__struct_fields__) == {*HASHED_FIELDS, *texts, *beside, *how}
 
 
 def test_items_that_move_keep_their_results() -> None:
@@ -179,7 +179,7 @@ def test_it_takes_no_room_and_waits_for_nobody() -> None:
     cluster = Cluster((Node("n1", gpu_count=1, slot_count=9),), GIVES)
     assert len(run(cluster, document)) == 3
     cluster.send(submit(task("run: b, resources: {gpus: 1}")), submit(document))
-    assert cluster.pages[3]["t"] == "succeeded", "at once, while the other holds the GPU"
+    assert cluster.final_states[3]["t"] == "succeeded", "at once, while the other holds the GPU"
 
 
 def test_in_portions_and_over_restarts() -> None:
@@ -187,7 +187,7 @@ def test_in_portions_and_over_restarts() -> None:
     document = task('run: "a ${{ item }}", foreach: "${{ range(params.n) }}", max_parallel: 2', "params: {n: 9}")
     cluster = Cluster(nodes(), GIVES, limits=Limits(portion_count=4))
     assert len(run(cluster, document)) == 9
-    before = len(cluster.story)
+    before = len(cluster.event_log)
     cluster.send(submit(document, {"n": 30}))
     cluster.restart()
     cluster.send(Suspend(workflow=2))
@@ -218,11 +218,11 @@ tasks:
     cluster = Cluster(nodes(), {"b#1": Behaviour(exit_code=1)})
     assert run(cluster, document) == ["a", "b"]
     assert run(cluster, document) == ["b"]
-    before = len(cluster.story)
+    before = len(cluster.event_log)
     cluster.send(Retry(workflow=2))
     cluster.run()
     assert ran(cluster, before) == ["b", "c"]
-    before = len(cluster.story)
+    before = len(cluster.event_log)
     cluster.send(Retry(workflow=1))
     cluster.run()
     assert ran(cluster, before) == [], "the second workflow made all that was missing"
@@ -249,14 +249,14 @@ def test_the_oldest_make_room(limits: Limits) -> None:
         assert run(cluster, task(f"run: {name}"))
     assert not run(cluster, task("run: c")) and not run(cluster, task("run: b"))
     assert run(cluster, task("run: a"))
-    assert len(cluster.state.results) == 2
+    assert len(cluster.state.result_cache) == 2
     assert cluster.ledger.compare(cluster.state) == []
 
 
 def test_a_result_that_is_larger_than_all_room_is_not_kept() -> None:
     cluster = Cluster(nodes(), gives("y" * 500), limits=Limits(results_bytes=300))
     assert run(cluster, task("run: a, outputs: {x: string}")) and run(cluster, task("run: a, outputs: {x: string}"))
-    assert not len(cluster.state.results)
+    assert not len(cluster.state.result_cache)
 
 
 @pytest.mark.parametrize(
@@ -304,5 +304,5 @@ tasks:
 def test_nothing_is_noted_of_tasks_without_it() -> None:
     cluster = Cluster(nodes(), GIVES)
     run(cluster, msgspec.structs.replace(task("run: a"), tasks=(Task("t", "run", script="a"),)))
-    assert not [event for _, event in cluster.story if isinstance(event, ev.ResultKept)]
+    assert not [event for _, event in cluster.event_log if isinstance(event, ev.ResultKept)]
     assert Cache() == Cache(key=(), files=(), ttl_ms=0)

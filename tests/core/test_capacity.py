@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from placement_strategies import PHASES, clusters, gangs, requests
 
 from ffd.core.cluster.capacity import ClusterCapacity
-from ffd.core.cluster.node_capacity import misfit
+from ffd.core.cluster.node_capacity import mismatch_reason
 from ffd.core.model import Node, Place
 from ffd.core.scheduler.placement import find_places
 from ffd.core.spec import Gang, Resources
@@ -22,7 +22,7 @@ property_test = settings(max_examples=100, deadline=None, derandomize=True, prin
 
 def told(space: ClusterCapacity) -> Any:
     """All that can be asked of the books."""
-    return [one.free() for one in space.order], space.version, dict(space.closed)
+    return [one.snapshot() for one in space.order], space.version, dict(space.closed)
 
 
 def busy(draw: Any, space: ClusterCapacity, held: Held, depth: int = 0) -> None:
@@ -61,7 +61,7 @@ def test_the_books_equal_their_recomputation_and_trials_leave_no_trace(
     fresh.replace(there)
     for places, ask in held:
         fresh.take(places, ask)
-    assert [one.free() for one in space.order] == [one.free() for one in fresh.order]
+    assert [one.snapshot() for one in space.order] == [one.snapshot() for one in fresh.order]
     for one in space.order:
         assert one.gpus == [k for k, free in enumerate(one.gpu_millis) if free == 1000]
         assert one.whole_count == len(one.gpus) and min(one.gpu_millis, default=0) >= 0 and one.slots >= 0
@@ -126,7 +126,7 @@ def test_what_does_not_fit_is_said(places: tuple[Place, ...], ask: Resources, wh
     space.replace((one, Node("n2"), Node("n3", taints=("spot",))))
     space.take((Place("n1", (2,), 500),), Resources(gpu_count=1, gpu_millis=500))
     space.close("n2", "maintenance")
-    assert space.fits(places, ask) == why
+    assert space.placement_error(places, ask) == why
 
 
 def test_a_closed_node_keeps_what_it_holds_and_takes_nothing_new_also_after_a_new_inventory() -> None:
@@ -160,5 +160,5 @@ def test_a_node_that_came_back_smaller_gets_back_only_what_it_has() -> None:
 
 def test_slices_that_a_node_offers_too_few_of() -> None:
     ask = Resources(mig_profile="1g", mig_count=4)
-    assert misfit(Node("n", mig={"1g": 3}), ask) == "offers too few slices 1g"
-    assert misfit(Node("n"), ask) == "offers no MIG profiles"
+    assert mismatch_reason(Node("n", mig={"1g": 3}), ask) == "offers too few slices 1g"
+    assert mismatch_reason(Node("n"), ask) == "offers no MIG profiles"

@@ -92,7 +92,7 @@ def test_a_node_that_the_cluster_closed_is_not_ready_and_only_waits() -> None:
     assert (page.free_count, page.cordoned_count, page.gang_replicas) == (0, 8, 0)
     headline = explain(found.state, 1, "train", 0, found.now_ms).headline
     assert "only on nodes that take no new work (a1 cordoned in Kubernetes, a2" in headline
-    assert found.state.space.shut_count == 2
+    assert found.state.capacity.unschedulable_count == 2
     assert found.send(Uncordon(nodes=("a1", "h1"))) == [
         NodesMarked(("a1", "h1"), closed={"a1": "cordoned in Kubernetes"})
     ]
@@ -161,15 +161,15 @@ def test_a_preview_changes_nothing_and_says_what_a_drain_does() -> None:
     found.run(6_000)
     names = tuple(dict.fromkeys(place.node for place in found.of(ev.ItemAdmitted)[0].places))
     before = (
-        [space.free() for space in found.state.space.order],
-        dict(found.state.space.closed),
-        found.state.space.version,
+        [space.snapshot() for space in found.state.capacity.order],
+        dict(found.state.capacity.closed),
+        found.state.capacity.version,
     )
     page = drain_page(found.state, names, {}, None, found.now_ms)
     assert (
-        [space.free() for space in found.state.space.order],
-        found.state.space.closed,
-        found.state.space.version,
+        [space.snapshot() for space in found.state.capacity.order],
+        found.state.capacity.closed,
+        found.state.capacity.version,
     ) == before
     (stop,) = page.stops
     assert (stop.task, stop.replica_count, stop.gpu_millis, stop.grace_ms) == ("train", 2, 8_000, 7_000)
@@ -237,7 +237,7 @@ def test_the_queue_says_who_is_kept_back_and_which_nodes_are_closed() -> None:
 
 
 def test_of_a_long_queue_the_first_lanes_are_shown(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cluster_views, "QUEUE_MOST_COUNT", 2)
+    monkeypatch.setattr(cluster_views, "MAX_QUEUE_LANES", 2)
     found = cluster(task("train", replicas=3, resources=gpus(8, "H100")))
     for project in ("p", "q", "r", "s"):
         found.send(submit(spec(task("a", foreach=(1, 2), resources=gpus(8, "H100"))), project=project))

@@ -50,7 +50,7 @@ class World:
         while self.state.workflows:
             if is_crashing:
                 self.crash()
-            held = [attempt for attempt, _, _ in self.state.reserved()]
+            held = [attempt for attempt, _, _ in self.state.active_attempts()]
             started += held
             self.send(Poke(), *[ReplicaExited(one, 0, exit_code=int(failing(one))) for one in held])
         return started
@@ -65,11 +65,11 @@ class World:
 
     def work_off(self, *, is_crashing: bool = False) -> None:
         """Until nothing is left for later steps. A new memory makes its queue anew, so crashes come first."""
-        while any(left.again or left.judge or left.settle for left in self.state.unfinished.values()):
+        while any(left.retries or left.evaluations or left.finalize_from for left in self.state.deferred_work.values()):
             if is_crashing:
                 self.crash()
             self.send(Poke())
-        while self.state.unfinished:
+        while self.state.deferred_work:
             self.send(Poke())
 
 
@@ -85,7 +85,7 @@ def test_a_large_workflow_is_opened_and_cancelled_in_portions(is_crashing: bool)
     world.work_off(is_crashing=is_crashing)
     live = world.state.workflows[1]
     assert [name for name, one in live.tasks.items() if one.row.state == "waiting"] == ["last"]
-    assert sum(lane.count for lane in world.state.lanes.lanes.values()) >= 4 * 40 + 20 - 2
+    assert sum(lane.count for lane in world.state.ready_queue.lanes.values()) >= 4 * 40 + 20 - 2
 
     events = world.send(Cancel(workflow=1))
     assert ended(events, ev.ItemEnded) <= 2 * PORTION_COUNT and ended(events, ev.AttemptStopping) == 2
@@ -109,7 +109,7 @@ def test_what_left_memory_is_freed_in_portions() -> None:
     many = [task(f"t{number}", when="false") for number in range(1_500)]
     world.state.limits = Limits()
     world.send(submit(spec(*many)))
-    while world.state.unfinished or world.state.leaving:
+    while world.state.deferred_work or world.state.deferred_frees:
         world.send(Poke())
     assert not world.state.workflows and not world.state.dags
 
@@ -148,7 +148,7 @@ def test_of_a_large_task_only_what_had_not_succeeded_runs_again(is_loaded: bool)
     world = World()
     world.send(submit(spec(task("fan", foreach=MANY), task("behind", "fan"), fail_fast=False)))
     while world.state.workflows[1].tasks["fan"].left > 10:
-        held = [attempt for attempt, _, _ in world.state.reserved()]
+        held = [attempt for attempt, _, _ in world.state.active_attempts()]
         world.send(Poke(), *[ReplicaExited(one, 0, exit_code=int(one.item % 3 == 0)) for one in held])
     world.send(Cancel(workflow=1))
     world.end_all()
@@ -196,9 +196,9 @@ def test_a_retry_that_is_suspended_at_once_goes_on_when_it_is_resumed(is_crashin
     world.end_all()
     world.retry()
     world.send(Suspend(workflow=1))
-    held = [attempt for attempt, _, _ in world.state.reserved()]
+    held = [attempt for attempt, _, _ in world.state.active_attempts()]
     world.work_off(is_crashing=is_crashing)
-    assert [attempt for attempt, _, _ in world.state.reserved()] == held, "nothing new starts"
+    assert [attempt for attempt, _, _ in world.state.active_attempts()] == held, "nothing new starts"
     assert world.state.workflows[1].tasks["fan"].counts()["ready"] == len(MANY) - len(held)
     world.send(Resume(workflow=1))
     assert len(world.end_all(is_crashing=is_crashing)) == len(MANY)
@@ -235,12 +235,12 @@ def test_what_runs_after_a_failure_keeps_its_place_in_a_long_queue() -> None:
     world.state.limits = world.ledger.limits = Limits()
     world.send(submit(spec(task("bad"), task("handler", {"bad": "failed"}, foreach=(1, 2, 3)))))
     world.send(submit(spec(task("many", foreach=tuple(range(20_000))))))
-    bad = next(attempt for attempt, _, _ in world.state.reserved() if attempt.task == "bad")
+    bad = next(attempt for attempt, _, _ in world.state.active_attempts() if attempt.task == "bad")
     world.send(ReplicaExited(bad, 0, exit_code=1))
     world.work_off()
-    assert sum(lane.count for lane in world.state.lanes.lanes.values()) > 19_000
+    assert sum(lane.count for lane in world.state.ready_queue.lanes.values()) > 19_000
     for _ in range(3):
-        world.send(*[ReplicaExited(one, 0, exit_code=0) for one, _, _ in world.state.reserved()])
+        world.send(*[ReplicaExited(one, 0, exit_code=0) for one, _, _ in world.state.active_attempts()])
     assert world.ends == {1: "failed"}
 
 
@@ -264,7 +264,7 @@ def test_one_item_that_is_to_run_again_counts_as_ready() -> None:
     world.end_all(lambda attempt: True)
     world.retry()
     live = world.state.workflows[1]
-    assert any(found.is_due(found.items[0]) for found in live.tasks.values())
+    assert any(found.awaits_retry(found.items[0]) for found in live.tasks.values())
     counts: dict[str, int] = {}
     for found in live.tasks.values():
         for state, count in found.counts().items():

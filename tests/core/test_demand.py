@@ -17,12 +17,12 @@ def test_what_waits_for_room_is_told_in_order() -> None:
     assert demand(world.state) == (), "it runs"
     world.send(submit(spec(task("many", foreach=(1, 2, 3), resources=gpus(4))), priority=100))
     world.send(submit(spec(task("urgent", replicas=2, resources=gpus(8), timeouts=Timeouts(run_ms=60_000)))))
-    version = world.state.space.version, dict(world.state.tenancy.root.usage)
+    version = world.state.capacity.version, dict(world.state.tenancy.root.usage)
     assert demand(world.state) == (
         Waiting(gpus(8), Gang(replicas=2), 1, 60_000),
         Waiting(gpus(4), Gang(), 3),
     )
-    assert version == (world.state.space.version, dict(world.state.tenancy.root.usage)), "to ask changes nothing"
+    assert version == (world.state.capacity.version, dict(world.state.tenancy.root.usage)), "to ask changes nothing"
     world.send(Suspend(workflow=3))
     assert [waiting.gang_count for waiting in demand(world.state)] == [3]
 

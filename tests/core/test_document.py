@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from ffd.core.document import Compiled, DocumentLimits, compile_document
 from ffd.core.document.scalars import InvalidScalar, cpu_millis, duration_ms, gpu_request, gpus, size_bytes
-from ffd.core.spec import RULES, Checkpoint, Gang, Need, Resources, Retry, Spec, Task, Template, Timeouts
+from ffd.core.spec import SEMANTICS_VERSION, Checkpoint, Gang, Need, Resources, Retry, Spec, Task, Template, Timeouts
 
 
 def compiled(tasks: dict[str, Any] | None = None, **fields: Any) -> Spec:
@@ -34,7 +34,9 @@ def messages(document: Any, **how: Any) -> list[str]:
 
 def test_the_least_document() -> None:
     spec = compiled({"hi": {"run": "echo hi"}})
-    assert spec == Spec(name="workflow", tasks=(Task(name="hi", kind="run", script="echo hi"),), rules=RULES)
+    assert spec == Spec(
+        name="workflow", tasks=(Task(name="hi", kind="run", script="echo hi"),), rules=SEMANTICS_VERSION
+    )
 
 
 def test_all_of_the_header() -> None:

@@ -5,25 +5,25 @@ from __future__ import annotations
 import pytest
 
 from ffd.core.spec import Timeouts
-from ffd.core.workflow.duration_estimates import LEARN_FROM_MS, SLOW_COUNT, Forecast
+from ffd.core.workflow.duration_estimates import MIN_SAMPLE_MS, SMOOTHING_SAMPLES, DurationEstimates
 from ffd.testing.builders import task
 
 HOUR_MS = 3_600_000
 
 
 def test_the_mean_moves_less_with_each_attempt_and_never_stops_moving() -> None:
-    forecast = Forecast(4)
+    forecast = DurationEstimates(4)
     for duration_ms in (1_000, 3_000):
         slot, learnt = forecast.learn("p/flow", "a", duration_ms)
     assert (slot, learnt) == (0, (0, "p/flow/a", 2, 2_000))
-    for _ in range(100 * SLOW_COUNT):
+    for _ in range(100 * SMOOTHING_SAMPLES):
         forecast.learn("p/flow", "a", 12_000)
     assert 11_980 <= forecast.duration_ms("p/flow", task("a")) <= 12_000
     assert forecast.duration_ms("p/flow", task("b")) == forecast.duration_ms("p/other", task("a")) == 0
 
 
 def test_the_name_that_was_learnt_first_makes_room() -> None:
-    forecast = Forecast(2)
+    forecast = DurationEstimates(2)
     slots = [forecast.learn("p/flow", name, 5_000)[0] for name in "abc"]
     assert slots == [0, 1, 0]
     assert [learnt[1] for learnt in forecast] == ["p/flow/b", "p/flow/c"]
@@ -35,9 +35,9 @@ def test_the_name_that_was_learnt_first_makes_room() -> None:
 
 def test_rows_of_a_time_when_more_were_kept_do_no_harm() -> None:
     """The same name may stand in two rows then: the later one counts, whichever slot is taken first."""
-    forecast = Forecast(2)
+    forecast = DurationEstimates(2)
     for row in ((4, "p/flow/a", 1, 1_000), (7, "p/flow/a", 1, 9_000)):
-        forecast.keep(row)
+        forecast.load(row)
     assert forecast.duration_ms("p/flow", task("a")) == 9_000
     forecast.learn("p/flow", "b", 5_000)  # sequence 8: where the first of them was
     assert forecast.duration_ms("p/flow", task("a")) == 9_000
@@ -47,7 +47,7 @@ def test_rows_of_a_time_when_more_were_kept_do_no_harm() -> None:
 
 def test_of_a_time_out_the_part_is_learnt_that_was_needed() -> None:
     """So jobs of one name may differ, and whoever declares what a job takes is believed."""
-    forecast = Forecast(8)
+    forecast = DurationEstimates(8)
     day = task("a", timeouts=Timeouts(run_ms=24 * HOUR_MS))
     assert (forecast.duration_ms("p/flow", day), forecast.basis("p/flow", day)) == (24 * HOUR_MS, "declared")
     forecast.observe("p/flow", day, HOUR_MS)
@@ -62,21 +62,21 @@ def test_of_a_time_out_the_part_is_learnt_that_was_needed() -> None:
 
 
 def test_short_attempts_teach_only_who_expects_long_ones() -> None:
-    forecast = Forecast(8)
-    assert forecast.observe("p/flow", task("a"), LEARN_FROM_MS - 1) is None
+    forecast = DurationEstimates(8)
+    assert forecast.observe("p/flow", task("a"), MIN_SAMPLE_MS - 1) is None
     hour = task("a", timeouts=Timeouts(run_ms=HOUR_MS))
     assert forecast.observe("p/flow", hour, 10) is not None
-    assert forecast.duration_ms("p/flow", hour) < LEARN_FROM_MS
+    assert forecast.duration_ms("p/flow", hour) < MIN_SAMPLE_MS
     assert forecast.observe("p/flow", hour, 10) is None
 
 
 def test_it_is_news_when_a_mean_moved_by_a_quarter() -> None:
-    forecast = Forecast(1)
+    forecast = DurationEstimates(1)
     news = []
     for duration_ms in (8_000, 8_100, 7_900, 20_000, 11_000):
         forecast.learn("p/flow", "a", duration_ms)
-        news.append(forecast.is_news("p/flow", "a"))
+        news.append(forecast.refresh_queue_mean("p/flow", "a"))
     assert news == [True, False, False, True, False]
-    assert forecast.plans("p/flow") == {"a": 11_000}
+    assert forecast.queue_means("p/flow") == {"a": 11_000}
     forecast.learn("p/flow", "b", 1_000)
-    assert forecast.plans("p/flow") == {}, "what is forgotten plans nothing"
+    assert forecast.queue_means("p/flow") == {}, "what is forgotten plans nothing"

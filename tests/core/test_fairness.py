@@ -48,7 +48,7 @@ def test_each_admission_goes_to_the_lowest_normalised_share(
     whose = {event.workflow: event.project for event in cluster.of(ev.WorkflowAccepted)}
     waiting = dict.fromkeys(names, 40)
     admitted_count = 0
-    for at_ms, event in cluster.story:
+    for at_ms, event in cluster.event_log:
         if isinstance(event, ev.ItemAdmitted):
             name, admitted_count = whose[event.attempt.workflow], admitted_count + 1
             if at_ms:  # the first submit filled the cluster before the others were there
@@ -75,7 +75,9 @@ def test_under_a_steady_load_shares_follow_weights() -> None:
     for project in ("small", "big"):
         cluster.send(submit(spec(task("a", resources=gpus(1), foreach=tuple(range(200)))), project=project))
     cluster.run(30_000)
-    done = [event.attempt.workflow for at_ms, event in cluster.story if isinstance(event, ev.ItemAdmitted) and at_ms]
+    done = [
+        event.attempt.workflow for at_ms, event in cluster.event_log if isinstance(event, ev.ItemAdmitted) and at_ms
+    ]
     assert done.count(2) == pytest.approx(3 * done.count(1), abs=8)  # the first second was `small`'s alone
 
 
@@ -104,7 +106,7 @@ def starving(large: Task, small: Task, *, policy: Policy | None = None, before: 
 def started_ms(cluster: Cluster, for_ms: int = 90_000) -> int | None:
     """When the large gang was admitted; None = never while small work came."""
     cluster.run(for_ms)
-    found = [at for at, event in cluster.story if isinstance(event, ev.ItemAdmitted) and event.attempt.task == "g"]
+    found = [at for at, event in cluster.event_log if isinstance(event, ev.ItemAdmitted) and event.attempt.task == "g"]
     return found[0] if found else None
 
 
@@ -212,10 +214,10 @@ def test_nobody_starts_later_than_first_promised(load: list[tuple[int, int, int]
         cluster.send(submit(spec(one)))
         _note(cluster, promised)
     for _ in range(2_000):
-        before = len(cluster.story)
+        before = len(cluster.event_log)
         cluster.run(500)
         _note(cluster, promised)
-        for at_ms, event in cluster.story[before:]:
+        for at_ms, event in cluster.event_log[before:]:
             if isinstance(event, ev.ItemAdmitted) and event.attempt.task in promised:
                 late_ms = at_ms - promised[event.attempt.task]
                 assert late_ms <= 0, f"{event.attempt.task} starts {late_ms} ms later than it was promised"

@@ -41,7 +41,7 @@ def test_now_and_then_all_are_in_the_log_again() -> None:
         there = cluster.state.nodes
         other = replace(there[count % 20], labels={"turn": str(count)})
         cluster.send(InventoryReported(tuple(other if one.name == other.name else one for one in there)))
-        kinds.append(type(cluster.story[-1][1]))
+        kinds.append(type(cluster.event_log[-1][1]))
     assert [number for number, kind in enumerate(kinds) if kind is ev.NodesChanged] == [19, 39]
     few = Cluster(MANY[:FEW_NODES_COUNT])
     few.send(InventoryReported(MANY[1:FEW_NODES_COUNT]))
@@ -53,7 +53,7 @@ def test_what_others_use_is_not_given_out() -> None:
     half = Use(cpu_millis=1_000, memory_bytes=1 << 30, slot_count=1, gpu_count=5, mig={"1g.10gb": 2})
     there = replace(MANY[0], mig={"1g.10gb": 3}, others=half)
     step(state, [InventoryReported((there,))], 1)
-    books = state.space.nodes[there.name]
+    books = state.capacity.nodes[there.name]
     for ask, count in (
         (Resources(cpu_millis=5_000), 3),
         (Resources(gpu_count=1), 3),
@@ -61,7 +61,7 @@ def test_what_others_use_is_not_given_out() -> None:
         (Resources(gpu_count=4), 0),
         (Resources(mig_count=1, mig_profile="1g.10gb"), 1),
     ):
-        assert books.room(ask) == count, ask
+        assert books.fit_count(ask) == count, ask
         wanted = submit(spec(task("a", foreach=tuple(range(9)), resources=ask)))
         trial = State.load(Rows(meta=state_rows(state)))
         admitted = [event for event in step(trial, [wanted], 2).events if isinstance(event, ev.ItemAdmitted)]

@@ -47,7 +47,7 @@ from ffd.core.invariants import check
 from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Timer
 from ffd.core.policy import Policy
-from ffd.core.spec import RULES, Spec
+from ffd.core.spec import SEMANTICS_VERSION, Spec
 from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.errors import FfdError
@@ -248,7 +248,7 @@ class World:
                 self.give(rp.TimerFired(timer))
         left = [live.row.handle for live in self.state.workflows.values()]
         assert not left, f"L6 {left} never end"
-        memory = (len(self.state.dags), self.state.item_count, self.state.reserved_count)
+        memory = (len(self.state.dags), self.state.item_count, self.state.allocation_count)
         assert memory == (0, 0, 0), f"S7 nothing is live, and memory holds {memory}"
         held = {path: node.usage for path, node in self.state.tenancy.nodes.items() if node.usage}
         assert not held, f"S7 nothing is live, and tenants hold {held}"
@@ -302,7 +302,7 @@ class Core(RuleBasedStateMachine):
         workflow = data.draw(st.sampled_from(self.world.ended()))
         rows = self.world.ledger.rows_of(workflow)
         if mended is not None:
-            mended = msgspec.structs.replace(mended, rules=RULES)  # as all that are read now
+            mended = msgspec.structs.replace(mended, rules=SEMANTICS_VERSION)  # as all that are read now
         asked = Retry(workflow=workflow, rows=rows, key=key, payload_digest=str(workflow), mended=mended)
         self.world.give(msgspec.structs.replace(asked, may_lose=may_lose))
 

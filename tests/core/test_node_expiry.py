@@ -46,7 +46,7 @@ def test_what_cannot_finish_waits_and_says_why() -> None:
     cluster_check = next(check for check in found.checks if check.name == "cluster")
     assert cluster_check.verdict == "wait"
     assert "only on nodes that end too early for it (n1 ends in 2h: it takes 3h)" in cluster_check.detail
-    assert not world.state.space.closed, "to look at it closes nothing"
+    assert not world.state.capacity.closed, "to look at it closes nothing"
     world.send(InventoryReported(nodes(2, gpu_count=8, gpu_type="H100")[:1] + TWO[1:]))
     assert admitted(world)["long"] == ["n2"]
 

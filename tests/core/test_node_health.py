@@ -91,7 +91,7 @@ def test_a_success_forgets_failures_not_what_a_person_said() -> None:
 
 
 def test_marks_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node_health, "MARKS_COUNT", 3)
+    monkeypatch.setattr(node_health, "MAX_HEALTH_RECORDS", 3)
     found = Health()
     found.set("cordoned", node_health.cordoned(UNMARKED, "", "", False, 0))
     for at_ms, name in enumerate(("a", "b"), start=1):
@@ -159,10 +159,10 @@ def test_a_proposal_for_a_closed_node_does_not_hold() -> None:
     world = cluster()
     world.send(Cordon(nodes=NODES))
     world.send(submit(spec(task("a", resources=gpus(1)))))
-    (lane,) = world.state.lanes.lanes.values()
+    (lane,) = world.state.ready_queue.lanes.values()
     proposal = Proposal(AttemptId(1, "a", 0, 1), (Place("n1", (0,)),), lane)
     assert not verify(world.state, proposal)
-    world.state.space.open("n1")
+    world.state.capacity.open("n1")
     assert verify(world.state, proposal)
 
 
@@ -201,7 +201,7 @@ def test_marks_survive_a_restart_and_an_absence() -> None:
     world.restart()
     assert world.state.health.mark("n1").why == "disk"
     assert world.state.health.mark("n2").draining
-    assert sorted(world.state.space.closed) == ["n1", "n2"]
+    assert sorted(world.state.capacity.closed) == ["n1", "n2"]
     world.send(Uncordon(nodes=("n1",)))
     assert list(world.state.health.marks) == ["n2"]
 
@@ -211,10 +211,10 @@ def test_a_quarantine_goes_on_after_a_restart_and_ends() -> None:
     world = Cluster(nodes(2), {"a#1": Behaviour(kind="gpu-error")}, policy=policy)
     world.send(submit(spec(task("a", retries=1))))
     world.run(1_500)
-    assert list(world.state.space.closed) == ["n1"]
+    assert list(world.state.capacity.closed) == ["n1"]
     world.restart()
-    assert list(world.state.space.closed) == ["n1"]
+    assert list(world.state.capacity.closed) == ["n1"]
     world.run()
     assert world.states()[""] == "succeeded"
     assert world.state.health.mark("n1").quarantine == "probation"
-    assert world.state.space.closed == {}
+    assert world.state.capacity.closed == {}

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from ffd.core.limits import Limits
-from ffd.core.workflow.outputs import OutputFault, never_set, read_outputs
+from ffd.core.workflow.outputs import OutputError, missing_output_warnings, read_outputs
 from ffd.testing.builders import task
 
 DECLARED = task("t", outputs={"s": "string", "i": "int", "f": "float", "b": "bool", "j": "json", "u": "uri"})
@@ -21,7 +21,7 @@ def typed(name: str, value: Any, *, is_text: bool = False) -> Any:
     return given[name]
 
 
-def fault(name: str, value: Any, *, is_text: bool = False) -> OutputFault:
+def fault(name: str, value: Any, *, is_text: bool = False) -> OutputError:
     """Of a value that is not kept."""
     given, faults = read_outputs(DECLARED, [(name, value)], {}, Limits(), is_text=is_text)
     assert not given and set(faults) == {name}
@@ -57,7 +57,7 @@ def test_text_is_read_by_the_declared_type(name: str, text: str, value: Any) -> 
 )  # fmt: skip
 def test_text_that_does_not_read_is_a_slip(name: str, text: str) -> None:
     found = fault(name, text, is_text=True)
-    assert found.is_slip and str(found).endswith(f"got {text!r}"), "the warning is all that is kept of the value"
+    assert found.is_warning and str(found).endswith(f"got {text!r}"), "the warning is all that is kept of the value"
 
 
 @pytest.mark.parametrize("text", ["1" * 30, '{"a": [-9223372036854775809]}', "[" * 940 + "]" * 940, "[" * 9999])
@@ -75,7 +75,7 @@ def test_json_that_no_row_can_hold_is_refused(text: str) -> None:
 )  # fmt: skip
 def test_json_of_another_type_is_a_slip(name: str, value: Any) -> None:
     found = fault(name, value)
-    assert (found.field, found.code, found.is_slip) == (name, "output", True)
+    assert (found.field, found.code, found.is_warning) == (name, "output", True)
 
 
 def test_a_diverged_training_is_told_why_its_loss_is_not_kept() -> None:
@@ -94,13 +94,13 @@ def test_a_whole_number_is_a_float_where_one_is_declared() -> None:
 def test_an_output_that_is_not_declared_is_kept_as_it_came() -> None:
     given, faults = read_outputs(DECLARED, [("other", "1"), ("i", "1")], {}, Limits(), is_text=True)
     assert given == {"other": "1", "i": 1}
-    assert str(faults["other"]).startswith("output other is not declared") and faults["other"].is_slip
+    assert str(faults["other"]).startswith("output other is not declared") and faults["other"].is_warning
 
 
 def test_a_wrong_output_costs_the_others_nothing() -> None:
     given, faults = read_outputs(DECLARED, [("i", 1), ("f", "x"), ("s", "y")], {}, Limits())
     assert given == {"i": 1, "s": "y"} and set(faults) == {"f"}
-    assert set(never_set(DECLARED, given)) == {"f", "b", "j", "u"}
+    assert set(missing_output_warnings(DECLARED, given)) == {"f", "b", "j", "u"}
 
 
 def test_the_later_of_two_values_counts() -> None:
@@ -112,7 +112,11 @@ def test_sizes_are_bounded_by_named_limits() -> None:
     assert read_outputs(DECLARED, [("s", "12345678")], {}, limits) == ({"s": "12345678"}, {})
     given, faults = read_outputs(DECLARED, [("s", "123456789"), ("i", 1)], {}, limits)
     assert given == {"i": 1}, "what is too large takes no room from what is not"
-    assert (faults["s"].field, faults["s"].code, faults["s"].is_slip) == ("limits.output_value_bytes", "limit", False)
+    assert (faults["s"].field, faults["s"].code, faults["s"].is_warning) == (
+        "limits.output_value_bytes",
+        "limit",
+        False,
+    )
     given, faults = read_outputs(DECLARED, [("i", 1)], {"s": "1" * 8, "u": "2" * 8, "j": "3" * 8}, limits)
     assert not given and (faults["i"].field, faults["i"].code) == ("limits.output_bytes", "limit")
 

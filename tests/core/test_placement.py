@@ -16,7 +16,7 @@ from ffd.core.cluster.capacity import ClusterCapacity, could_host
 from ffd.core.cluster.request_mix import Mix, Shape, shape_of
 from ffd.core.model import Node, Place
 from ffd.core.policy import Policy
-from ffd.core.scheduler.fit_index import Finder, finder_of
+from ffd.core.scheduler.fit_index import FitIndex, fit_index_of
 from ffd.core.scheduler.fragmentation import Fragments
 from ffd.core.scheduler.placement import find_places
 from ffd.core.scheduler.scoring import Gradient
@@ -64,7 +64,9 @@ def occupy(draw: Any, space: ClusterCapacity) -> list[tuple[tuple[Place, ...], R
 def room_by_name(space: ClusterCapacity, ask: Resources, model: str) -> dict[str, int]:
     """The plain reading: what each node holds now."""
     return {
-        one.node.name: one.room(ask) if could_host(one.node, ask) and (not model or one.node.gpu_type == model) else 0
+        one.node.name: one.fit_count(ask)
+        if could_host(one.node, ask) and (not model or one.node.gpu_type == model)
+        else 0
         for one in space.order
     }
 
@@ -99,7 +101,7 @@ def fits_compactly(space: ClusterCapacity, ask: Resources, replicas: int, room: 
     """Every set of nodes that could be filled, and every last node."""
     empty = ClusterCapacity()
     empty.replace(tuple(one.node for one in space.order))
-    wholly = [name for name, count in room.items() if count and count == empty.nodes[name].room(ask)]
+    wholly = [name for name, count in room.items() if count and count == empty.nodes[name].fit_count(ask)]
     for size in range(len(wholly) + 1):
         for chosen in combinations(wholly, size):
             left = replicas - sum(room[name] for name in chosen)
@@ -120,7 +122,7 @@ def test_an_answer_fits_and_is_found_whenever_there_is_one(
     assert (found is not None) == there_is_a_place(space, ask, gang, gang.replicas, domains)
     if found is None:
         return
-    assert len(found) == gang.replicas and space.fits(found, ask) == ""
+    assert len(found) == gang.replicas and space.placement_error(found, ask) == ""
     names = list(dict.fromkeys(place.node for place in found))
     assert [name for place in found for name in [place.node]] == sorted(
         (place.node for place in found), key=names.index
@@ -137,7 +139,7 @@ def test_an_answer_fits_and_is_found_whenever_there_is_one(
     if gang.topology == "compact" and gang.topology_required:
         empty = space_of(there)
         counts = {name: sum(place.node == name for place in found) for name in names}
-        assert sum(counts[name] < empty.nodes[name].room(ask) for name in names) <= 1
+        assert sum(counts[name] < empty.nodes[name].fit_count(ask) for name in names) <= 1
 
 
 @property_test
@@ -161,26 +163,30 @@ def test_vectors_that_follow_equal_vectors_made_anew_and_the_plain_reading(
 ) -> None:
     space = space_of(there, data.draw(st.sampled_from(PLACEMENTS)), data.draw(st.sampled_from(MIXES)))
     for ask in asks:
-        finder_of(space).rooms(ask, None).best()  # from now on it follows
+        fit_index_of(space).vectors(ask, None).best()  # from now on it follows
     for _ in range(2):
         occupy(data.draw, space)
         for ask in asks:
-            followed, anew = finder_of(space).rooms(ask, None), Finder(space).rooms(ask, None)
-            assert followed.room.tolist() == anew.room.tolist() == list(room_by_name_of_any(space, ask).values())
-            assert followed.total == sum(followed.room.tolist())
+            followed, anew = fit_index_of(space).vectors(ask, None), FitIndex(space).vectors(ask, None)
+            assert (
+                followed.fit_counts.tolist()
+                == anew.fit_counts.tolist()
+                == list(room_by_name_of_any(space, ask).values())
+            )
+            assert followed.total == sum(followed.fit_counts.tolist())
             assert followed.best() == followed.score.argmax()
             np.testing.assert_allclose(followed.score, anew.score, rtol=1e-9, atol=1e-9)
             for level in space.topology.useful():
-                assert followed.domain_rooms(level).tolist() == anew.domain_rooms(level).tolist()
-        mirror, copy = finder_of(space).mirror, Finder(space).mirror
-        mirror.follow()
-        copy.follow()
+                assert followed.domain_fit_counts(level).tolist() == anew.domain_fit_counts(level).tolist()
+        mirror, copy = fit_index_of(space).mirror, FitIndex(space).mirror
+        mirror.sync()
+        copy.sync()
         for name in ("gpu_millis", "gpu_slots", "whole", "cpu", "slots", "closed"):
             assert getattr(mirror, name).tolist() == getattr(copy, name).tolist(), name
 
 
 def room_by_name_of_any(space: ClusterCapacity, ask: Resources) -> dict[str, int]:
-    return {one.node.name: one.room(ask) if could_host(one.node, ask) else 0 for one in space.order}
+    return {one.node.name: one.fit_count(ask) if could_host(one.node, ask) else 0 for one in space.order}
 
 
 @property_test
@@ -190,9 +196,9 @@ def test_one_node_is_judged_as_all_nodes_are(
 ) -> None:
     space = space_of(there, placement, data.draw(st.sampled_from(MIXES)))
     occupy(data.draw, space)
-    rooms, scorer = finder_of(space).rooms(ask, None), finder_of(space).scorer
-    finder_of(space).mirror.follow()  # as whoever asks for vectors does
-    for index in np.flatnonzero(rooms.room).tolist():
+    rooms, scorer = fit_index_of(space).vectors(ask, None), fit_index_of(space).scorer
+    fit_index_of(space).mirror.sync()  # as whoever asks for vectors does
+    for index in np.flatnonzero(rooms.fit_counts).tolist():
         (judged,) = scorer.scores(ask, np.array([index]))
         assert scorer.score(space.order[index], ask) == pytest.approx(judged) == pytest.approx(rooms.score[index])
 
@@ -221,9 +227,9 @@ def test_a_gain_is_the_fragmentation_that_goes_away(
 ) -> None:
     space = space_of(there, "fgd", mix)
     occupy(data.draw, space)
-    scorer, typical = finder_of(space).scorer, space.mix.typical
+    scorer, typical = fit_index_of(space).scorer, space.mix.typical
     assert isinstance(scorer, Gradient)
-    room = finder_of(space).rooms(ask, None).room
+    room = fit_index_of(space).vectors(ask, None).fit_counts
     for index in np.flatnonzero(room).tolist():
         before = fragment(space, index, typical)
         (gain,) = scorer.gains(ask, np.array([index]))
@@ -243,7 +249,7 @@ def each_way(space: ClusterCapacity, index: int, ask: Resources) -> list[tuple[P
     if ask.gpu_count and ask.gpu_millis < 1000:
         fitting = [k for k, free in enumerate(one.gpu_millis) if free >= ask.gpu_millis]
         return [(Place(one.node.name, (k,), ask.gpu_millis),) for k in fitting]
-    return [tuple(finder_of(space).rooms(ask, None).places(index, 1))]
+    return [tuple(fit_index_of(space).vectors(ask, None).places(index, 1))]
 
 
 def test_without_typical_requests_nothing_is_a_fragment_of_anything() -> None:

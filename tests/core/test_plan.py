@@ -19,7 +19,7 @@ from ffd.core.invariants import check
 from ffd.core.model import Cause, Node
 from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported, ReplicaExited
-from ffd.core.scheduler.backfill import Reservation, promise
+from ffd.core.scheduler.backfill import Reservation, register_preemption
 from ffd.core.scheduler.cycle import Cycle, plan
 from ffd.core.scheduler.proposal import verify
 from ffd.core.spec import Spec
@@ -59,7 +59,9 @@ def test_a_plan_can_be_applied(first: list[Spec], then: list[Spec], there: tuple
         state.apply(ev.ItemAdmitted(proposal.attempt, proposal.places), now_ms)
     faults = [fault for fault in check(state) if not fault.startswith(("S9", "L2"))]  # the step is not over yet
     assert not faults, "\n".join(faults)
-    assert cycle.is_done and not any(space.slots < 0 for space in state.space.nodes.values() if _is_whole(space.node))
+    assert cycle.is_done and not any(
+        space.slots < 0 for space in state.capacity.nodes.values() if _is_whole(space.node)
+    )
 
 
 @settings(max_examples=60, deadline=None, derandomize=True, print_blob=True, suppress_health_check=list(HealthCheck))
@@ -98,24 +100,24 @@ def test_a_plan_under_quotas_can_be_applied_and_leaves_no_trace(
 
 
 def _stop_for(state: State, found: Reservation, now_ms: int) -> None:
-    promise(state, found)
+    register_preemption(state, found)
     for victim in found.victims:
         state.apply(ev.AttemptStopping(victim, Cause("preempted"), 0), now_ms)
 
 
 def _books(state: State) -> bytes:
     """All that a plan tries things on; a book of amounts has no order."""
-    free = [(name, repr(space.free())) for name, space in state.space.nodes.items()]
+    free = [(name, repr(space.snapshot())) for name, space in state.capacity.nodes.items()]
     kept = [
         (path, [sorted(book.items()) for book in (node.usage, node.reserve, node.excused, node.lent)])
         for path, node in state.tenancy.nodes.items()
     ]
-    return repr((free, kept, state.space.version, sorted(state.holders))).encode()
+    return repr((free, kept, state.capacity.version, sorted(state.allocations))).encode()
 
 
 def _end_one(state: State, now_ms: int) -> None:
     """What was admitted first ends, so that the next plan finds other room."""
-    for attempt, running, _ in list(state.reserved())[:1]:
+    for attempt, running, _ in list(state.active_attempts())[:1]:
         ranks = range(len(running.places))
         step(state, [ReplicaExited(attempt, rank, exit_code=1) for rank in ranks], now_ms)
 

@@ -25,7 +25,7 @@ def quota(tenant: str, nominal: int, borrow_max: int | None = None) -> SetQuota:
 def told(cluster: Cluster) -> list[str]:
     """`5.200 d admitted`: admissions and preemptions, by project."""
     found, projects = [], {event.workflow: event.project for event in cluster.of(ev.WorkflowAccepted)}
-    for at_ms, event in cluster.story:
+    for at_ms, event in cluster.event_log:
         if isinstance(event, ev.ItemAdmitted | ev.AttemptStopping):
             what = "admitted" if isinstance(event, ev.ItemAdmitted) else event.cause.kind
             found.append(f"{at_ms / 1000:.3f} {projects[event.attempt.workflow]}/{event.attempt.task} {what}")

@@ -19,7 +19,7 @@ HOUR_MS = 3_600_000
 def starts(cluster: Cluster, name: str) -> list[int]:
     """When attempts of this task were admitted."""
     return [
-        at_ms for at_ms, event in cluster.story if isinstance(event, ev.ItemAdmitted) and event.attempt.task == name
+        at_ms for at_ms, event in cluster.event_log if isinstance(event, ev.ItemAdmitted) and event.attempt.task == name
     ]
 
 
@@ -53,7 +53,7 @@ def test_waiting_is_not_forgotten_when_more_is_learnt() -> None:
     cluster = Cluster(nodes(1, gpu_count=1), {"a": Behaviour(run_ms=5_000)})
     cluster.send(submit(spec(task("a", resources=gpus(1), foreach=tuple(range(5))))))
     cluster.run(5_200)
-    (lane,) = cluster.state.lanes.lanes.values()
+    (lane,) = cluster.state.ready_queue.lanes.values()
     assert lane.kind.duration_ms == 5_000
     assert {entry[5] for entry in lane.entries()} == {0}
 
@@ -101,7 +101,7 @@ def test_what_ran_before_its_nodes_went_gives_its_place() -> None:
     cluster.restart()
     cluster.run(10_000)
     assert len(starts(cluster, "t1")) == 1
-    assert cluster.state.workflows[1].hopeless == {0}
+    assert cluster.state.workflows[1].infeasible == {0}
 
 
 def test_a_workflow_that_an_older_release_suspended_has_its_full_time_when_it_is_resumed() -> None:
@@ -111,7 +111,7 @@ def test_a_workflow_that_an_older_release_suspended_has_its_full_time_when_it_is
     cluster.send(submit(spec(task("long", resources=gpus(1)), waits)))
     cluster.run(1_000)
     cluster.state.apply(ev.WorkflowSuspended(1, "ann"), cluster.now_ms)
-    cluster.ledger.fold.apply(ev.WorkflowSuspended(1, "ann"), cluster.now_ms)
+    cluster.ledger.replayed.apply(ev.WorkflowSuspended(1, "ann"), cluster.now_ms)
     cluster.run(60_000)
     cluster.send(Resume(workflow=1, by="ann"))
     cluster.run(9_000)

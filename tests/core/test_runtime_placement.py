@@ -22,7 +22,7 @@ def running(replicas: int = 1, gpu_count: int = 2) -> Cluster:
 
 
 def free(world: Cluster) -> dict[str, int]:
-    return {name: one.whole_count for name, one in world.state.space.nodes.items()}
+    return {name: one.whole_count for name, one in world.state.capacity.nodes.items()}
 
 
 def test_room_is_held_where_the_replica_is() -> None:
@@ -41,7 +41,7 @@ def test_room_is_held_where_the_replica_is() -> None:
     world.send(ReplicaExited(A, 0, exit_code=0, place=Place(there)))
     assert free(world) == {"n1": 4, "n2": 4, "n3": 4}
     histories = Histories("a", range(1))
-    for at_ms, event in world.story:
+    for at_ms, event in world.event_log:
         histories.note(at_ms, (event,))
     assert histories.added_to(ItemPage(workflow="w.1", task="a", item=0, state="")).nodes == (there,)
 
@@ -50,7 +50,7 @@ def test_the_gpus_that_a_runtime_names_are_those_that_are_taken() -> None:
     world = running()
     (known,) = world.of(ev.ItemAdmitted)[0].places
     world.send(ReplicaStarted(A, 0, place=Place(known.node, (2, 3))))
-    assert world.state.space.nodes[known.node].gpus == [0, 1]
+    assert world.state.capacity.nodes[known.node].gpus == [0, 1]
 
 
 def test_the_real_node_is_blamed() -> None:

@@ -10,7 +10,7 @@ import pytest
 from ffd.core import effects as ef
 from ffd.core import reports as rp
 from ffd.core import step as core_step
-from ffd.core.cluster.capacity import ClusterCapacity, misfit
+from ffd.core.cluster.capacity import ClusterCapacity, mismatch_reason
 from ffd.core.commands import Cordon, Suspend, Uncordon
 from ffd.core.events import ItemAdmitted, NodesChanged
 from ffd.core.limits import Limits
@@ -127,7 +127,7 @@ def test_another_task_is_followed_into_its_domain() -> None:
     ],
 )
 def test_a_node_says_what_it_lacks(ask: Resources, why: str) -> None:
-    assert misfit(Node("n", gpu_type="H100", gpu_count=8, gpu_memory_bytes=80, cpu_millis=4_000), ask) == why
+    assert mismatch_reason(Node("n", gpu_type="H100", gpu_count=8, gpu_memory_bytes=80, cpu_millis=4_000), ask) == why
 
 
 # ---------------------------------------------------------------------------------------------------------- the cycle
@@ -188,9 +188,9 @@ def test_a_cycle_keeps_to_its_budget_and_goes_on() -> None:
     limits = Limits(cycle_work_count=4 * (1 + ADMISSION_UNITS))
     state = State(limits)
     decision = step(state, [rp.InventoryReported(nodes()), submit(spec(task("a", foreach=tuple(range(10)))))], 1)
-    assert state.reserved_count == 4 and ef.Again() in decision.effects
-    assert ef.Again() in step(state, [rp.Poke()], 2).effects and state.reserved_count == 8
-    assert ef.Again() not in step(state, [rp.Poke()], 3).effects and state.reserved_count == 10
+    assert state.allocation_count == 4 and ef.Again() in decision.effects
+    assert ef.Again() in step(state, [rp.Poke()], 2).effects and state.allocation_count == 8
+    assert ef.Again() not in step(state, [rp.Poke()], 3).effects and state.allocation_count == 10
 
 
 def test_what_is_suspended_is_not_proposed() -> None:
@@ -202,7 +202,7 @@ def test_an_elastic_gang_takes_less_only_when_it_waited() -> None:
     elastic = task("g", gang=Gang(replicas=4, min_replicas=2, wait_ms=1_000))
     state = waiting(submit(spec(elastic)), there=nodes(1, slot_count=3))
     assert [len(p.places) for p in proposals(state, 1_000)] == []
-    state.accept_less(state.workflows[1], "g", 0)
+    state.allow_smaller_gang(state.workflows[1], "g", 0)
     assert [len(p.places) for p in proposals(state, 1_001)] == [3]
 
 
@@ -212,10 +212,10 @@ def test_a_proposal_that_does_not_hold_is_tried_in_a_later_step(monkeypatch: pyt
     state = State()
     monkeypatch.setattr(core_step, "verify", lambda state, proposal: False)
     step(state, [rp.InventoryReported(nodes()), submit(spec(task("a", foreach=(1, 2))))], 1)
-    assert state.reserved_count == 0 and state.wants_cycle()
+    assert state.allocation_count == 0 and state.wants_cycle()
     monkeypatch.undo()
     step(state, [rp.Poke()], 2)
-    assert state.reserved_count == 2
+    assert state.allocation_count == 2
 
 
 def test_an_elastic_gang_that_waited_does_not_wait_for_a_more_urgent_one_that_insists() -> None:
@@ -225,7 +225,7 @@ def test_an_elastic_gang_that_waited_does_not_wait_for_a_more_urgent_one_that_in
     cluster.send(submit(elastic))
     cluster.run(900)
     cluster.send(submit(elastic, priority=900))
-    assert cluster.state.reserved_count == 0
+    assert cluster.state.allocation_count == 0
     cluster.run(500)
     assert [len(event.places) for event in cluster.of(ItemAdmitted) if event.attempt.workflow == 1] == [3]
 

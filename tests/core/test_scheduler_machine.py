@@ -71,7 +71,7 @@ class Watched(Cluster):
         super().__init__(NODES, behave, limits=LIMITS, policy=policy)
 
     def send(self, *inputs: Any) -> Any:
-        told = len(self.story)
+        told = len(self.event_log)
         before = dict(self.promises)
         answers = super().send(*inputs)
         # (a mere forecast may wait for the end of just the same: that is no promise any more)
@@ -94,7 +94,7 @@ class Watched(Cluster):
         lane, shape = promise.lane, promise.lane.kind.shape
         if shape.follows or not any(self.state.is_eligible(entry, lane) for entry in lane.entries()):
             return True
-        for _, event in self.story[told:]:
+        for _, event in self.event_log[told:]:
             if isinstance(event, ev.ItemAdmitted):
                 live = self.state.workflows.get(event.attempt.workflow)
                 if live is None or live.row.project != lane.project:
@@ -190,7 +190,7 @@ class Scheduler(RuleBasedStateMachine):
         if not hasattr(self, "cluster"):
             return
         state = self.cluster.state
-        heads = ((lane, head_of(state, lane)) for lane in state.lanes.lanes.values())
+        heads = ((lane, head_of(state, lane)) for lane in state.ready_queue.lanes.values())
         wanted = sorted((path_of(state, lane.branch), head.urgency[1:3]) for lane, head in heads if head is not None)
         assert [page.head for page in queue_pages(state)] == [
             f"{state.workflows[entry[1]].row.handle}/{state.workflows[entry[1]].dag.names[entry[3]]}[{entry[4]}]"
@@ -215,10 +215,10 @@ class Scheduler(RuleBasedStateMachine):
                 SetTenant(tenant=tenant, enabled=True), SetQuota(tenant=tenant, changes=dict.fromkeys(names, unbound))
             )
         self.changed(*[Resume(workflow=workflow) for workflow in cluster.state.workflows])
-        told = len(cluster.story)
+        told = len(cluster.event_log)
         cluster.run()
         assert not cluster.state.workflows, "\n".join(["L6 they never end", *cluster.lines()])
-        stopped = [event for _, event in cluster.story[told:] if isinstance(event, ev.AttemptStopping)]
+        stopped = [event for _, event in cluster.event_log[told:] if isinstance(event, ev.AttemptStopping)]
         preempted = sum(event.cause.kind == "preempted" for event in stopped)
         assert preempted <= PREEMPTIONS_MOST, f"L7 {preempted} preemptions without any change outside"
 

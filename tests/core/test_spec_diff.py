@@ -91,7 +91,7 @@ def test_a_task_that_comes_back_never_uses_an_attempt_twice() -> None:
         assert isinstance(answer, Done)
         cluster.restart()
         cluster.run()
-    numbers = [attempt.attempt for attempt in cluster.orders if attempt.task == "c"]
+    numbers = [attempt.attempt for attempt in cluster.launch_requests if attempt.task == "c"]
     assert numbers == [1, 2]
     assert sorted(type(cluster.state).load(cluster.ledger.rows_of(1)).workflows[1].tasks) == ["a", "b", "bad", "c"]
 

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from ffd.core import events as ev
-from ffd.core.cluster.capacity import NodeSpace
+from ffd.core.cluster.capacity import NodeCapacity
 from ffd.core.commands import Cancel, Retry, SetPriority, Submit, Suspend
 from ffd.core.invariants import check
 from ffd.core.lifecycle import ITEM, TASK, WORKFLOW, IllegalTransition
@@ -87,8 +87,8 @@ def test_loading_counts_what_is_reserved_and_who_holds_a_place() -> None:
     cluster.send(submit(spec(task("a", foreach=tuple(range(5)), max_parallel=2), max_parallel=3)))
     cluster.run(500)
     loaded = State.load(cluster.ledger.loadable())
-    assert (loaded.reserved_count, loaded.workflows[1].tasks["a"].active) == (2, 2)
-    assert loaded.space.nodes["n1"].slots == 1
+    assert (loaded.allocation_count, loaded.workflows[1].tasks["a"].active) == (2, 2)
+    assert loaded.capacity.nodes["n1"].slots == 1
     assert not check(loaded)
 
 
@@ -136,8 +136,10 @@ def test_an_ended_workflow_leaves_memory() -> None:
     assert len(cluster.state.dags) == 1
     cluster.run()
     state = cluster.state
-    assert (state.workflows, state.dags, state.item_count, state.reserved_count) == ({}, {}, 0, 0)
-    assert not (state.lanes.lanes or state.lanes.kinds or state.lanes.shapes or state.lanes.branches)
+    assert (state.workflows, state.dags, state.item_count, state.allocation_count) == ({}, {}, 0, 0)
+    assert not (
+        state.ready_queue.lanes or state.ready_queue.kinds or state.ready_queue.shapes or state.ready_queue.branches
+    )
 
 
 def test_dropped_work_does_not_pile_up_behind_a_blocked_head() -> None:
@@ -145,7 +147,7 @@ def test_dropped_work_does_not_pile_up_behind_a_blocked_head() -> None:
     step(state, [InventoryReported(nodes(1, slot_count=0)), submit(spec(task("a")), priority=900)], 1)
     for number in range(2, 4_000):
         step(state, [submit(spec(task("a"))), Cancel(workflow=number)], 1)
-    (lane,) = state.lanes.lanes.values()
+    (lane,) = state.ready_queue.lanes.values()
     assert len(state.workflows) == 1 and lane.count < 2_100
 
 
@@ -154,7 +156,7 @@ def test_a_priority_that_moves_to_and_fro_leaves_one_entry() -> None:
     step(state, [submit(spec(task("a", foreach=tuple(range(10)))))], 1)
     for number in range(50):
         step(state, [SetPriority(workflow=1, priority=400 + (number + k) % 2) for k in range(3)], 1)
-    (lane,) = state.lanes.lanes.values()
+    (lane,) = state.ready_queue.lanes.values()
     assert lane.count == len(list(lane.entries())) == 10
 
 
@@ -166,14 +168,14 @@ def test_a_node_that_shrank_gets_no_gpus_back_that_it_does_not_have() -> None:
     cluster.send(submit(spec(task("a", resources=Resources(gpu_count=8)))))
     cluster.send(InventoryReported(nodes(1, gpu_count=2)))
     cluster.run()
-    assert cluster.state.space.nodes["n1"].gpus == [0, 1]
+    assert cluster.state.capacity.nodes["n1"].gpus == [0, 1]
 
 
 def test_room_is_never_negative() -> None:
-    space = NodeSpace(Node("n", cpu_millis=1_000, slot_count=2))
+    space = NodeCapacity(Node("n", cpu_millis=1_000, slot_count=2))
     for _ in range(3):
         space.take(Place("n"), Resources(cpu_millis=500))
-    assert space.room(Resources(cpu_millis=100)) == 0 and space.room(Resources()) == 0
+    assert space.fit_count(Resources(cpu_millis=100)) == 0 and space.fit_count(Resources()) == 0
 
 
 # ------------------------------------------------------------------------------------------------------ checks check
@@ -183,7 +185,7 @@ def test_room_is_never_negative() -> None:
     ("harm", "name"),
     [
         (lambda s: setattr(s, "item_count", 99), "S7"),
-        (lambda s: setattr(s.space.nodes["n1"], "slots", 99), "S7"),
+        (lambda s: setattr(s.capacity.nodes["n1"], "slots", 99), "S7"),
         (lambda s: setattr(s.workflows[1].tasks["a"].items[0], "live", None), "S9"),
         (lambda s: setattr(s.workflows[1].tasks["a"].items[0], "outputs", {"x": 1}), "S20"),
         (lambda s: setattr(s.workflows[1].tasks["a"].items[0].live, "places", ()), "S8"),
@@ -192,8 +194,8 @@ def test_room_is_never_negative() -> None:
         (lambda s: setattr(s.workflows[1].tasks["b"], "row", Task(state="open")), "S21"),
         (lambda s: setattr(s.workflows[1].row, "state", "failed"), "S10"),
         (lambda s: setattr(s.workflows[1].tasks["a"].items[0], "user_failures", 9), "S26"),
-        (lambda s: s.lanes.lanes.clear(), "L2"),
-        (lambda s: s.holders.clear(), "S7"),
+        (lambda s: s.ready_queue.lanes.clear(), "L2"),
+        (lambda s: s.allocations.clear(), "S7"),
     ],
 )
 def test_check_finds_what_is_wrong(harm: Any, name: str) -> None:
@@ -227,7 +229,7 @@ def test_a_node_that_changed_keeps_what_is_reserved_on_it() -> None:
     before = nodes(2, cpu_millis=4_000)
     cluster = Cluster(before, {"a": Behaviour(run_ms=10_000)})
     cluster.send(submit(spec(task("a", foreach=(1, 2), resources=Resources(cpu_millis=3_000)))))
-    same = cluster.state.space.nodes["n2"]
+    same = cluster.state.capacity.nodes["n2"]
     cluster.send(InventoryReported((Node("n1", cpu_millis=8_000), before[1])))
-    assert [cluster.state.space.nodes[name].cpu_millis for name in ("n1", "n2")] == [5_000, 1_000]
-    assert cluster.state.space.nodes["n2"] is same, "only what changed is worked out anew"
+    assert [cluster.state.capacity.nodes[name].cpu_millis for name in ("n1", "n2")] == [5_000, 1_000]
+    assert cluster.state.capacity.nodes["n2"] is same, "only what changed is worked out anew"

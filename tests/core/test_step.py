@@ -231,7 +231,7 @@ def test_deep_and_wide_documents_do_not_recurse() -> None:
     wide = task("wide", {f"c{number}": "done" for number in range(count)})
     state = State()
     events = step(state, [submit(spec(*chain, wide))], 1).events
-    while state.unfinished:
+    while state.deferred_work:
         events += step(state, [rp.Poke()], 1).events
     skipped = [event for event in events if isinstance(event, ev.TaskEnded) and event.state == "skipped"]
     assert len(skipped) == count and state.workflows[1].tasks["wide"].row.state == "open"
@@ -413,7 +413,7 @@ def test_a_registry_gets_time_and_meanwhile_the_gpus_are_free(kind: Any, most_ms
         decision = step(state, [rp.LaunchFailed(attempt("a", number), 0, kind, "no answer", now_ms)], now_ms)
         (backed_off,) = [event for event in decision.events if isinstance(event, ev.ItemBackedOff)]
         assert backed_off.retry_at_ms - now_ms == pause_s * 1_000 and backed_off.infra
-        assert not state.reserved_count
+        assert not state.allocation_count
         now_ms = backed_off.retry_at_ms
         step(state, [rp.TimerFired(Timer("backoff", attempt("a", number)), now_ms)], now_ms)
 
@@ -438,7 +438,7 @@ def restarted(cluster: Cluster, *living: tuple[AttemptId, int]) -> list[Any]:
 def test_recovery_launches_what_may_never_have_left() -> None:
     cluster = Cluster(nodes(), {"a": Behaviour(start_ms=5_000)})
     cluster.send(submit(spec(task("a", timeouts=Timeouts(start_ms=9_000)))))
-    order = cluster.orders[attempt("a")]
+    order = cluster.launch_requests[attempt("a")]
     assert restarted(cluster) == [order, ef.SetTimer(Timer("start", attempt("a")), 9_000)]
 
 

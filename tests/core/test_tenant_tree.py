@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from ffd.core.model import Node, Quota, TenantRow
 from ffd.core.quota.admission import allowed_models, check_gang, check_quota, permanent_quota_block
 from ffd.core.quota.fair_share import dominant_resource, share_billionths
-from ffd.core.quota.tenant_tree import Tenancy
+from ffd.core.quota.tenant_tree import TenantTree
 from ffd.core.quota.usage_decay import TICKS
 from ffd.core.resources import amounts, amounts_on
 from ffd.core.spec import Resources
@@ -78,7 +78,7 @@ class TenancyMachine(RuleBasedStateMachine):
     @initialize(pool=st.integers(6, 20), nominal=st.integers(1, 8), lend_max=st.none() | st.integers(0, 3))
     def start(self, pool: int, nominal: int, lend_max: int | None) -> None:
         """A cohort to begin with: a pool, and a member that keeps something back."""
-        self.tenancy, self.model = Tenancy(), Model()
+        self.tenancy, self.model = TenantTree(), Model()
         for path in PATHS:
             self.tenancy.tenant(path)
         self.set_quota("a", "gpus", Quota(pool, 0))
@@ -138,7 +138,7 @@ class TenancyMachine(RuleBasedStateMachine):
             for kind in KINDS:
                 used = self.model.used(path, kind)
                 assert node.usage.get(kind, 0) == used, f"S7 {path}"
-                assert node.kept_back(kind) == self.model.held(path, kind) - used, f"S7 {path}"
+                assert node.withheld(kind) == self.model.held(path, kind) - used, f"S7 {path}"
                 quota = self.model.quotas.get((path, kind))
                 if quota is not None and quota.bound is not None:
                     assert used <= max(quota.bound, node.excused.get(kind, 0)), f"S6 {path}"
@@ -151,9 +151,9 @@ TestTenancy.settings = settings(max_examples=150, stateful_step_count=30, deadli
 # ------------------------------------------------------------------------------------------------------- in words
 
 
-def tree(**rows: TenantRow) -> Tenancy:
+def tree(**rows: TenantRow) -> TenantTree:
     """`a__x` is a/x, `root` is the root."""
-    tenancy = Tenancy()
+    tenancy = TenantTree()
     tenancy.declare({"" if name == "root" else name.replace("__", "/"): row for name, row in rows.items()})
     return tenancy
 
@@ -209,7 +209,7 @@ def test_models_are_allowed_one_by_one() -> None:
     assert allowed_models(tenancy, a, only, 1) == ()
     block = check_gang(tenancy, a, only, 1)
     assert (
-        block is not None and block.is_hopeless and block.text() == "quota of a: 0 of 4 gpus/H100 used, 8 more needed"
+        block is not None and block.is_permanent and block.text() == "quota of a: 0 of 4 gpus/H100 used, 8 more needed"
     )
     assert permanent_quota_block(tenancy, a, only, 1) == block and permanent_quota_block(tenancy, a, eight, 1) is None
     assert allowed_models(tenancy, tenancy.tenant("b"), only, 1) is None
@@ -235,7 +235,7 @@ def test_the_dominant_share_is_that_of_the_scarcest_resource_for_the_weight() ->
 
 
 def test_changes_are_told_once() -> None:
-    tenancy = Tenancy()
+    tenancy = TenantTree()
     a = tenancy.tenant("a")
     tenancy.charge(a, {"pods": 1})
     tenancy.charge(a, {"pods": 1})
@@ -261,7 +261,7 @@ HALF_LIFE_MS = 64_000
 
 def past_after(*spans: tuple[int, int], half_life_ms: int = HALF_LIFE_MS) -> int:
     """Decayed GPUs (thousandths) of a tenant that held so many, for so many ms, one after the other."""
-    tenancy = Tenancy(half_life_ms)
+    tenancy = TenantTree(half_life_ms)
     a, now_ms = tenancy.tenant("a"), 0
     for held, ms in spans:
         if held:
@@ -270,7 +270,7 @@ def past_after(*spans: tuple[int, int], half_life_ms: int = HALF_LIFE_MS) -> int
         tenancy.advance(now_ms)
         if held:
             tenancy.discharge(a, {"gpus": held})
-    return tenancy.past_of(a).get("gpus", 0)
+    return tenancy.decayed_usage_of(a).get("gpus", 0)
 
 
 def test_what_was_held_is_forgotten_by_half_in_each_half_life() -> None:
@@ -292,7 +292,7 @@ def test_decayed_usage_is_near_the_integral(spans: list[tuple[int, int]]) -> Non
 
 
 def test_a_share_counts_what_is_held_or_what_was() -> None:
-    tenancy = Tenancy(HALF_LIFE_MS)
+    tenancy = TenantTree(HALF_LIFE_MS)
     tenancy.set_nodes((Node("n1", gpu_count=8),))
     a = tenancy.tenant("a")
     tenancy.charge(a, {"gpus": 8_000})

@@ -43,7 +43,7 @@ def quota(tenant: str, **changes: Any) -> SetQuota:
 
 
 def running(one: Cluster) -> int:
-    return one.state.reserved_count
+    return one.state.allocation_count
 
 
 def refused(answers: list[Any]) -> Refusal:
@@ -123,9 +123,9 @@ def test_a_moved_tenant_takes_what_it_holds_along_and_keeps_its_name() -> None:
 def test_a_move_that_cannot_be_is_refused(tenant: str, parent: str, words: str) -> None:
     one = cluster()
     one.send(SetTenant(tenant="c", parent="a/b"))
-    before = one.state.tenancy.books()
+    before = one.state.tenancy.accounting()
     assert words in refused(one.send(SetTenant(tenant=tenant, parent=parent))).message
-    assert one.state.tenancy.books() == before
+    assert one.state.tenancy.accounting() == before
 
 
 @pytest.mark.parametrize(
@@ -222,7 +222,7 @@ def test_a_tenant_is_removed_when_nothing_is_charged_to_it() -> None:
     assert refused(one.send(RemoveTenant(tenant="nobody"))).code == "not_found"
     one.run()
     assert one.send(removal, removal) == [TenantSet("reserach"), TenantSet("reserach", duplicate=True)]
-    assert event_text(one.story[-2][1]) == "tenant reserach removed by ann"
+    assert event_text(one.event_log[-2][1]) == "tenant reserach removed by ann"
     assert sorted(one.state.tenancy.nodes) == ["", "p", "p/x", "q"], "what others held in the past is not forgotten"
     assert not one.ledger.compare(one.state)
     assert sorted(State.load(one.ledger.loadable()).tenancy.nodes) == ["", "p", "p/x"]
@@ -240,7 +240,7 @@ def test_a_name_that_is_used_again_at_once_begins_anew() -> None:
     assert running(one) == 3
     assert one.state.workflows[answers[2].workflow].tenant is one.state.tenancy.nodes["p"]
     assert all(
-        branch.tenant is one.state.tenancy.nodes["p"] for branch in one.state.lanes.branches.get("p", {}).values()
+        branch.tenant is one.state.tenancy.nodes["p"] for branch in one.state.ready_queue.branches.get("p", {}).values()
     )
     assert not one.ledger.compare(one.state)
 
@@ -260,17 +260,17 @@ def test_a_restart_keeps_rules_and_counts() -> None:
     one.send(quota("p", gpus=1))
     assert not one.ledger.compare(one.state)
     loaded = State.load(one.ledger.loadable())
-    assert loaded.tenancy.books() == one.state.tenancy.books()
+    assert loaded.tenancy.accounting() == one.state.tenancy.accounting()
     assert loaded.tenancy.nodes["p"].excused == {"gpus": 5_000}
     assert loaded.tenancy.nodes["p/x"].row.weight_millis == 3_000
 
 
 def test_the_story_says_who_changed_what() -> None:
     one = cluster()
-    told = len(one.story)
+    told = len(one.event_log)
     one.send(quota("p", gpus=5, memory={"nominal": 1 << 30, "borrow_max": 0, "lend_max": 0}))
     one.send(SetTenant(tenant="p", weight_millis=500, enabled=False, parent="q", by="ann"), quota("p", gpus=None))
-    assert [event_text(event) for _, event in one.story[told:]] == [
+    assert [event_text(event) for _, event in one.event_log[told:]] == [
         "tenant p gpus 5, borrows at most 0 by root",
         "tenant p memory 1.0 GiB, borrows at most 0.0 GiB, lends at most 0.0 GiB by root",
         "tenant p disabled, weight 0.5 by ann",
@@ -284,12 +284,12 @@ def test_the_past_is_noted_for_a_restart() -> None:
     one = Cluster(nodes(2, gpu_count=8), LONG, policy=policy)
     one.send(submit(work(8), project="p"))
     one.run(12_000)
-    past = one.state.tenancy.past_of(one.state.tenancy.nodes["p"])
+    past = one.state.tenancy.decayed_usage_of(one.state.tenancy.nodes["p"])
     assert past["gpus"] > 4_000
     loaded = State.load(one.ledger.loadable(), policy=policy)
-    noted = loaded.tenancy.past_of(loaded.tenancy.nodes["p"])
+    noted = loaded.tenancy.decayed_usage_of(loaded.tenancy.nodes["p"])
     assert noted["gpus"] >= past["gpus"] > 0.7 * noted["gpus"]
-    assert not State.load(one.ledger.loadable()).tenancy.root.past, "the setting is off now"
+    assert not State.load(one.ledger.loadable()).tenancy.root.decayed_usage, "the setting is off now"
 
 
 def test_what_moves_out_of_a_disabled_tenant_goes_on() -> None:
@@ -320,4 +320,4 @@ def test_a_tenant_may_be_moved_below_what_was_below_it_and_a_restart_finds_it_th
     one.send(SetTenant(tenant="t/a", parent=""), SetTenant(tenant="t", parent="t/a"))
     assert [node.path for node in one.state.tenancy.nodes["t"].chain()] == ["t", "t/a", ""]
     assert not one.ledger.compare(one.state)
-    assert State.load(one.ledger.loadable()).tenancy.books() == one.state.tenancy.books()
+    assert State.load(one.ledger.loadable()).tenancy.accounting() == one.state.tenancy.accounting()

@@ -9,7 +9,7 @@ import pytest
 from ffd.core import events as ev
 from ffd.core.commands import Cancel, Suspend
 from ffd.core.commands import Retry as RetryWorkflow
-from ffd.core.event_text import WORDS, cause_text
+from ffd.core.event_text import EVENT_FORMATTERS, cause_text
 from ffd.core.model import STATE_PRECEDENCE, AttemptId, Cause, ItemState
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Gang, Retry, Timeouts
@@ -299,11 +299,11 @@ def test_an_attempt_is_told_the_checkpoint_it_began_with() -> None:
 
 
 def test_every_event_has_words() -> None:
-    assert set(WORDS) == set(ev.AnyEvent.__args__)
+    assert set(EVENT_FORMATTERS) == set(ev.AnyEvent.__args__)
 
 
 def test_an_event_for_programs_and_for_people(busy: Cluster) -> None:
-    for at_ms, event in busy.story:
+    for at_ms, event in busy.event_log:
         page = workflows.event_page(3, 0, at_ms, event, "demo.1")
         assert page.text and page.kind == type(event).__name__ and "\n" not in page.text
     admitted = busy.of(ev.ItemAdmitted)[0]

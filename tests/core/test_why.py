@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from why_worlds import PROJECTS, Recipe, really, recipes, rest, waiting
 
 from ffd.core.commands import Cancel, Resume, SetQuota, SetTenant
-from ffd.core.explain.checks import IN_BRIEF
+from ffd.core.explain.checks import BRIEF_REASONS
 from ffd.core.pages import Explain
 from ffd.core.state.apply import State
 from ffd.core.views.cluster import queue_pages
@@ -51,10 +51,10 @@ def test_the_queue_gives_the_reason_that_an_explanation_gives(recipe: Recipe) ->
         if told is None:
             continue
         found = why(cluster, (live, name, number))
-        if found.reason in IN_BRIEF:
-            assert told == IN_BRIEF[found.reason]
+        if found.reason in BRIEF_REASONS:
+            assert told == BRIEF_REASONS[found.reason]
         elif found.reason in ("order", ""):
-            assert told in ("next cycle", IN_BRIEF["reservation"]), "the first of its kind may be kept back"
+            assert told in ("next cycle", BRIEF_REASONS["reservation"]), "the first of its kind may be kept back"
         else:
             assert found.headline.startswith(told)
 
@@ -64,28 +64,28 @@ def test_the_queue_gives_the_reason_that_an_explanation_gives(recipe: Recipe) ->
 
 def trace(state: State) -> dict[str, Any]:
     """All that a rehearsal touches, as values."""
-    lanes, tenancy = state.lanes, state.tenancy
+    lanes, tenancy = state.ready_queue, state.tenancy
     entries = {
         key: sorted(e for e in lane.entries() if state.is_eligible(e, lane)) for key, lane in lanes.lanes.items()
     }
     there = {key: lanes.lanes[key] for key, found in entries.items() if found}  # without those that only seem to wait
     return {
         "rows": [state.rows_of(workflow) for workflow in state.workflows],
-        "holders": (list(state.holders), list(state.holders.ends.row), list(state.holders.gpu_ends.row)),
-        "space": (state.space.version, state.space.inventory_version, dict(state.space.closed)),
-        "free": [one.free() for one in state.space.order],
+        "holders": (list(state.allocations), list(state.allocations.ends.entries), list(state.allocations.gpu_ends.entries)),
+        "space": (state.capacity.version, state.capacity.inventory_version, dict(state.capacity.closed)),
+        "free": [one.snapshot() for one in state.capacity.order],
         "usage": {path: (node.row, dict(node.usage), dict(node.reserve)) for path, node in tenancy.nodes.items()},
         "served": {path: node.served_at_count for path, node in tenancy.nodes.items()},
         "excused": {path: dict(node.excused) for path, node in tenancy.nodes.items()},
         "capacity": (dict(tenancy.capacity), tenancy.models),
         "lanes": {key: entries[key] for key in there},
         "blocked": {key: lane.blocked_at for key, lane in there.items()},
-        "shapes": {key: (lane.kind.shape.blocked_at, lane.kind.shape.hopeless_at) for key, lane in there.items()},
+        "shapes": {key: (lane.kind.shape.blocked_at, lane.kind.shape.infeasible_at) for key, lane in there.items()},
         "counts": (dict(lanes.admitted), lanes.admitted_count, lanes.is_dirty, lanes.seen_version),
         "small": sorted(lanes.small),
         "reservations": list(state.reservations.items()),
-        "moved": dict(state.moved),
-        "mix": (dict(state.space.mix.typical), state.space.mix.stamp),
+        "moved": dict(state.lane_overrides),
+        "mix": (dict(state.capacity.mix.typical), state.capacity.mix.stamp),
         "nodes": state.nodes,
     }  # fmt: skip
 
@@ -185,7 +185,7 @@ def test_without_its_cause_the_decision_is_another(recipe: Recipe, data: st.Data
         others = [other for other in cluster.state.workflows if other != live.row.id]
         cluster.send(*(Cancel(workflow=other, by="ann", now=True) for other in others))
         cluster.run(60_000)
-        assume(not [one for one in cluster.state.holders.items() if one[1] is live])
+        assume(not [one for one in cluster.state.allocations.items() if one[1] is live])
     else:
         assume(False)
     rest(cluster)

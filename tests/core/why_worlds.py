@@ -146,16 +146,16 @@ def _change_document(cluster: Cluster, live: LiveWorkflow, changes: Changes) -> 
     """As if the document had said so from the beginning."""
     state, old = cluster.state, live.dag.spec
     cluster.ledger.record = lambda decision, now_ms: []  # type: ignore[method-assign]  # it knows the old document
-    for lane in state.lanes.lanes.values():
-        state.lanes.discard(live.row.id, lane)
+    for lane in state.ready_queue.lanes.values():
+        state.ready_queue.discard(live.row.id, lane)
     tasks = tuple(changes.task if one.name == changes.task.name else one for one in old.tasks)
     live.dag = Dag(replace(old, tasks=tasks))
-    live.tails = []
+    live.critical_paths = []
     for name, one in live.tasks.items():
         one.vertex = live.dag.vertices[name]
-        ready = [n for n, item in enumerate(one.items) if item.state == "ready" and live.holds_place(name, n)]
+        ready = [n for n, item in enumerate(one.items) if item.state == "ready" and live.holds_slot(name, n)]
         if changes.is_small:
-            state.lanes.small.update((live.row.id, live.dag.vertices[name].order, n) for n in ready)
+            state.ready_queue.small.update((live.row.id, live.dag.vertices[name].order, n) for n in ready)
         if ready:
             state._push(live, [(name, ready)])
-    state.lanes.is_dirty = True
+    state.ready_queue.is_dirty = True

@@ -197,7 +197,7 @@ def test_a_store_may_refuse_the_password_for_a_while(state: Path, monkeypatch: p
         async with bootstrap.running(settings_of(state, store="changing")) as daemon:
             assert (await daemon.engine.status()).role == "leader"
         answers.extend([WrongSettings("refused", code="wrong_password")] * 2)
-        monkeypatch.setattr(bootstrap, "PASSWORD_MS", 0.0)
+        monkeypatch.setattr(bootstrap, "PASSWORD_RETRY_MS", 0.0)
         with pytest.raises(WrongSettings, match="refused"):
             async with bootstrap.running(settings_of(state, store="changing")):
                 raise AssertionError("it started")
@@ -271,7 +271,7 @@ def test_tasks_and_clients_may_be_told_different_addresses(state: Path) -> None:
         addresses = {"advertise_to_tasks": "grpc://ffd:7443", "advertise_to_clients": "grpc://head-1:7443"}
         async with bootstrap.running(settings_of(state, **addresses)) as daemon:
             assert (await daemon.engine.status()).leader_address == "grpc://head-1:7443"
-            reign = daemon.daemon.engine.reign
+            reign = daemon.daemon.engine.term
             assert reign is not None and reign.launcher.address == "grpc://ffd:7443"
         with pytest.raises(PluginError, match="cannot call") as caught:
             async with bootstrap.running(settings_of(state, advertise_to_tasks="grpc://[::]:1")):

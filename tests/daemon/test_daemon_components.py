@@ -24,7 +24,7 @@ from ffd.core.commands import Cordon, Retry, SetQuota
 from ffd.core.model import AttemptId, Item, Node, Task, TenantRow, Workflow
 from ffd.daemon import telemetry
 from ffd.daemon.clock import Backoff, SystemClock, SystemEntropy
-from ffd.daemon.controller import LEAST_INPUTS, Pace
+from ffd.daemon.controller import MIN_BATCH_SIZE, BatchSizer
 from ffd.daemon.failpoints import NAMES, Failpoints
 from ffd.daemon.fsck import check
 from ffd.daemon.retention import Retention
@@ -85,16 +85,16 @@ async def test_an_armed_failpoint_acts_until_it_is_disarmed() -> None:
 
 
 def test_the_pace_follows_what_inputs_cost() -> None:
-    pace = Pace(1_000)
+    pace = BatchSizer(1_000)
     for _ in range(50):
         pace.took(100, 0.9)
-    assert pace.most == 1_000
+    assert pace.max_inputs == 1_000
     for _ in range(50):
         pace.took(100, 20.0)
-    assert 45 <= pace.most <= 55
+    assert 45 <= pace.max_inputs <= 55
     for _ in range(50):
         pace.took(1, 500.0)
-    assert pace.most == LEAST_INPUTS
+    assert pace.max_inputs == MIN_BATCH_SIZE
 
 
 def test_backoff_doubles_up_to_its_most() -> None:
@@ -131,7 +131,7 @@ async def test_lag_is_sampled_and_a_standstill_is_logged() -> None:
     assert lag.quantile_s(0.5) == pytest.approx(0.08)
     assert log.calls[0].kwargs == {"lag_ms": 80}
     metrics = Metrics()
-    metrics.show_lag(lag)
+    metrics.register_lag(lag)
     samples = [line for line in metrics.text().splitlines() if "loop_lag" in line]
     assert "# TYPE ffd_loop_lag_seconds summary" in samples, "only a summary may have the label quantile"
     assert 'ffd_loop_lag_seconds{quantile="0.99"} 0.08' in samples
@@ -139,7 +139,7 @@ async def test_lag_is_sampled_and_a_standstill_is_logged() -> None:
 
 
 def test_what_makes_the_loop_stand_still_is_logged_while_it_does(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(telemetry, "STANDSTILL_S", 0.01)
+    monkeypatch.setattr(telemetry, "STALL_TIMEOUT_S", 0.01)
     log = structlog.testing.CapturingLogger()
 
     async def stand_still() -> None:

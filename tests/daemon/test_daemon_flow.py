@@ -109,14 +109,14 @@ def test_a_large_workflow_is_retried_like_a_small_one(monkeypatch: pytest.Monkey
         return call(*given)
 
     monkeypatch.setattr(anyio.to_thread, "run_sync", at_once)
-    monkeypatch.setattr(engine, "LOOP_ROWS_COUNT", 0)
-    monkeypatch.setattr(controller, "LONG_TASKS_COUNT", 0)
+    monkeypatch.setattr(engine, "MAX_INLINE_ROWS", 0)
+    monkeypatch.setattr(controller, "MAX_INLINE_RETRY_TASKS", 0)
     test_a_retry_reads_the_rows_of_the_ended_workflow()
 
 
 def test_an_ended_workflow_is_listed_without_reading_its_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
     """To read those of 100,000 tasks takes seconds. Of one that ended under an older version the page is made once."""
-    monkeypatch.setattr(reads, "ENDED_BYTES", 0)
+    monkeypatch.setattr(reads, "MAX_CACHED_WORKFLOW_BYTES", 0)
     read: list[int] = []
 
     class Store(MemoryStore):

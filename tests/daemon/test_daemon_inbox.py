@@ -11,7 +11,7 @@ from ffd.core.commands import Done, Submit
 from ffd.core.model import AttemptId
 from ffd.core.reports import Poke, ReplicaStarted
 from ffd.daemon.failpoints import Failpoints
-from ffd.daemon.inbox import Inbox, settle
+from ffd.daemon.inbox import Inbox, resolve_waiter
 from ffd.errors import Refusal, Unavailable
 
 
@@ -135,5 +135,5 @@ async def test_an_answer_for_somebody_who_left_is_dropped() -> None:
     with anyio.move_on_after(1):
         await inbox.ask(submit_of())
     entry = (await inbox.take(1))[0]
-    settle(entry.waiter, Done(1, "wf.1", "running"))
+    resolve_waiter(entry.waiter, Done(1, "wf.1", "running"))
     assert entry.waiter is not None and entry.waiter.cancelled()

@@ -141,7 +141,7 @@ async def test_who_waits_at_a_barrier_of_an_attempt_that_is_over_is_superseded()
     kept = Ephemeral(barriers_count=20)
     attempt = AttemptId(1, "a", 0, 1)
     barrier, _ = kept.arrive(attempt, 0, "loaded", 2)
-    kept.settle(attempt)
+    kept.end_attempt(attempt)
     with pytest.raises(Refusal) as caught:
         await barrier.passed()
     assert caught.value.code == "superseded"

@@ -66,7 +66,7 @@ def test_an_output_may_look_like_an_artifact(uri: object) -> None:
 
 
 def test_of_too_many_only_the_newest_result_is_told(made: tuple[Path, int], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stale_artifacts, "MOST_COUNT", 3)
+    monkeypatch.setattr(stale_artifacts, "MAX_STALE_PATHS", 3)
     rows = [row(made[0] / f"gone-{number}", 1) for number in range(5)]
     assert lost_artifacts(rows[:3], ["t"]) == {str(made[0] / f"gone-{number}"): "" for number in range(3)}
     assert lost_artifacts([*rows, row(made[0] / "gone", 7), row(made[0] / "file", made[1])], ["t"]) == {"/": "8"}

@@ -276,7 +276,7 @@ async def test_workflows_that_have_not_ended_come_in_any_order() -> None:
 
 async def whole(daemon: Daemon) -> WatchPage:
     """The story of everything."""
-    return await reign_of(daemon).publisher.story(WatchPage, Scope(), (0, 0), 1_000_000)
+    return await reign_of(daemon).publisher.read_event_log(WatchPage, Scope(), (0, 0), 1_000_000)
 
 
 @run
@@ -364,7 +364,7 @@ async def test_watchers_are_told_when_the_leader_steps_down() -> None:
 
 
 def reign_count(daemon: Daemon) -> list[object]:
-    return [daemon.engine.reign] if daemon.engine.reign else []
+    return [daemon.engine.term] if daemon.engine.term else []
 
 
 @run

@@ -13,16 +13,16 @@ from world import SimClock, World, reign_of, run
 from ffd.core.model import AttemptId
 from ffd.daemon import fsck
 from ffd.daemon.app import Daemon
-from ffd.demo.serve import PATIENT_COUNT, Asked, Demo
+from ffd.demo.serve import MAX_PENDING_TASKS, Demo, DemoOptions
 from ffd.plugins.ports import ListQuery, LogStore
 from ffd.settings import Limits
 
 HOUR_S = 6  # of the workload, 600 times as fast
-SMALL = Asked(nodes_count=100, seed=3)
+SMALL = DemoOptions(nodes_count=100, seed=3)
 
 
 @asynccontextmanager
-async def demo_of(world: World, asked: Asked = SMALL) -> AsyncIterator[tuple[Demo, Daemon]]:
+async def demo_of(world: World, asked: DemoOptions = SMALL) -> AsyncIterator[tuple[Demo, Daemon]]:
     demo = Demo(asked, SimClock())
     given = msgspec.structs.replace(world.parts(), settings=demo.settings(Path("/nowhere")))
     async with world.daemon(await demo.prepare(given)) as daemon, anyio.create_task_group() as group:
@@ -48,12 +48,12 @@ async def test_whoever_looks_finds_a_busy_cluster() -> None:
 @run
 async def test_it_goes_on_and_stays_within_bounds() -> None:
     world = World()
-    async with demo_of(world, Asked(speed=600, nodes_count=32)) as (_, daemon):
+    async with demo_of(world, DemoOptions(speed=600, nodes_count=32)) as (_, daemon):
         sizes = []
         for _ in range(3):  # ended workflows stay for five hours of the workload
             await anyio.sleep(6 * HOUR_S)
             sizes.append(len(world.database.entries))
-            assert reign_of(daemon).ready_count() < PATIENT_COUNT + 100
+            assert reign_of(daemon).ready_count() < MAX_PENDING_TASKS + 100
         newest = (await daemon.engine.workflows(ListQuery(limit=1)))[0]
         assert newest.accepted_at_ms > world.clock.wall_ms() - HOUR_S * 1_000
         assert max(sizes) < 2 * min(sizes)

@@ -189,5 +189,5 @@ async def pages(stream: AsyncIterator[WatchPage], kind: str) -> list[WatchPage]:
 
 
 def reign_of(daemon: Daemon) -> LeaderTerm:
-    assert daemon.engine.reign is not None
-    return daemon.engine.reign
+    assert daemon.engine.term is not None
+    return daemon.engine.term

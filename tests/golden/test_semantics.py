@@ -118,7 +118,7 @@ class Transcript:
 
     def _act(self, action: str) -> None:
         word, _, rest = action.partition(" ")
-        place, told_before = len(self.cluster.story), len(self.cluster.effects)
+        place, told_before = len(self.cluster.event_log), len(self.cluster.effects)
         answers = ACTIONS[word](self, rest) or []
         told = [f": {answer.code}, {answer.message}" for answer in answers if isinstance(answer, FfdError)]
         if word in ("started", "exited"):
@@ -172,8 +172,8 @@ class Transcript:
         lines, said = [], dict[int, list[str]]()
         for place, line in self.said:
             said.setdefault(place, []).append(line)
-        several = len(self.cluster.pages) > 1
-        for place, (at_ms, event) in enumerate(self.cluster.story):
+        several = len(self.cluster.final_states) > 1
+        for place, (at_ms, event) in enumerate(self.cluster.event_log):
             lines += said.pop(place, [])
             if not isinstance(event, SILENT):
                 who = f"{ev.subject_of(event).workflow} " if several else ""
@@ -182,9 +182,9 @@ class Transcript:
 
     def _given(self, event: ev.AnyEvent) -> str:
         """What a launch was given: the values of its expressions."""
-        if not isinstance(event, ev.AttemptLaunching) or event.attempt not in self.cluster.orders:
+        if not isinstance(event, ev.AttemptLaunching) or event.attempt not in self.cluster.launch_requests:
             return ""
-        order = self.cluster.orders[event.attempt]
+        order = self.cluster.launch_requests[event.attempt]
         given = [
             f"{name}={value}" for name, value in order.env.items() if not name.startswith("FFD_") or "EXPR" in name
         ]
@@ -195,7 +195,7 @@ class Transcript:
     def _ends(self) -> list[str]:
         lines = []
         ends = {event.workflow: event for event in self.cluster.of(ev.WorkflowEnded)}
-        for workflow, tasks in self.cluster.pages.items():
+        for workflow, tasks in self.cluster.final_states.items():
             end = ends.get(workflow)
             state = tasks.get("") or self.cluster.states(workflow)[""]
             cause = cause_text(end.cause) if end and state == end.state else ""

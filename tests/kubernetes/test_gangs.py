@@ -24,7 +24,7 @@ from test_kubernetes_daemon import config_of
 from ffd.core.reports import LaunchFailed
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins.runtime.kubernetes.gang import BACKENDS
-from ffd.plugins.runtime.kubernetes.gang_kueue import in_words
+from ffd.plugins.runtime.kubernetes.gang_kueue import summarize_status
 from ffd.testing.conformance.runtime import CHECKS, Wish, attempt_of, opened
 
 A = attempt_of("a")
@@ -166,7 +166,7 @@ def test_a_node_that_no_flavor_describes_is_told(tmp_path: Path) -> None:
     ],
 )  # fmt: skip
 def test_what_kueue_says_is_told_in_words(message: str, ours: str) -> None:
-    assert in_words(message) == ours
+    assert summarize_status(message) == ours
 
 
 def test_doctor_looks_for_the_queue(tmp_path: Path) -> None:

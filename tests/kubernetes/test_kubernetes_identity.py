@@ -80,7 +80,7 @@ def test_keys_are_asked_for_once_and_when_one_is_new(monkeypatch: pytest.MonkeyP
                 await tokens.pod_uid(token("two"))
         assert cluster.asked_count == 1
         cluster.names = ["two", "one"]
-        monkeypatch.setattr(pod_tokens, "REST_S", 0)
+        monkeypatch.setattr(pod_tokens, "MIN_FETCH_INTERVAL_S", 0)
         assert await tokens.pod_uid(token("two")) == "u-1"
         assert cluster.asked_count == 2
 

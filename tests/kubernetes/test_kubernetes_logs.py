@@ -13,7 +13,7 @@ from ffd.core.reports import ReplicaExited
 from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.runtime.kubernetes.api import Api
 from ffd.plugins.runtime.kubernetes.kubeconfig import find_access
-from ffd.plugins.runtime.kubernetes.log_resume import FILE_BYTES, GAP, ONE_FILE_BYTES
+from ffd.plugins.runtime.kubernetes.log_resume import GAP, MIN_ROTATION_BYTES, ONE_FILE_BYTES
 from ffd.plugins.runtime.kubernetes.logs import TAIL_COUNT, LogCollector
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
@@ -166,7 +166,7 @@ async def test_a_long_answer_may_end_before_the_log(world: KubernetesWorld) -> N
 async def test_a_node_may_begin_a_file_whenever_it_is_read_from_the_start(world: KubernetesWorld) -> None:
     """Who is not at the end of the last file by then hears of nothing more."""
     files = [
-        ["x" * FILE_BYTES],
+        ["x" * MIN_ROTATION_BYTES],
         *[[f"{name} {k}" for k in range(TAIL_COUNT + 1)] for name in ("two", "three")],
         ["end"],
     ]

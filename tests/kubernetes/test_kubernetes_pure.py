@@ -18,12 +18,20 @@ from ffd.errors import Refusal
 from ffd.plugins.ports import Offer
 from ffd.plugins.runtime.exit_report import Outputs, parse_outputs
 from ffd.plugins.runtime.kubernetes.api import Refused
-from ffd.plugins.runtime.kubernetes.api_errors import NoQuota, meaning_of
-from ffd.plugins.runtime.kubernetes.gang_ffd import OwnGangs
-from ffd.plugins.runtime.kubernetes.log_resume import FILE_BYTES, FILE_NS, GAP, PART_BYTES, LineReader, Position, end_of
+from ffd.plugins.runtime.kubernetes.api_errors import NoQuota, classify_error
+from ffd.plugins.runtime.kubernetes.gang_ffd import FfdGangs
+from ffd.plugins.runtime.kubernetes.log_resume import (
+    GAP,
+    MIN_ROTATION_BYTES,
+    MIN_ROTATION_INTERVAL_NS,
+    PART_BYTES,
+    LineReader,
+    Position,
+    missing_tail,
+)
 from ffd.plugins.runtime.kubernetes.nodes import node_of, quantity, use_of
 from ffd.plugins.runtime.kubernetes.objects import KubeNode, Pod
-from ffd.plugins.runtime.kubernetes.pod_spec import barred, key_of, name_of, pod_of
+from ffd.plugins.runtime.kubernetes.pod_spec import key_of, name_of, pod_of, tombstone_pod
 from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, classify_pod
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins.runtime.launch import Unstartable
@@ -152,7 +160,7 @@ def test_an_image_that_the_registry_does_not_have_is_the_fault_of_the_document(s
 )  # fmt: skip
 def test_a_quota_is_waited_for_unless_it_never_suffices(limited: str, kind: type[Exception], message: str) -> None:
     said = f"exceeded quota: few, requested: pods=1,requests.cpu=2, used: pods=0, limited: {limited}"
-    found = meaning_of(Refused(403, "Forbidden", f'pods "x" is forbidden: {said}'))
+    found = classify_error(Refused(403, "Forbidden", f'pods "x" is forbidden: {said}'))
     assert type(found) is kind and message in str(found)
 
 
@@ -171,7 +179,7 @@ def test_a_pod_is_named_by_what_it_is() -> None:
 @pytest.mark.parametrize("settings", [SETTINGS, KubernetesSettings(image="x", user_id=0)])
 def test_a_pod_asks_for_no_more_than_it_needs(settings: KubernetesSettings) -> None:
     """What the Pod Security level `restricted` wants, unless the image says who runs it."""
-    for pod in (pod_of(settings, order_of(), 0, {}), barred(settings, (A, 0), "stopped")):
+    for pod in (pod_of(settings, order_of(), 0, {}), tombstone_pod(settings, (A, 0), "stopped")):
         (container,) = pod["spec"]["containers"]
         inner, outer = container["securityContext"], pod["spec"]["securityContext"]
         assert inner["allowPrivilegeEscalation"] is False and outer["seccompProfile"] == {"type": "RuntimeDefault"}
@@ -310,7 +318,7 @@ def test_a_gang_is_bound_to_its_nodes_and_waits_for_all() -> None:
     order = order_of(2, resources=Resources(gpu_count=8))
     pods = [pod_of(SETTINGS, order, rank, {}) for rank in range(2)]
     for rank, pod in enumerate(pods):
-        OwnGangs().prepare(pod, order, rank)
+        FfdGangs().prepare(pod, order, rank)
         assert f'"values": ["n{rank}"]' in json.dumps(pod["spec"]["affinity"])
         assert pod["spec"]["schedulingGates"] and pod["spec"]["subdomain"] == "ffd"
     first, second = ({one["name"]: one["value"] for one in pod["spec"]["containers"][0]["env"]} for pod in pods)
@@ -512,7 +520,7 @@ def test_a_line_without_an_end_is_given_in_parts() -> None:
     found = (
         reader.take(LINES[-1][:21] + bar[:PART_BYTES]) + reader.take(bar[PART_BYTES:]) + reader.take(b"\n" + LINES[0])
     )
-    assert found == bar + b"\none\n" and reader.is_level
+    assert found == bar + b"\none\n" and reader.is_caught_up
 
 
 @pytest.mark.parametrize(
@@ -526,7 +534,7 @@ def test_what_the_kubelet_says_itself_is_no_log(said: bytes) -> None:
     """It may come in the middle of a line."""
     for before in (b"", *LINES):
         reader = LineReader(Position(), 0)
-        assert reader.take(before + said, is_last=True) == before[before.find(b" ") + 1 :] and reader.is_refused
+        assert reader.take(before + said, is_last=True) == before[before.find(b" ") + 1 :] and reader.has_kubelet_error
 
 
 def line(at_ms: int, text: str) -> bytes:
@@ -538,7 +546,7 @@ def read_on(before: LineReader, data: bytes, is_read_up: bool = True) -> bytes:
     known = msgspec.structs.replace(before.position)
     size = known.size_bytes + len(before.take(b"", is_last=True))
     at_ns = before.position.at_ns
-    return LineReader(known, size, at_ns if is_read_up else 0, at_ns + 10 * FILE_NS).take(data)
+    return LineReader(known, size, at_ns if is_read_up else 0, at_ns + 10 * MIN_ROTATION_INTERVAL_NS).take(data)
 
 
 def test_a_line_may_go_on_in_the_next_file() -> None:
@@ -565,12 +573,12 @@ def test_lines_that_are_stored_in_another_order_than_their_times_come_once() -> 
 
 
 def test_who_follows_slowly_gets_a_file_twice_or_misses_one() -> None:
-    long = "x" * FILE_BYTES
+    long = "x" * MIN_ROTATION_BYTES
     reader = LineReader(Position(), 0)
     assert reader.take(line(0, f"{long}\n") + line(1, "one\n")) == f"{long}\none\n".encode()
     again = line(500, "two\n") + line(900, "three\n")
     assert reader.take(again) == b"two\nthree\n" and reader.take(again + line(950, "four\n")) == b"four\n"
-    assert reader.take(line(10_000, "nine\n")) == GAP + b"nine\n" and reader.is_level
+    assert reader.take(line(10_000, "nine\n")) == GAP + b"nine\n" and reader.is_caught_up
 
 
 @pytest.mark.parametrize(
@@ -585,7 +593,7 @@ def test_who_follows_slowly_gets_a_file_twice_or_misses_one() -> None:
     ],
 )
 def test_a_log_without_its_end_has_the_last_lines_that_kubernetes_keeps(log: str, last: str, wanted: str) -> None:
-    assert end_of(log.encode(), last.encode()).decode() == wanted
+    assert missing_tail(log.encode(), last.encode()).decode() == wanted
 
 
 @pytest.mark.parametrize("end", [b"\n", b""], ids=["whole", "unfinished"])
@@ -594,7 +602,7 @@ def test_last_lines_that_do_not_go_back_far_enough_are_not_taken(end: bytes) -> 
     before.take(line(1, "one") + b"\n" + line(2, "two") + b"\n")
     reader = LineReader(before.position, before.position.size_bytes, is_tail=True)
     assert reader.take(line(5, "five") + end) + reader.take(b"", is_last=True) == b""
-    assert reader.is_cut
+    assert reader.needs_full_read
     reader = LineReader(before.position, before.position.size_bytes, is_tail=True)
     assert reader.take(line(2, "two") + b"\n" + line(5, "five") + end) + reader.take(b"", is_last=True) == b"five" + end
-    assert not reader.is_cut
+    assert not reader.needs_full_read

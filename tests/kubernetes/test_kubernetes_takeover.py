@@ -17,7 +17,7 @@ from harness import RealDaemon
 from kubernetes_world import KubernetesWorld, fake_world
 from test_kubernetes_daemon import config_of, until_empty, until_succeeded
 
-from ffd.api.logs import ELSEWHERE
+from ffd.api.logs import OTHER_NODE_NOTICE
 from ffd.client.client import Client
 from ffd.testing.postgres import NO_POSTGRES, new_database, programs
 
@@ -144,6 +144,6 @@ def test_readers_are_told_of_logs_on_the_disk_of_another_head_node(tmp_path: Pat
         await until_empty(world)  # whoever leads next would read the log of a pod that is still there
         await anyio.to_thread.run_sync(leader.kill)
         async with standby.client() as client:
-            assert await logs_of(client, ended) == {0: ELSEWHERE}
+            assert await logs_of(client, ended) == {0: OTHER_NODE_NOTICE}
 
     play(tmp_path, scene)

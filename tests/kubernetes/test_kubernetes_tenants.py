@@ -146,7 +146,7 @@ def test_without_rights_to_an_earlier_namespace_all_else_goes_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, has_begun: bool
 ) -> None:
     """They are taken while the daemon runs, or before it begins; and come back."""
-    monkeypatch.setattr(previous_namespaces, "RIGHTS_S", 0.2)
+    monkeypatch.setattr(previous_namespaces, "PERMISSION_RETRY_S", 0.2)
 
     async def whole() -> None:
         async with fake_world(tmp_path, namespace="theirs") as world:

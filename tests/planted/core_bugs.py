@@ -455,7 +455,9 @@ BUGS = [
         "core/scheduler/preemption_budget.py",
         "        if block is not None and self._is_real:\n",
         "        if False:\n",
-        core("preemption_planning", "test_who_lacked_room_beside_its_quota_is_looked_at_when_another_tenant_leaves_some"),
+        core(
+            "preemption_planning", "test_who_lacked_room_beside_its_quota_is_looked_at_when_another_tenant_leaves_some"
+        ),
     ),
     Bug(
         "for whom the looks did not last is forgotten",
@@ -463,7 +465,10 @@ BUGS = [
         "core/scheduler/preemption_budget.py",
         "        is_short = not self.left_count and",
         "        is_short = False and",
-        core("preemption_planning", "test_who_comes_after_those_that_used_up_the_looks_of_a_cycle_has_its_turn_in_the_next"),
+        core(
+            "preemption_planning",
+            "test_who_comes_after_those_that_used_up_the_looks_of_a_cycle_has_its_turn_in_the_next",
+        ),
     ),
     Bug(
         "a reservation of unknown start never binds",

@@ -211,7 +211,7 @@ class Daemon:
         return await self._answer("GetCheckpoint", attempt, restart, lambda: self._saved(restart))
 
     def _saved(self, restart: int) -> dict[str, Any] | None:
-        return self._signs.agree(ATTEMPT, restart, self.saved) if restart else self.saved
+        return self._signs.restart_checkpoint(ATTEMPT, restart, self.saved) if restart else self.saved
 
     async def progress(self, attempt: AttemptId, rank: int, values: dict[str, Any]) -> None:
         report = (values.pop("step"), values.pop("total", None), values)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ffd.testing.histories import play, preempted, replayed
+from ffd.testing.histories import commit_digests, play, preempted
 
 SEEDS = range(24)
 MANY_SEEDS = range(1_000, 1_400)
@@ -21,7 +21,7 @@ def test_nothing_is_broken_without_faults(seed: int) -> None:
 
 
 def test_the_same_seed_plays_the_same_history() -> None:
-    first, second, other = replayed(7), replayed(7), replayed(8)
+    first, second, other = commit_digests(7), commit_digests(7), commit_digests(8)
     assert first == second
     assert first != other
 

@@ -15,7 +15,7 @@ from ffd.core import effects as ef
 from ffd.core import events as ev
 from ffd.core.commands import Cancel
 from ffd.core.effects import Launch
-from ffd.core.invariants import Broken
+from ffd.core.invariants import InvariantViolation
 from ffd.core.limits import Limits
 from ffd.core.reports import InventoryReported, Recovered
 from ffd.core.spec import Checkpoint, Spec, Timeouts
@@ -191,8 +191,8 @@ def test_a_broken_invariant_is_told() -> None:
     world, _ = world_of()
     world.feed([(0, submit(job()), 10 * S), (5 * S, submit(job()), 10 * S)])
     world.run(until_ms=S)
-    world.state.holders.clear()
-    with pytest.raises(Broken, match="S7 holders"):
+    world.state.allocations.clear()
+    with pytest.raises(InvariantViolation, match="S7 holders"):
         world.run()
 
 
@@ -212,11 +212,11 @@ def test_it_goes_on_from_the_rows_of_another() -> None:
     first.run(14 * S)
     state = State.load(first.ledger.loadable(), UNBOUNDED)
     world = World(state, lambda order, tag: Behaviour(duration_ms=10 * S), now_ms=14 * S, check_every_count=1)
-    world.send(Recovered(tuple((attempt, 0) for attempt, _, _ in state.reserved())))
-    story, count = Story(world), len(first.story)
+    world.send(Recovered(tuple((attempt, 0) for attempt, _, _ in state.active_attempts())))
+    story, count = Story(world), len(first.event_log)
     first.run()
     world.run()
-    assert story.lines == first.story[count:]
+    assert story.lines == first.event_log[count:]
     assert story.ends() == [(20 * S, 2, "succeeded"), (30 * S, 3, "succeeded")]
 
 

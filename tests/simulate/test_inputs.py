@@ -20,7 +20,7 @@ from ffd.errors import Refusal
 from ffd.plugins.simulated_task import Behaviour
 from ffd.settings import Scheduling, Settings, load
 from ffd.simulate import files
-from ffd.simulate.diagnostics import COUNTED_COUNT, InputFaults
+from ffd.simulate.diagnostics import MAX_COUNTED_ERRORS, InvalidInput
 from ffd.simulate.inventory import more_nodes, read_nodes
 from ffd.simulate.live import quotas_of
 from ffd.simulate.scenario import Scenario, limits_of, policy_of, read_workload, start
@@ -113,10 +113,10 @@ def test_a_line_without_an_end_is_refused(tmp_path: Path, monkeypatch: pytest.Mo
 
 
 def test_so_many_faults_end_the_reading(tmp_path: Path) -> None:
-    with pytest.raises(InputFaults) as caught:
-        read(tmp_path, "t.csv", "submit_s,duration_s\n" + "x,1\n" * (2 * COUNTED_COUNT))
+    with pytest.raises(InvalidInput) as caught:
+        read(tmp_path, "t.csv", "submit_s,duration_s\n" + "x,1\n" * (2 * MAX_COUNTED_ERRORS))
     assert (len(caught.value.faults), len(caught.value.texts)) == (50, 50)
-    assert f"50 faults and at least {COUNTED_COUNT - 50} more" in caught.value.message
+    assert f"50 faults and at least {MAX_COUNTED_ERRORS - 50} more" in caught.value.message
 
 
 # ----------------------------------------------------------------------------------------------------------- jsonl
@@ -137,7 +137,7 @@ def test_a_line_may_be_called_anything(tmp_path: Path) -> None:
     text = '{"at_s": 60.0, "name": "预训练 2", "project": "LLM/", "tasks": {"a": {"duration_s": 1, "gang": 2.0}}}\n'
     ((_, spec, project, _),) = fed(read(tmp_path, "t.jsonl", text))
     assert (spec.name, project, spec.tasks[0].gang.replicas) == ("预训练 2", "LLM", 2)
-    with pytest.raises(InputFaults, match="1 fault") as caught:
+    with pytest.raises(InvalidInput, match="1 fault") as caught:
         read(tmp_path, "t.json", f"[{text}]")
     assert "jq -c" in caught.value.faults[0].hint
 
@@ -192,8 +192,8 @@ def test_uniform_arrivals_are_evenly_spaced(tmp_path: Path) -> None:
 def test_failures_strike_by_name_and_spare_the_rest() -> None:
     failures = Failures(0.25, seed=1)
     whole = Behaviour(1_000)
-    struck = [failures.strike(order("a", number=k), whole) for k in range(4_000)]
-    assert struck == [failures.strike(order("a", number=k), whole) for k in range(4_000)]
+    struck = [failures.inject(order("a", number=k), whole) for k in range(4_000)]
+    assert struck == [failures.inject(order("a", number=k), whole) for k in range(4_000)]
     failed = [one for one in struck if one.exit_code]
     assert abs(len(failed) / 4_000 - 0.25) < 0.03
     assert all(0 <= one.duration_ms <= 1_000 for one in failed)
@@ -314,7 +314,7 @@ def test_faults_are_told_with_their_places(name: str, tmp_path: Path, monkeypatc
     filename, reader, text = BAD[name]
     monkeypatch.chdir(tmp_path)
     Path(filename).write_text(text)
-    with pytest.raises(InputFaults) as caught:
+    with pytest.raises(InvalidInput) as caught:
         reader(filename)
     told = "\n".join([*caught.value.texts, caught.value.message]) + "\n"
     golden = GOLDEN / f"{name}.txt"

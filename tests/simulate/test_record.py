@@ -140,7 +140,7 @@ def test_a_snapshot_counts_what_is_there() -> None:
     world = World(state, lasts, now_ms=14 * S)
     world.behave = lambda order, tag: Behaviour(duration_ms=10 * S)
     recorder = Recorder(world)
-    world.send(Recovered(tuple((attempt, 0) for attempt, _, _ in state.reserved())))
+    world.send(Recovered(tuple((attempt, 0) for attempt, _, _ in state.active_attempts())))
     world.run()
     result = result_of(recorder)
     assert (result.total.gangs, result.total.started, result.total.succeeded) == (2, 1, 2)

@@ -16,11 +16,11 @@ from ffd.cli.simulate import FORMATS as OFFERED
 from ffd.core.spec import Spec
 from ffd.errors import Refusal
 from ffd.plugins.simulated_task import Behaviour
-from ffd.simulate.diagnostics import InputFaults
+from ffd.simulate.diagnostics import InvalidInput
 from ffd.simulate.inventory import read_nodes
 from ffd.simulate.result import result_of
 from ffd.simulate.scenario import FORMATS, Scenario, read_workload, start
-from ffd.simulate.trace import FORMS
+from ffd.simulate.trace import TRACE_FORMATS
 from ffd.simulate.workload import Workload
 
 EXAMPLES = Path(__file__).parents[2] / "config" / "examples" / "simulate"
@@ -92,14 +92,14 @@ def test_columns_that_are_not_for_us_are_named(tmp_path: Path) -> None:
 
 
 def test_another_encoding_is_pointed_at(tmp_path: Path) -> None:
-    with pytest.raises(InputFaults) as caught:
+    with pytest.raises(InvalidInput) as caught:
         read(tmp_path, PLAIN.encode("cp1252"))
     (fault,) = caught.value.faults
     assert (fault.line, fault.column, fault.hint) == (2, 19, "save the file as UTF-8 (in Excel: CSV UTF-8)")
 
 
 def test_a_point_between_thousands_is_not_taken_for_a_decimal_one(tmp_path: Path) -> None:
-    with pytest.raises(InputFaults) as caught:
+    with pytest.raises(InvalidInput) as caught:
         read(tmp_path, "submit_s;duration_s\n0;7.200\n")
     (fault,) = caught.value.faults
     assert (fault.line, fault.column, fault.message) == (2, 3, "this may be 7,200 or 7.2")
@@ -107,7 +107,7 @@ def test_a_point_between_thousands_is_not_taken_for_a_decimal_one(tmp_path: Path
 
 
 def test_a_row_of_another_time_is_pointed_at(tmp_path: Path) -> None:
-    with pytest.raises(InputFaults) as caught:
+    with pytest.raises(InvalidInput) as caught:
         read(tmp_path, "submit_s,duration_s\n1772438400,1\n600,1\n")
     assert [(fault.line, fault.message) for fault in caught.value.faults] == [
         (3, "600 is more than ten years from the first row")
@@ -171,11 +171,11 @@ def test_slurm_without_quotes_and_with_its_separator_in_a_name(tmp_path: Path) -
     assert jobs(workload) == [(0, 60_000, 1, 8, "default", 'a|b "c')]
     ((_, _, tag),) = workload.feed()
     assert tag == Behaviour(60_000, 137)
-    with pytest.raises(InputFaults) as caught:
+    with pytest.raises(InvalidInput) as caught:
         read(tmp_path, "JobID|JobName|State\n1|a|COMPLETED\n")
     assert caught.value.faults[0].message == "no column submit, elapsed or elapsedraw or end, alloctres or reqtres"
     assert "--format=JobID,JobName,Account,Submit" in caught.value.faults[0].hint
-    with pytest.raises(InputFaults) as caught:
+    with pytest.raises(InvalidInput) as caught:
         read(tmp_path, "JobID           JobName  Partition\n------------ ---------- ----------\n", "jobs.txt")
     assert "--parsable2" in caught.value.faults[0].hint
 
@@ -185,10 +185,10 @@ def test_slurm_records_that_a_spreadsheet_saved(tmp_path: Path) -> None:
     text = (EXAMPLES / "slurm.txt").read_text()
     quoted = re.sub(r"[^|\n]+", lambda cell: f'"{cell[0]}"', text)
     assert jobs(read(tmp_path, quoted)) == jobs(read(tmp_path, text))
-    with pytest.raises(InputFaults) as caught:
+    with pytest.raises(InvalidInput) as caught:
         read(tmp_path, text.replace("2026-03-02T08:10:00", "46083.3402777778"))
     assert caught.value.faults[0].message == "expected a date, got `46083.3402777778`"
-    with pytest.raises(InputFaults, match="1 fault"):
+    with pytest.raises(InvalidInput, match="1 fault"):
         read(tmp_path, "submit_s,duration_s\n")
 
 
@@ -215,6 +215,6 @@ def test_the_alibaba_trace(tmp_path: Path) -> None:
 
 
 def test_a_format_that_is_named_wins(tmp_path: Path) -> None:
-    assert set(OFFERED) == {*FORMATS, *FORMS}
+    assert set(OFFERED) == {*FORMATS, *TRACE_FORMATS}
     with pytest.raises(Refusal, match="fault"):
         read(tmp_path, PLAIN, form="swf")

@@ -10,19 +10,19 @@ from grpclib.health.v1 import health_grpc, health_pb2
 from ffd.api import logs, tenants
 from ffd.api.access import Access
 from ffd.api.grpc.server import Send, streaming, unary
-from ffd.api.server_context import Serving
+from ffd.api.server_context import ServerContext
 from ffd.core.commands import Cordon, Drain, NodesMarked, TenantSet, Uncordon
 from ffd.core.pages import DaemonPage, NodeDetail
 from ffd.errors import Refusal, Unavailable
 from ffd.proto.ffd.v1 import cluster_grpc, logs_grpc, logs_pb2
 from ffd.proto.ffd.v1 import cluster_pb2 as pb
-from ffd.protocol.codec import decode_object, fitting, many, to_proto
+from ffd.protocol.codec import decode_object, to_proto, to_protos, to_protos_within
 from ffd.protocol.shapes import Caller, LogChunk
 from ffd.protocol.snapshot import pieces
 
 
 class Logs(logs_grpc.LogsBase):
-    def __init__(self, serving: Serving) -> None:
+    def __init__(self, serving: ServerContext) -> None:
         self.serving = serving
 
     @unary("read_log")
@@ -57,14 +57,14 @@ class Logs(logs_grpc.LogsBase):
 
 
 class Cluster(cluster_grpc.ClusterBase):
-    def __init__(self, serving: Serving) -> None:
+    def __init__(self, serving: ServerContext) -> None:
         self.serving = serving
         self._snapshots = asyncio.Lock()
 
     @unary("nodes")
     async def Nodes(self, access: Access, request: pb.NodesRequest) -> pb.NodesReply:
         pages = await access.nodes(request.after)
-        nodes, more = fitting(pages, access.limits.reply_bytes)
+        nodes, more = to_protos_within(pages, access.limits.reply_bytes)
         return pb.NodesReply(nodes=nodes, more=more or len(pages) == access.limits.page_count)
 
     @unary("node")
@@ -73,7 +73,7 @@ class Cluster(cluster_grpc.ClusterBase):
 
     @unary("gpus")
     async def Gpus(self, access: Access, request: pb.GpusRequest) -> pb.GpusReply:
-        return pb.GpusReply(gpus=many(await access.engine.gpus()))
+        return pb.GpusReply(gpus=to_protos(await access.engine.gpus()))
 
     @unary("cordon")
     async def Cordon(self, access: Access, request: pb.CordonRequest) -> NodesMarked:
@@ -96,19 +96,19 @@ class Cluster(cluster_grpc.ClusterBase):
 
     @unary("queue")
     async def Queue(self, access: Access, request: pb.QueueRequest) -> pb.QueueReply:
-        return pb.QueueReply(queue=many(await access.queue(request.project)))
+        return pb.QueueReply(queue=to_protos(await access.queue(request.project)))
 
     @unary("tenants")
     async def Tenants(self, access: Access, request: pb.TenantsRequest) -> pb.TenantsReply:
-        return pb.TenantsReply(tenants=many(await tenants.tenants(access)))
+        return pb.TenantsReply(tenants=to_protos(await tenants.tenants(access)))
 
     @unary("quotas")
     async def Quotas(self, access: Access, request: pb.QuotasRequest) -> pb.QuotasReply:
-        return pb.QuotasReply(quotas=many(await tenants.quotas(access, request.tenant)))
+        return pb.QuotasReply(quotas=to_protos(await tenants.quotas(access, request.tenant)))
 
     @unary("shares")
     async def Shares(self, access: Access, request: pb.SharesRequest) -> pb.SharesReply:
-        return pb.SharesReply(shares=many(await tenants.shares(access)))
+        return pb.SharesReply(shares=to_protos(await tenants.shares(access)))
 
     @unary("set_tenant")
     async def SetTenant(self, access: Access, request: pb.SetTenantRequest) -> TenantSet:
@@ -171,7 +171,7 @@ class Health(health_grpc.HealthBase):
     It reports SERVING while the daemon accepts commands, both for the whole server (`""`) and for each ffd service.
     """
 
-    def __init__(self, serving: Serving, services: tuple[str, ...]) -> None:
+    def __init__(self, serving: ServerContext, services: tuple[str, ...]) -> None:
         self.serving = serving
         self._services = ("", *services)
 

@@ -7,14 +7,14 @@ from ffd.api.grpc.server import Send, streaming
 from ffd.api.inflight import closing
 from ffd.api.limits import check_name
 from ffd.api.live_pages import LivePages, LiveQuery
-from ffd.api.server_context import Serving
+from ffd.api.server_context import ServerContext
 from ffd.proto.ffd.v1 import live_grpc, live_pb2
 
 
 class Live(live_grpc.LiveBase):
     """The gRPC service for live views. All listeners share `pages`, so each view is computed only once."""
 
-    def __init__(self, serving: Serving, pages: LivePages) -> None:
+    def __init__(self, serving: ServerContext, pages: LivePages) -> None:
         self.serving = serving
         self._pages = pages
 

@@ -28,15 +28,15 @@ from grpclib.protocol import H2Protocol
 from h2.settings import SettingCodes
 
 from ffd.api.access import Access
-from ffd.api.limits import ApiLimits, over
-from ffd.api.listen import Bound
+from ffd.api.limits import ApiLimits, limit_exceeded
+from ffd.api.listen import BoundSocket
 from ffd.api.protocol_sniffer import ProtocolSniffer
-from ffd.api.server_context import Serving
+from ffd.api.server_context import ServerContext
 from ffd.errors import FfdError, Refusal
-from ffd.protocol.address import led_by
+from ffd.protocol.address import with_leader_address
 from ffd.protocol.codec import to_proto
 from ffd.protocol.problem import DetailsCodec, to_grpc
-from ffd.protocol.write_coalescing import GatheredProtocol
+from ffd.protocol.write_coalescing import CoalescingProtocol
 
 if TYPE_CHECKING:
     from grpclib._typing import IServable
@@ -69,7 +69,7 @@ def unary(
     def decorate(method: Callable[[Any, Access, Any], Awaitable[Any]]) -> Handler:
         @wraps(method)
         async def handler(self: Any, stream: Stream) -> None:
-            serving: Serving = self.serving
+            serving: ServerContext = self.serving
             with _errors_as_status(stream), serving.traffic.call():
                 access = await serving.access(verb, _authorization(stream), _transport(stream))
                 with serving.traffic.waiting() if waits else _time_limit(stream, serving.limits):
@@ -96,7 +96,7 @@ def streaming(verb: str) -> Callable[[Callable[[Any, Access, Any, Send], Awaitab
     def decorate(method: Callable[[Any, Access, Any, Send], Awaitable[None]]) -> Handler:
         @wraps(method)
         async def handler(self: Any, stream: Stream) -> None:
-            serving: Serving = self.serving
+            serving: ServerContext = self.serving
             with _errors_as_status(stream), serving.traffic.call():
                 authorization = _authorization(stream)
                 access = await serving.access(verb, authorization, _transport(stream))
@@ -120,7 +120,7 @@ def _errors_as_status(stream: Stream) -> Iterator[None]:
     try:
         yield
     except FfdError as error:
-        raise to_grpc(led_by(error, _scheme(_transport(stream)))) from None
+        raise to_grpc(with_leader_address(error, _scheme(_transport(stream)))) from None
 
 
 @contextmanager
@@ -183,7 +183,7 @@ async def _receive(stream: Stream, limit_bytes: int) -> Any:
                 hint="disable compression in your gRPC client",
             )
         if size > limit_bytes:
-            raise over(
+            raise limit_exceeded(
                 "message_bytes",
                 "the message is larger than",
                 limit_bytes,
@@ -198,7 +198,7 @@ async def _receive(stream: Stream, limit_bytes: int) -> Any:
         raise Refusal(f"the request message is not a valid {stream._recv_type.DESCRIPTOR.full_name}") from None
 
 
-class _Connection(GatheredProtocol):
+class _Connection(CoalescingProtocol):
     """An HTTP/2 connection from one client, with a limit on concurrent streams."""
 
     def __init__(self, template: H2Protocol, connections: set[_Connection], limits: ApiLimits) -> None:
@@ -230,7 +230,7 @@ class GrpcServer(grpclib.server.Server):
     """
 
     def __init__(
-        self, handlers: Collection[IServable], bound: Bound, limits: ApiLimits, http: Callable[[], HttpServer]
+        self, handlers: Collection[IServable], bound: BoundSocket, limits: ApiLimits, http: Callable[[], HttpServer]
     ) -> None:
         super().__init__(handlers, status_details_codec=DetailsCodec())
         self.bound = bound

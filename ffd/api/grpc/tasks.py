@@ -6,8 +6,8 @@ import msgspec
 
 from ffd.api.access import Access
 from ffd.api.grpc.server import unary
-from ffd.api.limits import check_metrics, check_name, natural
-from ffd.api.server_context import Serving
+from ffd.api.limits import check_metrics, check_name, check_non_negative
+from ffd.api.server_context import ServerContext
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.errors import Refusal
 from ffd.proto.ffd.v1 import tasks_grpc
@@ -17,7 +17,7 @@ from ffd.protocol.shapes import BarrierState, TaskInputs
 
 
 class Tasks(tasks_grpc.TasksBase):
-    def __init__(self, serving: Serving) -> None:
+    def __init__(self, serving: ServerContext) -> None:
         self.serving = serving
 
     @unary("inputs")
@@ -39,7 +39,7 @@ class Tasks(tasks_grpc.TasksBase):
 
     @unary("get_checkpoint")
     async def GetCheckpoint(self, access: Access, request: pb.GetCheckpointRequest) -> pb.Checkpoint:
-        value = await access.engine.checkpoint(access.attempt, natural(request.restart, "restart"))
+        value = await access.engine.checkpoint(access.attempt, check_non_negative(request.restart, "restart"))
         return pb.Checkpoint(value_json=b"" if value is None else msgspec.json.encode(value))
 
     @unary("progress")
@@ -48,27 +48,27 @@ class Tasks(tasks_grpc.TasksBase):
         values["step"] = request.step
         if request.HasField("total"):
             values["total"] = request.total
-        await access.engine.progress(access.attempt, natural(request.rank, "rank"), values)
+        await access.engine.progress(access.attempt, check_non_negative(request.rank, "rank"), values)
         return pb.ReportProgressReply()
 
     @unary("progress")
     async def UpdateStatus(self, access: Access, request: pb.UpdateStatusRequest) -> pb.UpdateStatusReply:
         status = check_name(request.status, "status", access.limits)
-        await access.engine.progress(access.attempt, natural(request.rank, "rank"), {"status": status})
+        await access.engine.progress(access.attempt, check_non_negative(request.rank, "rank"), {"status": status})
         return pb.UpdateStatusReply()
 
     @unary("progress")
     async def EmitMetrics(self, access: Access, request: pb.EmitMetricsRequest) -> pb.EmitMetricsReply:
         values = check_metrics(decode_object(request.metrics_json, "metrics"), access.limits)
-        await access.engine.progress(access.attempt, natural(request.rank, "rank"), values)
+        await access.engine.progress(access.attempt, check_non_negative(request.rank, "rank"), values)
         return pb.EmitMetricsReply()
 
     @unary("heartbeat")
     async def Heartbeat(self, access: Access, request: pb.HeartbeatRequest) -> pb.HeartbeatReply:
-        reason = await access.engine.heartbeat(access.attempt, natural(request.rank, "rank"))
+        reason = await access.engine.heartbeat(access.attempt, check_non_negative(request.rank, "rank"))
         return pb.HeartbeatReply(stop_reason=reason)
 
     @unary("barrier", waits=True)
     async def Barrier(self, access: Access, request: pb.BarrierRequest) -> BarrierState:
         name = check_name(request.name, "name", access.limits)
-        return await access.engine.barrier(access.attempt, natural(request.rank, "rank"), name)
+        return await access.engine.barrier(access.attempt, check_non_negative(request.rank, "rank"), name)

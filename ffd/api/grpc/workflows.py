@@ -9,21 +9,21 @@ import msgspec
 from ffd.api.access import Access, Change
 from ffd.api.grpc.server import Send, streaming, unary
 from ffd.api.inflight import closing
-from ffd.api.limits import is_cut, over
-from ffd.api.server_context import Serving
+from ffd.api.limits import is_truncated, limit_exceeded
+from ffd.api.server_context import ServerContext
 from ffd.core.commands import Accepted, Cancel, Done, Resume, SetPriority, Suspend
 from ffd.core.pages import Explain, RetryPage, WorkflowPage
 from ffd.errors import FfdError, Refusal
 from ffd.plugins.ports import ListQuery
 from ffd.proto.ffd.v1 import workflows_grpc
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
-from ffd.protocol.codec import decode_object, fitting, many, to_proto
+from ffd.protocol.codec import decode_object, to_proto, to_protos, to_protos_within
 from ffd.protocol.problem import to_detail
 from ffd.protocol.shapes import EventBatch, Submission, SubmitResult, WatchPage
 
 
 class Workflows(workflows_grpc.WorkflowsBase):
-    def __init__(self, serving: Serving) -> None:
+    def __init__(self, serving: ServerContext) -> None:
         self.serving = serving
 
     # ------------------------------------------------------------------------------------------------------ submit
@@ -46,7 +46,7 @@ class Workflows(workflows_grpc.WorkflowsBase):
                 header = header or part.header
                 source += part.source
                 if len(source) > limit:
-                    raise over("document_bytes", "the workflow file is larger than", limit)
+                    raise limit_exceeded("document_bytes", "the workflow file is larger than", limit)
         if header is None or header.source:
             raise Refusal("the stream must start with a header whose `source` is empty", field="part")
         return _reply(await self.serving.submitter.submit(access, _submission(header, bytes(source))))
@@ -74,26 +74,26 @@ class Workflows(workflows_grpc.WorkflowsBase):
             limit=request.limit,
         )
         pages = await access.workflows(query)
-        workflows, more = fitting(pages, access.limits.reply_bytes)
-        return pb.ListReply(workflows=workflows, more=more or is_cut(request.limit, len(pages), access.limits))
+        workflows, more = to_protos_within(pages, access.limits.reply_bytes)
+        return pb.ListReply(workflows=workflows, more=more or is_truncated(request.limit, len(pages), access.limits))
 
     @unary("tasks")
     async def Tasks(self, access: Access, request: pb.TasksRequest) -> pb.TasksReply:
         pages = await access.tasks(request.ref, request.project, request.after, request.limit)
-        tasks, more = fitting(pages, access.limits.reply_bytes)
-        return pb.TasksReply(tasks=tasks, more=more or is_cut(request.limit, len(pages), access.limits))
+        tasks, more = to_protos_within(pages, access.limits.reply_bytes)
+        return pb.TasksReply(tasks=tasks, more=more or is_truncated(request.limit, len(pages), access.limits))
 
     @unary("items")
     async def Items(self, access: Access, request: pb.ItemsRequest) -> pb.ItemsReply:
         after = request.after if request.HasField("after") else -1
         pages = await access.items(request.ref, request.project, request.task, after, request.limit, request.history)
-        items, more = fitting(pages, access.limits.reply_bytes)
-        return pb.ItemsReply(items=items, more=more or is_cut(request.limit, len(pages), access.limits))
+        items, more = to_protos_within(pages, access.limits.reply_bytes)
+        return pb.ItemsReply(items=items, more=more or is_truncated(request.limit, len(pages), access.limits))
 
     @unary("attempts")
     async def Attempts(self, access: Access, request: pb.AttemptsRequest) -> pb.AttemptsReply:
         attempts = await access.attempts(request.ref, request.project, request.task, request.item)
-        return pb.AttemptsReply(attempts=many(attempts))
+        return pb.AttemptsReply(attempts=to_protos(attempts))
 
     @unary("spec")
     async def Spec(self, access: Access, request: pb.GetRequest) -> pb.SpecReply:
@@ -135,7 +135,7 @@ class Workflows(workflows_grpc.WorkflowsBase):
         if not request.HasField("document"):
             return None
         submission = _submission(request.document, request.document.source)
-        return await self.serving.submitter.change(access, submission, request.ref, request.project)
+        return await self.serving.submitter.compile_update(access, submission, request.ref, request.project)
 
     @unary("approve")
     async def Approve(self, access: Access, request: pb.ApproveRequest) -> Done:
@@ -165,7 +165,9 @@ class Workflows(workflows_grpc.WorkflowsBase):
 
     @unary("story")
     async def Story(self, access: Access, request: pb.StoryRequest) -> WatchPage | EventBatch:
-        return await access.story(request.ref, request.project, request.token, request.limit, version=request.version)
+        return await access.read_event_log(
+            request.ref, request.project, request.token, request.limit, version=request.version
+        )
 
 
 def _submission(request: pb.SubmitRequest, source: bytes) -> Submission:

@@ -9,7 +9,7 @@ from ffd.core.pages import NodeDetail
 
 
 async def nodes(call: Call) -> shapes.NodeList:
-    pages, more = call.fitting(await call.access.nodes(call.query.after), call.access.limits.page_count)
+    pages, more = call.truncate(await call.access.nodes(call.query.after), call.access.limits.page_count)
     return shapes.NodeList(pages, pages[-1].name if more else None)
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from ffd import __version__
-from ffd.api.authz import VERBS
+from ffd.api.authz import REQUIRED_PERMISSIONS
 from ffd.api.http.schemas import Envelope
 from ffd.core.document.diagnostics import Fault
 from ffd.protocol.problem import Problem
@@ -67,7 +67,7 @@ def _operation(route: Route, schemas: dict[str, Any]) -> dict[str, Any]:
     }
     if route.status == HTTPStatus.CREATED:  # a dry run or duplicate request creates nothing and returns 200
         operation["responses"]["200"] = operation["responses"]["201"]
-    if VERBS[route.verb] != "public":
+    if REQUIRED_PERMISSIONS[route.verb] != "public":
         operation["security"] = [{"token": []}, {}]
     if route.document:
         operation["requestBody"] = {"required": True, "content": _document_content(schemas)}
@@ -121,7 +121,7 @@ def _query_parameters(route: Route) -> list[dict[str, Any]]:
 
 def _headers(route: Route) -> list[dict[str, Any]]:
     names = []
-    if route.method != "GET" and VERBS[route.verb] in ("write", "operate", "admin"):
+    if route.method != "GET" and REQUIRED_PERMISSIONS[route.verb] in ("write", "operate", "admin"):
         names.append("Idempotency-Key")
     if route.stream is not None:
         names.append("Last-Event-ID")

@@ -8,9 +8,9 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 import msgspec
 
 from ffd.api.access import Access
-from ffd.api.authz import VERBS
+from ffd.api.authz import REQUIRED_PERMISSIONS
 from ffd.api.http import schemas as shapes
-from ffd.api.server_context import Serving
+from ffd.api.server_context import ServerContext
 from ffd.core.pages import Page
 
 P = TypeVar("P", bound=Page)
@@ -25,7 +25,7 @@ class Call(NamedTuple):
     """
 
     access: Access
-    serving: Serving
+    serving: ServerContext
     path: dict[str, str]
     query: Any
     body: Any
@@ -33,7 +33,7 @@ class Call(NamedTuple):
     key: str  # the Idempotency-Key header
     last_event_id: str
 
-    def fitting(self, pages: list[P], size: int) -> tuple[list[P], bool]:
+    def truncate(self, pages: list[P], size: int) -> tuple[list[P], bool]:
         """Truncate a list to fit the response size limit, always keeping the first entry.
 
         Also return whether more entries may exist, because the list was truncated or has the requested `size`.
@@ -104,4 +104,4 @@ class Route(NamedTuple):
 
     @property
     def permission(self) -> str:
-        return VERBS[self.verb]
+        return REQUIRED_PERMISSIONS[self.verb]

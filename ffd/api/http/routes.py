@@ -21,9 +21,9 @@ from ffd.api.http.cluster_routes import CLUSTER_ROUTES
 from ffd.api.http.route import JSON_TYPE, PREFIX, Call, EventSink, Reply, Route
 from ffd.api.http.task_routes import TASK_ROUTES
 from ffd.api.http.tenant_routes import TENANT_ROUTES
-from ffd.api.http.validation import misfit
+from ffd.api.http.validation import validation_error
 from ffd.api.inflight import closing
-from ffd.api.limits import over, page_size
+from ffd.api.limits import limit_exceeded, page_size
 from ffd.core.commands import Cancel, Done, Resume, SetPriority, Suspend
 from ffd.core.document import json_schema
 from ffd.core.pages import DaemonPage, Explain, RetryPage, WorkflowPage
@@ -55,7 +55,7 @@ def _submission(call: Call) -> Submission:
         try:
             envelope = msgspec.json.decode(call.body, type=shapes.Envelope)
         except msgspec.ValidationError as error:
-            raise misfit(error, shapes.Envelope, "body") from None
+            raise validation_error(error, shapes.Envelope, "body") from None
         values = msgspec.structs.asdict(envelope)
         values |= {"source": envelope.source.encode(), "documents": _encoded(envelope.documents)}
         return Submission(**values, key=call.key)
@@ -87,7 +87,7 @@ async def list_workflows(call: Call) -> shapes.WorkflowList:
             project=query.project, name=query.name, states=query.state, by=query.by, before=query.before, limit=size
         )
     )
-    pages, more = call.fitting(pages, size)
+    pages, more = call.truncate(pages, size)
     return shapes.WorkflowList(pages, pages[-1].id if more else None)
 
 
@@ -98,7 +98,7 @@ async def get(call: Call) -> WorkflowPage:
 async def tasks(call: Call) -> shapes.TaskList:
     size = page_size(call.query.limit, call.access.limits)
     pages = await call.access.tasks(call.path["id"], call.query.project, call.query.after, size)
-    pages, more = call.fitting(pages, size)
+    pages, more = call.truncate(pages, size)
     return shapes.TaskList(pages, pages[-1].name if more else None)
 
 
@@ -106,7 +106,7 @@ async def items(call: Call) -> shapes.ItemList:
     size = page_size(call.query.limit, call.access.limits)
     query = call.query
     pages = await call.access.items(call.path["id"], query.project, call.path["task"], query.after, size, query.history)
-    pages, more = call.fitting(pages, size)
+    pages, more = call.truncate(pages, size)
     return shapes.ItemList(pages, pages[-1].item if more else None)
 
 
@@ -160,7 +160,7 @@ async def _compile_update(call: Call) -> Change | None:
         params=body.params,
         documents=_encoded(body.documents),
     )
-    return await call.serving.submitter.change(call.access, submission, call.path["id"], call.query.project)
+    return await call.serving.submitter.compile_update(call.access, submission, call.path["id"], call.query.project)
 
 
 async def approve(call: Call) -> Done:
@@ -181,7 +181,9 @@ async def set_priority(call: Call) -> Done:
 
 async def events(call: Call) -> shapes.EventList | shapes.PublicEventList:
     query = call.query
-    page = await call.access.story(call.path["id"], query.project, query.token, query.limit, version=query.version)
+    page = await call.access.read_event_log(
+        call.path["id"], query.project, query.token, query.limit, version=query.version
+    )
     return _event_list(page)
 
 
@@ -256,7 +258,7 @@ async def _stream_log(call: Call, sink: EventSink, ref: str, task: str, item: in
         async for batch in batches:
             if len(batch.cursor) > limit:
                 hint = "follow a single task or item, or use gRPC"
-                raise over(
+                raise limit_exceeded(
                     "log_event_id_chars",
                     "too many replicas to follow over HTTP: the log cursor is longer than",
                     limit,

@@ -29,12 +29,12 @@ from aiohttp.http_exceptions import HttpProcessingError
 from ffd.api.http.route import JSON_TYPE, Call, Reply, Route
 from ffd.api.http.routes import DOCUMENT_TYPES, ROUTES
 from ffd.api.http.schemas import Body, Query
-from ffd.api.http.validation import misfit
-from ffd.api.limits import ApiLimits, over
-from ffd.api.listen import Bound
-from ffd.api.server_context import Serving
+from ffd.api.http.validation import validation_error
+from ffd.api.limits import ApiLimits, limit_exceeded
+from ffd.api.listen import BoundSocket
+from ffd.api.server_context import ServerContext
 from ffd.errors import FfdError, Refusal, Unavailable, only_error
-from ffd.protocol.address import led_by
+from ffd.protocol.address import with_leader_address
 from ffd.protocol.problem import Problem, problem
 
 EVENTS_TYPE = "text/event-stream"
@@ -53,7 +53,7 @@ class HttpServer:
     `allowed_hosts` lists the names accepted in the Host header, in addition to IP addresses and localhost.
     """
 
-    def __init__(self, serving: Serving, bound: Bound, allowed_hosts: frozenset[str]) -> None:
+    def __init__(self, serving: ServerContext, bound: BoundSocket, allowed_hosts: frozenset[str]) -> None:
         self.bound = bound
         self._serving = serving
         self._allowed_hosts = frozenset(name.lower().strip("[]") for name in allowed_hosts) | {"localhost"}
@@ -102,7 +102,9 @@ class HttpServer:
         limit = self._serving.limits.connections_count
         if self.connections_count >= limit:
             return _RejectedConnection(
-                over("connections_count", "the number of open connections has reached", limit, "close idle connections")
+                limit_exceeded(
+                    "connections_count", "the number of open connections has reached", limit, "close idle connections"
+                )
             )
         return self.connection()
 
@@ -115,7 +117,7 @@ class HttpServer:
             with self._serving.traffic.call():
                 return await handler(request)
         except FfdError as error:
-            return _error_response(led_by(error, self.bound.address.scheme))
+            return _error_response(with_leader_address(error, self.bound.address.scheme))
         except web.HTTPException as error:  # e.g. an unknown route or method, or an oversized body
             return _http_error_response(request, error)
 
@@ -256,7 +258,7 @@ def _query(request: web.Request, kind: type[Query]) -> Query:
     try:
         return msgspec.convert(params, kind, strict=False)
     except msgspec.ValidationError as error:
-        raise misfit(error, kind, "query") from None
+        raise validation_error(error, kind, "query") from None
 
 
 async def _body(request: web.Request, route: Route, limits: ApiLimits) -> Body | bytes | None:
@@ -275,7 +277,7 @@ async def _body(request: web.Request, route: Route, limits: ApiLimits) -> Body |
     try:
         return msgspec.json.decode(data or b"{}", type=route.body)
     except msgspec.ValidationError as error:
-        raise misfit(error, route.body, "body") from None
+        raise validation_error(error, route.body, "body") from None
     except (msgspec.DecodeError, RecursionError) as error:
         raise Refusal(f"the request body is not valid JSON: {error}", field="body") from None
 
@@ -287,7 +289,7 @@ def _check_type(request: web.Request, types: tuple[str, ...]) -> None:
 
 async def _read(request: web.Request, name: str, limit_bytes: int) -> bytes:
     """Read the request body, rejecting it as soon as its declared or actual size exceeds `limit_bytes`."""
-    refusal = over(name, "the request body is larger than", limit_bytes)
+    refusal = limit_exceeded(name, "the request body is larger than", limit_bytes)
     if (request.content_length or 0) > limit_bytes:
         raise refusal
     data = bytearray()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from ffd.api.http import schemas as shapes
 from ffd.api.http.route import PREFIX, Call, Reply, Route
-from ffd.api.limits import check_metrics, check_name, natural
+from ffd.api.limits import check_metrics, check_name, check_non_negative
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.errors import Refusal
 from ffd.protocol.shapes import BarrierState, TaskInputs
@@ -30,7 +30,7 @@ async def save_checkpoint(call: Call) -> Reply:
 
 
 async def get_checkpoint(call: Call) -> shapes.Checkpoint:
-    restart = natural(call.query.restart, "restart")
+    restart = check_non_negative(call.query.restart, "restart")
     return shapes.Checkpoint(await call.access.engine.checkpoint(call.access.attempt, restart))
 
 
@@ -40,18 +40,18 @@ async def report_metrics(call: Call) -> Reply:
     if body.status:
         values["status"] = check_name(body.status, "status", call.access.limits)
     values.update({name: value for name, value in (("step", body.step), ("total", body.total)) if value is not None})
-    await call.access.engine.progress(call.access.attempt, natural(body.rank, "rank"), values)
+    await call.access.engine.progress(call.access.attempt, check_non_negative(body.rank, "rank"), values)
     return Reply(204)
 
 
 async def heartbeat(call: Call) -> shapes.StopReason:
-    reason = await call.access.engine.heartbeat(call.access.attempt, natural(call.body.rank, "rank"))
+    reason = await call.access.engine.heartbeat(call.access.attempt, check_non_negative(call.body.rank, "rank"))
     return shapes.StopReason(reason)
 
 
 async def barrier(call: Call) -> BarrierState:
     name = check_name(call.body.name, "name", call.access.limits)
-    return await call.access.engine.barrier(call.access.attempt, natural(call.body.rank, "rank"), name)
+    return await call.access.engine.barrier(call.access.attempt, check_non_negative(call.body.rank, "rank"), name)
 
 
 T = f"{PREFIX}/task"

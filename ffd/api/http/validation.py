@@ -20,7 +20,7 @@ _TYPE_NAMES = {
 }  # fmt: skip
 
 
-def misfit(error: msgspec.ValidationError, kind: type[msgspec.Struct], part: str) -> Refusal:
+def validation_error(error: msgspec.ValidationError, kind: type[msgspec.Struct], part: str) -> Refusal:
     """Convert a msgspec validation error for the schema `kind` into a `Refusal` with a readable message.
 
     `part` names the invalid part of the request: "query" or "body".

@@ -22,46 +22,46 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from ffd.core.document.cache import ITEM, RUN_DIR, counts_by_run, mentions, names_used
+from ffd.core.document.cache import ITEM, RUN_DIR, mentions, names_used, requires_same_result
 from ffd.core.expr import ExprError
 from ffd.core.spec import Task
-from ffd.core.workflow.expr_context import Values, output_values
+from ffd.core.workflow.expr_context import ExprContext, output_values
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
 # (argv, function arguments, environment, files, working directory, checkpoint path)
-Texts = tuple[tuple[str, ...], dict[str, Any], dict[str, str], dict[str, str], str, str]
+RenderedTask = tuple[tuple[str, ...], dict[str, Any], dict[str, str], dict[str, str], str, str]
 # The task fields that contain no expressions and are hashed as they are.
-DOES: Final = ("name", "kind", "script", "function", "image", "outputs", "volumes", "secrets")
+HASHED_FIELDS: Final = ("name", "kind", "script", "function", "image", "outputs", "volumes", "secrets")
 # A task does not use the cache if one of its dependencies has one of these outcomes (see `workflow.outcomes`).
-AFTER_FAILURE: Final = frozenset({"failed", "allowed", "blocked", "cancelled"})
+UNCACHEABLE_OUTCOMES: Final = frozenset({"failed", "allowed", "blocked", "cancelled"})
 KEY_BYTES: Final = 16
 _encode = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
-def texts_of(live: LiveWorkflow, task: LiveTask, item: int, shared: dict[str, str]) -> Texts:
+def render_task(live: LiveWorkflow, task: LiveTask, item: int, shared: dict[str, str]) -> RenderedTask:
     """Evaluate the expressions in a task's arguments, environment, files and paths for one item.
 
     `shared` caches the file contents that are the same for all items. Raise `ExprError` if an expression fails.
     """
     if task.vertex.has_expressions:
-        return _evaluate_fields(task.vertex.spec, Values(live, task.vertex.spec, item), shared)
+        return _evaluate_fields(task.vertex.spec, ExprContext(live, task.vertex.spec, item), shared)
     return _literal_fields(task.vertex.spec)
 
 
-def _literal_fields(task: Task) -> Texts:
+def _literal_fields(task: Task) -> RenderedTask:
     """Return the launch fields of a task without expressions. This is the fast path for most tasks."""
     checkpoint = task.checkpoint
     path = checkpoint.path if checkpoint is not None else ""
-    return cast(Texts, (task.argv, task.with_, task.env, task.files, task.workdir, path))
+    return cast(RenderedTask, (task.argv, task.with_, task.env, task.files, task.workdir, path))
 
 
-def _evaluate_fields(task: Task, values: Values, shared: dict[str, str]) -> Texts:
+def _evaluate_fields(task: Task, values: ExprContext, shared: dict[str, str]) -> RenderedTask:
     """Evaluate a task's launch fields, and add its script's expression bindings to the environment."""
     env = {name: values.string(text) for name, text in task.env.items()}
     env.update((name, values.source_string(source)) for name, source in task.bindings.items())
     return (
         tuple(values.string(text) for text in task.argv),
-        values.deep(task.with_),
+        values.render_json(task.with_),
         env,
         values.files(shared),
         values.string(task.workdir),
@@ -88,52 +88,54 @@ def task_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
     name = task.vertex.spec.name
     if len(task.items) == 1:
         return _compute_fingerprint(live, task)
-    if live.deeds is None:
-        live.deeds = {}
-    if name not in live.deeds:
-        live.deeds[name] = _compute_fingerprint(live, task)
-    fingerprint: TaskFingerprint = live.deeds[name]
+    if live.fingerprints is None:
+        live.fingerprints = {}
+    if name not in live.fingerprints:
+        live.fingerprints[name] = _compute_fingerprint(live, task)
+    fingerprint: TaskFingerprint = live.fingerprints[name]
     return fingerprint
 
 
-def item_cache_key(live: LiveWorkflow, deed: TaskFingerprint, name: str, item: int, shared: dict[str, str]) -> str:
+def item_cache_key(
+    live: LiveWorkflow, fingerprint: TaskFingerprint, name: str, item: int, shared: dict[str, str]
+) -> str:
     """Return an item's cache key, or "" if the item cannot be cached.
 
     Args:
-        deed: The task's fingerprint, from `task_fingerprint`.
+        fingerprint: The task's fingerprint, from `task_fingerprint`.
         shared: A cache of the rendered file contents that are the same for all items.
     """
     task = live.tasks[name]
     spec = task.vertex.spec
-    if not deed.digest or spec.cache is None:
+    if not fingerprint.digest or spec.cache is None:
         return ""
-    values = Values(live, spec, item)
+    values = ExprContext(live, spec, item)
     try:
         if spec.cache.key:
             rendered: Any = [values.string(text) for text in spec.cache.key]
         else:
-            rendered = texts_of(live, task, item, shared)
-        item_values = (item, values.binding()) if spec.is_fanout and not deed.names_item else None
+            rendered = render_task(live, task, item, shared)
+        item_values = (item, values.binding()) if spec.is_fanout and not fingerprint.names_item else None
         encoded = _encode((rendered, item_values))
     except (ExprError, ValueError, OverflowError):
         return ""  # the item will fail at launch, or it has a value that cannot be encoded
-    return blake2b(deed.digest + encoded, digest_size=KEY_BYTES).hexdigest()
+    return blake2b(fingerprint.digest + encoded, digest_size=KEY_BYTES).hexdigest()
 
 
-def with_inputs(live: LiveWorkflow, deed: TaskFingerprint, name: str, item: int, key: str) -> str:
+def with_inputs(live: LiveWorkflow, fingerprint: TaskFingerprint, name: str, item: int, key: str) -> str:
     """Extend a cache key with all params and upstream outputs, for a program that reads them through the SDK.
 
-    `deed` is the task's fingerprint. An empty or custom key is returned unchanged.
+    `fingerprint` is the task's fingerprint. An empty or custom key is returned unchanged.
     """
     spec = live.tasks[name].vertex.spec
     if spec.cache is None or spec.cache.key or not key:
         return key
-    if not deed.inputs:
+    if not fingerprint.inputs:
         needs = sorted(need.task for need in spec.needs if live.tasks[need.task].row.state == "succeeded")
         inputs = (live.row.params, [(need, output_values(live, need)) for need in needs])
-        deed.inputs = blake2b(_encode(inputs), digest_size=KEY_BYTES).digest()
-    item_values = _encode(Values(live, spec, item).binding())
-    return blake2b(key.encode() + deed.inputs + item_values, digest_size=KEY_BYTES).hexdigest()
+        fingerprint.inputs = blake2b(_encode(inputs), digest_size=KEY_BYTES).digest()
+    item_values = _encode(ExprContext(live, spec, item).binding())
+    return blake2b(key.encode() + fingerprint.inputs + item_values, digest_size=KEY_BYTES).hexdigest()
 
 
 def _compute_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
@@ -141,7 +143,7 @@ def _compute_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
     assert spec.cache is not None
     names_item = any(name.startswith(("item", "matrix.")) for name in names_used(spec))
     # A result that depends on an upstream failure or on the run directory is valid only in this workflow.
-    is_run_specific = any(live.tasks[need.task].end in AFTER_FAILURE for need in spec.needs)
+    is_run_specific = any(live.tasks[need.task].outcome in UNCACHEABLE_OUTCOMES for need in spec.needs)
     if not spec.cache.key:
         names_item = names_item and not mentions(spec, ITEM)
         is_run_specific = is_run_specific or mentions(spec, RUN_DIR)
@@ -152,7 +154,7 @@ def _compute_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
         parts: Any = ("key", row.project, row.name, spec.name, files)
     else:
         gang = (spec.gang.replicas, spec.gang.min_replicas, spec.gang.launcher, spec.gang.success)
-        definition = [getattr(spec, field) for field in DOES]
+        definition = [getattr(spec, field) for field in HASHED_FIELDS]
         parts = ("all", row.project, row.base_dir, definition, gang, files, _upstream_origins(live, spec))
     return TaskFingerprint(blake2b(_encode(parts), digest_size=KEY_BYTES).digest(), names_item)
 
@@ -160,7 +162,7 @@ def _compute_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
 def _upstream_origins(live: LiveWorkflow, spec: Task) -> list[Any]:
     """Return the name, state and producing attempts of each dependency that is part of the cache key."""
     workflow, dependencies = live.row.id, []
-    for name in sorted(need.task for need in spec.needs if counts_by_run(need, spec, live.dag.tasks)):
+    for name in sorted(need.task for need in spec.needs if requires_same_result(need, spec, live.dag.tasks)):
         task = live.tasks[name]
         origins = [
             (workflow, name, number if task.vertex.spec.is_fanout else -1, item.number)

@@ -15,7 +15,7 @@ import msgspec
 from ffd.core.limits import Limits
 from ffd.core.model import Result
 
-EACH_PATH = "/"  # matches every artifact path; used when there are too many stale artifacts to list
+WILDCARD_PATH = "/"  # matches every artifact path; used when there are too many stale artifacts to list
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -31,10 +31,10 @@ def with_artifacts(rows: Iterable[bytes], tasks: Collection[str]) -> Iterator[tu
     """
     for row in rows:
         if b"size" in row and (result := _decode(row)[1]).origin.task in tasks:
-            yield result, paths_of(result.outputs)
+            yield result, artifact_paths(result.outputs)
 
 
-def paths_of(outputs: dict[str, Any]) -> list[str]:
+def artifact_paths(outputs: dict[str, Any]) -> list[str]:
     """Return the paths of the file and directory artifacts among the outputs.
 
     These artifacts are recognized by their `uri` and `size` keys, so a `json` output with both keys also matches.
@@ -43,7 +43,7 @@ def paths_of(outputs: dict[str, Any]) -> list[str]:
     return [uri for uri in uris if isinstance(uri, str)]
 
 
-class Results:
+class ResultCache:
     """The table of cached results. Results stay encoded to save memory, because most are never read."""
 
     __slots__ = ("_next_number", "_rows", "size_bytes")
@@ -65,7 +65,7 @@ class Results:
         row = self._rows.get(key)
         return None if row is None else (_decode(row)[1], len(row))
 
-    def oldest_beyond(self, more_bytes: int, limits: Limits) -> tuple[str, ...]:
+    def keys_to_evict(self, more_bytes: int, limits: Limits) -> tuple[str, ...]:
         """Return the oldest keys that must be evicted so that a new result of `more_bytes` fits within the limits."""
         total_count, total_bytes = len(self._rows) + 1, self.size_bytes + more_bytes
         evicted = []

@@ -18,16 +18,16 @@ from collections.abc import Hashable, Iterable
 from types import TracebackType
 from typing import Any, Self
 
-from ffd.core.cluster.node_capacity import NodeSpace, could_host, misfit, without_others
+from ffd.core.cluster.node_capacity import NodeCapacity, could_host, mismatch_reason, without_others
 from ffd.core.cluster.request_mix import Mix
 from ffd.core.cluster.topology import Topology, domain_of
 from ffd.core.model import Node, Place
 from ffd.core.policy import Policy
 from ffd.core.spec import Resources
 
-__all__ = ["ClusterCapacity", "NodeSpace", "Trial", "could_host", "misfit"]
+__all__ = ["ClusterCapacity", "NodeCapacity", "Trial", "could_host", "mismatch_reason"]
 
-CHANGES_LEAST_COUNT = 1024  # minimum capacity of the change log
+MIN_CHANGE_LOG_SIZE = 1024  # minimum capacity of the change log
 
 
 class ClusterCapacity:
@@ -51,7 +51,8 @@ class ClusterCapacity:
         "_max_changes",
         "_trials",
         "closed",
-        "ending",
+        "expiring",
+        "feasibility_cache",
         "inventory_version",
         "memo",
         "mix",
@@ -59,29 +60,28 @@ class ClusterCapacity:
         "order",
         "policy",
         "topology",
-        "unwell",
-        "verdicts",
+        "unhealthy",
         "version",
     )
 
     def __init__(self, policy: Policy | None = None) -> None:
         self.policy = policy or Policy()
-        self.nodes: dict[str, NodeSpace] = {}
-        self.order: list[NodeSpace] = []  # the values of `nodes`, by `NodeSpace.index`
-        self.ending: list[NodeSpace] = []
-        self.unwell: list[NodeSpace] = []
+        self.nodes: dict[str, NodeCapacity] = {}
+        self.order: list[NodeCapacity] = []  # the values of `nodes`, by `NodeCapacity.index`
+        self.expiring: list[NodeCapacity] = []
+        self.unhealthy: list[NodeCapacity] = []
         self.closed: dict[str, str] = {}
         self.topology = Topology((), self.policy.levels)
         self.version = 0
         self.inventory_version = 0  # increases when the inventory changes or a node reopens
         self.memo: Any = None
         self.mix = Mix()
-        self.verdicts: dict[Hashable, str] = {}
+        self.feasibility_cache: dict[Hashable, str] = {}
         self._emptied: ClusterCapacity | None = None
         self._trials: list[Trial] = []
         self._changes: list[int] = []  # change log: indices of modified nodes, oldest first
         self._dropped_count = 0
-        self._max_changes = CHANGES_LEAST_COUNT
+        self._max_changes = MIN_CHANGE_LOG_SIZE
 
     # ---------------------------------------------------------------------------------------------------------- Updates
 
@@ -127,20 +127,20 @@ class ClusterCapacity:
         self._set_order(order, {space.node.name: space for space in order})
         return frozenset(space.node.name for space in self.order if before.get(space.node.name) is not space)
 
-    def _set_order(self, order: list[NodeSpace], by_name: dict[str, NodeSpace]) -> None:
+    def _set_order(self, order: list[NodeCapacity], by_name: dict[str, NodeCapacity]) -> None:
         """Install a new node list, and reset everything that is derived from the inventory."""
         nodes = [space.node for space in order]
         self.order, self.nodes = order, by_name
-        self.ending = [space for space in order if space.node.ends_at_ms]
-        self.unwell = [space for space in order if space.node.conditions]
+        self.expiring = [space for space in order if space.node.ends_at_ms]
+        self.unhealthy = [space for space in order if space.node.conditions]
         self.topology = Topology(nodes, self.policy.levels)
         self.memo = None
-        self.verdicts = {}
+        self.feasibility_cache = {}
         if self._emptied is not None:
             self._emptied.replace(tuple(map(without_others, nodes)))
         self._dropped_count += len(self._changes)
         self._changes = []
-        self._max_changes = CHANGES_LEAST_COUNT + 4 * len(nodes)
+        self._max_changes = MIN_CHANGE_LOG_SIZE + 4 * len(nodes)
         self.version += 1
         self.inventory_version += 1
 
@@ -156,7 +156,7 @@ class ClusterCapacity:
             for node in nodes:
                 self._touch(current[node.name])
                 current[node.name].adopt(node)
-            self.ending = [space for space in self.order if space.node.ends_at_ms]
+            self.expiring = [space for space in self.order if space.node.ends_at_ms]
             self.version += 1
             return frozenset()
         order, by_name = list(self.order), dict(current)
@@ -178,14 +178,14 @@ class ClusterCapacity:
         self._set_order(order, by_name)
         return frozenset(node.name for node in nodes)
 
-    def _reuse_or_create(self, space: NodeSpace | None, node: Node, index: int) -> NodeSpace:
+    def _reuse_or_create(self, space: NodeCapacity | None, node: Node, index: int) -> NodeCapacity:
         if space is None or (space.node is not node and space.node != node):
-            space = NodeSpace(node, index)
+            space = NodeCapacity(node, index)
             space.is_closed = node.name in self.closed
         space.node, space.index = node, index
         return space
 
-    def with_more(self, nodes: tuple[Node, ...]) -> ClusterCapacity:
+    def with_extra_nodes(self, nodes: tuple[Node, ...]) -> ClusterCapacity:
         """Return a capacity index with additional nodes, for a what-if query.
 
         The result shares the existing nodes with this index, so modify it only inside its own `trial()`.
@@ -194,17 +194,17 @@ class ClusterCapacity:
         larger.closed, larger.mix = dict(self.closed), self.mix
         added = [larger._reuse_or_create(None, node, len(self.order) + k) for k, node in enumerate(nodes)]
         larger.order = [*self.order, *added]
-        larger.ending, larger.unwell = self.ending, self.unwell
+        larger.expiring, larger.unhealthy = self.expiring, self.unhealthy
         larger.nodes = {**self.nodes, **{space.node.name: space for space in added}}
         larger.topology = Topology([space.node for space in larger.order], self.policy.levels)
         # A request that fits the current cluster also fits a larger one.
-        larger.verdicts = {request: reason for request, reason in self.verdicts.items() if not reason}
-        larger._emptied = self._emptied and self._emptied.with_more(nodes)
-        larger._max_changes = CHANGES_LEAST_COUNT + 4 * len(larger.order)
+        larger.feasibility_cache = {request: reason for request, reason in self.feasibility_cache.items() if not reason}
+        larger._emptied = self._emptied and self._emptied.with_extra_nodes(nodes)
+        larger._max_changes = MIN_CHANGE_LOG_SIZE + 4 * len(larger.order)
         larger.version, larger.inventory_version = self.version + 1, self.inventory_version + 1
         return larger
 
-    def _touch(self, space: NodeSpace) -> None:
+    def _touch(self, space: NodeCapacity) -> None:
         """Log a node as changed, and save its state if a dry run is active. Call this before modifying the node."""
         if self._trials:
             self._trials[-1].keep(space)
@@ -233,9 +233,9 @@ class ClusterCapacity:
     # ---------------------------------------------------------------------------------------------------------- Queries
 
     @property
-    def shut_count(self) -> int:
+    def unschedulable_count(self) -> int:
         """The number of nodes that accept no new work because they are closed or unhealthy."""
-        return len({*self.closed, *(space.node.name for space in self.unwell)})
+        return len({*self.closed, *(space.node.name for space in self.unhealthy)})
 
     @property
     def change_count(self) -> int:
@@ -264,7 +264,7 @@ class ClusterCapacity:
             self._emptied.replace(tuple(without_others(space.node) for space in self.order))
         return self._emptied
 
-    def fits(self, places: tuple[Place, ...], ask: Resources) -> str:
+    def placement_error(self, places: tuple[Place, ...], ask: Resources) -> str:
         """Return the reason why a placement is not possible now, or "" if it is possible.
 
         The check is exact. It covers closed nodes, taints, GPU indices and GPU fractions.
@@ -280,7 +280,7 @@ class ClusterCapacity:
 
     def _error_on_node(self, name: str, places: list[Place], request: Resources) -> str:
         space = self.nodes.get(name)
-        reason = "is not in the inventory" if space is None else space.lacks(places, request)
+        reason = "is not in the inventory" if space is None else space.placement_error(places, request)
         return f"{name} {reason}" if reason else ""
 
     def trial(self) -> Trial:
@@ -288,7 +288,7 @@ class ClusterCapacity:
         return Trial(self)
 
 
-def _name_of(space: NodeSpace) -> str:
+def _name_of(space: NodeCapacity) -> str:
     return space.node.name
 
 
@@ -311,9 +311,9 @@ class Trial:
         self._space._trials.append(self)
         return self
 
-    def keep(self, space: NodeSpace) -> None:
+    def keep(self, space: NodeCapacity) -> None:
         if space.index not in self._saved:
-            self._saved[space.index] = space.free()
+            self._saved[space.index] = space.snapshot()
 
     def keep_closed(self) -> None:
         if self._closed is None:

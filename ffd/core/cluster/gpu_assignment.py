@@ -8,20 +8,22 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from ffd.core.cluster.node_capacity import NodeSpace
+from ffd.core.cluster.node_capacity import NodeCapacity
 from ffd.core.model import Place
 from ffd.core.spec import WHOLE_MILLIS, Resources
 
 # Chooses the GPU for a fractional request: (node, free milli-GPUs per GPU, request) -> GPU index.
-ChooseShared = Callable[[NodeSpace, Sequence[int], Resources], int]
+ChooseShared = Callable[[NodeCapacity, Sequence[int], Resources], int]
 
 
-def tightest_shared(space: NodeSpace, free_millis: Sequence[int], ask: Resources) -> int:
+def tightest_shared(space: NodeCapacity, free_millis: Sequence[int], ask: Resources) -> int:
     """Return the index of the fullest GPU that fits a fractional request. The lowest index wins a tie."""
     return min((free, index) for index, free in enumerate(free_millis) if free >= ask.gpu_millis)[1]
 
 
-def assign(space: NodeSpace, ask: Resources, replicas: int, shared: ChooseShared = tightest_shared) -> Sequence[Place]:
+def assign(
+    space: NodeCapacity, ask: Resources, replicas: int, shared: ChooseShared = tightest_shared
+) -> Sequence[Place]:
     """Choose GPUs or MIG slices for each replica on a node. The caller must check that the replicas fit."""
     name = space.node.name
     if ask.gpu_count:
@@ -29,7 +31,7 @@ def assign(space: NodeSpace, ask: Resources, replicas: int, shared: ChooseShared
             return _shared_places(space, ask, replicas, shared)
         free, places = space.gpus, []
         for _ in range(replicas):
-            chosen = near(free, space.node.numa, ask.gpu_count)
+            chosen = choose_numa_local(free, space.node.numa, ask.gpu_count)
             places.append(Place(name, chosen))
             if len(places) < replicas:
                 free = [index for index in free if index not in chosen]
@@ -41,7 +43,7 @@ def assign(space: NodeSpace, ask: Resources, replicas: int, shared: ChooseShared
     return space.bare * replicas
 
 
-def place_on(space: NodeSpace | None, told: Place, ask: Resources) -> Place:
+def place_on(space: NodeCapacity | None, told: Place, ask: Resources) -> Place:
     """Complete the placement `told`, which a runtime reported after choosing the node itself.
 
     The reported GPUs or MIG slices are kept if their number matches the request. Otherwise the least used devices are
@@ -59,7 +61,7 @@ def place_on(space: NodeSpace | None, told: Place, ask: Resources) -> Place:
     return Place(told.node, gpus if ask.gpu_count else (), ask.gpu_millis, mig if ask.mig_count else ())
 
 
-def _shared_places(space: NodeSpace, request: Resources, replicas: int, choose_gpu: ChooseShared) -> list[Place]:
+def _shared_places(space: NodeCapacity, request: Resources, replicas: int, choose_gpu: ChooseShared) -> list[Place]:
     free, places = list(space.gpu_millis), []
     for _ in range(replicas):
         index = choose_gpu(space, free, request)
@@ -68,7 +70,7 @@ def _shared_places(space: NodeSpace, request: Resources, replicas: int, choose_g
     return places
 
 
-def near(free: Sequence[int], numa: Sequence[int], count: int) -> tuple[int, ...]:
+def choose_numa_local(free: Sequence[int], numa: Sequence[int], count: int) -> tuple[int, ...]:
     """Choose `count` free GPUs from as few NUMA nodes as possible, and return their indices in ascending order.
 
     Use the fullest NUMA node that has enough free GPUs. If there is none, combine NUMA nodes, emptiest first.

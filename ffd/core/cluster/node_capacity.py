@@ -19,7 +19,7 @@ from ffd.core.model import NOTHING_USED, Node, Place
 from ffd.core.spec import WHOLE_MILLIS, Resources
 
 
-class NodeSpace:
+class NodeCapacity:
     """The free resources on one node.
 
     Amounts can be negative if the node has shrunk below its existing allocations.
@@ -40,8 +40,8 @@ class NodeSpace:
         "cpu_millis",
         "disk_bytes",
         "gpu_millis",
-        "gpu_shifts",
         "gpu_slots",
+        "gpu_version",
         "index",
         "is_closed",
         "kind",
@@ -72,7 +72,7 @@ class NodeSpace:
         others = node.others
         self.slots = node.slot_count - others.slot_count
         self.gpu_slots = 0
-        self.gpu_shifts = 0
+        self.gpu_version = 0
         self.cpu_millis = node.cpu_millis - others.cpu_millis
         self.memory_bytes = node.memory_bytes - others.memory_bytes
         self.disk_bytes = node.disk_bytes - others.disk_bytes
@@ -94,7 +94,7 @@ class NodeSpace:
         self.memory_bytes += before.memory_bytes - after.memory_bytes
         self.disk_bytes += before.disk_bytes - after.disk_bytes
         self.whole_count += before.gpu_count - after.gpu_count
-        self.gpu_shifts += 1
+        self.gpu_version += 1
         self.node = node
 
     def free_slices_count(self, profile: str) -> int:
@@ -110,7 +110,7 @@ class NodeSpace:
     def has_gpus(self) -> bool:
         return bool(self.gpu_millis or self.mig)
 
-    def room(self, ask: Resources) -> int:
+    def fit_count(self, ask: Resources) -> int:
         """Return how many more replicas with the request `ask` fit on the node, or 0 if the node is closed.
 
         This compares amounts only. Use `mismatch_reason` to check constraints such as labels and the GPU model.
@@ -144,7 +144,7 @@ class NodeSpace:
         self._adjust(ask, -1)
         if ask.gpu_count or ask.mig_count:
             self.gpu_slots += 1
-            self.gpu_shifts += 1
+            self.gpu_version += 1
         if place.gpus:
             self._adjust_gpus(place, -place.gpu_millis)
         if place.mig:
@@ -156,7 +156,7 @@ class NodeSpace:
         self._adjust(ask, 1)
         if ask.gpu_count or ask.mig_count:
             self.gpu_slots -= 1
-            self.gpu_shifts += 1
+            self.gpu_version += 1
         if place.gpus:
             self._adjust_gpus(place, place.gpu_millis)
         if place.mig:  # The node may have rejoined with fewer slices.
@@ -187,7 +187,7 @@ class NodeSpace:
     def _all_gpus_match(self, is_free: bool) -> bool:
         return self.whole_count == len(self.gpu_millis) if is_free else not any(self.gpu_millis)
 
-    def free(self) -> tuple[Any, ...]:
+    def snapshot(self) -> tuple[Any, ...]:
         """Return a snapshot of the free resources that can be compared or passed to `restore`."""
         mig = {profile: tuple(slices) for profile, slices in self.mig.items()} if self.mig else {}
         return (
@@ -216,24 +216,24 @@ class NodeSpace:
             self.gpu_slots,
         ) = free
         self.gpu_millis = list(millis)
-        self.gpu_shifts += 1
+        self.gpu_version += 1
         self.mig = {profile: list(slices) for profile, slices in mig.items()}
 
-    def lacks(self, places: list[Place], ask: Resources) -> str:
+    def placement_error(self, places: list[Place], ask: Resources) -> str:
         """Return the reason why these replicas do not fit on the node now, or "" if they fit."""
         if self.is_closed:
             return "is not accepting new work"
-        reason = unsuited(self.node, ask)
+        reason = unmet_constraint(self.node, ask)
         if reason:
             return reason
-        if self.room(ask) < len(places):
+        if self.fit_count(ask) < len(places):
             reason = self._shortage_error(len(places), ask)
             if reason:
                 return reason
         for place in places:
             if ask.gpu_count or ask.mig_count or place.gpus or place.mig:
                 reason = self._gpu_error(places, ask)
-                is_short = not reason and self.node.others is not NOTHING_USED and self.room(ask) < len(places)
+                is_short = not reason and self.node.others is not NOTHING_USED and self.fit_count(ask) < len(places)
                 return "has too few free GPUs because other workloads use them" if is_short else reason
         return ""
 
@@ -287,10 +287,10 @@ def could_host(node: Node, ask: Resources) -> bool:
 
     This checks the GPU model, GPU memory, RDMA, MIG profiles, labels, taints and total capacity.
     """
-    return misfit(node, ask) == ""
+    return mismatch_reason(node, ask) == ""
 
 
-def unsuited(node: Node, ask: Resources) -> str:
+def unmet_constraint(node: Node, ask: Resources) -> str:
     """Describe the first label, taint, RDMA, GPU model or GPU memory constraint that the node fails, or return ""."""
     for key, value in ask.node_labels:
         if node.labels.get(key) != value:
@@ -307,9 +307,9 @@ def unsuited(node: Node, ask: Resources) -> str:
     return ""
 
 
-def misfit(node: Node, ask: Resources) -> str:
+def mismatch_reason(node: Node, ask: Resources) -> str:
     """Return the first reason why the node could not host a replica even when empty, or "" if it could."""
-    reason = unsuited(node, ask)
+    reason = unmet_constraint(node, ask)
     if reason:
         return reason
     if ask.mig_count and node.mig.get(ask.mig_profile, 0) < ask.mig_count:

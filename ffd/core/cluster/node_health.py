@@ -23,9 +23,9 @@ from msgspec.structs import replace
 from ffd.core.model import NODE_CAUSES, Attempt, AttemptId, Cause, Timer
 from ffd.core.policy import Policy
 
-MARKS_COUNT = 100_000  # maximum number of health records
-FAILURES_COUNT = 100  # Failures remembered per node. The quarantine threshold must not exceed this.
-DOUBLINGS_COUNT = 20  # maximum number of times that the quarantine duration doubles
+MAX_HEALTH_RECORDS = 100_000  # maximum number of health records
+MAX_FAILURES = 100  # Failures remembered per node. The quarantine threshold must not exceed this.
+MAX_DOUBLINGS = 20  # maximum number of times that the quarantine duration doubles
 
 
 class NodeMark(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -77,7 +77,7 @@ class Health:
             return (node,)
         is_new = node not in self.marks
         self.marks[node] = mark
-        if not is_new or len(self.marks) <= MARKS_COUNT:
+        if not is_new or len(self.marks) <= MAX_HEALTH_RECORDS:
             return (node,)
         evictable = (record for record in self.marks.items() if not record[1].is_closed)
         oldest = min(evictable, key=lambda record: (record[1].failures[-1:], record[0]), default=None)
@@ -100,12 +100,12 @@ def cordoned(mark: NodeMark, by: str, why: str, is_draining: bool, at_ms: int) -
 
 
 def failed(mark: NodeMark, kind: str, at_ms: int) -> NodeMark:
-    failures = (*mark.failures, at_ms)[-FAILURES_COUNT:]
+    failures = (*mark.failures, at_ms)[-MAX_FAILURES:]
     return replace(mark, failures=failures, last=kind, lost_at_ms=at_ms if kind == "node-lost" else mark.lost_at_ms)
 
 
 def quarantined(mark: NodeMark, until_at_ms: int) -> NodeMark:
-    rounds = min(mark.rounds_count + 1, DOUBLINGS_COUNT)
+    rounds = min(mark.rounds_count + 1, MAX_DOUBLINGS)
     return replace(mark, quarantine="closed", until_at_ms=until_at_ms, rounds_count=rounds)
 
 

@@ -13,7 +13,7 @@ from ffd.core.spec import Resources
 
 Shape = tuple[int, int, int, tuple[str, ...]]  # millicores, GPU count, milli-GPUs per GPU, models (empty = any)
 
-SHAPES_MOST_COUNT = 256  # At this limit, the rarest shape is evicted.
+MAX_SHAPES = 256  # At this limit, the rarest shape is evicted.
 COVERED = 0.95  # fraction of requests that the typical shapes cover, as in "Beware of Fragmentation" (ATC'23)
 HALVED_AT = 16_384.0  # All counts are halved when their total reaches this value.
 RENEWED_AFTER = 0.25  # Recompute the typical shapes when the total has grown by this fraction.
@@ -47,7 +47,7 @@ class Mix:
         if not ask.gpu_count or self._is_primed:
             return
         shape, counts = shape_of(ask), self._counts
-        if shape not in counts and len(counts) >= SHAPES_MOST_COUNT:
+        if shape not in counts and len(counts) >= MAX_SHAPES:
             self._total -= counts.pop(min(counts, key=lambda tracked: counts[tracked]))
         counts[shape] = counts.get(shape, 0.0) + replicas
         self._total += replicas

@@ -9,15 +9,15 @@
 This package does no I/O. The YAML and JSON parsers are in `ffd.source`.
 """
 
-from ffd.core.document.cache import files_named, makes_files, tasks_with_files
-from ffd.core.document.compile import compile_document, compile_raw, refuse_count
+from ffd.core.document.cache import cache_file_paths, has_file_artifacts, tasks_with_files
+from ffd.core.document.compile import check_task_count, compile_document, compile_raw
 from ffd.core.document.diagnostics import Compiled, Fault, Locate, Nowhere, Path, clean, render, show_path
 from ffd.core.document.graph import render_graph
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.params import Given, resolve_params
 from ffd.core.document.raw import RawDocument
 from ffd.core.document.schema import json_schema
-from ffd.core.document.submit_time_fields import is_settled
+from ffd.core.document.submit_time_fields import has_no_submit_time_expressions
 from ffd.core.document.subworkflow import Library, Place
 from ffd.core.document.summary import Summary, summary
 
@@ -33,14 +33,14 @@ __all__ = [
     "Place",
     "RawDocument",
     "Summary",
+    "cache_file_paths",
+    "check_task_count",
     "clean",
     "compile_document",
     "compile_raw",
-    "files_named",
-    "is_settled",
+    "has_file_artifacts",
+    "has_no_submit_time_expressions",
     "json_schema",
-    "makes_files",
-    "refuse_count",
     "render",
     "render_graph",
     "resolve_params",

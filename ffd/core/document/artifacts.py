@@ -41,7 +41,7 @@ def read_artifacts(name: str, raws: dict[str, RawArtifact], path: Path, texts: T
     return locations
 
 
-def warn_of_one_place(places: dict[str, Text], workdir: Text, path: Path, texts: TextReader) -> None:
+def warn_of_shared_path(places: dict[str, Text], workdir: Text, path: Path, texts: TextReader) -> None:
     """Warn if all items of a fan-out write an artifact to the same path, where they would overwrite each other."""
     for variable, location in places.items():
         is_fixed = (

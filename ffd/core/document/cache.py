@@ -19,14 +19,14 @@ from typing import Any
 
 from msgspec import UNSET
 
-from ffd.core.document.diagnostics import Faults, Path, quote
+from ffd.core.document.diagnostics import Diagnostics, Path, quote
 from ffd.core.document.interpolation import TextReader
 from ffd.core.document.raw import RawCache
 from ffd.core.document.scalars import InvalidScalar, duration_ms, is_file_path
 from ffd.core.expr import references
 from ffd.core.spec import Cache, Need, Spec, Task, Template, Text
 
-EACH_TIME = ("run.id", "run.handle")  # Expression variables that differ in every run.
+PER_RUN_NAMES = ("run.id", "run.handle")  # Expression variables that differ in every run.
 ITEM, RUN_DIR = "FFD_ITEM", "FFD_RUN_DIR"  # The item's index, and a directory deleted with the workflow.
 _PROGRAM = re.compile(
     r"(?<![\w./$}~-])((?:\./)?[\w-][\w./-]*\.(?:py|sh|bash|R|jl|pl|lua|js|ipynb|ya?ml|toml|cfg|ini))\b"
@@ -71,19 +71,19 @@ def read_cache(name: str, raw: bool | RawCache, path: Path, texts: TextReader) -
     return Cache(key_parts, tuple(posixpath.normpath(file) for file in files), ttl_ms)
 
 
-def files_named(spec: Spec) -> tuple[str, ...]:
+def cache_file_paths(spec: Spec) -> tuple[str, ...]:
     """Return the paths that the workflow's tasks list in `cache.files`, without duplicates."""
     return tuple(dict.fromkeys(path for task in spec.tasks if task.cache is not None for path in task.cache.files))
 
 
 def tasks_with_files(spec: Spec) -> tuple[str, ...]:
     """Return the names of the tasks whose cached results are valid only while their artifact files exist."""
-    return tuple(task.name for task in spec.tasks if task.cache is not None and makes_files(task))
+    return tuple(task.name for task in spec.tasks if task.cache is not None and has_file_artifacts(task))
 
 
-def makes_files(task: Task) -> bool:
+def has_file_artifacts(task: Task) -> bool:
     """Return whether the task declares an artifact with a `path`."""
-    return any(task.is_artifact(name) and not task.lies_elsewhere(name) for name in task.outputs)
+    return any(task.is_artifact(name) and not task.is_external_artifact(name) for name in task.outputs)
 
 
 # ----------------------------------------------------------------------------------------------------- Cache key inputs
@@ -136,7 +136,7 @@ def names_used(task: Task) -> frozenset[str]:
     return frozenset(name for source in sources(task) for name in references(source))
 
 
-def counts_by_run(need: Need, task: Task, tasks: Mapping[str, Task]) -> bool:
+def requires_same_result(need: Need, task: Task, tasks: Mapping[str, Task]) -> bool:
     """Return whether a cache hit for `task` requires the very same result of the dependency `need`.
 
     Otherwise it is enough that the output values that `task` reads are equal. Equal URIs are not enough, because the
@@ -154,7 +154,7 @@ def counts_by_run(need: Need, task: Task, tasks: Mapping[str, Task]) -> bool:
 # ------------------------------------------------------------------------------------------------------------- Warnings
 
 
-def check_caches(tasks: Sequence[Task], path: Path, faults: Faults) -> None:
+def check_caches(tasks: Sequence[Task], path: Path, faults: Diagnostics) -> None:
     """Warn about tasks that could reuse a stale cached result or can never get a cache hit."""
     if not any(task.cache is not None for task in tasks):
         return
@@ -163,7 +163,7 @@ def check_caches(tasks: Sequence[Task], path: Path, faults: Faults) -> None:
         if task.cache is None:
             continue
         task_path = (*path, task.name)
-        per_run_name = next((name for name in EACH_TIME if name in names_used(task)), "")
+        per_run_name = next((name for name in PER_RUN_NAMES if name in names_used(task)), "")
         if per_run_name:
             message = f"`cache` has no effect because the task uses `{per_run_name}`, which is different in every run"
             faults.add(
@@ -183,19 +183,19 @@ def check_caches(tasks: Sequence[Task], path: Path, faults: Faults) -> None:
         _check_files(task, task_path, faults)
 
 
-def _check_needs(task: Task, tasks: Mapping[str, Task], where: Path, faults: Faults) -> None:
+def _check_needs(task: Task, tasks: Mapping[str, Task], where: Path, faults: Diagnostics) -> None:
     for need in task.needs:
         if need.task in tasks and not tasks[need.task].is_workflow and has_uncached_dependency(need, task, tasks):
-            warn_of_need(task, need, where, faults)
+            warn_of_uncached_dependency(task, need, where, faults)
             return
 
 
 def has_uncached_dependency(need: Need, task: Task, tasks: Mapping[str, Task]) -> bool:
     """Return whether `task` can never get a cache hit because its dependency `need` runs every time."""
-    return tasks[need.task].cache is None and counts_by_run(need, task, tasks)
+    return tasks[need.task].cache is None and requires_same_result(need, task, tasks)
 
 
-def warn_of_need(task: Task, need: Need, where: Path, faults: Faults) -> None:
+def warn_of_uncached_dependency(task: Task, need: Need, where: Path, faults: Diagnostics) -> None:
     """Warn that an uncached dependency makes the task's `cache` setting ineffective."""
     task_suffix = "" if where[-1] == task.name else f" on `{task.name}`"
     message = (
@@ -205,7 +205,7 @@ def warn_of_need(task: Task, need: Need, where: Path, faults: Faults) -> None:
     faults.add(where, message, hint=hint, key=True, warning=True)
 
 
-def _check_files(task: Task, where: Path, faults: Faults) -> None:
+def _check_files(task: Task, where: Path, faults: Diagnostics) -> None:
     """Warn if the task appears to use local scripts that are missing from `cache.files`.
 
     The task's image and its `files` field are already part of the cache key.

@@ -14,7 +14,7 @@ from ffd.core.document.cache import check_caches
 from ffd.core.document.cycles import check_cycles
 from ffd.core.document.decoding import read_as, read_document
 from ffd.core.document.defaults import with_defaults
-from ffd.core.document.diagnostics import Compiled, Fault, Faults, Locate, Nowhere, Path, TooManyErrors, quote
+from ffd.core.document.diagnostics import Compiled, Diagnostics, Fault, Locate, Nowhere, Path, TooManyErrors, quote
 from ffd.core.document.expressions import check_expressions
 from ffd.core.document.interpolation import TextReader
 from ffd.core.document.joins import check_joins
@@ -31,11 +31,11 @@ from ffd.core.document.scalars import (
     duration_ms,
 )
 from ffd.core.document.submit_time_fields import SubmitTimeEvaluator
-from ffd.core.document.subworkflow import Document, Library, Place, UseReader
-from ffd.core.document.subworkflow_inlining import Subworkflow, with_used
+from ffd.core.document.subworkflow import Document, Library, Place, SubworkflowReader
+from ffd.core.document.subworkflow_inlining import Subworkflow, inline_subworkflows
 from ffd.core.document.tasks import TaskReader
 from ffd.core.document.volumes import read_volume
-from ffd.core.spec import RULES, Param, Spec, Task
+from ffd.core.spec import SEMANTICS_VERSION, Param, Spec, Task
 
 PROJECT_LEVELS = 8
 
@@ -59,7 +59,7 @@ def compile_document(
         place: The file's path and the sub-workflow files available to it.
     """
     limits = limits or DocumentLimits()
-    faults = Faults(locate or Nowhere(), limits.faults_count)
+    faults = Diagnostics(locate or Nowhere(), limits.faults_count)
     spec = None
     compiler = _Compiler(mapping, faults, limits, locate or Nowhere(), given or Given(), place)
     try:
@@ -87,19 +87,19 @@ def compile_raw(
     """
     limits = limits or DocumentLimits()
     locate = locate or Nowhere()
-    compiler = _Compiler(None, Faults(locate, 1, is_strict=True), limits, locate)
+    compiler = _Compiler(None, Diagnostics(locate, 1, is_strict=True), limits, locate)
     try:
         return compiler.build(raw, default_name)
     except TooManyErrors:
         return None
 
 
-def refuse_count(raw: RawDocument, locate: Locate, limits: DocumentLimits) -> tuple[Fault, ...]:
+def check_task_count(raw: RawDocument, locate: Locate, limits: DocumentLimits) -> tuple[Fault, ...]:
     """Return an error if the workflow has too many tasks, and an empty tuple otherwise.
 
     Call this first to avoid computing source positions for an oversized file.
     """
-    faults = Faults(locate, 1)
+    faults = Diagnostics(locate, 1)
     compiler = _Compiler(None, faults, limits, locate)
     groups = (raw.tasks, raw.finally_, raw.on_exit)
     compiler.too_many_tasks(sum(len(group) for group in groups if group is not UNSET))
@@ -110,7 +110,7 @@ class _Compiler:
     def __init__(
         self,
         mapping: Any,
-        faults: Faults,
+        faults: Diagnostics,
         limits: DocumentLimits,
         locate: Locate,
         given: Given | None = None,
@@ -133,7 +133,7 @@ class _Compiler:
         if self.too_many_tasks(sum(len(group) for group in groups if isinstance(group, dict))):
             return None
         evaluator = SubmitTimeEvaluator(self.mapping, self.given, self.faults, self.limits)
-        self.mapping = evaluator.settled()
+        self.mapping = evaluator.evaluate_document()
         self.by_params = evaluator.has_expressions
         raw = read_document(self._merged(), self.faults)
         return None if raw is None else self.build(raw, default_name)
@@ -179,12 +179,16 @@ class _Compiler:
         self._check_header(raw, reader.texts)
         check_expressions(spec, reader.texts.sites, self.faults, self.limits)
         if subworkflow_reader is not None and not len(self.faults):
-            subworkflow_reader.check_later(spec, subworkflows)
-        return spec if not subworkflows or len(self.faults) else with_used(spec, subworkflows, self.faults, self.limits)
+            subworkflow_reader.check_deferred_params(spec, subworkflows)
+        return (
+            spec
+            if not subworkflows or len(self.faults)
+            else inline_subworkflows(spec, subworkflows, self.faults, self.limits)
+        )
 
     def _subworkflow_reader(
         self, raw: RawDocument, finals: dict[str, RawTask], params: tuple[Param, ...]
-    ) -> UseReader | None:
+    ) -> SubworkflowReader | None:
         """Return a reader for the workflow's sub-workflows, or None if it has none. Reject `use` under `finally`."""
         for name in [name for name, task in finals.items() if task.use is not UNSET]:
             hint = "copy the sub-workflow's tasks here, or move this task to `tasks`"
@@ -192,7 +196,7 @@ class _Compiler:
             self.faults.add(self._final_path(raw, name, "use"), message, hint=hint, key=True)
         if all(task.use is UNSET for task in raw.tasks.values()):
             return None
-        return UseReader(
+        return SubworkflowReader(
             self.faults, self.limits, self.place, self.locate, params, self.given, self._compile_subworkflow
         )
 
@@ -297,7 +301,7 @@ class _Compiler:
             timeout_ms=0 if raw.timeout is UNSET else self._duration(raw.timeout, ("timeout",)),
             ttl_success_ms=success_ms,
             ttl_failure_ms=failure_ms,
-            rules=RULES,
+            rules=SEMANTICS_VERSION,
         )
 
     def _name(self, raw: RawDocument, default_name: str) -> str:

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ffd.core.document.diagnostics import Faults, Path
+from ffd.core.document.diagnostics import Diagnostics, Path
 from ffd.core.spec import Task
 
 _CYCLES_SHOWN = 10
 _STEPS_SHOWN = 20
 
 
-def check_cycles(tasks: Sequence[Task], path: Path, faults: Faults) -> None:
+def check_cycles(tasks: Sequence[Task], path: Path, faults: Diagnostics) -> None:
     """Report an error for each independent dependency cycle. In the message, `a -> b` means that a depends on b."""
     if _is_sorted(tasks):
         return
@@ -79,7 +79,7 @@ def _find_cycle(start: str, parents: dict[str, list[str]], seen: set[str]) -> li
     return list(trail)[trail[name] :] if name in trail else []
 
 
-def _report(cycle: list[str], tasks: Sequence[Task], path: Path, faults: Faults) -> None:
+def _report(cycle: list[str], tasks: Sequence[Task], path: Path, faults: Diagnostics) -> None:
     """Report a cycle, starting at its earliest task in the file so that the message is deterministic."""
     order = {task.name: index for index, task in enumerate(tasks)}
     lines = {task.name: task.line for task in tasks}

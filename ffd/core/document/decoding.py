@@ -15,7 +15,7 @@ import msgspec
 from msgspec import inspect
 
 from ffd.core.document import raw
-from ffd.core.document.diagnostics import Faults, Path, quote
+from ffd.core.document.diagnostics import Diagnostics, Path, quote
 from ffd.core.document.scalars import InvalidScalar
 from ffd.core.expr import nearest
 
@@ -53,12 +53,12 @@ _NOT_A_LIST_HINTS: dict[str | int, str] = {
 }
 
 
-def read_document(mapping: Any, faults: Faults) -> raw.RawDocument | None:
+def read_document(mapping: Any, faults: Diagnostics) -> raw.RawDocument | None:
     """Decode a workflow, reporting and omitting its invalid fields. Return None if the rest cannot be decoded."""
     return read_as(raw.RawDocument, mapping, (), faults)
 
 
-def read_as(kind: type[T], value: Any, path: Path, faults: Faults) -> T | None:
+def read_as(kind: type[T], value: Any, path: Path, faults: Diagnostics) -> T | None:
     """Convert `value` to the struct type `kind`, reporting and omitting invalid fields. Return None on failure."""
     try:
         return msgspec.convert(value, kind)
@@ -75,7 +75,7 @@ def read_as(kind: type[T], value: Any, path: Path, faults: Faults) -> T | None:
 class _Cleaner:
     """A visitor that checks a value against its expected type, and reports and removes invalid parts."""
 
-    def __init__(self, faults: Faults) -> None:
+    def __init__(self, faults: Diagnostics) -> None:
         self.faults = faults
 
     def clean(self, value: Any, info: Any, path: Path) -> Any:
@@ -147,7 +147,7 @@ class _Cleaner:
         if isinstance(info, inspect.IntType | inspect.FloatType) and (
             (info.ge is not None and value < info.ge) or (info.le is not None and value > info.le)
         ):
-            expected = "an integer that fits in 64 bits" if value > raw.LARGEST == info.le else describe((info,))
+            expected = "an integer that fits in 64 bits" if value > raw.MAX_INT64 == info.le else describe((info,))
             self.faults.add(path, f"expected {expected}, got {quote(value)}")
             return _DROP
         return value
@@ -241,7 +241,7 @@ _TYPE_NAMES: dict[type, str] = {
 
 def _describe_number(info: inspect.IntType | inspect.FloatType) -> str:
     word = "an integer" if isinstance(info, inspect.IntType) else "a number"
-    if info.ge is not None and info.le not in (None, raw.LARGEST):
+    if info.ge is not None and info.le not in (None, raw.MAX_INT64):
         return f"{word} from {info.ge} to {info.le}"
     return word if info.ge is None else f"{word} of at least {info.ge}"
 

@@ -108,7 +108,7 @@ class Compiled(msgspec.Struct, frozen=True):
     by_params: bool = False
 
 
-class Faults:
+class Diagnostics:
     """A collector that deduplicates the errors and warnings of one workflow file.
 
     It keeps up to `limit_count` errors. It then counts up to ten times as many additional errors before it raises

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from ffd.core.document.diagnostics import Faults
+from ffd.core.document.diagnostics import Diagnostics
 from ffd.core.document.interpolation import Site
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.expr import ExprError, Program, Scope, compile_expr, element_type, evaluate
@@ -19,7 +19,7 @@ _SINGLE_WORD_TYPES = ("int", "float", "bool")
 Values = Mapping[str, tuple[object, ...]]  # Maps a variable name to its possible values.
 
 
-def check_expressions(spec: Spec, sites: list[Site], faults: Faults, limits: DocumentLimits) -> None:
+def check_expressions(spec: Spec, sites: list[Site], faults: Diagnostics, limits: DocumentLimits) -> None:
     """Report errors in the workflow's expressions, and warn about likely mistakes."""
     if not sites:
         return
@@ -59,7 +59,7 @@ def check_expressions(spec: Spec, sites: list[Site], faults: Faults, limits: Doc
             _check_constant(site, program, faults)
 
 
-def _check_states(site: Site, program: Program, task: Task, tasks: Mapping[str, Task], faults: Faults) -> None:
+def _check_states(site: Site, program: Program, task: Task, tasks: Mapping[str, Task], faults: Diagnostics) -> None:
     """Warn if `when` tests a dependency's state although `needs` already allows only one state.
 
     A typical case is a cleanup task that tests for a failure but is skipped whenever its dependency fails.
@@ -79,7 +79,7 @@ def _check_states(site: Site, program: Program, task: Task, tasks: Mapping[str, 
             )
 
 
-def _check_outputs(site: Site, program: Program, task: Task, tasks: Mapping[str, Task], faults: Faults) -> None:
+def _check_outputs(site: Site, program: Program, task: Task, tasks: Mapping[str, Task], faults: Diagnostics) -> None:
     """Warn if an expression reads the outputs of a task that may not have succeeded.
 
     A missing output fails the task that reads it, so a failure notification, for example, would never be sent.
@@ -106,7 +106,7 @@ def _check_outputs(site: Site, program: Program, task: Task, tasks: Mapping[str,
         )
 
 
-def _check_constant(site: Site, program: Program, faults: Faults) -> None:
+def _check_constant(site: Site, program: Program, faults: Diagnostics) -> None:
     """Warn about a constant `when` condition, which often results from using another tool's template syntax."""
     if program.names:
         return
@@ -121,7 +121,7 @@ def _check_constant(site: Site, program: Program, faults: Faults) -> None:
     faults.add(site.path, f"this condition is always {consequence}", hint=hint, text=site.source, warning=True)
 
 
-def _check_quoting(site: Site, program: Program, task: Task, base: Scope, enums: Values, faults: Faults) -> None:
+def _check_quoting(site: Site, program: Program, task: Task, base: Scope, enums: Values, faults: Diagnostics) -> None:
     expression = "${{ " + program.source + " }}"
     if site.place in ("single", "literal heredoc"):
         quoted = "single quotes" if site.place == "single" else "a here-document with a quoted delimiter"

@@ -8,18 +8,18 @@ from __future__ import annotations
 import re
 from typing import Any, NamedTuple
 
-from ffd.core.document.diagnostics import Faults, Path
+from ffd.core.document.diagnostics import Diagnostics, Path
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.raw import Scalar
 from ffd.core.document.scalars import InvalidScalar, check_json
 from ffd.core.document.script import compile_script
 from ffd.core.document.shell import Place
-from ffd.core.document.typography import misread_in
+from ffd.core.document.typography import find_lookalikes
 from ffd.core.expr import Expect, ExprError, parse_text
 from ffd.core.spec import Template, Text
 
 _EMPTY: dict[str, Any] = {}
-OURS = ("params.", "tasks.", "matrix.", "run.", "item")
+VARIABLE_PREFIXES = ("params.", "tasks.", "matrix.", "run.", "item")
 # Matches the `{{ }}` template syntax of Argo, OSMO and Airflow.
 _FOREIGN_TEMPLATE = re.compile(
     r"(?<!\$)\{\{-?\s*=?(?P<root>params\.|tasks\.|matrix\.|run\.|item\b|inputs\.|workflow\.|steps\.)[^}\n]{0,60}(\}\})?"
@@ -49,7 +49,7 @@ class Site(NamedTuple):
 class TextReader:
     """A reader that validates a workflow's strings and collects their expressions in `sites`, in reading order."""
 
-    def __init__(self, faults: Faults, limits: DocumentLimits) -> None:
+    def __init__(self, faults: Diagnostics, limits: DocumentLimits) -> None:
         self.faults = faults
         self.limits = limits
         self.sites: list[Site] = []
@@ -96,7 +96,7 @@ class TextReader:
             self.faults.warn_of_quotes(value, path)
         if "{{" in value and (match := _FOREIGN_TEMPLATE.search(value)):
             original = match.group()
-            corrected = f"${original}" if match["root"] in OURS else "${{ params.name }}"
+            corrected = f"${original}" if match["root"] in VARIABLE_PREFIXES else "${{ params.name }}"
             hint = f"write {corrected.strip('${} ') if path[-1] == 'when' else corrected}"
             message = f"`{original}` has no leading `$`, so it is treated as plain text"
             self.faults.add(path, message, hint=hint, text=original, warning=True)
@@ -133,7 +133,7 @@ class TextReader:
         if "\u00a0" in source:
             message = "the script contains a non-breaking space, which the shell does not treat as whitespace"
             self.faults.add(path, message, hint="replace it with a regular space", text="\u00a0", warning=True)
-        for lookalike in misread_in(source):
+        for lookalike in find_lookalikes(source):
             self.faults.add(path, lookalike.message, hint=lookalike.hint, text=lookalike.text, warning=True)
         if source.startswith("#!") and not _SHELL_SHEBANG.match(source):
             message = "the `#!` line is ignored, because `run` scripts are always executed by a shell"

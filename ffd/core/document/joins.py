@@ -11,13 +11,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from ffd.core.document.diagnostics import Faults, Path
+from ffd.core.document.diagnostics import Diagnostics, Path
 from ffd.core.spec import Task
 
 _MAX_VISITED_EDGES = 200_000  # Maximum edges to visit per workflow. The warning is best-effort.
 
 
-def check_joins(tasks: Sequence[Task], path: Path, faults: Faults) -> None:
+def check_joins(tasks: Sequence[Task], path: Path, faults: Diagnostics) -> None:
     if not any(need.outcome == "failed" for task in tasks for need in task.needs):
         return
     graph = {task.name: task for task in tasks}

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ffd.core.document.decoding import NUMBER, read_as
-from ffd.core.document.diagnostics import Faults, Path, quote
+from ffd.core.document.diagnostics import Diagnostics, Path, quote
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.raw import RawParam
 from ffd.core.document.scalars import InvalidScalar, check_json, check_name
@@ -33,7 +33,7 @@ _TYPE_NAMES = {
 }
 
 
-def compile_params(raw: dict[str, Any], faults: Faults, limits: DocumentLimits) -> tuple[Param, ...]:
+def compile_params(raw: dict[str, Any], faults: Diagnostics, limits: DocumentLimits) -> tuple[Param, ...]:
     """Validate the parameter declarations and return them in file order."""
     params: list[Param] = []
     if len(raw) > limits.params_count:
@@ -57,7 +57,7 @@ def compile_params(raw: dict[str, Any], faults: Faults, limits: DocumentLimits) 
     return tuple(params)
 
 
-def _short_form(name: str, value: Any, path: Path, faults: Faults, limits: DocumentLimits) -> Param | None:
+def _short_form(name: str, value: Any, path: Path, faults: Diagnostics, limits: DocumentLimits) -> Param | None:
     if value is None:
         hint = "write a default value, or {type: string, required: true}"
         faults.add(path, "the parameter needs a default value or a declaration", hint=hint)
@@ -66,7 +66,9 @@ def _short_form(name: str, value: Any, path: Path, faults: Faults, limits: Docum
     return Param(name=name, type=kind, default=_default(value, kind, path, faults, limits))
 
 
-def _long_form(name: str, value: dict[str, Any], path: Path, faults: Faults, limits: DocumentLimits) -> Param | None:
+def _long_form(
+    name: str, value: dict[str, Any], path: Path, faults: Diagnostics, limits: DocumentLimits
+) -> Param | None:
     if value.get("type") == "secret":
         faults.add((*path, "type"), "secret parameters are not supported in this version", code="unsupported")
         return None
@@ -103,7 +105,7 @@ def _long_form(name: str, value: dict[str, Any], path: Path, faults: Faults, lim
     return param
 
 
-def _default(value: Any, kind: ParamType, path: Path, faults: Faults, limits: DocumentLimits) -> Any:
+def _default(value: Any, kind: ParamType, path: Path, faults: Diagnostics, limits: DocumentLimits) -> Any:
     try:
         if isinstance(value, str):
             faults.warn_of_quotes(value, path)
@@ -115,7 +117,7 @@ def _default(value: Any, kind: ParamType, path: Path, faults: Faults, limits: Do
         return None
 
 
-def _enum(values: Any, kind: ParamType, path: Path, faults: Faults, limits: DocumentLimits) -> tuple[Any, ...]:
+def _enum(values: Any, kind: ParamType, path: Path, faults: Diagnostics, limits: DocumentLimits) -> tuple[Any, ...]:
     if values is msgspec.UNSET:
         return ()
     if not values:
@@ -123,7 +125,9 @@ def _enum(values: Any, kind: ParamType, path: Path, faults: Faults, limits: Docu
     return tuple(_default(value, kind, (*path, "enum", index), faults, limits) for index, value in enumerate(values))
 
 
-def _bound(value: float | msgspec.UnsetType, field: str, kind: ParamType, path: Path, faults: Faults) -> float | None:
+def _bound(
+    value: float | msgspec.UnsetType, field: str, kind: ParamType, path: Path, faults: Diagnostics
+) -> float | None:
     if value is msgspec.UNSET:
         return None
     if kind not in ("int", "float"):
@@ -132,7 +136,7 @@ def _bound(value: float | msgspec.UnsetType, field: str, kind: ParamType, path: 
     return value
 
 
-def _pattern(value: Any, kind: ParamType, path: Path, faults: Faults) -> str:
+def _pattern(value: Any, kind: ParamType, path: Path, faults: Diagnostics) -> str:
     if value is msgspec.UNSET:
         return ""
     if kind != "string":

@@ -31,9 +31,9 @@ Duration = Annotated[
 Size = Annotated[
     str, Meta(description="a size: 512Gi, 64Mi, 4G", extra_json_schema={"pattern": _SIZE}, extra={"parse": size_bytes})
 ]
-LARGEST = (1 << 63) - 1  # The largest integer that can be stored.
-Positive = Annotated[int, Meta(ge=1, le=LARGEST)]
-Count = Annotated[int, Meta(ge=0, le=LARGEST)]
+MAX_INT64 = (1 << 63) - 1  # The largest integer that can be stored.
+Positive = Annotated[int, Meta(ge=1, le=MAX_INT64)]
+Count = Annotated[int, Meta(ge=0, le=MAX_INT64)]
 Env = dict[str, Scalar]
 Outcome = Literal["success", "not-failed", "failed", "done"]
 OutputKind = Literal["string", "int", "float", "bool", "json", "uri"]

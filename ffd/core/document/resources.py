@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import UNSET
 
-from ffd.core.document.diagnostics import Faults, Path, quote
+from ffd.core.document.diagnostics import Diagnostics, Path, quote
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.raw import RawGang, RawResources, RawRetry, RawTimeout, RawTopology
 from ffd.core.document.scalars import GPU_TYPE, InvalidScalar, cpu_millis, duration_ms, gpu_request, size_bytes
@@ -27,7 +27,7 @@ _DEFAULT_RETRY = Retry()
 
 
 class ResourceReader:
-    def __init__(self, faults: Faults, limits: DocumentLimits) -> None:
+    def __init__(self, faults: Diagnostics, limits: DocumentLimits) -> None:
         self.faults = faults
         self.limits = limits
         self._shared: dict[Any, Any] = {}
@@ -68,7 +68,7 @@ class ResourceReader:
             )
         )
 
-    def warn_of_one_gpu(self, resources: Resources, gang: Gang, path: Path) -> None:
+    def warn_of_unusable_gpus(self, resources: Resources, gang: Gang, path: Path) -> None:
         """Warn about GPU requests that ffd can schedule but CUDA or NCCL cannot fully use."""
         if resources.mig_count > 1:
             message = f"a process can use only one MIG slice, which would leave {resources.mig_count - 1} idle"

@@ -30,7 +30,7 @@ _UNIT_BYTES = {
     "k": 10**3, "K": 10**3, "M": 10**6, "G": 10**9, "T": 10**12, "P": 10**15,
     "Ki": 1 << 10, "Mi": 1 << 20, "Gi": 1 << 30, "Ti": 1 << 40, "Pi": 1 << 50,
 }  # fmt: skip
-LONGEST_MS = 10 * 365 * 86_400_000
+MAX_DURATION_MS = 10 * 365 * 86_400_000
 _MAX_SIZE_BYTES = 1 << 60
 
 
@@ -47,7 +47,7 @@ def duration_ms(value: object) -> int:
     """Parse a duration such as `1h30m` into milliseconds. The units w, d, h, m, s and ms may appear in any order."""
     if isinstance(value, str) and _DURATION.fullmatch(value):
         total = round(sum(float(number) * _UNIT_MS[unit] for number, unit in _DURATION_PART.findall(value)))
-        if total > LONGEST_MS:
+        if total > MAX_DURATION_MS:
             raise InvalidScalar(f"expected a duration of at most 10 years, got {quote(value)}")
         return total
     hint = ""

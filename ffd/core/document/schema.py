@@ -62,7 +62,7 @@ _DESCRIPTIONS = {
 
 
 # Fields that accept a submit-time expression in place of their usual type. An empty tuple means all fields.
-SETTLED = {
+SUBMIT_TIME_FIELDS = {
     "RawDocument": DOCUMENT_FIELDS,
     "RawTask": TASK_FIELDS,
     **dict.fromkeys(("RawResources", "RawMig", "RawGang", "RawTopology", "RawRetry", "RawTimeout", "RawTtl"), ()),
@@ -81,7 +81,7 @@ def json_schema() -> dict[str, Any]:
             properties[field] = {"description": description, **_wrap_ref(properties[field])}
     scalar = {"type": ["string", "integer", "number", "boolean", "array"]}
     components["RawDocument"]["properties"]["params"]["additionalProperties"] = {"anyOf": [scalar, param]}
-    for struct, expression_fields in SETTLED.items():
+    for struct, expression_fields in SUBMIT_TIME_FIELDS.items():
         properties = components[struct]["properties"]
         for field in expression_fields or properties:
             described = {key: properties[field].pop(key) for key in ("description",) if key in properties[field]}

@@ -18,7 +18,7 @@ from typing import Any
 
 from msgspec import UNSET
 
-from ffd.core.document.diagnostics import Faults, Nowhere, Path
+from ffd.core.document.diagnostics import Diagnostics, Nowhere, Path
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.params import Given, compile_params, known_values
 from ffd.core.document.raw import RawDocument
@@ -30,7 +30,7 @@ TASK_FIELDS = ("image", "resources", "gang", "max_parallel", "retry", "timeout",
 GROUPS = ("tasks", "finally", "on_exit")
 
 
-class NotYet(Exception):
+class UnresolvedExpression(Exception):
     """Raised when an expression cannot be evaluated because it is invalid or a parameter has no value yet."""
 
 
@@ -41,14 +41,14 @@ class SubmitTimeEvaluator:
         has_expressions: Whether any expression was found, in which case the result may depend on the parameters.
     """
 
-    def __init__(self, mapping: dict[str, Any], given: Given, faults: Faults, limits: DocumentLimits) -> None:
+    def __init__(self, mapping: dict[str, Any], given: Given, faults: Diagnostics, limits: DocumentLimits) -> None:
         self.mapping = mapping
         self.given = given
         self.faults = faults
         self.limits = limits
         self.has_expressions = False
 
-    def settled(self) -> dict[str, Any]:
+    def evaluate_document(self) -> dict[str, Any]:
         """Return the workflow with submit-time expressions replaced by their values. The input is not modified."""
         evaluated = dict(self._evaluate_fields(self.mapping, DOCUMENT_FIELDS, ()))
         if "defaults" in evaluated:
@@ -76,7 +76,7 @@ class SubmitTimeEvaluator:
             evaluated = dict(evaluated) if evaluated is mapping else evaluated
             try:
                 evaluated[field] = self._evaluate_value(mapping[field], (*path, field))
-            except NotYet:
+            except UnresolvedExpression:
                 del evaluated[field]
         return evaluated
 
@@ -100,10 +100,10 @@ class SubmitTimeEvaluator:
         for step, child in children:
             try:
                 evaluated.append(self._evaluate_value(child, (*path, step)))
-            except NotYet:
+            except UnresolvedExpression:
                 is_complete = False
         if not is_complete:
-            raise NotYet
+            raise UnresolvedExpression
         return evaluated
 
     def _evaluate_string(self, source: str, path: Path) -> Any:
@@ -111,7 +111,7 @@ class SubmitTimeEvaluator:
             text = parse_text(source)
         except ExprError as error:
             self._report(error, path)
-            raise NotYet from None
+            raise UnresolvedExpression from None
         if isinstance(text, str):
             return text
         programs: dict[str, Program] = {}
@@ -128,12 +128,12 @@ class SubmitTimeEvaluator:
                     path, message, hint="pass a constant, or an expression that uses only `params`", text=name
                 )
         if len(programs) < len(set(text.expressions)) or not all(name in self._values for name in names):
-            raise NotYet
+            raise UnresolvedExpression
         try:
             return render_text(text, lambda expression: evaluate(programs[expression], self._values))
         except ExprError as error:
             self._report(error, path)
-            raise NotYet from None
+            raise UnresolvedExpression from None
 
     def _report(self, error: ExprError, path: Path, expression: str = "", number: int = 0) -> None:
         for problem in error.problems:
@@ -150,7 +150,7 @@ class SubmitTimeEvaluator:
     @cached_property
     def _declared(self) -> tuple[Param, ...]:
         declarations = self.mapping.get("params")
-        silent = Faults(Nowhere(), self.limits.faults_count)  # A later pass reports invalid declarations.
+        silent = Diagnostics(Nowhere(), self.limits.faults_count)  # A later pass reports invalid declarations.
         return compile_params(declarations, silent, self.limits) if isinstance(declarations, dict) else ()
 
     @cached_property
@@ -164,7 +164,7 @@ class SubmitTimeEvaluator:
         return Scope(params={param.name: declared_type(param.type) for param in self._declared}, is_submitted=False)
 
 
-def is_settled(raw: RawDocument) -> bool:
+def has_no_submit_time_expressions(raw: RawDocument) -> bool:
     """Return whether the workflow has no expressions that must be evaluated at submit time."""
     tasks = [*raw.tasks.values()]
     for section in (raw.finally_, raw.on_exit):

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple, Protocol
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ffd.core.document.diagnostics import Compiled, Fault, Faults, Locate, Path, quote, show_path
+from ffd.core.document.diagnostics import Compiled, Diagnostics, Fault, Locate, Path, quote, show_path
 from ffd.core.document.interpolation import Site
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.params import Given, known_values, value_of
@@ -29,9 +29,9 @@ from ffd.core.document.raw import RawTask
 from ffd.core.document.scalars import InvalidScalar
 from ffd.core.document.subworkflow_inlining import Child, Subworkflow, as_cel
 from ffd.core.expr import ExprError, Scope, compile_expr, declared_type, evaluate, nearest, references, render_text
-from ffd.core.spec import JOINT, OutputType, Param, Spec, Task, Template
+from ffd.core.spec import SUBWORKFLOW_SEPARATOR, OutputType, Param, Spec, Task, Template
 
-ENDINGS = (".yaml", ".yml", ".json")
+FILE_EXTENSIONS = (".yaml", ".yml", ".json")
 _ALLOWED_FIELDS = (  # Fields allowed with `use`. `TaskReader` has already rejected the last three.
     "use", "with_", "needs", "when", "foreach", "matrix", "run", "command", "call",
 )  # fmt: skip
@@ -116,7 +116,7 @@ class _Unresolved(Exception):
         self.is_later = is_later
 
 
-class UseReader:
+class SubworkflowReader:
     """A compiler for the sub-workflows that one workflow file includes.
 
     Attributes:
@@ -125,7 +125,7 @@ class UseReader:
 
     def __init__(
         self,
-        faults: Faults,
+        faults: Diagnostics,
         limits: DocumentLimits,
         place: Place,
         locate: Locate,
@@ -154,7 +154,11 @@ class UseReader:
         children: list[Child] = []
         compiled = None
         for index, binding in enumerate(bindings or [{}]):  # Validate the sub-workflow even for an empty fan-out.
-            prefix = f"{task.name}_{index}{JOINT}" if task.is_fanout else f"{task.name}{JOINT}"
+            prefix = (
+                f"{task.name}_{index}{SUBWORKFLOW_SEPARATOR}"
+                if task.is_fanout
+                else f"{task.name}{SUBWORKFLOW_SEPARATOR}"
+            )
             known, deferred = self._split_arguments(task, binding, path)
             if compiled is None or compiled.by_params:
                 compiled = self._compile(document, self._child_params(prefix, known, deferred))
@@ -229,7 +233,7 @@ class UseReader:
             self.faults.add(site.path, message, hint=hint, text=site.source, template=site.template, code="expression")
         return bool(message)
 
-    def check_later(self, spec: Spec, used: Mapping[str, Subworkflow]) -> None:
+    def check_deferred_params(self, spec: Spec, used: Mapping[str, Subworkflow]) -> None:
         """Check that each run-time value passed to a sub-workflow has the type of its parameter."""
         scope = Scope.of_spec(spec)
         for task in spec.tasks:
@@ -272,7 +276,7 @@ class UseReader:
         if isinstance(use, dict):
             text = _InlineDocument(use, self._locate, path)
             return Document(text, self._place._replace(trail=trail), path)
-        if "${{" in use or "://" in use or "\0" in use or not use.endswith(ENDINGS):
+        if "${{" in use or "://" in use or "\0" in use or not use.endswith(FILE_EXTENSIONS):
             message = f"expected a workflow file such as ./train.yaml, or an inline workflow, got {quote(use)}"
             hint = "the file name must end with .yaml, .yml or .json"
             if "${{" in use or "://" in use:

@@ -24,8 +24,8 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ffd.core.document.cache import has_uncached_dependency, names_used, warn_of_need
-from ffd.core.document.diagnostics import Faults, quote
+from ffd.core.document.cache import has_uncached_dependency, names_used, warn_of_uncached_dependency
+from ffd.core.document.diagnostics import Diagnostics, quote
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.scalars import NAME
 from ffd.core.expr import LIMITS, ExprError, references, renamed
@@ -63,7 +63,9 @@ class Subworkflow(NamedTuple):
     is_fanout: bool
 
 
-def with_used(spec: Spec, used: Mapping[str, Subworkflow], faults: Faults, limits: DocumentLimits) -> Spec:
+def inline_subworkflows(
+    spec: Spec, used: Mapping[str, Subworkflow], faults: Diagnostics, limits: DocumentLimits
+) -> Spec:
     """Return `spec` with its sub-workflows inlined, reporting name conflicts and exceeded limits.
 
     `used` maps the name of each `use` task to its sub-workflow.
@@ -82,7 +84,7 @@ def with_used(spec: Spec, used: Mapping[str, Subworkflow], faults: Faults, limit
     return inlined
 
 
-def _check_names(spec: Spec, used: Mapping[str, Subworkflow], faults: Faults) -> None:
+def _check_names(spec: Spec, used: Mapping[str, Subworkflow], faults: Diagnostics) -> None:
     """Check that task and parameter names are unique and short enough once they have their sub-workflow prefix."""
     task_names = {entry.name for entry in (*spec.tasks, *spec.finally_tasks)}
     params = {entry.name for entry in spec.params}
@@ -104,7 +106,7 @@ def _check_names(spec: Spec, used: Mapping[str, Subworkflow], faults: Faults) ->
                 existing.update(names)
 
 
-def _check_caches(inlined: Spec, used: Mapping[str, Subworkflow], faults: Faults) -> None:
+def _check_caches(inlined: Spec, used: Mapping[str, Subworkflow], faults: Diagnostics) -> None:
     """Warn if an uncached dependency in another workflow file makes a task's `cache` ineffective.
 
     `check_caches` covers dependencies within one file.
@@ -123,7 +125,7 @@ def _check_caches(inlined: Spec, used: Mapping[str, Subworkflow], faults: Faults
         for need in task.needs:
             crosses_files = owners.get(need.task) != owner and not tasks[need.task].is_workflow
             if crosses_files and has_uncached_dependency(need, task, tasks):
-                warn_of_need(task, need, ("tasks", owner[0] if owner else task.name), faults)
+                warn_of_uncached_dependency(task, need, ("tasks", owner[0] if owner else task.name), faults)
                 break
 
 

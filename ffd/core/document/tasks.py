@@ -13,9 +13,9 @@ from typing import Any
 
 from msgspec import UNSET, UnsetType
 
-from ffd.core.document.artifacts import read_artifacts, warn_of_one_place
+from ffd.core.document.artifacts import read_artifacts, warn_of_shared_path
 from ffd.core.document.cache import read_cache
-from ffd.core.document.diagnostics import Faults, Path, quote
+from ffd.core.document.diagnostics import Diagnostics, Path, quote
 from ffd.core.document.interpolation import Site, TextReader
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.raw import RawCache, RawTask, Scalar
@@ -58,7 +58,7 @@ class TaskReader:
     """
 
     def __init__(
-        self, faults: Faults, limits: DocumentLimits, known: Mapping[str, bool], storage: Volume | None = None
+        self, faults: Diagnostics, limits: DocumentLimits, known: Mapping[str, bool], storage: Volume | None = None
     ) -> None:
         self.faults = faults
         self.limits = limits
@@ -90,7 +90,7 @@ class TaskReader:
         if foreach is not None or matrix:
             self._check_fanout(foreach, matrix, path)
             if raw.artifacts is not UNSET:
-                warn_of_one_place(artifacts, workdir, (*path, "artifacts"), self.texts)
+                warn_of_shared_path(artifacts, workdir, (*path, "artifacts"), self.texts)
         elif raw.max_parallel is not UNSET:
             self._warn_max_parallel((*path, "max_parallel"))
         resources = (
@@ -98,7 +98,7 @@ class TaskReader:
         )
         gang = _GANG if raw.gang is UNSET else self._resources.gang(name, raw.gang, (*path, "gang"), self.known)
         if resources.has_gpus:
-            self._resources.warn_of_one_gpu(resources, gang, path)
+            self._resources.warn_of_unusable_gpus(resources, gang, path)
         return Task(
             name,
             kind,

@@ -21,7 +21,7 @@ _QUOTE = ("the script contains a curly quote, which the shell does not treat as 
 _DASH = ("the script contains a long dash, which does not start a command-line option", "replace it with - or --")
 
 
-class Misread(NamedTuple):
+class Lookalike(NamedTuple):
     """A warning about a lookalike character. `text` is an excerpt of the script that locates the character."""
 
     message: str
@@ -29,16 +29,16 @@ class Misread(NamedTuple):
     text: str
 
 
-def misread_in(script: str) -> list[Misread]:
+def find_lookalikes(script: str) -> list[Lookalike]:
     """Return warnings for the first curly quote and the first long dash outside shell quotes and comments."""
-    warnings: dict[str, Misread] = {}
+    warnings: dict[str, Lookalike] = {}
     reader, end = ShellReader(), 0
     for match in () if script.isascii() else _LOOKALIKE.finditer(script):
         reader.feed(script[end : match.start()])
         end = match.start()
         if reader.place in ("bare", "assignment"):
             message, hint = _DASH if match.group()[0] in "–—" else _QUOTE
-            warnings.setdefault(message, Misread(message, hint, script[end : end + 20].partition("\n")[0]))
+            warnings.setdefault(message, Lookalike(message, hint, script[end : end + 20].partition("\n")[0]))
     return list(warnings.values())
 
 

@@ -9,16 +9,16 @@ import re
 
 from msgspec import UNSET
 
-from ffd.core.document.diagnostics import Faults, Path, quote
+from ffd.core.document.diagnostics import Diagnostics, Path, quote
 from ffd.core.document.raw import RawVolume
 from ffd.core.document.scalars import is_file_path
 from ffd.core.spec import Volume
 
 CLAIM = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
-TAKEN = ("ffd", "proc", "sys", "dev")  # Top-level directories reserved for ffd and Linux.
+RESERVED_DIRECTORIES = ("ffd", "proc", "sys", "dev")  # Top-level directories reserved for ffd and Linux.
 
 
-def read_volume(raw: RawVolume, path: Path, faults: Faults) -> Volume:
+def read_volume(raw: RawVolume, path: Path, faults: Diagnostics) -> Volume:
     if not CLAIM.fullmatch(raw.claim):
         hint = "host paths cannot be mounted: ask your operator for a volume claim" if "/" in raw.claim else ""
         message = f"expected the name of a volume claim, such as datasets, got {quote(raw.claim)}"
@@ -31,7 +31,7 @@ def read_volume(raw: RawVolume, path: Path, faults: Faults) -> Volume:
     return Volume(raw.claim, raw.mount, sub_path, raw.read_only is True)
 
 
-def read_volumes(storage: Volume | None, raws: list[RawVolume], path: Path, faults: Faults) -> tuple[Volume, ...]:
+def read_volumes(storage: Volume | None, raws: list[RawVolume], path: Path, faults: Diagnostics) -> tuple[Volume, ...]:
     """Validate a task's volumes and return them, preceded by the workflow's `storage` volume if there is one."""
     volumes = [] if storage is None else [storage]
     for index, raw in enumerate(raws):
@@ -42,8 +42,8 @@ def read_volumes(storage: Volume | None, raws: list[RawVolume], path: Path, faul
     return tuple(volumes)
 
 
-def _check_mount(mount: str, path: Path, faults: Faults) -> None:
+def _check_mount(mount: str, path: Path, faults: Diagnostics) -> None:
     if not mount.startswith("/") or not is_file_path(mount[1:]) or ":" in mount:
         faults.add(path, f"expected an absolute directory path, such as /data, got {quote(mount)}")
-    elif mount.split("/")[1] in TAKEN:
+    elif mount.split("/")[1] in RESERVED_DIRECTORIES:
         faults.add(path, f"the mount path {mount} is reserved: choose another path, such as /data")

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ffd.core.pages import Check
-from ffd.core.quota.admission import QuotaBlock, check_gang, closed_by, permanent_quota_block
-from ffd.core.quota.tenant_tree import Tenancy, Tenant
+from ffd.core.quota.admission import QuotaBlock, check_gang, disabled_by, permanent_quota_block
+from ffd.core.quota.tenant_tree import Tenant, TenantTree
 from ffd.core.resources import MODEL_PREFIX, amount_text, amounts, in_units
-from ffd.core.scheduler.pending_item import Subject
+from ffd.core.scheduler.pending_item import PendingItem
 from ffd.core.text import some
 from ffd.core.workflow.live import LiveWorkflow
 
@@ -23,19 +23,19 @@ def suspended(live: LiveWorkflow) -> Check:
     return Check(name="workflow", verdict="pass", detail=f"the workflow is {live.row.state}")
 
 
-def parallel(it: Subject) -> Check:
+def parallel(it: PendingItem) -> Check:
     live, name = it.live, it.name
     task_limit, workflow_limit = live.dag.tasks[name].max_parallel, live.dag.spec.max_parallel
     facts = {
-        "active_count": live.tasks[name].active if task_limit else len(live.placed),
+        "active_count": live.tasks[name].active if task_limit else len(live.slot_holders),
         "bound_count": task_limit or workflow_limit,
     }
     if not task_limit and not workflow_limit:
         return Check(name="max_parallel", verdict="pass", detail="no limit")
-    if it.live.dag.vertices[name].order in live.hopeless:
+    if it.live.dag.vertices[name].order in live.infeasible:
         detail = "not counted toward the limit, because it cannot run with the current nodes and quotas"
         return Check(name="max_parallel", verdict="pass", detail=detail, facts=facts)
-    if live.holds_place(name, it.number):
+    if live.holds_slot(name, it.number):
         limits = ((f"{task_limit} for the task", task_limit), (f"{workflow_limit} for the workflow", workflow_limit))
         bound = " and ".join(text for text, is_set in limits if is_set)
         return Check(name="max_parallel", verdict="pass", detail=f"within the limit of {bound}", facts=facts)
@@ -53,7 +53,7 @@ def _slot_holders_text(live: LiveWorkflow, task: str) -> str:
     If `task` is empty, include the items of all tasks.
     """
     names = live.dag.names
-    slots = sorted(slot for slot in live.placed if not task or names[slot[0]] == task)
+    slots = sorted(slot for slot in live.slot_holders if not task or names[slot[0]] == task)
     by_pending: dict[bool, list[str]] = {}
     for order, number in slots:
         live_task = live.tasks[names[order]]
@@ -66,14 +66,14 @@ def _slot_holders_text(live: LiveWorkflow, task: str) -> str:
 
 
 def enabled(tenant: Tenant) -> Check:
-    disabled = closed_by(tenant)
+    disabled = disabled_by(tenant)
     if disabled is not None:
         hint = f"enable it with `ffd tenant set {disabled.label} --enable`"
         return Check(name="tenant", verdict="wait", detail=f"tenant {disabled.label} is disabled ({hint})")
     return Check(name="tenant", verdict="pass", detail=f"tenant {tenant.label} is enabled")
 
 
-def quota(tenancy: Tenancy, it: Subject, size: int) -> tuple[Check, QuotaBlock | None]:
+def quota(tenancy: TenantTree, it: PendingItem, size: int) -> tuple[Check, QuotaBlock | None]:
     """Check whether the tenant's quotas allow a gang of `size` replicas.
 
     Return the check and the quota that temporarily blocks the gang. The second value is None if the gang is allowed now
@@ -94,7 +94,7 @@ def quota(tenancy: Tenancy, it: Subject, size: int) -> tuple[Check, QuotaBlock |
     return Check(name="quota", verdict="pass", detail=words, facts=facts), None
 
 
-def _levels(tenant: Tenant, subject: Subject, size: int) -> Iterator[dict[str, object]]:
+def _levels(tenant: Tenant, subject: PendingItem, size: int) -> Iterator[dict[str, object]]:
     """Yield the usage and limits of each requested resource for which the tenant or an ancestor has a quota."""
     requested = amounts(subject.ask, size)
     for model in subject.ask.gpu_types if subject.ask.gpu_count else ():

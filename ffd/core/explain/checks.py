@@ -19,7 +19,7 @@ from ffd.core.explain.shortfall import (
     holder_pages,
     holders_for,
     holders_on,
-    is_kept,
+    is_reservation_intact,
     nearest,
 )
 from ffd.core.model import Place
@@ -37,30 +37,35 @@ from ffd.core.quota.admission import QuotaBlock, allowed_models
 from ffd.core.resources import MODEL_PREFIX
 from ffd.core.scheduler.backfill import (
     Reservation,
-    binds,
+    affinity_domains,
     conflicts,
-    followed_domains,
-    is_closed,
-    is_for,
-    places_beside,
+    find_unreserved_places,
+    forbids_backfill,
+    is_enforced,
+    is_usable_by,
 )
 from ffd.core.scheduler.end_times import FOREVER_MS
-from ffd.core.scheduler.feasibility import closed_hosts, never_fits, never_fits_open, unfit_counts
+from ffd.core.scheduler.feasibility import (
+    closed_hosts,
+    infeasible_reason,
+    infeasible_reason_on_open_nodes,
+    unfit_counts,
+)
 from ffd.core.scheduler.fit_index import Models
-from ffd.core.scheduler.node_expiry import lasting_nodes, reserve_lasting
-from ffd.core.scheduler.pending_item import Subject, Visibility, about_text, entry_of, in_text
+from ffd.core.scheduler.node_expiry import exclude_expiring_nodes, reserve_before_expiry
+from ffd.core.scheduler.pending_item import PendingItem, Visibility, entry_of, rounded_duration_text, time_until_text
 from ffd.core.scheduler.placement import find_places
-from ffd.core.scheduler.preemption import choose_victims, lends, may_preempt, patient_until_ms
+from ffd.core.scheduler.preemption import choose_victims, defer_preemption_until_ms, lends, may_preempt
 from ffd.core.scheduler.queue_order import Candidate, head_of, path_of
-from ffd.core.scheduler.queue_position import Ahead, ahead_of, ahead_text
+from ffd.core.scheduler.queue_position import QueuePosition, ahead_of, ahead_text
 from ffd.core.state.apply import State
 from ffd.core.text import counted, duration_text, some
 
-LANES_MOST_COUNT = 1_000  # maximum number of lanes searched for the next item of a shape
-HOLDERS_MOST_COUNT = 20_000  # with more active attempts than this, skip start estimates and victim searches
+MAX_LANES = 1_000  # maximum number of lanes searched for the next item of a shape
+MAX_ACTIVE_ATTEMPTS = 20_000  # with more active attempts than this, skip start estimates and victim searches
 
 
-class Found(NamedTuple):
+class CheckResults(NamedTuple):
     """The results of the scheduling checks for one item.
 
     Attributes:
@@ -73,7 +78,7 @@ class Found(NamedTuple):
 
     checks: tuple[Check, ...]
     reason: str
-    ahead: Ahead | None
+    ahead: QueuePosition | None
     holders: tuple[HolderPage, ...]
     reservation: Reservation | None
 
@@ -81,32 +86,32 @@ class Found(NamedTuple):
         return next((check for check in self.checks if check.name == name), None)
 
 
-def examine(state: State, it: Subject, sight: Visibility, now_ms: int) -> Found:
+def examine(state: State, it: PendingItem, sight: Visibility, now_ms: int) -> CheckResults:
     """Run all scheduling checks for a ready item, in the same order as the scheduler."""
-    with lasting_nodes(state, it.live, it.task, now_ms):
+    with exclude_expiring_nodes(state, it.live, it.task, now_ms):
         return _Examination(state, it, sight, now_ms).run()
 
 
-def in_brief(state: State, it: Subject, now_ms: int) -> str:
+def brief_reason(state: State, it: PendingItem, now_ms: int) -> str:
     """Return a short reason why the item is pending.
 
     The reason agrees with `examine` but is much cheaper to compute. It names no other workflows, so it is safe to show
     to any user.
     """
     examination = _Examination(state, it, Visibility(state, frozenset(), it.live.row.project), now_ms, is_brief=True)
-    with lasting_nodes(state, it.live, it.task, now_ms):
+    with exclude_expiring_nodes(state, it.live, it.task, now_ms):
         results = examination.run()
     check = results.check(results.reason)
     if results.reason == "quota" and examination.block is not None:
         return examination.block.text()
-    return IN_BRIEF.get(results.reason) or (
+    return BRIEF_REASONS.get(results.reason) or (
         check.detail if check is not None else "starts in the next scheduling cycle"
     )
 
 
 PLURALS = {"is": "are", "has": "have", "offers": "offer", "ends": "end"}  # verbs used by `unfit_counts`
-HARD = ("workflow", "max_parallel", "tenant")  # an item must pass these checks to enter the ready queue
-IN_BRIEF = {
+QUEUE_ENTRY_CHECKS = ("workflow", "max_parallel", "tenant")  # an item must pass these checks to enter the ready queue
+BRIEF_REASONS = {
     "space": "not enough free resources",
     "reservation": "held back: it would delay a gang ahead of it",
     "preemption": "waiting for preempted gangs to stop",
@@ -120,13 +125,15 @@ class _Examination:
     skipped.
     """
 
-    def __init__(self, state: State, it: Subject, sight: Visibility, now_ms: int, *, is_brief: bool = False) -> None:
+    def __init__(
+        self, state: State, it: PendingItem, sight: Visibility, now_ms: int, *, is_brief: bool = False
+    ) -> None:
         self.is_brief = is_brief
         self.state, self.subject, self.sight, self.now_ms = state, it, sight, now_ms
         self.live, self.tenant, self.sizes = it.live, it.live.tenant, it.sizes()
         self.lane: Lane = state.lane_for(it.live, it.task, it.is_small)
         self.shape = self.lane.kind.shape
-        self.domains = followed_domains(state, it.live, it.task)
+        self.domains = affinity_domains(state, it.live, it.task)
         self.entry: Entry = entry_of(state, it, self.lane)
         self.block: QuotaBlock | None = None
         self.places: tuple[Place, ...] | None = None
@@ -135,7 +142,7 @@ class _Examination:
         self.is_own = False
         self.holders: tuple[HolderPage, ...] = ()
 
-    def run(self) -> Found:
+    def run(self) -> CheckResults:
         state, subject = self.state, self.subject
         checks = [suspended(self.live), parallel(subject), enabled(self.tenant), self._quota()]
         is_queued = all(check.verdict == "pass" for check in checks[:3])
@@ -143,9 +150,9 @@ class _Examination:
         checks += [self._order(ahead), self._cluster(), self._space()]
         if is_queued and all(check.verdict != "fail" for check in checks):
             checks += [self._reservation(), self._preemption()]
-        if not state.lanes.journal.is_open and not self.is_brief:
-            state.lanes.drop_empty()  # remove the temporary lane created for an item that is not queued
-        return Found(tuple(checks), self._reason(checks), ahead, self.holders, self.reservation)
+        if not state.ready_queue.journal.is_open and not self.is_brief:
+            state.ready_queue.drop_empty()  # remove the temporary lane created for an item that is not queued
+        return CheckResults(tuple(checks), self._reason(checks), ahead, self.holders, self.reservation)
 
     def _reason(self, checks: list[Check]) -> str:
         """Return the name of the check that best explains the wait, or "" if all checks pass.
@@ -153,7 +160,7 @@ class _Examination:
         The queue order is reported only when nothing else blocks the item.
         """
         not_passed = {check.name: check.verdict for check in checks if check.verdict != "pass"}
-        first = next((name for name in HARD if name in not_passed), "")
+        first = next((name for name in QUEUE_ENTRY_CHECKS if name in not_passed), "")
         if first or "fail" in not_passed.values():
             return first or next(name for name, verdict in not_passed.items() if verdict == "fail")
         for name in ("preemption", "quota", "cluster", "space", "reservation", "order"):
@@ -172,12 +179,12 @@ class _Examination:
     def _quota_holders(self, block: QuotaBlock) -> tuple[HolderPage, ...]:
         """Return the attempts that count against the quota that blocks the item."""
         state = self.state
-        if len(state.holders) > HOLDERS_MOST_COUNT:
+        if len(state.allocations) > MAX_ACTIVE_ATTEMPTS:
             return ()
         model = block.resource.removeprefix(MODEL_PREFIX) if block.resource.startswith(MODEL_PREFIX) else ""
         attempts = [
             attempt
-            for attempt, running, live in state.reserved()
+            for attempt, running, live in state.active_attempts()
             if any(level.path == block.tenant for level in live.tenant.chain())
             and (not model or model in running.models)
         ]
@@ -185,7 +192,7 @@ class _Examination:
 
     # --------------------------------------------------------------------------------------- queue order and capacity
 
-    def _order(self, ahead: Ahead | None) -> Check:
+    def _order(self, ahead: QueuePosition | None) -> Check:
         if ahead is None:
             return Check(name="order", verdict="pass", detail="it is not in the queue")
         is_next = not ahead.before_count
@@ -194,19 +201,21 @@ class _Examination:
     def _cluster(self) -> Check:
         """Check whether the gang would fit if nothing else were running on the cluster."""
         state, subject = self.state, self.subject
-        infeasible = never_fits(state, subject.task)
-        if self.is_brief and not infeasible and not (state.space.closed or state.space.unwell):
+        infeasible = infeasible_reason(state, subject.task)
+        if self.is_brief and not infeasible and not (state.capacity.closed or state.capacity.unhealthy):
             return Check(name="cluster", verdict="pass", detail="")
         unfit = unfit_counts(state, subject.ask)
-        count = len(state.space.nodes)
+        count = len(state.capacity.nodes)
         facts = {"node_count": count, "unfit": unfit}
         if infeasible:
             return Check(name="cluster", verdict="fail", detail=f"will never run here: {infeasible}", facts=facts)
         unfit_text = ", ".join(f"{number} {why if number == 1 else _pluralize(why)}" for why, number in unfit.items())
-        open_shortfall = never_fits_open(state, subject.task)
+        open_shortfall = infeasible_reason_on_open_nodes(state, subject.task)
         if open_shortfall:
             closed_nodes = some(closed_hosts(state, subject.ask))
-            is_marked = state.space.unwell or any(state.health.mark(name).is_closed for name in state.space.closed)
+            is_marked = state.capacity.unhealthy or any(
+                state.health.mark(name).is_closed for name in state.capacity.closed
+            )
             which = "nodes that are not accepting work" if is_marked else "nodes that expire too soon"
             detail = f"needs {which} ({closed_nodes})"
             if not self.is_brief:
@@ -224,13 +233,13 @@ class _Examination:
 
     def _space(self) -> Check:
         state, subject = self.state, self.subject
-        if self.is_brief and state.space.version in (self.shape.blocked_at, self.lane.blocked_at):
+        if self.is_brief and state.capacity.version in (self.shape.blocked_at, self.lane.blocked_at):
             return Check(name="space", verdict="wait", detail="")  # a cycle already found that it does not fit
         if self.is_brief and self._is_held():
             return Check(name="space", verdict="pass", detail="")  # a cycle already found that it fits
         for size in self.sizes:
             self.places = find_places(
-                state.space, subject.ask, subject.task.gang, size, self.domains, self._models(size)
+                state.capacity, subject.ask, subject.task.gang, size, self.domains, self._models(size)
             )
             if self.places is not None:
                 nodes = list(dict.fromkeys(place.node for place in self.places))
@@ -249,7 +258,7 @@ class _Examination:
         gang, since_ms = self.subject.task.gang, self.live.waits_since_ms(self.subject.name, self.subject.number)
         if not gang.min_replicas or self.subject.is_small or since_ms is None:
             return ""
-        when = in_text(since_ms + gang.wait_ms, self.now_ms)
+        when = time_until_text(since_ms + gang.wait_ms, self.now_ms)
         return f"; {when} it will accept as few as {counted(gang.min_replicas, 'replica')}"
 
     # ----------------------------------------------------------------------------------------- reservation, preemption
@@ -263,7 +272,11 @@ class _Examination:
         existing = self.state.reservations.get(self.shape)
         owner = reserved_for(self.state, existing, self.shape) if existing is not None else None
         self.is_own = owner is not None and item_key(owner) == item_key(self.entry)
-        if existing is not None and self.is_own and (existing.victims or is_kept(self.state, existing, self.now_ms)):
+        if (
+            existing is not None
+            and self.is_own
+            and (existing.victims or is_reservation_intact(self.state, existing, self.now_ms))
+        ):
             self.reservation = existing
             self.holders = holders_for(self.state, existing, self.sight, self.now_ms) or self.holders
             nodes = list(dict.fromkeys(place.node for place in existing.places))
@@ -285,7 +298,7 @@ class _Examination:
 
         The scheduler's finding counts only if neither the capacity nor the queue has changed since.
         """
-        return self.lane.kind.held_at == (self.state.space.version, self.state.lanes.stamp)
+        return self.lane.kind.held_at == (self.state.capacity.version, self.state.ready_queue.stamp)
 
     def _why_no_reservation(self, owner: Entry | None) -> str:
         """Explain why the item has no reservation.
@@ -299,7 +312,7 @@ class _Examination:
             return f"{self.sight.entry(self.state, owner)} is ahead of it with the same resource request"
         if not policy.backfill:
             return "backfill is disabled"
-        count = self.state.reservations_most_count
+        count = self.state.max_reservations
         if len(self.state.reservations) >= count:
             if count > 1:
                 return f"gangs ahead of it hold all {count} reservation slots"
@@ -308,21 +321,21 @@ class _Examination:
 
     def _forecast(self) -> Reservation | None:
         state, models = self.state, self._models(self.sizes[-1])
-        if len(state.holders) > HOLDERS_MOST_COUNT:
+        if len(state.allocations) > MAX_ACTIVE_ATTEMPTS:
             return None
-        with state.holders.trial():  # discard the end times computed here, so that they do not affect scheduling
-            return reserve_lasting(state, self.entry, self.shape, self.domains, models, self.now_ms)
+        with state.allocations.trial():  # discard the end times computed here, so that they do not affect scheduling
+            return reserve_before_expiry(state, self.entry, self.shape, self.domains, models, self.now_ms)
 
     def _start_text(self, reservation: Reservation) -> str:
         """Describe the expected start time of a reservation and what the estimate is based on."""
         state = self.state
         if reservation.victims:
-            when = in_text(reservation.start_at_ms, self.now_ms)
+            when = time_until_text(reservation.start_at_ms, self.now_ms)
             return f"starts {when} at the latest, once the preempted gangs have stopped"
         running = [attempt for attempt in reservation.counts_on if state.is_live(attempt)]
         if reservation.start_at_ms >= FOREVER_MS:
             unknown = [self.sight.attempt(state, attempt) for attempt in running if not basis_of(state, attempt)]
-            left = max(0, state.policy.overtakes_count - (state.lanes.admitted_count - reservation.made_at_count))
+            left = max(0, state.policy.overtakes_count - (state.ready_queue.admitted_count - reservation.made_at_count))
             overtakes = f"; at most {counted(left, 'more gang')} may overtake it" if left and self.is_own else ""
             return f"start time unknown (no duration estimate for {some(unknown) or 'the running tasks'}){overtakes}"
         names = [self.sight.attempt(state, attempt) for attempt in running]
@@ -330,7 +343,7 @@ class _Examination:
             "past" if source == "learnt" else source for attempt in running if (source := basis_of(state, attempt))
         ]
         basis = f" (based on {' and '.join(dict.fromkeys(sources))} durations)" if sources else ""
-        when = in_text(reservation.start_at_ms, self.now_ms)
+        when = time_until_text(reservation.start_at_ms, self.now_ms)
         late = ""
         if reservation.late_nodes:
             late = f"; postponed because a task on {some([*reservation.late_nodes])} ran longer than expected"
@@ -345,20 +358,23 @@ class _Examination:
         others = [
             other
             for shape, other in state.reservations.items()
-            if (shape is not self.shape or not is_for(other, self.lane))
+            if (shape is not self.shape or not is_usable_by(other, self.lane))
             and (other.victims or self._is_before(other, candidate))
         ]
         delayed = conflicts(state, others, self.places, subject.ask)
         duration_ms = self.lane.kind.duration_ms
         ends_at_ms = self.now_ms + duration_ms if duration_ms else FOREVER_MS
-        delayed = [other for other in delayed if ends_at_ms > other.start_at_ms or is_closed(state, other)]
+        delayed = [other for other in delayed if ends_at_ms > other.start_at_ms or forbids_backfill(state, other)]
         size = len(self.places)
-        if not delayed or places_beside(state, others, self.shape, size, self.domains, self._models(size)) is not None:
+        if (
+            not delayed
+            or find_unreserved_places(state, others, self.shape, size, self.domains, self._models(size)) is not None
+        ):
             return Check(name="reservation", verdict="pass", detail="would not delay any reservation")
         first = delayed[0]
         gang = self.sight.entry(state, first.entry)
         if first.start_at_ms < FOREVER_MS:
-            gang += f" (due to start {in_text(first.start_at_ms, self.now_ms)})"
+            gang += f" (due to start {time_until_text(first.start_at_ms, self.now_ms)})"
         if not duration_ms:
             detail = f"held back: it has no duration estimate, so starting it now could delay {gang}"
         elif FOREVER_MS in (first.start_at_ms, ends_at_ms):
@@ -366,13 +382,14 @@ class _Examination:
         elif ends_at_ms <= first.start_at_ms:
             detail = f"held back: {gang} has been postponed and can no longer be overtaken"
         else:
-            detail = f"held back: starting it now would delay {gang} by {about_text(ends_at_ms - first.start_at_ms)}"
+            delay = rounded_duration_text(ends_at_ms - first.start_at_ms)
+            detail = f"held back: starting it now would delay {gang} by {delay}"
         return Check(name="reservation", verdict="wait", detail=detail, facts={"delayed_count": len(delayed)})
 
     def _is_before(self, reservation: Reservation, candidate: Candidate) -> bool:
         """Return whether the reservation is binding and its gang is currently ahead of `candidate` in the queue."""
         state = self.state
-        if not binds(state, reservation):
+        if not is_enforced(state, reservation):
             return False
         live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
         if live is None:
@@ -389,7 +406,7 @@ class _Examination:
         own = self.state.reservations.get(self.shape)
         if own is not None and own.victims and item_key(own.entry) == item_key(self.entry):
             victims = [self.sight.attempt(self.state, who) for who in own.victims if self.state.is_live(who)]
-            when = in_text(own.start_at_ms, self.now_ms)
+            when = time_until_text(own.start_at_ms, self.now_ms)
             verb = "is" if len(victims) == 1 else "are"
             who = f"{counted(len(victims), 'gang')} {verb} being preempted for it ({some(victims)})"
             detail = f"{who}, so it starts {when}"
@@ -402,16 +419,16 @@ class _Examination:
             return "preemption is disabled"
         if block is None and self.places is not None:
             return "not needed"
-        if len(state.holders) > HOLDERS_MOST_COUNT or not may_preempt(state, self.shape, self.live):
+        if len(state.allocations) > MAX_ACTIVE_ATTEMPTS or not may_preempt(state, self.shape, self.live):
             return f"cannot preempt other gangs: {self._why_no_victims()}"
         if block is None and self.reservation is None:
             return "it would not fit even if all running gangs were preempted"
         if self._starts_soon():
             return f"not needed: it starts within {duration_text(policy.patience_ms)} anyway"
         candidate = candidate_of(state, self.lane, self.entry)
-        is_dirty = state.lanes.is_dirty
+        is_dirty = state.ready_queue.is_dirty
         victims = choose_victims(state, candidate, self.live, self.domains, block, self.now_ms)
-        state.lanes.is_dirty = is_dirty  # an explanation must not trigger a scheduling cycle
+        state.ready_queue.is_dirty = is_dirty  # an explanation must not trigger a scheduling cycle
         if victims is None:
             return "the gangs that it may preempt would not free enough resources or are about to end"
         return "it will preempt other gangs when its turn comes"
@@ -427,8 +444,10 @@ class _Examination:
         if self.block is None:
             reservation = self.reservation
             return reservation is not None and reservation.start_at_ms <= self.now_ms + state.policy.patience_ms
-        with state.holders.trial():  # discard the end times computed here, as `_forecast` does
-            return bool(patient_until_ms(state, self.shape, self.tenant, self.domains, self.block, self.now_ms))
+        with state.allocations.trial():  # discard the end times computed here, as `_forecast` does
+            return bool(
+                defer_preemption_until_ms(state, self.shape, self.tenant, self.domains, self.block, self.now_ms)
+            )
 
 
 def _pluralize(phrase: str) -> str:
@@ -448,10 +467,10 @@ def reserved_for(state: State, found: Reservation, shape: Shape) -> Entry | None
     This is the first entry of the given shape in the current queue order. It can differ from the entry for which the
     reservation was made, which may have started elsewhere or been overtaken by a requeued item.
     """
-    lanes = [lane for kind in state.lanes.kinds.values() if kind.shape is shape for lane in kind.lanes.values()]
+    lanes = [lane for kind in state.ready_queue.kinds.values() if kind.shape is shape for lane in kind.lanes.values()]
     if found.lane is not None:
         lanes = [found.lane]
-    heads = [head for head in (head_of(state, lane) for lane in lanes[:LANES_MOST_COUNT]) if head is not None]
+    heads = [head for head in (head_of(state, lane) for lane in lanes[:MAX_LANES]) if head is not None]
     ahead = min(
         (candidate_of(state, head.lane, head.entry) for head in heads),
         key=lambda candidate: candidate.urgency,

@@ -13,21 +13,21 @@ from typing import Literal, NamedTuple
 
 import numpy as np
 
-from ffd.core.cluster.capacity import NodeSpace
+from ffd.core.cluster.capacity import NodeCapacity
 from ffd.core.cluster.topology import SAME_NODE
 from ffd.core.model import Attempt, AttemptId
 from ffd.core.pages import HolderPage
 from ffd.core.scheduler.backfill import Reservation
 from ffd.core.scheduler.end_times import FOREVER_MS, end_at_ms
 from ffd.core.scheduler.feasibility import closed_hosts
-from ffd.core.scheduler.fit_index import FitVectors, Ints, Models, finder_of
-from ffd.core.scheduler.pending_item import Subject, Visibility, ask_text
-from ffd.core.scheduler.placement import ANY, COMPACT, has_room
+from ffd.core.scheduler.fit_index import FitVectors, Ints, Models, fit_index_of
+from ffd.core.scheduler.pending_item import PendingItem, Visibility, request_text
+from ffd.core.scheduler.placement import ANY, COMPACT, has_capacity
 from ffd.core.spec import Resources
 from ffd.core.state.apply import State
 from ffd.core.text import counted, some
 
-HOLDERS_LOOKED_COUNT = 4_096  # maximum number of attempts scanned for resource holders
+MAX_HOLDERS_SCANNED = 4_096  # maximum number of attempts scanned for resource holders
 HOLDERS_SHOWN_COUNT = 5
 
 
@@ -45,20 +45,20 @@ class Nearest(NamedTuple):
     nodes: Ints
 
 
-def nearest(state: State, it: Subject, domains: frozenset[str], models: Models) -> Nearest:
+def nearest(state: State, it: PendingItem, domains: frozenset[str], models: Models) -> Nearest:
     """Describe how close a pending gang comes to fitting.
 
     If the gang accepts several GPU models, use the model on which the most replicas fit.
     """
-    ask, gang, finder = it.ask, it.task.gang, finder_of(state.space)
-    finder.mirror.follow()
+    ask, gang, finder = it.ask, it.task.gang, fit_index_of(state.capacity)
+    finder.mirror.sync()
     choices = [(model,) for model in ask.gpu_types if models is None or model in models] if ask.gpu_types else [models]
-    by_model = [finder.rooms(ask, choice) for choice in choices or [()]]
+    by_model = [finder.vectors(ask, choice) for choice in choices or [()]]
     vectors = max(by_model, key=lambda model_fit: model_fit.total)  # ties go to the preferred model, which comes first
     hosts = np.flatnonzero(vectors.hosts & ~finder.mirror.closed)
     where, nodes = _best_domain(vectors, gang.topology, domains, hosts)
     size = it.sizes()[-1]
-    fit = min(int(vectors.room[nodes].sum()), size)
+    fit = min(int(vectors.fit_counts[nodes].sum()), size)
     fit_anywhere = min(vectors.total, size)
     facts: dict[str, object] = {"replicas": size, "fit_count": fit, "node_count": int(hosts.size), "where": where}
     fits = (
@@ -74,7 +74,7 @@ def nearest(state: State, it: Subject, domains: frozenset[str], models: Models) 
         parts += _missing(state, vectors, size, size - fit, nodes, facts)
     closest = _closest(state, vectors, nodes)
     if closest is not None:
-        parts.append(f"closest fit: {closest.node.name} {short_text(closest, ask)}")
+        parts.append(f"closest fit: {closest.node.name} {shortage_text(closest, ask)}")
         facts["closest"] = closest.node.name
     closed = closed_hosts(state, ask)
     if closed:
@@ -83,8 +83,8 @@ def nearest(state: State, it: Subject, domains: frozenset[str], models: Models) 
     return Nearest("; ".join(parts), facts, nodes)
 
 
-def gang_words(it: Subject, size: int) -> str:
-    return f"{size} x ({ask_text(it.ask)})" if size > 1 else ask_text(it.ask)
+def gang_words(it: PendingItem, size: int) -> str:
+    return f"{size} x ({request_text(it.ask)})" if size > 1 else request_text(it.ask)
 
 
 def _best_domain(vectors: FitVectors, topology: str, domains: frozenset[str], hosts: Ints) -> tuple[str, Ints]:
@@ -95,10 +95,10 @@ def _best_domain(vectors: FitVectors, topology: str, domains: frozenset[str], ho
     if topology in (ANY, COMPACT) or not hosts.size:
         return "", hosts
     if topology == SAME_NODE:
-        node = int(hosts[vectors.room[hosts].argmax()])
+        node = int(hosts[vectors.fit_counts[hosts].argmax()])
         return f"on {vectors.space.order[node].node.name}", np.array([node])
     level = vectors.space.topology.level(topology)
-    fit_counts = np.bincount(level.ids[hosts], weights=vectors.room[hosts], minlength=level.count)
+    fit_counts = np.bincount(level.ids[hosts], weights=vectors.fit_counts[hosts], minlength=level.count)
     eligible = np.bincount(level.ids[hosts], minlength=level.count) > 0
     if domains:
         eligible &= np.array([name in domains for name in level.names], bool)
@@ -126,28 +126,28 @@ def _missing(
     if not ask.gpu_count:
         return
     facts["missing_gpu_millis"] = replicas * ask.held_gpu_millis
-    full = nodes[vectors.room[nodes] == 0]
-    idle = int(np.maximum(finder_of(state.space).mirror.gpu_millis[full], 0).sum())
+    full = nodes[vectors.fit_counts[nodes] == 0]
+    idle = int(np.maximum(fit_index_of(state.capacity).mirror.gpu_millis[full], 0).sum())
     facts["idle_gpu_millis"] = idle
     if idle:
         yield f"{idle / 1000:g} {'GPU is' if idle == 1000 else 'GPUs are'} free on nodes that cannot fit a replica"
 
 
-def _closest(state: State, vectors: FitVectors, nodes: Ints) -> NodeSpace | None:
+def _closest(state: State, vectors: FitVectors, nodes: Ints) -> NodeCapacity | None:
     """Return the node that comes closest to fitting a replica, among the nodes that cannot fit one now.
 
     This is the first node with the most free GPUs, or with the most free CPUs if the replica needs no GPU.
     """
-    full = nodes[vectors.room[nodes] == 0]
+    full = nodes[vectors.fit_counts[nodes] == 0]
     if not full.size:
         return None
-    mirror = finder_of(state.space).mirror
+    mirror = fit_index_of(state.capacity).mirror
     ask = vectors.ask
     free = mirror.whole[full] if ask.gpu_count else np.minimum(mirror.cpu[full], ask.cpu_millis)
-    return state.space.order[int(full[free.argmax()])]
+    return state.capacity.order[int(full[free.argmax()])]
 
 
-def short_text(one: NodeSpace, ask: Resources) -> str:
+def shortage_text(one: NodeCapacity, ask: Resources) -> str:
     """Describe what a node lacks to fit one replica, e.g. `has 6 GPUs free, 8 needed`.
 
     The text also mentions resources used by workloads that ffd does not manage.
@@ -158,7 +158,7 @@ def short_text(one: NodeSpace, ask: Resources) -> str:
     return _shortages_text(one, ask) + (f" (workloads outside ffd use {', '.join(used)})" if used else "")
 
 
-def _shortages_text(node: NodeSpace, ask: Resources) -> str:
+def _shortages_text(node: NodeCapacity, ask: Resources) -> str:
     return (
         "; ".join(
             f"has {free:g} {unit if free == 1 else plural} free, {wanted:g} needed"
@@ -168,7 +168,7 @@ def _shortages_text(node: NodeSpace, ask: Resources) -> str:
     )
 
 
-def _shortages(node: NodeSpace, ask: Resources) -> Iterator[tuple[float, float, str, str]]:
+def _shortages(node: NodeCapacity, ask: Resources) -> Iterator[tuple[float, float, str, str]]:
     """Yield (free, requested, singular unit, plural unit) for each resource that the node is short of."""
     if node.slots < 1:
         yield 0, 1, "slot", "slots"
@@ -191,26 +191,26 @@ def _shortages(node: NodeSpace, ask: Resources) -> Iterator[tuple[float, float, 
 
 def holders_on(state: State, nodes: Ints, sight: Visibility, now_ms: int) -> tuple[HolderPage, ...]:
     """Return a limited list of the attempts on the given node indices, ordered by expected end time."""
-    wanted = {state.space.order[index].node.name for index in nodes.tolist()}  # membership tests only
-    scanned = islice(state.reserved(), HOLDERS_LOOKED_COUNT)
+    wanted = {state.capacity.order[index].node.name for index in nodes.tolist()}  # membership tests only
+    scanned = islice(state.active_attempts(), MAX_HOLDERS_SCANNED)
     attempts = [attempt for attempt, running, _ in scanned if any(place.node in wanted for place in running.places)]
     return holder_pages(state, attempts, sight, now_ms)
 
 
-def is_kept(state: State, reservation: Reservation, now_ms: int) -> bool:
+def is_reservation_intact(state: State, reservation: Reservation, now_ms: int) -> bool:
     """Return whether the reserved resources are still expected to be free at the reservation's start time.
 
     Gangs that are ahead in the queue may take reserved resources. In that case, the outdated reservation remains
     recorded until its start time has passed.
     """
     counts = Counter(place.node for place in reservation.places)
-    with state.space.trial() as trial:
-        for attempt, running, live in islice(state.reserved(), HOLDERS_LOOKED_COUNT):
+    with state.capacity.trial() as trial:
+        for attempt, running, live in islice(state.active_attempts(), MAX_HOLDERS_SCANNED):
             if any(place.node in counts for place in running.places) and (
                 attempt in reservation.counts_on or end_at_ms(state, attempt, now_ms) <= reservation.start_at_ms
             ):
-                trial.give(running.places, state.ask_of(attempt, live))
-        return has_room(state.space, reservation.ask, counts) or len(state.holders) > HOLDERS_LOOKED_COUNT
+                trial.give(running.places, state.resources_of(attempt, live))
+        return has_capacity(state.capacity, reservation.ask, counts) or len(state.allocations) > MAX_HOLDERS_SCANNED
 
 
 def holders_for(state: State, reservation: Reservation, sight: Visibility, now_ms: int) -> tuple[HolderPage, ...]:
@@ -264,4 +264,4 @@ def _nodes(running: Attempt) -> tuple[str, ...]:
 def basis_of(state: State, who: AttemptId) -> Literal["", "declared", "learnt"]:
     """Return the source of the attempt's duration estimate: "declared", "learnt", or "" if there is no estimate."""
     live = state.workflows[who.workflow]
-    return state.forecast.basis(live.series, live.dag.tasks[who.task])
+    return state.duration_estimates.basis(live.series, live.dag.tasks[who.task])

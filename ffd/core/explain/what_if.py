@@ -24,17 +24,17 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ffd.core.cluster.capacity import could_host, misfit
-from ffd.core.explain.checks import Found, examine
+from ffd.core.cluster.capacity import could_host, mismatch_reason
+from ffd.core.explain.checks import CheckResults, examine
 from ffd.core.model import Node
 from ffd.core.pages import WhatIfPage
 from ffd.core.quota.admission import allowed_models, check_gang
 from ffd.core.quota.tenant_tree import Tenant
-from ffd.core.resources import BYTES, COUNTS, RESOURCES, amount_of
-from ffd.core.scheduler.backfill import followed_domains, fulfil, promise
+from ffd.core.resources import BYTES, COUNTS, RESOURCES, parse_amount
+from ffd.core.scheduler.backfill import affinity_domains, fulfil, register_preemption
 from ffd.core.scheduler.cycle import Cycle
 from ffd.core.scheduler.end_times import FOREVER_MS
-from ffd.core.scheduler.pending_item import Subject, Visibility
+from ffd.core.scheduler.pending_item import PendingItem, Visibility
 from ffd.core.scheduler.placement import ANY, find_places
 from ffd.core.scheduler.proposal import Proposal
 from ffd.core.spec import Task
@@ -43,16 +43,16 @@ from ffd.core.state.dry_run import DryRun
 from ffd.core.text import did_you_mean
 from ffd.errors import Refusal
 
-CHANGES_MOST_COUNT = 16  # per request
-ADMISSIONS_MOST_COUNT = 256  # admissions of other gangs to simulate before answering "unknown"
-ITEMS_MOST_COUNT = 1_000  # items that a change may move in the queue
-TRIES_MOST_COUNT = 16  # candidate changes tested for the hints of one explanation
-HINTS_MOST_COUNT = 5
+MAX_CHANGES = 16  # per request
+MAX_ADMISSIONS = 256  # admissions of other gangs to simulate before answering "unknown"
+MAX_ITEMS = 1_000  # items that a change may move in the queue
+MAX_TRIES = 16  # candidate changes tested for the hints of one explanation
+MAX_HINTS = 5
 CLOSED_TRIED_COUNT = 4
 AHEAD_TRIED_COUNT = 100  # quota hints also cover up to this many earlier gangs of the same project
 SMALL_CLUSTER_COUNT = 2_000  # suggest more nodes only up to this cluster size, since the test copies the capacity index
-NODES_MOST_COUNT, GPUS_MOST_COUNT = 10_000, 64  # limits on added nodes and on GPUs per added node
-MADE_UP = "what-if-"  # name prefix of hypothetical nodes
+MAX_ADDED_NODES, MAX_GPUS_PER_NODE = 10_000, 64  # limits on added nodes and on GPUs per added node
+HYPOTHETICAL_NODE_PREFIX = "what-if-"  # name prefix of hypothetical nodes
 KEYS = ("quota.", "gang.replicas", "gang.min", "topology", "gpu_type", "gpus", "priority", "nodes", "uncordon")
 
 
@@ -82,7 +82,7 @@ class _WorkLimitError(Exception):
     """Raised when a what-if dry run exceeds one of its work limits."""
 
 
-def try_changes(state: State, it: Subject, changes: Changes, sight: Visibility, now_ms: int) -> WhatIfPage:
+def try_changes(state: State, it: PendingItem, changes: Changes, sight: Visibility, now_ms: int) -> WhatIfPage:
     """Report whether the scheduler would start the item if all of `changes` were applied."""
     with DryRun(state) as dry_run:
         try:
@@ -104,7 +104,7 @@ def try_changes(state: State, it: Subject, changes: Changes, sight: Visibility, 
     )
 
 
-def _start(dry_run: DryRun, subject: Subject, changes: Changes, now_ms: int) -> WhatIfPage | None:
+def _start(dry_run: DryRun, subject: PendingItem, changes: Changes, now_ms: int) -> WhatIfPage | None:
     """Return where the scheduler would start the item, or None if it would not start without preemption."""
     proposal = _simulate(dry_run, subject, now_ms)
     if proposal is None or proposal.victims:
@@ -114,27 +114,27 @@ def _start(dry_run: DryRun, subject: Subject, changes: Changes, now_ms: int) -> 
     return WhatIfPage(changes=changes.texts, outcome="starts", nodes=nodes, detail=detail)
 
 
-def _apply(dry_run: DryRun, subject: Subject, changes: Changes) -> Subject:
+def _apply(dry_run: DryRun, subject: PendingItem, changes: Changes) -> PendingItem:
     """Apply the changes to the dry run's state and return the changed item."""
     state, live = dry_run.state, subject.live
     for name in changes.uncordon:
-        state.space.open(name)
+        state.capacity.open(name)
     if changes.nodes:
         dry_run.add_nodes(changes.nodes)
     for level in live.tenant.chain():
         _raise_quotas(state, level, changes.quotas)
     if changes.priority is not None:
-        if sum(len(task.items) for task in live.tasks.values()) > ITEMS_MOST_COUNT:
-            raise _WorkLimitError(f"the workflow has more than {ITEMS_MOST_COUNT} items")
+        if sum(len(task.items) for task in live.tasks.values()) > MAX_ITEMS:
+            raise _WorkLimitError(f"the workflow has more than {MAX_ITEMS} items")
         dry_run.set_priority(live, changes.priority)
-    changed = Subject(live, changes.task, subject.number, changes.is_small)
-    if (changes.task is not subject.task or changes.is_small != subject.is_small) and live.holds_place(
+    changed = PendingItem(live, changes.task, subject.number, changes.is_small)
+    if (changes.task is not subject.task or changes.is_small != subject.is_small) and live.holds_slot(
         subject.name, subject.number
     ):
-        if subject.number >= ITEMS_MOST_COUNT:
-            raise _WorkLimitError(f"more than {ITEMS_MOST_COUNT} items of the task come before it")
+        if subject.number >= MAX_ITEMS:
+            raise _WorkLimitError(f"more than {MAX_ITEMS} items of the task come before it")
         items = live.tasks[subject.name].items[: subject.number + 1]
-        ready = [n for n, item in enumerate(items) if item.state == "ready" and live.holds_place(subject.name, n)]
+        ready = [n for n, item in enumerate(items) if item.state == "ready" and live.holds_slot(subject.name, n)]
         dry_run.move(live, changes.task, ready, changes.is_small)
     return changed
 
@@ -145,24 +145,24 @@ def _raise_quotas(state: State, level: Tenant, increases: dict[str, int]) -> Non
         if resource in quotas:
             quotas[resource] = replace(quotas[resource], nominal=quotas[resource].nominal + amount)
     if quotas != level.row.quotas:
-        state.tenancy.suppose(level, replace(level.row, quotas=quotas))
+        state.tenancy.override_row(level, replace(level.row, quotas=quotas))
 
 
-def _simulate(dry_run: DryRun, subject: Subject, now_ms: int) -> Proposal | None:
+def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int) -> Proposal | None:
     """Run scheduling cycles until the scheduler proposes the item. Return the proposal, or None if there is none."""
     state, admitted_count = dry_run.state, 0
-    for _ in range(ADMISSIONS_MOST_COUNT):
+    for _ in range(MAX_ADMISSIONS):
         cycle = Cycle(state, now_ms)
         while (proposal := cycle.next()) is not None:
             attempt = proposal.attempt
             if (attempt.workflow, attempt.task, attempt.item) == (subject.live.row.id, subject.name, subject.number):
                 return proposal
             if proposal.promise is not None:
-                promise(state, proposal.promise)
+                register_preemption(state, proposal.promise)
                 continue
             admitted_count += 1
-            if admitted_count > ADMISSIONS_MOST_COUNT:
-                raise _WorkLimitError(f"more than {ADMISSIONS_MOST_COUNT} gangs would start before it")
+            if admitted_count > MAX_ADMISSIONS:
+                raise _WorkLimitError(f"more than {MAX_ADMISSIONS} gangs would start before it")
             fulfil(state, proposal.lane, proposal.places)
             dry_run.admit(attempt, proposal.places)
         if cycle.is_done:
@@ -173,14 +173,14 @@ def _simulate(dry_run: DryRun, subject: Subject, now_ms: int) -> Proposal | None
 # ------------------------------------------------------------------------------------------------------------ parsing
 
 
-def parse_changes(state: State, it: Subject, texts: Sequence[str]) -> Changes:
+def parse_changes(state: State, it: PendingItem, texts: Sequence[str]) -> Changes:
     """Parse what-if changes of the form `KEY=VALUE`.
 
     Raise a `Refusal` for the field `what_if` if a value is invalid or a key is unknown. For an unknown key, the hint
     suggests the closest valid key.
     """
-    if len(texts) > CHANGES_MOST_COUNT:
-        raise _invalid(f"too many what-if changes: {len(texts)}", f"specify at most {CHANGES_MOST_COUNT}")
+    if len(texts) > MAX_CHANGES:
+        raise _invalid(f"too many what-if changes: {len(texts)}", f"specify at most {MAX_CHANGES}")
     changes = Changes(tuple(texts), it.task, it.is_small, {}, None, (), ())
     for text in texts:
         key, sign, value = text.partition("=")
@@ -191,7 +191,7 @@ def parse_changes(state: State, it: Subject, texts: Sequence[str]) -> Changes:
     return changes._replace(is_small=changes.is_small and is_elastic)
 
 
-def _add_change(state: State, subject: Subject, changes: Changes, key: str, value: str) -> Changes:
+def _add_change(state: State, subject: PendingItem, changes: Changes, key: str, value: str) -> Changes:
     task = changes.task
     if key.startswith("quota."):
         return changes._replace(quotas={**changes.quotas, **_quota(subject, key.removeprefix("quota."), value)})
@@ -200,9 +200,9 @@ def _add_change(state: State, subject: Subject, changes: Changes, key: str, valu
     if key == "nodes":
         return changes._replace(nodes=(*changes.nodes, *_nodes(state, task, value, len(changes.nodes))))
     if key == "uncordon":
-        if value not in state.space.nodes:
+        if value not in state.capacity.nodes:
             raise _invalid(
-                f"node {value[:80]!r} not found", did_you_mean(value, state.space.nodes) or "see `ffd nodes`"
+                f"node {value[:80]!r} not found", did_you_mean(value, state.capacity.nodes) or "see `ffd nodes`"
             )
         return changes._replace(uncordon=(*changes.uncordon, value))
     if key == "gang.min":
@@ -232,7 +232,7 @@ def _changed_task(task: Task, key: str, value: str) -> Task:
     raise _invalid(f"unknown what-if key {key[:80]!r}", hint.replace("quota.,", "quota.RESOURCE,"))
 
 
-def _quota(subject: Subject, resource: str, value: str) -> dict[str, int]:
+def _quota(subject: PendingItem, resource: str, value: str) -> dict[str, int]:
     if not any(resource in level.row.quotas for level in subject.live.tenant.chain()):
         named = sorted({known for level in subject.live.tenant.chain() for known in level.row.quotas})
         if not named:
@@ -246,7 +246,7 @@ def _quota(subject: Subject, resource: str, value: str) -> dict[str, int]:
             f"quota.{resource[:80]}={value[:80]} is missing a leading +", "write the amount to add, e.g. +64"
         )
     try:
-        return {resource: amount_of(resource, value[1:])}
+        return {resource: parse_amount(resource, value[1:])}
     except Refusal as refusal:
         raise _invalid(refusal.message, "write the amount to add, e.g. +64 or +512Gi") from None
 
@@ -267,7 +267,7 @@ def _nodes(state: State, task: Task, value: str, number: int) -> tuple[Node, ...
     count, _, gpus = size.partition("x")
     if not value.startswith("+") or not count.isdecimal() or not gpus.isdecimal():
         raise _invalid(f"invalid value {value[:80]!r} for nodes", "write +COUNTxGPUS:MODEL, e.g. +2x8:H100")
-    node_count, gpu_count = _number("nodes", count, 1, NODES_MOST_COUNT), _number("nodes", gpus, 0, GPUS_MOST_COUNT)
+    node_count, gpu_count = _number("nodes", count, 1, MAX_ADDED_NODES), _number("nodes", gpus, 0, MAX_GPUS_PER_NODE)
     similar = [node for node in state.nodes if node.gpu_count == gpu_count and (not model or node.gpu_type == model)]
     template = next((node for node in similar if could_host(node, task.resources)), similar[0] if similar else None)
     if template is None:
@@ -284,7 +284,9 @@ def _nodes(state: State, task: Task, value: str, number: int) -> tuple[Node, ...
         )
     levels = {state.policy.levels.get(word, word): "what-if" for word in state.policy.levels}
     labels = {**template.labels, **levels}
-    return tuple(replace(template, name=f"{MADE_UP}{number + n:04}", labels=labels) for n in range(node_count))
+    return tuple(
+        replace(template, name=f"{HYPOTHETICAL_NODE_PREFIX}{number + n:04}", labels=labels) for n in range(node_count)
+    )
 
 
 def _invalid(message: str, hint: str) -> Refusal:
@@ -294,14 +296,14 @@ def _invalid(message: str, hint: str) -> Refusal:
 # ---------------------------------------------------------------------------------------------------------- hints
 
 
-def helpful(state: State, it: Subject, found: Found, now_ms: int) -> tuple[WhatIfPage, ...]:
+def suggest_changes(state: State, it: PendingItem, found: CheckResults, now_ms: int) -> tuple[WhatIfPage, ...]:
     """Suggest changes that would start the item in the next scheduling cycle. Each is verified in a dry run."""
     if found.reason in ("workflow", "max_parallel", "tenant", "preemption", ""):
         return ()
     pages: list[WhatIfPage] = []
     suggested: set[str] = set()  # keys that already have a suggestion; membership tests only
     for count, texts in enumerate(_candidates(state, it, found)):
-        if count >= TRIES_MOST_COUNT or len(pages) >= HINTS_MOST_COUNT:
+        if count >= MAX_TRIES or len(pages) >= MAX_HINTS:
             break
         key = texts[0].partition("=")[0]
         if key in suggested:
@@ -316,7 +318,7 @@ def helpful(state: State, it: Subject, found: Found, now_ms: int) -> tuple[WhatI
     return tuple(pages)
 
 
-def _candidates(state: State, subject: Subject, results: Found) -> Iterator[tuple[str, ...]]:
+def _candidates(state: State, subject: PendingItem, results: CheckResults) -> Iterator[tuple[str, ...]]:
     """Yield the what-if changes that are worth testing, with the smallest change for each key first.
 
     The cheap conditions here only skip changes that cannot help.
@@ -349,15 +351,17 @@ def _candidates(state: State, subject: Subject, results: Found) -> Iterator[tupl
             yield (f"gpus={fewer}",)
     if results.ahead is not None and (results.ahead.urgent or results.ahead.older or results.ahead.aged):
         yield from ((f"priority={priority}",) for priority in _priorities(state, subject))
-    closed = [name for name in state.space.closed if name in state.space.nodes]
+    closed = [name for name in state.capacity.closed if name in state.capacity.nodes]
     yield from (
-        (f"uncordon={name}",) for name in closed[:CLOSED_TRIED_COUNT] if not misfit(state.space.nodes[name].node, ask)
+        (f"uncordon={name}",)
+        for name in closed[:CLOSED_TRIED_COUNT]
+        if not mismatch_reason(state.capacity.nodes[name].node, ask)
     )
     if results.reason in ("space", "cluster") and len(state.nodes) <= SMALL_CLUSTER_COUNT:
         yield from _more_nodes(state, subject)
 
 
-def _min_quota_increase(state: State, subject: Subject) -> dict[str, tuple[int, int]]:
+def _min_quota_increase(state: State, subject: PendingItem) -> dict[str, tuple[int, int]]:
     """Find the smallest quota increase that lets the gang pass every quota check.
 
     Return (increase, amount that one gang requests) by resource, both rounded up to whole units.
@@ -383,16 +387,16 @@ def _amount(resource: str, amount: int) -> str:
     return str(amount if resource in COUNTS else amount // 1_000)
 
 
-def _largest_size(state: State, subject: Subject) -> int:
+def _largest_size(state: State, subject: PendingItem) -> int:
     """Return the largest reduced gang size that fits the free capacity and quota, or 0 if there is none."""
     live, gang = subject.live, subject.task.gang
-    domains = followed_domains(state, live, subject.task)
+    domains = affinity_domains(state, live, subject.task)
 
     def fits(size: int) -> bool:
         if check_gang(state.tenancy, live.tenant, subject.ask, size) is not None:
             return False
         models = allowed_models(state.tenancy, live.tenant, subject.ask, size)
-        return find_places(state.space, subject.ask, gang, size, domains, models) is not None
+        return find_places(state.capacity, subject.ask, gang, size, domains, models) is not None
 
     low, high = 0, subject.sizes()[-1]  # `low` fits, `high` does not
     while high - low > 1:
@@ -401,20 +405,20 @@ def _largest_size(state: State, subject: Subject) -> int:
     return low
 
 
-def _priorities(state: State, subject: Subject) -> list[int]:
+def _priorities(state: State, subject: PendingItem) -> list[int]:
     """Return up to two of the lowest priorities that would move the item ahead of pending work in its project."""
-    branches = state.lanes.branches.get(subject.live.row.project, {}).values()
+    branches = state.ready_queue.branches.get(subject.live.row.project, {}).values()
     levels = {-level for branch in branches if branch.lane is not None for level in branch.lane.levels}
     return sorted(level + 1 for level in levels if subject.live.row.priority <= level < 1_000)[:2]
 
 
-def _more_nodes(state: State, subject: Subject) -> Iterator[tuple[str, ...]]:
+def _more_nodes(state: State, subject: PendingItem) -> Iterator[tuple[str, ...]]:
     """Yield changes that add copies of the largest suitable node: 1, 2, 4, and then one per replica."""
-    hosts = [space.node for space in state.space.order if could_host(space.node, subject.ask)]
+    hosts = [space.node for space in state.capacity.order if could_host(space.node, subject.ask)]
     template = max(hosts, key=lambda node: node.gpu_count, default=None)
-    if template is None or template.gpu_count > GPUS_MOST_COUNT:
+    if template is None or template.gpu_count > MAX_GPUS_PER_NODE:
         return
     model = f":{template.gpu_type}" if template.gpu_type else ""
     for count in dict.fromkeys((1, 2, 4, subject.sizes()[-1])):
-        if count <= NODES_MOST_COUNT:
+        if count <= MAX_ADDED_NODES:
             yield (f"nodes=+{count}x{template.gpu_count}{model}",)

@@ -19,7 +19,7 @@ LOOPS = ("all", "exists", "exists_one", "map", "filter")  # CEL's built-in macro
 BUILDING_LOOPS = ("map", "filter")
 ROOTS = ("params", "tasks", "item", "matrix", "run")
 # The task attributes that expressions can read, each with the number of path segments that follow `tasks`.
-READ_OF_TASKS = {"outputs": 3, "artifacts": 4, "state": 2, "attempts": 2}
+TASK_ATTRIBUTES = {"outputs": 3, "artifacts": 4, "state": 2, "attempts": 2}
 
 _CLOSER = {"(": ")", "[": "]", "{": "}"}
 
@@ -85,7 +85,7 @@ class Loop(msgspec.Struct, frozen=True, gc=False):
     direct: bool
 
 
-class Reading(msgspec.Struct, frozen=True):
+class ScanResult(msgspec.Struct, frozen=True):
     """The result of scanning an expression.
 
     Attributes:
@@ -114,7 +114,7 @@ def tokenize(source: str) -> list[Token]:
 
 
 @lru_cache(maxsize=4096)
-def read(source: str) -> Reading:
+def read(source: str) -> ScanResult:
     """Scan an expression. Errors are returned in `problems` and never raised."""
     return _Reader(source).read()
 
@@ -145,7 +145,7 @@ class _Reader:
         self.match = _match_brackets(self.tokens)
         self.problems: list[Problem] = []
 
-    def read(self) -> Reading:
+    def read(self) -> ScanResult:
         refs = self.all_references()
         loops = self._loops()
         calls = self._calls(refs)
@@ -154,7 +154,7 @@ class _Reader:
         def outside(start: int) -> bool:
             return not any(call.start <= start < call.end for call in calls)
 
-        return Reading(
+        return ScanResult(
             references=tuple(ref for ref in refs if outside(ref.start)),
             calls=tuple(calls),
             loops=tuple(loop for loop in loops if outside(loop.body_start)),
@@ -194,7 +194,7 @@ class _Reader:
             return Reference(root, token.start, token.end)
         segments = [self._name(index + 2 * k) for k in (1, 2, 3, 4) if self._text(index + 2 * k - 1) == "."]
         if root == "tasks":
-            segment_count = READ_OF_TASKS.get(segments[1], 0) if len(segments) > 1 else 0
+            segment_count = TASK_ATTRIBUTES.get(segments[1], 0) if len(segments) > 1 else 0
             if not segment_count or len(segments) < segment_count or not all(segments[:segment_count]):
                 self.problems.append(
                     Problem(

@@ -24,7 +24,7 @@ from typing import Any
 
 import msgspec
 
-from ffd.core.expr.lexer import BUILDING_LOOPS, Call, Loop, Reading, read
+from ffd.core.expr.lexer import BUILDING_LOOPS, Call, Loop, ScanResult, read
 from ffd.core.expr.limits import LIMITS, Expect, ExprError, ExprLimits, Problem
 from ffd.core.expr.messages import explain
 from ffd.core.expr.scope import Scope, element_type
@@ -211,7 +211,7 @@ def _element_of(slotted: str) -> Element | None:
 class _Builder:
     """A rewriter that replaces an expression's variables and list function calls with typed placeholders (slots)."""
 
-    def __init__(self, source: str, reading: Reading, types: dict[str, str]) -> None:
+    def __init__(self, source: str, reading: ScanResult, types: dict[str, str]) -> None:
         self.source = source
         self.reading = reading
         self.types = types
@@ -318,7 +318,7 @@ def _environment() -> Any:
     )
 
 
-def _library_compile(source: str, slotted: str, reading: Reading) -> tuple[Any, str]:
+def _library_compile(source: str, slotted: str, reading: ScanResult) -> tuple[Any, str]:
     """Compile an expression with the CEL library, and return the program and its result type.
 
     An expression with `map` or `filter` is compiled twice: first unchanged, for accurate error positions, and then with

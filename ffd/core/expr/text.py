@@ -91,7 +91,7 @@ def render_content(text: Text, evaluate: Callable[[str], Any]) -> str:
     """Render a template as file contents, with no restrictions on length or characters."""
     if isinstance(text, str):
         return text
-    return "".join(part if index % 2 == 0 else written(evaluate(part)) for index, part in enumerate(text.parts))
+    return "".join(part if index % 2 == 0 else stringify(evaluate(part)) for index, part in enumerate(text.parts))
 
 
 def render_string(value: Any, *, limit_bytes: int = LIMITS.text_bytes) -> str:
@@ -99,10 +99,10 @@ def render_string(value: Any, *, limit_bytes: int = LIMITS.text_bytes) -> str:
 
     Raise `ExprError` if the string is longer than `limit_bytes` or contains a NUL character.
     """
-    return _check_string(written(value), limit_bytes)
+    return _check_string(stringify(value), limit_bytes)
 
 
-def written(value: Any) -> str:
+def stringify(value: Any) -> str:
     """Return a string unchanged, and encode any other value as compact JSON."""
     if isinstance(value, str):
         return value

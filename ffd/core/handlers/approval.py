@@ -39,7 +39,7 @@ def refuse(live: LiveWorkflow, command: Approve) -> Refusal | None:
     return _refuse_by_state(live, task, command)
 
 
-def too_late(live: LiveWorkflow, command: Approve, now_ms: int) -> Refusal:
+def late_approval_error(live: LiveWorkflow, command: Approve, now_ms: int) -> Refusal:
     """Return the error for approving a task of a finished workflow.
 
     If the task was already approved or rejected, the message says by whom and when.
@@ -76,7 +76,7 @@ def _refuse_by_state(live: LiveWorkflow, task: LiveTask, command: Approve) -> Re
         hint = f"run `ffd cancel {live.handle}` to stop the workflow"
         return Refusal(f"{row.approval.by} has already approved {ref}", code="conflict", hint=hint)
     if row.state == "unapproved":
-        if not live.is_doomed(command.task):
+        if not live.is_aborted(command.task):
             return None
         return Refusal(f"{live.handle} is being stopped, so {ref} will not start", code="conflict")
     if row.cause is not None and row.cause.kind == "rejected":

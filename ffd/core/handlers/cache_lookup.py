@@ -15,30 +15,30 @@ import msgspec
 
 from ffd.core import events as ev
 from ffd.core.cache.cache_key import item_cache_key, task_fingerprint, with_inputs
-from ffd.core.cache.result_cache import EACH_PATH, paths_of
-from ffd.core.document.cache import makes_files
+from ffd.core.cache.result_cache import WILDCARD_PATH, artifact_paths
+from ffd.core.document.cache import has_file_artifacts
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import AttemptId, Origin, Result
 from ffd.core.queue.deferred_work import DeferredWork
 from ffd.core.spec import Task
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
-BYTES_OF_A_UNIT: Final = 8 << 10  # copying this many output bytes costs one unit of the step's work budget
+BYTES_PER_WORK_UNIT: Final = 8 << 10  # copying this many output bytes costs one unit of the step's work budget
 
 
 def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
     """Look up the next batch of ready items in the result cache. Hits succeed immediately, and misses are queued."""
-    name, numbers = left.recall.popleft()
+    name, numbers = left.cache_lookups.popleft()
     task = live.tasks[name]
     misses = []
     for position, number in enumerate(numbers):
         if work.room <= 0:
-            left.recall.appendleft((name, numbers[position:]))
+            left.cache_lookups.appendleft((name, numbers[position:]))
             break
         work.room -= 1
         if task.items[number].state != "ready":
             continue  # the item was cancelled while it waited for the lookup
-        result = None if live.is_doomed(name) else _cached_result(work, live, task, number)
+        result = None if live.is_aborted(name) else _cached_result(work, live, task, number)
         if result is None:
             misses.append(number)
         else:
@@ -50,7 +50,7 @@ def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
 
 def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> Result | None:
     """Return the item's cached result, or None if it is missing, has expired or has stale artifacts."""
-    spec, results = task.vertex.spec, work.state.results
+    spec, results = task.vertex.spec, work.state.result_cache
     if not len(results) or spec.cache is None:
         return None
     fingerprint = task_fingerprint(live, task)
@@ -63,21 +63,21 @@ def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number
         return None
     if 0 < spec.cache.ttl_ms < work.now_ms - result.origin.ended_at_ms:
         return None
-    work.room -= size_bytes // BYTES_OF_A_UNIT
+    work.room -= size_bytes // BYTES_PER_WORK_UNIT
     return result
 
 
 def _has_stale_artifact(live: LiveWorkflow, spec: Task, result: Result) -> bool:
     """Return whether an artifact of the cached result has been deleted or modified."""
     changed = live.row.file_digests  # includes the paths of the artifacts that were found to be stale
-    if not changed or not makes_files(spec):
+    if not changed or not has_file_artifacts(spec):
         return False
     artifacts = {name: value for name, value in result.outputs.items() if spec.is_artifact(name)}
-    lost = [changed[path] for path in (EACH_PATH, *paths_of(artifacts)) if path in changed]
+    lost = [changed[path] for path in (WILDCARD_PATH, *artifact_paths(artifacts)) if path in changed]
     return any(not at_ms or int(at_ms) > result.origin.ended_at_ms for at_ms in lost)
 
 
-def keep(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
+def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
     """Cache the result of an item that ran successfully.
 
     A result that lacks a declared output is not cached, because another run might produce the output.
@@ -95,4 +95,4 @@ def keep(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: Attempt
     origin = Origin(attempt.workflow, live.handle, attempt.task, attempt.item, attempt.attempt, work.now_ms)
     size_bytes = len(msgspec.msgpack.encode((0, Result(origin, outputs, item.warnings))))
     if key and size_bytes <= limits.results_bytes:
-        work.emit(ev.ResultKept(attempt, key, work.state.results.oldest_beyond(size_bytes, limits)))
+        work.emit(ev.ResultKept(attempt, key, work.state.result_cache.keys_to_evict(size_bytes, limits)))

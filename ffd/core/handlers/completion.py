@@ -14,10 +14,10 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core.expr import ExprError, Meter
-from ffd.core.handlers.cache_lookup import keep, look_up
+from ffd.core.handlers.cache_lookup import look_up, store_result
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import (
-    DOOMED_CAUSES,
+    CANCELLATION_CAUSES,
     INFRASTRUCTURE_CAUSES,
     REQUEUED_CAUSES,
     TERMINAL,
@@ -30,13 +30,15 @@ from ffd.core.model import (
 )
 from ffd.core.spec import Need, Retry
 from ffd.core.workflow.dag import is_met
-from ffd.core.workflow.expr_context import fan_out, is_true
+from ffd.core.workflow.expr_context import evaluate_when, fan_out
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
-from ffd.core.workflow.outcomes import BLOCKS
+from ffd.core.workflow.outcomes import BLOCKING_OUTCOMES
 
-LOOSE = frozenset({"ready", "backoff", "launching", "running"})  # item states that an abort must cancel or stop
+ABORTABLE_STATES = frozenset(
+    {"ready", "backoff", "launching", "running"}
+)  # item states that an abort must cancel or stop
 REGISTRY_PAUSE_MS = 60_000  # minimum backoff after a failed image pull, unless `max_backoff` is lower
-ITEMS_OF_A_UNIT = 20  # creating or queueing this many new items costs one unit of the step's work budget
+ITEMS_PER_WORK_UNIT = 20  # creating or queueing this many new items costs one unit of the step's work budget
 
 
 def start_workflow(work: StepContext, event: ev.WorkflowStarted) -> None:
@@ -57,23 +59,23 @@ def reopen_workflow(work: StepContext, event: ev.WorkflowReopened) -> None:
 def resume_deferred_work(work: StepContext) -> None:
     """Continue the work that earlier steps deferred, within this step's budget. Large workflows take turns."""
     state = work.state
-    for workflow in tuple(state.unfinished):
+    for workflow in tuple(state.deferred_work):
         if work.room <= 0:
             break
-        live, deferred = state.workflows[workflow], state.unfinished[workflow]
+        live, deferred = state.workflows[workflow], state.deferred_work[workflow]
         work.meter = Meter()
-        while deferred.again and work.room > 0:
-            _make_ready(work, live, *deferred.again.popleft())
-        if deferred.settle is not None:
-            position, deferred.settle = deferred.settle, None
+        while deferred.retries and work.room > 0:
+            _make_ready(work, live, *deferred.retries.popleft())
+        if deferred.finalize_from is not None:
+            position, deferred.finalize_from = deferred.finalize_from, None
             _abort_remaining(work, live, *position)
-        while deferred.judge and work.room > 0:
-            name = deferred.judge.popleft()
+        while deferred.evaluations and work.room > 0:
+            name = deferred.evaluations.popleft()
             _evaluate_task(work, live, name, live.dag.tasks[name].needs)
-        while deferred.recall and work.room > 0:
+        while deferred.cache_lookups and work.room > 0:
             look_up(work, live, deferred)
         while deferred.queue and work.room > 0:
-            work.room -= 1 + state.queue_more(live) // ITEMS_OF_A_UNIT
+            work.room -= 1 + state.queue_more(live) // ITEMS_PER_WORK_UNIT
         state.end_turn(workflow)
 
 
@@ -82,9 +84,9 @@ def _make_ready(work: StepContext, live: LiveWorkflow, name: str, first: int) ->
     task = live.tasks[name]
     for number in range(first, len(task.items)):
         item = task.items[number]
-        if task.is_due(item):
+        if task.awaits_retry(item):
             if work.room <= 0:
-                work.state.put_off(live).again.appendleft((name, number))
+                work.state.deferred_work_for(live).retries.appendleft((name, number))
                 return
             work.room -= 1
             work.emit(ev.ItemReady(AttemptId(live.row.id, name, number, item.number)))
@@ -99,7 +101,7 @@ def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
     workflow, spec = live.row.id, live.dag.tasks[name]
     is_approved = live.tasks[name].row.approval is not None
     try:
-        if spec.when and not is_approved and not is_true(live, spec, work.meter):
+        if spec.when and not is_approved and not evaluate_when(live, spec, work.meter):
             cause = Cause("expression", f"the `when` condition is false: {spec.when}")
             work.emit(ev.TaskEnded(workflow, name, "skipped", cause, _is_blocked(live, name)))
             return
@@ -112,7 +114,7 @@ def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
     if spec.approve and item_count and not is_approved:
         work.emit(ev.ApprovalAsked(workflow, name, spec.approve))
         return
-    work.room -= item_count // ITEMS_OF_A_UNIT
+    work.room -= item_count // ITEMS_PER_WORK_UNIT
     work.emit(ev.TaskOpened(workflow, name, item_count, foreach))
     if item_count == 0:
         work.emit(ev.TaskEnded(workflow, name, "succeeded", None))
@@ -150,7 +152,7 @@ def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
     assert located is not None
     live, _, item = located
     spec = live.dag.tasks[attempt.task]
-    if live.is_doomed(attempt.task):
+    if live.is_aborted(attempt.task):
         work.emit(ev.ItemEnded(attempt, *_aborted_outcome(live.row, cause)))
     elif cause.kind in REQUEUED_CAUSES:
         work.emit(ev.ItemReady(attempt))
@@ -224,7 +226,7 @@ def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
     if event.state == "failed" and not live.is_finally(attempt.task):
         _fail_fast(work, live, attempt.task)
     elif task.vertex.spec.cache is not None and event.state == "succeeded" and event.result is None:
-        keep(work, live, task, attempt)
+        store_result(work, live, task, attempt)
     if task.left == 0 and task.row.state == "open":
         work.emit(ev.TaskEnded(attempt.workflow, attempt.task, *_task_result(task)))
 
@@ -247,7 +249,7 @@ def _fail_fast(work: StepContext, live: LiveWorkflow, task: str) -> None:
     cause = live.tasks[task].row.cause
     if cause is None or live.row.verdict or not live.main_left:
         return
-    if live.dag.spec.fail_fast and not live.dag.is_excused(task):
+    if live.dag.spec.fail_fast and not live.dag.is_failure_allowed(task):
         work.emit(ev.WorkflowDoomed(live.row.id, "failed", False, replace(cause, task=task), ""))
 
 
@@ -259,11 +261,11 @@ def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
     live = work.state.workflows[event.workflow]
     if event.state == "failed" and not live.is_finally(event.task):
         _fail_fast(work, live, event.task)
-    ended, end = event.task, live.tasks[event.task].end
+    ended, end = event.task, live.tasks[event.task].outcome
     for child, ends in live.tasks[ended].vertex.children:
         task = live.tasks[child]
-        if task.vertex.hears_all:
-            if not task.unheard:
+        if task.vertex.awaits_all_needs:
+            if not task.unfinished_needs:
                 _evaluate_task(work, live, child, task.vertex.spec.needs)
         elif end not in ends:
             _evaluate_task(work, live, child, [need for need in task.vertex.spec.needs if need.task == ended])
@@ -276,7 +278,7 @@ def _evaluate_tasks(work: StepContext, live: LiveWorkflow, names: Sequence[str])
     """Evaluate the dependencies of each named task in order, deferring the tasks that exceed the step's budget."""
     for position, name in enumerate(names):
         if work.room <= 0:
-            work.state.put_off(live).judge.extend(names[position:])
+            work.state.deferred_work_for(live).evaluations.extend(names[position:])
             return
         _evaluate_task(work, live, name, live.dag.tasks[name].needs)
 
@@ -288,20 +290,20 @@ def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs: Sequ
     that may have ended since the last evaluation. If the step's budget is used up, the evaluation is deferred.
     """
     task = live.tasks[name]
-    if task.row.state != "waiting" or live.is_doomed(name):
+    if task.row.state != "waiting" or live.is_aborted(name):
         return
     if live.is_finally(name) and not live.row.finalizing:
         return
-    if task.vertex.hears_all and task.unheard:
+    if task.vertex.awaits_all_needs and task.unfinished_needs:
         return
     if work.room <= 0:
-        work.state.put_off(live).judge.append(name)
+        work.state.deferred_work_for(live).evaluations.append(name)
         return
     work.room -= 1
     for need in needs:
         parent = live.tasks[need.task]
-        if parent.row.state in TERMINAL and not is_met(need, parent.end):
-            how = "skipped after a failure" if parent.end == "blocked" else parent.row.state
+        if parent.row.state in TERMINAL and not is_met(need, parent.outcome):
+            how = "skipped after a failure" if parent.outcome == "blocked" else parent.row.state
             cause = Cause("need", f"{need.task} {how}, but the required outcome is {need.outcome}", task=need.task)
             work.emit(ev.TaskEnded(live.row.id, name, "skipped", cause, _is_blocked(live, name)))
             return
@@ -315,7 +317,9 @@ def _is_blocked(live: LiveWorkflow, name: str) -> bool:
     This is computed only for tasks where the distinction matters (`Vertex.hears_all`).
     """
     vertex = live.tasks[name].vertex
-    return vertex.hears_all and any(live.tasks[need.task].end in BLOCKS for need in vertex.spec.needs)
+    return vertex.awaits_all_needs and any(
+        live.tasks[need.task].outcome in BLOCKING_OUTCOMES for need in vertex.spec.needs
+    )
 
 
 def abort_workflow(work: StepContext, event: ev.WorkflowDoomed) -> None:
@@ -326,11 +330,11 @@ def abort_workflow(work: StepContext, event: ev.WorkflowDoomed) -> None:
     """
     live = work.state.workflows[event.workflow]
     _abort_remaining(work, live, 0, 0)
-    if event.workflow in work.state.unfinished:
+    if event.workflow in work.state.deferred_work:
         cause = _abort_cause(event.cause)
-        active = [attempt for _, attempt, holder in work.state.holders.of(live.tenant.path) if holder is live]
+        active = [attempt for _, attempt, holder in work.state.allocations.of(live.tenant.path) if holder is live]
         for attempt in active[: work.state.limits.portion_count]:  # the deferred pass reaches the others soon
-            if live.is_doomed(attempt.task):
+            if live.is_aborted(attempt.task):
                 _stop_item(work, attempt, live.tasks[attempt.task].items[attempt.item], cause)
     _end_if_complete(work, live)
 
@@ -340,26 +344,26 @@ def _abort_remaining(work: StepContext, live: LiveWorkflow, first: int, first_it
 
     Start at item `first_item` of the task with index `first`.
     """
-    row, names, deferred = live.row, live.dag.names, work.state.unfinished.get(live.row.id)
-    if deferred is not None and deferred.again:  # a manual retry must first finish making its items ready
-        deferred.settle = first, first_item
+    row, names, deferred = live.row, live.dag.names, work.state.deferred_work.get(live.row.id)
+    if deferred is not None and deferred.retries:  # a manual retry must first finish making its items ready
+        deferred.finalize_from = first, first_item
         return
     assert row.cause is not None, row.handle
     cause = _abort_cause(row.cause)
     for order in range(first, len(names)):
         name, task = names[order], live.tasks[names[order]]
-        if task.row.state in TERMINAL or not live.is_doomed(name):
+        if task.row.state in TERMINAL or not live.is_aborted(name):
             continue
         number = 0
         for number in range(first_item if order == first else 0, len(task.items)):
             item = task.items[number]
-            if item.state in LOOSE:
+            if item.state in ABORTABLE_STATES:
                 if work.room <= 0:
                     break
                 work.room -= 1
                 _stop_item(work, AttemptId(row.id, name, number, item.number), item, cause)
         if work.room <= 0:
-            work.state.put_off(live).settle = (order, number)
+            work.state.deferred_work_for(live).finalize_from = (order, number)
             return
         if task.row.state in ("waiting", "unapproved"):
             work.room -= 1
@@ -368,7 +372,7 @@ def _abort_remaining(work: StepContext, live: LiveWorkflow, first: int, first_it
 
 def _abort_cause(cause: Cause) -> Cause:
     """Convert the cause of a workflow's abort into the cause to record for each stopped item."""
-    kind: CauseKind = cause.kind if cause.kind in DOOMED_CAUSES else "fail-fast"
+    kind: CauseKind = cause.kind if cause.kind in CANCELLATION_CAUSES else "fail-fast"
     prefix = f"{cause.task} failed: " if cause.task else ""
     return Cause(kind, prefix + cause.message, task=cause.task)
 

@@ -27,8 +27,8 @@ from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Cause
 from ffd.core.state.apply import State
 from ffd.core.state.reload import load_ended
-from ffd.core.workflow.live import WRONG, LiveWorkflow
-from ffd.core.workflow.retry_plan import discarded_results_error, not_ended, plan_retry
+from ffd.core.workflow.live import RETRYABLE_STATES, LiveWorkflow
+from ffd.core.workflow.retry_plan import discarded_results_error, not_finished_error, plan_retry
 from ffd.core.workflow.spec_diff import diff_spec
 from ffd.errors import Refusal, Unavailable
 
@@ -111,7 +111,7 @@ def retry(work: StepContext, command: Retry) -> None:
     if _answered_before(work, command, command.workflow):
         return
     if command.workflow in state.workflows:
-        work.answer(not_ended(state.workflows[command.workflow].row))
+        work.answer(not_finished_error(state.workflows[command.workflow].row))
         return
     loaded = _loaded(command, state)
     if loaded is None:
@@ -134,7 +134,7 @@ def retry(work: StepContext, command: Retry) -> None:
         if plan.lost and not command.may_lose:
             raise discarded_results_error(row, plan.lost)
     except Refusal as refusal:
-        state.let_go(row.id)
+        state.unload_workflow(row.id)
         work.answer(refusal)
         return
     waiting = tuple(name for name in plan.waiting if name in live.tasks)
@@ -187,7 +187,7 @@ def _first_items(
             later.append(name)
         else:
             budget -= len(task_items)
-            items.extend((name, number) for number, item in enumerate(task_items) if item.state in WRONG)
+            items.extend((name, number) for number, item in enumerate(task_items) if item.state in RETRYABLE_STATES)
     return tuple(items), tuple(later)
 
 

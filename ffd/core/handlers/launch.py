@@ -8,25 +8,25 @@ from __future__ import annotations
 
 from ffd.core import effects
 from ffd.core import events as ev
-from ffd.core.cache.cache_key import texts_of
+from ffd.core.cache.cache_key import render_task
 from ffd.core.cluster.node_health import longest_ms, quarantine_timer
 from ffd.core.expr import ExprError
-from ffd.core.handlers.queue_timeouts import judge_workflow, recheck_feasibility, watch_all
+from ffd.core.handlers.queue_timeouts import check_workflow_feasibility, recheck_feasibility, watch_all
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Attempt, AttemptId, Cause, Item, Timer
 from ffd.core.reports import Recovered
 from ffd.core.spec import Retry, Task
-from ffd.core.workflow.dag import has_queue_clock
+from ffd.core.workflow.dag import has_queue_timer
 from ffd.core.workflow.live import LiveWorkflow
 
-LOST_COUNT = 1_000_000_000  # workflow IDs to skip after data loss; more than the lost commits can have used
-LOST_HANDLES_COUNT = 1_000  # after data loss, run numbers continue after the next multiple of this value
+SKIPPED_IDS_COUNT = 1_000_000_000  # workflow IDs to skip after data loss; more than the lost commits can have used
+SKIPPED_HANDLES_COUNT = 1_000  # after data loss, run numbers continue after the next multiple of this value
 
 
 def begin(work: StepContext, event: ev.ItemAdmitted) -> None:
     """Build the launch request for an admitted item. If an expression fails, the attempt fails before it starts."""
     try:
-        request = make_order(work, event.attempt)
+        request = build_launch_request(work, event.attempt)
     except ExprError as error:
         cause = Cause("input", str(error))
         work.emit(ev.AttemptEnded(event.attempt, "failed", cause, {}))
@@ -41,7 +41,7 @@ def start(work: StepContext, event: ev.AttemptLaunching) -> None:
     task = _timed_task(work, event.attempt)
     if task is None:
         return
-    if has_queue_clock(task):
+    if has_queue_timer(task):
         work.effect(effects.ClearTimers(_queue_timer_id(event.attempt)))
     if task.timeouts.start_ms:
         work.effect(effects.SetTimer(Timer("start", event.attempt), work.now_ms + task.timeouts.start_ms))
@@ -91,7 +91,7 @@ def watch_reopened(work: StepContext, event: ev.WorkflowReopened) -> None:
     """Restart the workflow timeout and the queue timers of ready items after a manual retry."""
     live = work.state.workflows[event.workflow]
     _workflow_timer(work, live)
-    judge_workflow(work, live)
+    check_workflow_feasibility(work, live)
     watch_all(work, live)
 
 
@@ -102,7 +102,7 @@ def forget(work: StepContext, event: ev.WorkflowForgotten) -> None:
 # ---------------------------------------------------------------------------------------------- launch requests
 
 
-def make_order(work: StepContext, attempt: AttemptId) -> effects.Launch:
+def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
     """Build the launch request, which holds everything that a runtime needs to start the attempt.
 
     The same stored state always produces the same request. Raise `ExprError` if an expression cannot be evaluated.
@@ -112,7 +112,7 @@ def make_order(work: StepContext, attempt: AttemptId) -> effects.Launch:
     live, live_task, _, running = current
     task, has_expressions = live_task.vertex.spec, live_task.vertex.has_expressions
     shared = work.contents.setdefault((attempt.workflow, attempt.task), {}) if has_expressions else {}
-    argv, with_, env, files, workdir, checkpoint_path = texts_of(live, live_task, attempt.item, shared)
+    argv, with_, env, files, workdir, checkpoint_path = render_task(live, live_task, attempt.item, shared)
     return effects.Launch(
         attempt,
         live.handle,
@@ -177,7 +177,7 @@ def recovered(work: StepContext, report: Recovered) -> None:
     """
     if not work.state.has_node_rows:
         work.emit(ev.NodesChanged(work.state.nodes))
-    for attempt, running, live in work.state.reserved():
+    for attempt, running, live in work.state.active_attempts():
         item = live.tasks[attempt.task].items[attempt.item]
         _resend_effects(work, attempt, item, running, live)
     recheck_feasibility(work, report)
@@ -194,10 +194,10 @@ def recovered(work: StepContext, report: Recovered) -> None:
             work.effect(effects.Stop(attempt, rank + 1, 0, "cancelled"))
     if report.is_after_loss:
         # Use the timestamp as a lower bound, so that IDs are not reused even if the store loses all its data.
-        next_workflow = max(work.state.next_workflow + LOST_COUNT, work.now_ms)
+        next_workflow = max(work.state.next_workflow + SKIPPED_IDS_COUNT, work.now_ms)
         highest = max(work.state.numbers.values(), default=0)
         first_number = (
-            (highest // LOST_HANDLES_COUNT + 1) * LOST_HANDLES_COUNT + 1 if highest else 0
+            (highest // SKIPPED_HANDLES_COUNT + 1) * SKIPPED_HANDLES_COUNT + 1 if highest else 0
         )  # etl.7 -> etl.1001
         work.emit(ev.NumbersSkipped(next_workflow, first_number))
 
@@ -231,7 +231,7 @@ def _launch_again(work: StepContext, attempt: AttemptId, item: Item, task: Task)
     One invalid task must not prevent the daemon from starting.
     """
     try:
-        work.effect(make_order(work, attempt))
+        work.effect(build_launch_request(work, attempt))
     except ExprError as error:
         work.emit(ev.AttemptStopping(attempt, Cause("input", str(error)), work.stop_grace_ms(task)))
         return

@@ -23,7 +23,7 @@ from ffd.core.text import did_you_mean, duration_text
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.errors import Refusal
 
-WHY_CHARS = 500
+MAX_REASON_CHARS = 500
 
 
 def cordon(work: StepContext, command: Cordon) -> None:
@@ -77,7 +77,7 @@ def victims(state: State, names: Iterable[str]) -> list[Victim]:
     nodes = frozenset(names)
     return [
         Victim(attempt, running, live)
-        for attempt, running, live in state.reserved()
+        for attempt, running, live in state.active_attempts()
         if running.stop_cause is None and any(place.node in nodes for place in running.places)
     ]
 
@@ -89,8 +89,8 @@ def select(state: State, nodes: Iterable[str], labels: Mapping[str, str]) -> tup
     """
     selected: dict[str, None] = {}
     for name in nodes:
-        if name not in state.space.nodes and name not in state.health.marks:
-            hint = did_you_mean(name, list(state.space.nodes)[:10_000]) or "run `ffd nodes` to list all nodes"
+        if name not in state.capacity.nodes and name not in state.health.marks:
+            hint = did_you_mean(name, list(state.capacity.nodes)[:10_000]) or "run `ffd nodes` to list all nodes"
             return Refusal(f"node {name[:80]!r} not found", code="not_found", field="nodes", hint=hint)
         selected[name] = None
     if labels:
@@ -109,9 +109,11 @@ def _target_nodes(work: StepContext, command: OfNodes, why: str = "") -> tuple[s
 
     If the command is invalid or its idempotency key was already used, send the response and return an empty tuple.
     """
-    if len(why) > WHY_CHARS:
+    if len(why) > MAX_REASON_CHARS:
         work.answer(
-            Refusal(f"the reason has {len(why)} characters, but the limit is {WHY_CHARS}", code="limit", field="why")
+            Refusal(
+                f"the reason has {len(why)} characters, but the limit is {MAX_REASON_CHARS}", code="limit", field="why"
+            )
         )
         return ()
     names = select(work.state, command.nodes, command.labels)
@@ -139,10 +141,12 @@ def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_ag
     nodes = frozenset(names)
     stopping = sum(
         running.stop_cause is not None and any(place.node in nodes for place in running.places)
-        for _, running, _ in work.state.reserved()
+        for _, running, _ in work.state.active_attempts()
     )
     closed = {
-        space.node.name: condition_text(space.node) for space in work.state.space.unwell if space.node.name in nodes
+        space.node.name: condition_text(space.node)
+        for space in work.state.capacity.unhealthy
+        if space.node.name in nodes
     }
     return NodesMarked(names, stopping, is_again, closed if isinstance(command, Uncordon) else {})
 
@@ -153,7 +157,7 @@ def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_ag
 def node_failed(work: StepContext, event: ev.NodeFailed) -> None:
     """Quarantine a node that has failed too often or has failed again during probation."""
     state = work.state
-    closed_ms = quarantine_ms(state.health, event.node, state.space.nodes, state.policy, work.now_ms)
+    closed_ms = quarantine_ms(state.health, event.node, state.capacity.nodes, state.policy, work.now_ms)
     if closed_ms:
         why = f"{failures_text(state.health.mark(event.node))}; no new work for {duration_text(closed_ms)}"
         work.emit(ev.NodeQuarantined(event.node, work.now_ms + closed_ms, why))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ffd.core.commands import Command
-from ffd.core.quota.admission import QuotaBlock, check_quota, closed_by
+from ffd.core.quota.admission import QuotaBlock, check_quota, disabled_by
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW, Tenant
 from ffd.core.state.apply import State
 from ffd.core.text import did_you_mean
@@ -57,10 +57,10 @@ def refuse_if_too_many_tenants(state: State, *paths: str) -> Refusal | None:
     """Return an error if creating the tenants on these paths would exceed `limits.tenants_count`."""
     tenancy, bound = state.tenancy, state.limits.tenants_count
     new = tenancy.new_count(*paths)
-    if not new or len(tenancy.nodes) + new <= bound or tenancy.least_count(*paths) <= bound:
+    if not new or len(tenancy.nodes) + new <= bound or tenancy.count_without_idle(*paths) <= bound:
         return None
     return Refusal(
-        f"adding this tenant would exceed the tenants_count limit ({tenancy.least_count()} of {bound} in use)",
+        f"adding this tenant would exceed the tenants_count limit ({tenancy.count_without_idle()} of {bound} in use)",
         code="limit",
         field="limits.tenants_count",
         hint="use an existing project, or raise the limit",
@@ -74,7 +74,7 @@ def refuse_by_tenant(state: State, project: str) -> Refusal | None:
     creating the tenant would exceed the tenant limit.
     """
     tenant = _nearest(state, project)
-    disabled = closed_by(tenant)
+    disabled = disabled_by(tenant)
     if disabled is not None:
         return Refusal(
             f"tenant {disabled.label} is disabled",

@@ -16,7 +16,7 @@ from ffd.core import events as ev
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import AttemptId, Timer
 from ffd.core.scheduler.feasibility import unschedulable_reason
-from ffd.core.workflow.dag import has_queue_clock
+from ffd.core.workflow.dag import has_queue_timer
 from ffd.core.workflow.live import LiveWorkflow
 
 
@@ -40,7 +40,7 @@ def watch_again(work: StepContext, event: ev.WorkflowResumed | ev.WorkflowDoomed
 def watch_all(work: StepContext, live: LiveWorkflow) -> None:
     """Set the queue timers of all ready items in the workflow that can still start."""
     for name, task in live.tasks.items():
-        if task.vertex.is_timed and task.row.state == "open" and not live.is_doomed(name):
+        if task.vertex.is_timed and task.row.state == "open" and not live.is_aborted(name):
             watch(work, live, name, (number for number, item in enumerate(task.items) if item.state == "ready"))
 
 
@@ -51,7 +51,7 @@ def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[in
     a stored start time is in the future because the clock was set back, the timer counts from now.
     """
     task, items = live.dag.tasks[name], live.tasks[name].items
-    if not has_queue_clock(task):
+    if not has_queue_timer(task):
         return
     for number in numbers:
         since_ms = live.waits_since_ms(name, number)
@@ -65,19 +65,19 @@ def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[in
             work.effect(effects.SetTimer(Timer("wait", attempt), since_ms + task.gang.wait_ms))
 
 
-def begin_turns(work: StepContext) -> None:
+def mark_queued_items(work: StepContext) -> None:
     """Emit `ItemQueued` for the items that got a `max_parallel` slot in this step but were not admitted.
 
     This runs at the end of a step and marks the start of each item's queue time.
     """
     state = work.state
-    turns, state.turns = state.turns, []
+    turns, state.slot_grants = state.slot_grants, []
     for workflow, name, numbers in turns:
         live = state.workflows.get(workflow)
         items = live.tasks[name].items if live is not None else ()
         for number in numbers:
             item = items[number] if number < len(items) else None
-            if live is None or item is None or item.state != "ready" or not live.holds_place(name, number):
+            if live is None or item is None or item.state != "ready" or not live.holds_slot(name, number):
                 continue
             if item.queued_at_ms != work.now_ms:  # skip duplicates
                 work.emit(ev.ItemQueued(AttemptId(workflow, name, number, item.number)))
@@ -86,7 +86,7 @@ def begin_turns(work: StepContext) -> None:
 # ------------------------------------------------------------------------------------------------- infeasible tasks
 
 
-def judge_opened(work: StepContext, event: ev.TaskOpened) -> None:
+def check_task_feasibility(work: StepContext, event: ev.TaskOpened) -> None:
     live = work.state.workflows[event.workflow]
     if live.dag.has_bounds:
         _update_feasibility(work, live, event.task)
@@ -95,10 +95,10 @@ def judge_opened(work: StepContext, event: ev.TaskOpened) -> None:
 def recheck_feasibility(work: StepContext, cause: object) -> None:
     """Re-evaluate which tasks can ever run, after a change to the nodes, quotas or tenants."""
     for live in work.state.workflows.values():
-        judge_workflow(work, live)
+        check_workflow_feasibility(work, live)
 
 
-def judge_workflow(work: StepContext, live: LiveWorkflow) -> None:
+def check_workflow_feasibility(work: StepContext, live: LiveWorkflow) -> None:
     for name in live.dag.names if live.dag.has_bounds else ():
         _update_feasibility(work, live, name)
 
@@ -108,5 +108,5 @@ def _update_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> Non
     if task.row.state != "open" or not (vertex.spec.max_parallel or live.dag.spec.max_parallel):
         return
     is_infeasible = bool(unschedulable_reason(work.state, live.tenant, vertex.spec))
-    if is_infeasible != (vertex.order in live.hopeless):
-        work.state.set_hopeless(live, name, is_hopeless=is_infeasible)
+    if is_infeasible != (vertex.order in live.infeasible):
+        work.state.set_infeasible(live, name, is_infeasible=is_infeasible)

@@ -19,7 +19,7 @@ from ffd.core.cluster.gpu_assignment import place_on
 from ffd.core.cluster.node_health import blamed_node, end_at_ms, proven_nodes
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import (
-    DOOMED_CAUSES,
+    CANCELLATION_CAUSES,
     RUNTIME_CAUSES,
     Attempt,
     AttemptId,
@@ -32,10 +32,10 @@ from ffd.core.model import (
     Timer,
 )
 from ffd.core.spec import Task
-from ffd.core.state.indexes import Current
+from ffd.core.state.indexes import AttemptLookup
 from ffd.core.text import duration_text
 from ffd.core.workflow.live import LiveWorkflow
-from ffd.core.workflow.outputs import OutputFault, never_set, read_outputs, size_bytes
+from ffd.core.workflow.outputs import OutputError, missing_output_warnings, read_outputs, size_bytes
 from ffd.errors import Refusal
 
 FEW_NODES_COUNT = 16  # an inventory up to this size is always stored in full
@@ -71,7 +71,7 @@ def _is_active_rank(live: Attempt, rank: int) -> bool:
 
 
 def _correct_place(
-    work: StepContext, attempt_id: AttemptId, current: Current, rank: int, reported: Place | None
+    work: StepContext, attempt_id: AttemptId, current: AttemptLookup, rank: int, reported: Place | None
 ) -> None:
     """Update a replica's placement if the runtime chose a different node or different GPUs.
 
@@ -83,7 +83,7 @@ def _correct_place(
         reported.node == recorded.node and (reported.gpus, reported.mig) in (((), ()), (recorded.gpus, recorded.mig))
     ):
         return
-    place = place_on(work.state.space.nodes.get(reported.node), reported, task.vertex.spec.resources)
+    place = place_on(work.state.capacity.nodes.get(reported.node), reported, task.vertex.spec.resources)
     if place != recorded:
         work.emit(ev.ReplicaMoved(attempt_id, rank, place))
 
@@ -115,7 +115,7 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
     _replica_ended(work, report.attempt, current, report.rank, code, cause, outputs, warnings, report.metrics)
 
 
-def _warnings(errors: Mapping[str, OutputFault]) -> dict[str, str]:
+def _warnings(errors: Mapping[str, OutputError]) -> dict[str, str]:
     """Format the first few output errors as warnings. An output file can contain any number of invalid lines."""
     return {name[:WARNING_CHARS]: str(error)[:WARNING_CHARS] for name, error in islice(errors.items(), WARNINGS_COUNT)}
 
@@ -137,7 +137,7 @@ def launch_failed(work: StepContext, report: reports.LaunchFailed) -> None:
 def _replica_ended(
     work: StepContext,
     attempt_id: AttemptId,
-    current: Current,
+    current: AttemptLookup,
     rank: int,
     code: int,
     cause: Cause | None,
@@ -179,7 +179,7 @@ def _all_warnings(attempt: Attempt, task: Task, outputs: dict[str, Any], warning
     """
     if attempt.warnings:
         warnings = {**{name: text for name, text in attempt.warnings.items() if name not in outputs}, **warnings}
-    return {**never_set(task, {**attempt.outputs, **outputs}), **warnings} if task.outputs else warnings
+    return {**missing_output_warnings(task, {**attempt.outputs, **outputs}), **warnings} if task.outputs else warnings
 
 
 def _update_node_health(
@@ -222,7 +222,7 @@ def _outcome(attempt: Attempt, cause: Cause | None) -> tuple[Outcome, Cause | No
         return "succeeded", None
     if stopped.kind == "timeout" and cause is not None and len(attempt.places) == 1:
         stopped = replace(stopped, rank=0, tail=cause.tail, node=cause.node)  # the log tail shows where it hung
-    return ("cancelled" if stopped.kind in DOOMED_CAUSES else "failed"), stopped
+    return ("cancelled" if stopped.kind in CANCELLATION_CAUSES else "failed"), stopped
 
 
 def _cause_of(report: reports.ReplicaExited, attempt: Attempt, tail_bytes: int) -> Cause | None:
@@ -265,7 +265,7 @@ def outputs_reported(work: StepContext, report: reports.OutputsReported) -> None
     live, _, _, attempt = current
     pairs = report.outputs.items()
     outputs, errors = read_outputs(live.dag.tasks[report.attempt.task], pairs, attempt.outputs, work.state.limits)
-    fatal = next((error for error in errors.values() if not error.is_slip), None)
+    fatal = next((error for error in errors.values() if not error.is_warning), None)
     if fatal is not None:
         work.answer(Refusal(str(fatal), code=fatal.code, field=fatal.field))
         return
@@ -348,7 +348,7 @@ def _wait_timer(work: StepContext, report: reports.TimerFired) -> None:
         return
     wait_ms, since_ms = live.dag.tasks[attempt.task].gang.wait_ms, live.waits_since_ms(attempt.task, attempt.item)
     if since_ms is not None and _is_due(work, report.timer, since_ms + wait_ms):
-        work.state.accept_less(live, attempt.task, attempt.item)
+        work.state.allow_smaller_gang(live, attempt.task, attempt.item)
 
 
 def _run_timer(work: StepContext, report: reports.TimerFired) -> None:
@@ -389,7 +389,7 @@ def _time_out(work: StepContext, attempt: AttemptId, live: LiveWorkflow, cause: 
 
 def _workflow_timer(work: StepContext, report: reports.TimerFired) -> None:
     live = work.state.workflows.get(report.timer.attempt.workflow)
-    if live is None or live.row.finalizing or (live.row.verdict and not live.spared):
+    if live is None or live.row.finalizing or (live.row.verdict and not live.failure_handlers):
         return
     if _is_due(work, report.timer, live.row.started_at_ms + live.dag.spec.timeout_ms):
         before = f", after {live.row.cause.task} had failed" if live.row.cause else ""

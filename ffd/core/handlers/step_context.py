@@ -12,7 +12,7 @@ from ffd.core.events import AnyEvent
 from ffd.core.expr import Meter
 from ffd.core.model import AttemptId
 from ffd.core.spec import Task
-from ffd.core.state.apply import Instant, State
+from ffd.core.state.apply import State, TimestampMs
 from ffd.errors import FfdError
 
 
@@ -37,7 +37,7 @@ class StepContext:
     def __init__(self, state: State, now_ms: int) -> None:
         self.state = state
         self.now_ms = now_ms
-        self._at_ms: Instant = now_ms
+        self._at_ms: TimestampMs = now_ms
         self.events: list[AnyEvent] = []
         self.effects: list[AnyEffect] = []
         self.answers: list[tuple[int, Answer | FfdError | None]] = []

@@ -12,7 +12,7 @@ from ffd.core.events import KeyRemembered, SpecAdded, WorkflowAccepted, Workflow
 from ffd.core.handlers.preconditions import key_scope, refuse_by_tenant, refuse_if_full, refuse_reuse
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.quota.admission import permanent_quota_block
-from ffd.core.scheduler.feasibility import never_fits
+from ffd.core.scheduler.feasibility import infeasible_reason
 from ffd.core.spec import Resources
 from ffd.core.state.apply import State
 from ffd.core.text import some
@@ -34,7 +34,7 @@ def submit(work: StepContext, command: Submit) -> None:
     if refusal is not None:
         work.answer(refusal)
         return
-    state.draft = command.draft
+    state.prebuilt = command.draft
     if command.spec_digest not in state.dags:
         work.emit(SpecAdded(command.spec_digest, spec))
     dag = state.dags[command.spec_digest]
@@ -57,7 +57,7 @@ def submit(work: StepContext, command: Submit) -> None:
             command.file_digests,
         )
     )
-    state.draft = None
+    state.prebuilt = None
     if scope:
         work.emit(KeyRemembered(scope, command.payload_digest, workflow))
     work.emit(WorkflowStarted(workflow))
@@ -76,7 +76,7 @@ def _warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
         if gang.replicas == 1 and ask == NOTHING and not tenant.has_quota:
             continue
         block = permanent_quota_block(state.tenancy, tenant, ask, gang.min_replicas or gang.replicas)
-        reason = block.text() if block else never_fits(state, tasks[0])
+        reason = block.text() if block else infeasible_reason(state, tasks[0])
         if reason:
             names = some([task.name for task in tasks])
             warnings.append(f"task{'s' if len(tasks) > 1 else ''} {names} will never run here: {reason}")

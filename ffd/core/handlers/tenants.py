@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from ffd.core.commands import OfTenants, RemoveTenant, SetQuota, SetTenant, TenantSet
+from ffd.core.commands import AnyTenantCommand, RemoveTenant, SetQuota, SetTenant, TenantSet
 from ffd.core.document.scalars import PROJECT, PROJECT_CHARS
 from ffd.core.events import KeyRemembered, QuotaChanged, TenantChanged, TenantMoved, TenantRemoved, UsageNoted
 from ffd.core.handlers.preconditions import key_scope, refuse_if_too_many_tenants, refuse_reuse
@@ -176,7 +176,7 @@ def _refuse_removal(work: StepContext, path: str) -> Refusal | None:
 
 def note_usage(work: StepContext) -> None:
     """Record a periodic snapshot of the tenants' decayed usage, if usage decay is enabled and a snapshot is due."""
-    usage = work.state.tenancy.past_to_note()
+    usage = work.state.tenancy.decay_snapshot()
     if usage:
         work.emit(UsageNoted(work.state.now_ms, usage))
 
@@ -190,7 +190,7 @@ def refuse_path(path: str, field: str = "tenant") -> Refusal | None:
     )
 
 
-def _answered_before(work: StepContext, command: OfTenants) -> bool:
+def _answered_before(work: StepContext, command: AnyTenantCommand) -> bool:
     scope = key_scope(command)
     if scope not in work.state.keys:
         return False
@@ -198,7 +198,7 @@ def _answered_before(work: StepContext, command: OfTenants) -> bool:
     return True
 
 
-def _done(work: StepContext, command: OfTenants) -> None:
+def _done(work: StepContext, command: AnyTenantCommand) -> None:
     scope = key_scope(command)
     if scope:
         work.emit(KeyRemembered(scope, command.payload_digest, 0))

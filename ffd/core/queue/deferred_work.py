@@ -19,8 +19,8 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final
 
-FREED_COUNT: Final = 20_000  # Freeing one object takes about 0.2 microseconds.
-FEW_COUNT: Final = 1_000  # Lists up to this length are freed immediately.
+MAX_FREES_PER_STEP: Final = 20_000  # Freeing one object takes about 0.2 microseconds.
+DEFER_THRESHOLD: Final = 1_000  # Lists up to this length are freed immediately.
 
 
 class DeferredWork:
@@ -35,25 +35,27 @@ class DeferredWork:
             have finished or are stopping.
     """
 
-    __slots__ = ("again", "judge", "queue", "recall", "settle")
+    __slots__ = ("cache_lookups", "evaluations", "finalize_from", "queue", "retries")
 
     def __init__(self) -> None:
-        self.again: deque[tuple[str, int]] = deque()
-        self.judge: deque[str] = deque()
+        self.retries: deque[tuple[str, int]] = deque()
+        self.evaluations: deque[str] = deque()
         self.queue: deque[tuple[str, Sequence[int]]] = deque()
-        self.recall: deque[tuple[str, Sequence[int]]] = deque()
-        self.settle: tuple[int, int] | None = None
+        self.cache_lookups: deque[tuple[str, Sequence[int]]] = deque()
+        self.finalize_from: tuple[int, int] | None = None
 
     def __bool__(self) -> bool:
-        return bool(self.again or self.judge or self.queue or self.recall or self.settle is not None)
+        return bool(
+            self.retries or self.evaluations or self.queue or self.cache_lookups or self.finalize_from is not None
+        )
 
     def is_queued(self, name: str, number: int) -> bool:
         """Return whether a ready item has already been added to the ready queue."""
-        return not any(name == task and number in numbers for task, numbers in (*self.queue, *self.recall))
+        return not any(name == task and number in numbers for task, numbers in (*self.queue, *self.cache_lookups))
 
-    def recalled(self, name: str) -> frozenset[int]:
+    def awaiting_cache_lookup(self, name: str) -> frozenset[int]:
         """Return the indices of the task's items that still need a cache lookup."""
-        return frozenset(number for task, numbers in self.recall if task == name for number in numbers)
+        return frozenset(number for task, numbers in self.cache_lookups if task == name for number in numbers)
 
 
 class DeferredFrees:
@@ -69,12 +71,12 @@ class DeferredFrees:
 
     def add(self, objects: Sequence[Any]) -> None:
         """Schedule objects to be freed. A list is emptied in place, so the caller must not use it afterward."""
-        if len(objects) > FEW_COUNT:
+        if len(objects) > DEFER_THRESHOLD:
             self._lists.append(objects if isinstance(objects, list) else list(objects))
 
     def free(self) -> None:
         """Free one batch of objects."""
-        budget = FREED_COUNT
+        budget = MAX_FREES_PER_STEP
         while self._lists and budget > 0:
             last = self._lists[-1]
             count = min(budget, len(last))

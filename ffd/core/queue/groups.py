@@ -36,10 +36,10 @@ from ffd.core.spec import Gang, Resources
 
 NOWHERE: Final = 1 << 62  # larger than any task index
 # After this many consecutive stale entries, check whether their whole workflow has stopped and can be dropped in bulk.
-MANY_COUNT: Final = 64
+BULK_DROP_THRESHOLD: Final = 64
 # Compaction checks every entry in lanes up to this size. In larger lanes, it drops only stopped workflows.
-EXACT_COUNT: Final = 10_000
-COMPACT_COUNT: Final = 1024  # Smaller lanes are never compacted.
+MAX_EXACT_COMPACTION_SIZE: Final = 10_000
+MIN_COMPACTION_SIZE: Final = 1024  # Smaller lanes are never compacted.
 
 # A queue entry describes one ready item, and the smallest entry is scheduled first. Entries are plain tuples for speed.
 # Fields after ENTRY_ITEM never affect the order of two different items.
@@ -63,7 +63,7 @@ class EligibilitySource(ABC):
     @abstractmethod
     def is_eligible(self, entry: Entry, lane: Lane) -> bool: ...
 
-    leaving: DeferredFrees
+    deferred_frees: DeferredFrees
 
     @abstractmethod
     def runs_from(self, workflow: int) -> int:
@@ -110,12 +110,12 @@ class UndoLog:
         """Record that an entry was removed from a lane. For speed, the caller must check `is_open` first."""
         self.undo.append(partial(lane.put_back, entry))
 
-    def changes(self, marked: object, field: str) -> None:
+    def save_attribute(self, marked: object, field: str) -> None:
         """Save an attribute of a shape, lane or tenant before it is modified, if a dry run is active."""
         if self.is_open:
             self.undo.append(partial(setattr, marked, field, getattr(marked, field)))
 
-    def shuts(self, branch: Branch) -> None:
+    def reopen_on_undo(self, branch: Branch) -> None:
         """Arrange for a branch that a dry run skips to be reopened when the dry run ends."""
         if self.is_open:
             self.undo.append(branch.reopen)
@@ -147,15 +147,15 @@ class Shape:
         "ask",
         "asked",
         "blocked_at",
+        "deferred_searches",
+        "failed_search_versions",
+        "failed_searches",
         "follows",
         "gang",
-        "hopeless_at",
-        "in_vain",
+        "infeasible_at",
         "is_small",
         "kinds_count",
-        "patient",
         "resources",
-        "vain_at",
     )
 
     def __init__(self, ask: Resources, gang: Gang, follows: int, is_small: bool) -> None:
@@ -166,13 +166,13 @@ class Shape:
         self.asked = amounts(ask, self.sizes()[-1])
         self.resources = frozenset(self.asked)  # membership tests only
         self.blocked_at = NEVER
-        self.hopeless_at = NEVER
+        self.infeasible_at = NEVER
         self.kinds_count = 0
-        self.in_vain: dict[tuple[str, int], int] = {}
-        self.patient: dict[tuple[str, int], tuple[int, int, int]] = {}
-        self.vain_at = (NEVER, NEVER, NEVER)
+        self.failed_searches: dict[tuple[str, int], int] = {}
+        self.deferred_searches: dict[tuple[str, int], tuple[int, int, int]] = {}
+        self.failed_search_versions = (NEVER, NEVER, NEVER)
 
-    def was_in_vain(self, who: tuple[str, int], now: tuple[int, int, int], stamp: int) -> bool:
+    def has_search_failed(self, who: tuple[str, int], now: tuple[int, int, int], stamp: int) -> bool:
         """Return whether a search for preemption victims has already failed and would fail again.
 
         Args:
@@ -180,24 +180,24 @@ class Shape:
             now: The current versions of the GPU allocations, the inventory and the tenant settings.
             stamp: The current version of all allocations.
         """
-        return self.vain_at == now and self.in_vain.get(who) in (ANY_STAMP, stamp)
+        return self.failed_search_versions == now and self.failed_searches.get(who) in (ANY_STAMP, stamp)
 
-    def is_patient(self, who: tuple[str, int], now: tuple[int, int, int], now_ms: int) -> bool:
+    def is_search_deferred(self, who: tuple[str, int], now: tuple[int, int, int], now_ms: int) -> bool:
         """Return whether the search for preemption victims is still deferred for `who`, a (tenant, priority) pair."""
-        until_ms, *versions = self.patient.get(who, (0, NEVER, NEVER))
+        until_ms, *versions = self.deferred_searches.get(who, (0, NEVER, NEVER))
         return now_ms < until_ms and tuple(versions) == now[1:]
 
-    def give_up_for(self, who: tuple[str, int], now: tuple[int, int, int], stamp: int) -> None:
-        if self.vain_at != now:
-            self.in_vain, self.vain_at = {}, now
-        self.in_vain[who] = stamp
+    def record_failed_search(self, who: tuple[str, int], now: tuple[int, int, int], stamp: int) -> None:
+        if self.failed_search_versions != now:
+            self.failed_searches, self.failed_search_versions = {}, now
+        self.failed_searches[who] = stamp
 
-    def wait_for(self, who: tuple[str, int], until_ms: int, now: tuple[int, int, int]) -> None:
+    def defer_search(self, who: tuple[str, int], until_ms: int, now: tuple[int, int, int]) -> None:
         """Defer the search for preemption victims for `who`, a (tenant, priority) pair, until `until_ms`.
 
         A change to the nodes or tenant settings ends the wait early, but a change in allocations does not.
         """
-        self.patient[who] = (until_ms, *now[1:])
+        self.deferred_searches[who] = (until_ms, *now[1:])
 
     def sizes(self) -> range:
         """Return the replica counts to try, largest first."""
@@ -218,6 +218,7 @@ class Lane:
 
     __slots__ = (
         "blocked_at",
+        "blocked_in_cycle",
         "branch",
         "compact_at_count",
         "count",
@@ -225,7 +226,6 @@ class Lane:
         "journal",
         "kind",
         "levels",
-        "looked_in_cycle",
         "project",
     )
 
@@ -235,10 +235,10 @@ class Lane:
         self.project = project
         self.branch = branch
         self.levels: dict[int, list[Entry]] = {}
-        self.looked_in_cycle = NEVER
+        self.blocked_in_cycle = NEVER
         self.blocked_at = NEVER
         self.count = 0  # number of entries, including stale ones
-        self.compact_at_count = COMPACT_COUNT
+        self.compact_at_count = MIN_COMPACTION_SIZE
 
     def push(self, entries: list[Entry], truth: EligibilitySource) -> None:
         """Add entries that all have the same priority.
@@ -254,7 +254,7 @@ class Lane:
             heapify(heap)
         self.count += len(entries)
         if self.count >= self.compact_at_count and not self.journal.is_open:
-            if self.count <= EXACT_COUNT:
+            if self.count <= MAX_EXACT_COMPACTION_SIZE:
                 self.keep(lambda entry: truth.is_eligible(entry, self))
             else:
                 self.drop_stopped(truth)
@@ -270,7 +270,7 @@ class Lane:
         if not any(first_runnable.values()):
             return
         for heap in self.levels.values():
-            truth.leaving.add(heap)
+            truth.deferred_frees.add(heap)
         if min(first_runnable.values()) == NOWHERE:
             self.levels.clear()
         self.keep(lambda entry: entry[ENTRY_TASK] >= first_runnable[entry[ENTRY_WORKFLOW]])
@@ -284,7 +284,7 @@ class Lane:
             if not kept:
                 del self.levels[level]
         self.count = sum(map(len, self.levels.values()))
-        self.compact_at_count = max(COMPACT_COUNT, 2 * self.count)
+        self.compact_at_count = max(MIN_COMPACTION_SIZE, 2 * self.count)
         if not self.count:
             self.emptied.append(self)
 
@@ -317,7 +317,9 @@ class Lane:
                 dropped_count += 1
                 if self.journal.is_open:
                     self.journal.dropped(self, entry)
-                elif dropped_count % MANY_COUNT == 0 and entry[ENTRY_TASK] < truth.runs_from(entry[ENTRY_WORKFLOW]):
+                elif dropped_count % BULK_DROP_THRESHOLD == 0 and entry[ENTRY_TASK] < truth.runs_from(
+                    entry[ENTRY_WORKFLOW]
+                ):
                     self.drop_stopped(truth)
                     heap = levels.get(level, [])
             if heap:
@@ -426,7 +428,7 @@ class Branch:
                 branch.parent.fresh.append(branch)
             branch = branch.parent
 
-    def renew(self) -> None:
+    def invalidate(self) -> None:
         """Discard the cached sort key and quota results after the tenant has changed.
 
         The call is needed only if `is_known` is set.

@@ -24,7 +24,7 @@ from ffd.core.queue.groups import (
     UndoLog,
     duration_class,
 )
-from ffd.core.quota.tenant_tree import Tenancy, Tenant
+from ffd.core.quota.tenant_tree import Tenant, TenantTree
 from ffd.core.spec import Gang, Resources, Task
 
 
@@ -45,7 +45,7 @@ class ReadyQueue:
         blocked_lanes: Lanes that the scheduler skips because they did not fit on the nodes that they may use.
     """
 
-    def __init__(self, tenancy: Tenancy) -> None:
+    def __init__(self, tenancy: TenantTree) -> None:
         self.tenancy = tenancy
         self.shapes: dict[Hashable, Shape] = {}
         self.kinds: dict[Hashable, Kind] = {}
@@ -61,10 +61,10 @@ class ReadyQueue:
         self.seen_version = NEVER
         self.journal = UndoLog()
         self.cycle_count = 0
-        self.news: dict[Lane, None] = {}
-        self.patient: dict[Lane, int] = {}
-        self.roomless: dict[Lane, int] = {}
-        self.passed: dict[Lane, None] = {}
+        self.preemption_checks: dict[Lane, None] = {}
+        self.preemption_deferred: dict[Lane, int] = {}
+        self.preemption_failed: dict[Lane, int] = {}
+        self.blocked_lanes: dict[Lane, None] = {}
 
     def lane(self, ask: Resources, gang: Gang, follows: int, is_small: bool, duration_ms: int, project: str) -> Lane:
         """Return the lane for items with this request, duration and project, creating it if necessary."""
@@ -93,7 +93,7 @@ class ReadyQueue:
         self._save_level(lane, entries[0][ENTRY_RANK])
         lane.push(entries, truth)
         lane.kind.held_at = (NEVER, NEVER)  # A different item may now be first.
-        self.news[lane] = None
+        self.preemption_checks[lane] = None
         self.is_dirty = True
         lane.branch.offer()
 
@@ -132,11 +132,11 @@ class ReadyQueue:
 
     def block(self, marked: Shape | Lane, version: int) -> None:
         """Record that the items of a shape or lane do not fit at this version of the capacity index."""
-        self.journal.changes(marked, "blocked_at")
+        self.journal.save_attribute(marked, "blocked_at")
         marked.blocked_at = version
         if isinstance(marked, Lane):
-            self.passed[marked] = None
-            marked.looked_in_cycle = self.cycle_count
+            self.blocked_lanes[marked] = None
+            marked.blocked_in_cycle = self.cycle_count
 
     def begin_cycle(self, reserved: Container[Shape], version: int, now_ms: int) -> None:
         """Prepare the queue for a new scheduling cycle.
@@ -146,33 +146,36 @@ class ReadyQueue:
         queue order.
         """
         self.cycle_count += 1
-        overdue = [lane for lane, until_ms in self.patient.items() if until_ms <= now_ms]
-        for lane in (*overdue, *(lane for lane, failed_version in self.roomless.items() if failed_version != version)):
+        overdue = [lane for lane, until_ms in self.preemption_deferred.items() if until_ms <= now_ms]
+        for lane in (
+            *overdue,
+            *(lane for lane, failed_version in self.preemption_failed.items() if failed_version != version),
+        ):
             if not self.journal.is_open:
-                self.patient.pop(lane, None)
-                self.roomless.pop(lane, None)
-            self.news[lane] = None
-        for lane in self.passed:
+                self.preemption_deferred.pop(lane, None)
+                self.preemption_failed.pop(lane, None)
+            self.preemption_checks[lane] = None
+        for lane in self.blocked_lanes:
             if lane.kind.shape in reserved and lane.branch.lane is lane:
                 lane.branch.offer()
 
-    def offer_passed(self, version: int) -> None:
+    def retry_blocked(self, version: int) -> None:
         """Make blocked lanes visible to the scheduler again if capacity was released since they were blocked."""
-        for lane in [lane for lane in self.passed if lane.blocked_at != version]:
+        for lane in [lane for lane in self.blocked_lanes if lane.blocked_at != version]:
             if not self.journal.is_open:
-                del self.passed[lane]
+                del self.blocked_lanes[lane]
             if lane.branch.lane is lane:
                 lane.branch.offer()
 
-    def renew(self) -> None:
+    def recheck_preemption(self) -> None:
         """Schedule a preemption check for every lane, after a change to tenant settings or nodes."""
-        self.news.update(dict.fromkeys(self.lanes.values()))
+        self.preemption_checks.update(dict.fromkeys(self.lanes.values()))
 
-    def renew_for(self, tenant: Tenant) -> None:
+    def recheck_preemption_for(self, tenant: Tenant) -> None:
         """Schedule a preemption check for a tenant's lanes, after one of its workflows changed priority."""
         for branch in self.branches.get(tenant.path, {}).values():
             if branch.lane is not None:
-                self.news[branch.lane] = None
+                self.preemption_checks[branch.lane] = None
                 self.is_dirty = True
 
     def unblock_followers(self, workflow: int, tasks: Sequence[Task]) -> None:
@@ -184,23 +187,23 @@ class ReadyQueue:
         shapes = [self.shapes[key] for key in keys if key in self.shapes]
         if not shapes:
             return
-        blocked: list[Shape | Lane] = [*shapes, *(lane for lane in self.passed if lane.kind.shape in shapes)]
+        blocked: list[Shape | Lane] = [*shapes, *(lane for lane in self.blocked_lanes if lane.kind.shape in shapes)]
         for group in blocked:
-            self.journal.changes(group, "blocked_at")
+            self.journal.save_attribute(group, "blocked_at")
             group.blocked_at = NEVER
-        self.leave()
+        self.mark_dirty()
 
     def unblock(self) -> None:
         """Unblock all lanes after a quota change, which may allow them to use other nodes."""
-        for lane in self.passed:
+        for lane in self.blocked_lanes:
             lane.blocked_at = NEVER
 
-    def give_up(self, shape: Shape, inventory_version: int) -> None:
+    def mark_infeasible(self, shape: Shape, inventory_version: int) -> None:
         """Record that a shape would not fit on this version of the inventory even if all nodes were empty."""
-        self.journal.changes(shape, "hopeless_at")
-        shape.hopeless_at = inventory_version
+        self.journal.save_attribute(shape, "infeasible_at")
+        shape.infeasible_at = inventory_version
 
-    def leave(self) -> None:
+    def mark_dirty(self) -> None:
         """Request a new scheduling cycle that also reconsiders the items held back by reservations.
 
         Call this when an item leaves the queue or gains new placement options.
@@ -273,9 +276,9 @@ class ReadyQueue:
             lane.branch = self._ensure_branch(lane.kind, lane.project)
             lane.branch.lane = lane
             lane.branch.offer()
-        self.leave()
+        self.mark_dirty()
 
-    def count(self, tenant: Tenant, line: str) -> None:
+    def record_admission(self, tenant: Tenant, line: str) -> None:
         """Count one admission for priority aging and for breaking ties between tenants.
 
         `line` is the project of the gang's lane, or "" if the queue policy puts all projects in one queue.
@@ -285,7 +288,7 @@ class ReadyQueue:
         self.stamp += 1
         for level in tenant.chain():
             if self.journal.is_open:
-                self.journal.changes(level, "served_at_count")
+                self.journal.save_attribute(level, "served_at_count")
             level.served_at_count = self.admitted_count
 
     def bonus(self, lane: Lane, every_count: int, most: int) -> AgingBonus:

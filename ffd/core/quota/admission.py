@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import msgspec
 
-from ffd.core.quota.tenant_tree import Tenancy, Tenant
+from ffd.core.quota.tenant_tree import Tenant, TenantTree
 from ffd.core.resources import MODEL_PREFIX, Amounts, amount_text, amounts
 from ffd.core.spec import Resources
 
@@ -53,7 +53,7 @@ class QuotaBlock(msgspec.Struct, frozen=True):
         return self.used + self.ask > self.bound
 
     @property
-    def is_hopeless(self) -> bool:
+    def is_permanent(self) -> bool:
         """Whether the request would exceed the quota even at zero usage."""
         return self.ask > self.bound
 
@@ -86,7 +86,7 @@ def check_quota(tenant: Tenant, asked: Amounts) -> QuotaBlock | None:
 
 
 def _check_resource(tenant: Tenant, resource: str, requested: int) -> QuotaBlock | None:
-    if resource not in tenant.quoted:
+    if resource not in tenant.quota_resources:
         return None
     # Both values describe the child visited before: whether it would borrow, and how much its withheld quota would
     # change if the request were admitted.
@@ -96,17 +96,17 @@ def _check_resource(tenant: Tenant, resource: str, requested: int) -> QuotaBlock
         reserve = node.reserve.get(resource, 0) + change
         if quota is None:
             borrows = True
-            change = reserve - node.kept_back(resource)
+            change = reserve - node.withheld(resource)
             continue
         bound, withheld = quota.bound, reserve if borrows else 0
         if bound is not None and used + requested + withheld > bound:
             return QuotaBlock(node.path, resource, used, quota.nominal, bound, requested, withheld, node is not tenant)
         borrows = used + requested > quota.nominal
-        change = max(reserve, quota.unlent - used - requested) - node.kept_back(resource)
+        change = max(reserve, quota.unlent - used - requested) - node.withheld(resource)
     return None
 
 
-def allowed_models(tenancy: Tenancy, tenant: Tenant, ask: Resources, replicas: int) -> tuple[str, ...] | None:
+def allowed_models(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas: int) -> tuple[str, ...] | None:
     """Return the GPU models for which the tenant has enough quota for the whole gang, in order of preference.
 
     The gang may be spread across any of these models. None means that quotas do not restrict the choice. An empty tuple
@@ -124,7 +124,7 @@ def model_block(tenant: Tenant, ask: Resources, replicas: int, model: str) -> Qu
     return _check_resource(tenant, MODEL_PREFIX + model, amounts(ask, replicas)["gpus"])
 
 
-def check_gang(tenancy: Tenancy, tenant: Tenant, ask: Resources, replicas: int) -> QuotaBlock | None:
+def check_gang(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas: int) -> QuotaBlock | None:
     """Return a quota that blocks the gang regardless of its placement, or None.
 
     A gang is blocked if it exceeds a resource quota, or the quota of every GPU model that it could use.
@@ -136,7 +136,7 @@ def check_gang(tenancy: Tenancy, tenant: Tenant, ask: Resources, replicas: int) 
     return block
 
 
-def permanent_quota_block(tenancy: Tenancy, tenant: Tenant, ask: Resources, replicas: int) -> QuotaBlock | None:
+def permanent_quota_block(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas: int) -> QuotaBlock | None:
     """Return a quota that would block the gang even at zero usage, or None."""
     if not tenant.has_quota:
         return None
@@ -161,7 +161,7 @@ def _exceeded_limit(tenant: Tenant, resource: str, requested: int) -> QuotaBlock
     return None
 
 
-def closed_by(tenant: Tenant) -> Tenant | None:
+def disabled_by(tenant: Tenant) -> Tenant | None:
     """Return the tenant if it is disabled, or else its nearest disabled ancestor.
 
     None means that the tenant may submit workflows and start tasks (invariant S17).

@@ -18,13 +18,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from ffd.core.quota.tenant_tree import Tenancy, Tenant
+from ffd.core.quota.tenant_tree import Tenant, TenantTree
 from ffd.core.resources import Amounts
 
 BILLION: Final = 1_000_000_000
 
 
-def share_billionths(tenancy: Tenancy, tenant: Tenant) -> int:
+def share_billionths(tenancy: TenantTree, tenant: Tenant) -> int:
     """Return the tenant's weighted dominant share, or 0 if it has no usage.
 
     If the tenant uses a resource that no node provides anymore, it counts as using 100% of that resource.
@@ -32,7 +32,7 @@ def share_billionths(tenancy: Tenancy, tenant: Tenant) -> int:
     return _dominant(tenancy, _effective_usage(tenancy, tenant))[1] * 1_000 // tenant.row.weight_millis
 
 
-def own_share_billionths(tenancy: Tenancy, tenant: Tenant) -> int:
+def own_share_billionths(tenancy: TenantTree, tenant: Tenant) -> int:
     """Return the tenant's weighted dominant share, excluding the usage of its descendants."""
     own = dict(_effective_usage(tenancy, tenant))
     for child in tenant.children.values():
@@ -41,19 +41,19 @@ def own_share_billionths(tenancy: Tenancy, tenant: Tenant) -> int:
     return _dominant(tenancy, own)[1] * 1_000 // tenant.row.weight_millis
 
 
-def dominant_resource(tenancy: Tenancy, tenant: Tenant) -> str:
+def dominant_resource(tenancy: TenantTree, tenant: Tenant) -> str:
     """Return the resource of which the tenant uses the largest fraction, or "" if it has no usage."""
     return _dominant(tenancy, _effective_usage(tenancy, tenant))[0]
 
 
-def _effective_usage(tenancy: Tenancy, tenant: Tenant) -> Amounts:
+def _effective_usage(tenancy: TenantTree, tenant: Tenant) -> Amounts:
     """Return the larger of the current usage and the decayed usage for each resource."""
     usage = tenant.usage
-    past = tenancy.past_of(tenant) if tenancy.half_life_ms else None
+    past = tenancy.decayed_usage_of(tenant) if tenancy.half_life_ms else None
     return {name: max(usage.get(name, 0), past.get(name, 0)) for name in {**past, **usage}} if past else usage
 
 
-def _dominant(tenancy: Tenancy, usage: Amounts) -> tuple[str, int]:
+def _dominant(tenancy: TenantTree, usage: Amounts) -> tuple[str, int]:
     capacity, dominant, largest = tenancy.capacity, "", 0
     for resource, used in usage.items():
         total = capacity.get(resource, 0)

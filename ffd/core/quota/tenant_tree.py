@@ -23,10 +23,10 @@ from functools import partial
 from typing import Final
 
 from ffd.core.model import Node, TenantRow
-from ffd.core.quota.usage_decay import TICKS, settled, tick_of
-from ffd.core.resources import MODEL_PREFIX, Amounts, capacity_of, shift
+from ffd.core.quota.usage_decay import TICKS, decay_usage, tick_of
+from ffd.core.resources import MODEL_PREFIX, Amounts, add_amounts, capacity_of
 
-NOTED_TICKS = TICKS // 4  # A restart loses at most a quarter of a half-life of usage history.
+SNAPSHOT_INTERVAL_TICKS = TICKS // 4  # A restart loses at most a quarter of a half-life of usage history.
 UNDECLARED = TenantRow()
 UNKNOWN: Final = -1
 ONE_WORKFLOW: Amounts = {"workflows": 1}
@@ -45,7 +45,7 @@ class Tenant:
         is_open: Whether this tenant and all of its ancestors are enabled.
         has_quota: Whether this tenant or an ancestor has a quota.
         quota_resources: The resources for which this tenant or an ancestor has a quota.
-        is_marked: Whether the next `Tenancy.take_changed` call will return this tenant.
+        is_marked: Whether the next `TenantTree.take_changed` call will return this tenant.
         decayed_usage: The moving average of `usage` as of `decay_tick`. Empty if usage decay is off.
         known_share: The share cached by `scheduler.queue_order`, or `UNKNOWN`.
     """
@@ -53,6 +53,8 @@ class Tenant:
     __slots__ = (
         "_chain",
         "children",
+        "decay_tick",
+        "decayed_usage",
         "declared",
         "excused",
         "has_quota",
@@ -61,10 +63,8 @@ class Tenant:
         "known_share",
         "lent",
         "parent",
-        "past",
-        "past_tick",
         "path",
-        "quoted",
+        "quota_resources",
         "reserve",
         "row",
         "served_at_count",
@@ -84,12 +84,14 @@ class Tenant:
         self.lent: dict[str, int] = {}
         self.is_open: bool = parent.is_open if parent else True
         self.has_quota: bool = parent.has_quota if parent else False
-        self.quoted: frozenset[str] = parent.quoted if parent else frozenset()  # membership tests only
+        self.quota_resources: frozenset[str] = (
+            parent.quota_resources if parent else frozenset()
+        )  # membership tests only
         self.is_marked = False
         self.known_share = UNKNOWN
         self.served_at_count = 0
-        self.past: dict[str, int] = {}
-        self.past_tick = 0
+        self.decayed_usage: dict[str, int] = {}
+        self.decay_tick = 0
 
     @property
     def label(self) -> str:
@@ -100,7 +102,7 @@ class Tenant:
         """Return this tenant followed by its ancestors, ending with the root."""
         return self._chain
 
-    def hang_under(self, parent: Tenant) -> None:
+    def reparent(self, parent: Tenant) -> None:
         """Set the tenant's parent and rebuild the cached ancestor chains of its subtree."""
         self.parent = parent
         subtree = [self]
@@ -109,26 +111,26 @@ class Tenant:
             node._chain = (node, *node.parent.chain())
             subtree.extend(node.children.values())
 
-    def may_bound(self, resources: frozenset[str]) -> bool:
+    def may_be_limited(self, resources: frozenset[str]) -> bool:
         """Return whether a quota could limit a request for these resources.
 
         For a GPU request, any quota counts, because it could be a quota for a specific GPU model.
         """
-        return self.has_quota and ("gpus" in resources or not self.quoted.isdisjoint(resources))
+        return self.has_quota and ("gpus" in resources or not self.quota_resources.isdisjoint(resources))
 
-    def kept_back(self, resource: str) -> int:
+    def withheld(self, resource: str) -> int:
         """Return how much idle quota this tenant or its descendants refuse to lend to other tenants."""
         reserve, quota = self.reserve.get(resource, 0), self.row.quotas.get(resource)
         if quota is None or quota.lend_max is None:
             return reserve
         return max(reserve, quota.unlent - self.usage.get(resource, 0))
 
-    def has_own(self, resource: str) -> bool:
+    def has_unused_quota(self, resource: str) -> bool:
         """Return whether the tenant has nominal quota left, or withholds idle quota for its descendants."""
         quota = self.row.quotas.get(resource)
-        return self.kept_back(resource) > 0 or (quota is not None and self.usage.get(resource, 0) < quota.nominal)
+        return self.withheld(resource) > 0 or (quota is not None and self.usage.get(resource, 0) < quota.nominal)
 
-    def above_own(self, resource: str) -> int:
+    def above_nominal(self, resource: str) -> int:
         """Return the usage above the nominal quota, treating a missing quota as zero."""
         quota = self.row.quotas.get(resource)
         return max(0, self.usage.get(resource, 0) - (quota.nominal if quota else 0))
@@ -150,7 +152,7 @@ class Tenant:
         return 0
 
 
-class Tenancy:
+class TenantTree:
     """The tree of all tenants.
 
     Attributes:
@@ -163,7 +165,7 @@ class Tenancy:
     def __init__(self, half_life_ms: int = 0) -> None:
         self.half_life_ms = half_life_ms
         self.tick = 0  # The current time in decay ticks. It never decreases.
-        self.noted_tick = 0
+        self.snapshot_tick = 0
         self.root = Tenant("", None)
         self.nodes: dict[str, Tenant] = {"": self.root}
         self.capacity: dict[str, int] = {}
@@ -194,7 +196,7 @@ class Tenancy:
         """Return how many tenants, including ancestors, would have to be created for these paths."""
         return len(_missing(paths, self.nodes))
 
-    def least_count(self, *paths: str) -> int:
+    def count_without_idle(self, *paths: str) -> int:
         """Return how many tenants would exist after dropping the idle tenants and then creating these paths."""
         idle = self._idle()
         kept = {path: node for path, node in self.nodes.items() if path not in idle}
@@ -250,14 +252,14 @@ class Tenancy:
         if old_parent is parent or old_parent is None:
             return
         for ancestor in (*old_parent.chain(), *parent.chain()):
-            self.past_of(ancestor)  # Usage history stays with the old ancestors and decays there.
+            self.decayed_usage_of(ancestor)  # Usage history stays with the old ancestors and decays there.
         for ancestor in old_parent.chain():
-            shift(ancestor.usage, node.usage, -1)
+            add_amounts(ancestor.usage, node.usage, -1)
         for ancestor in parent.chain():
-            shift(ancestor.usage, node.usage, 1)
+            add_amounts(ancestor.usage, node.usage, 1)
         del old_parent.children[node.path]
         parent.children[node.path] = node
-        node.hang_under(parent)
+        node.reparent(parent)
 
     def _recompute_all(self) -> None:
         """Recompute the derived fields of every tenant from its settings and usage.
@@ -270,8 +272,10 @@ class Tenancy:
             self._record_excess(node)
         for node in reversed(order):
             if node.parent is not None:
-                shift(node.parent.reserve, {r: node.kept_back(r) for r in self._lend_limit_counts}, 1)
-                shift(node.parent.lent, {r: node.above_own(r) for r in node.usage if r in self._quota_counts}, 1)
+                add_amounts(node.parent.reserve, {r: node.withheld(r) for r in self._lend_limit_counts}, 1)
+                add_amounts(
+                    node.parent.lent, {r: node.above_nominal(r) for r in node.usage if r in self._quota_counts}, 1
+                )
 
     def _propagate_flags(self, top: Tenant) -> list[Tenant]:
         """Propagate the enabled and quota flags through a subtree, and return its tenants with parents first."""
@@ -279,8 +283,8 @@ class Tenancy:
         for node in order:
             parent = node.parent
             node.is_open = node.row.enabled and (parent is None or parent.is_open)
-            node.quoted = frozenset((*node.row.quotas, *(parent.quoted if parent else ())))
-            node.has_quota = bool(node.quoted)
+            node.quota_resources = frozenset((*node.row.quotas, *(parent.quota_resources if parent else ())))
+            node.has_quota = bool(node.quota_resources)
             self._mark(node)
         return order
 
@@ -330,7 +334,7 @@ class Tenancy:
             self._undo_log.append(partial(self._add, tenant, amounts, -sign))
         if self.half_life_ms:
             for level in tenant.chain():
-                self.past_of(level)  # Update the moving average before the usage changes.
+                self.decayed_usage_of(level)  # Update the moving average before the usage changes.
         if self._lend_limit_counts and _has_any(self._lend_limit_counts, amounts):
             self._add_with_reserves(tenant, amounts, sign)
             return
@@ -340,28 +344,28 @@ class Tenancy:
             if is_bounded:
                 self._adjust_usage(node, amounts, sign)
             else:
-                shift(node.usage, amounts, sign)
+                add_amounts(node.usage, amounts, sign)
             if not node.is_marked:
                 self._mark(node)
             node = node.parent
 
     def _adjust_usage(self, node: Tenant, amounts: Amounts, sign: int) -> None:
         """Adjust one tenant's usage, and update its parent's `lent` counter to match."""
-        before = {resource: node.above_own(resource) for resource in amounts if resource in self._quota_counts}
-        shift(node.usage, amounts, sign)
+        before = {resource: node.above_nominal(resource) for resource in amounts if resource in self._quota_counts}
+        add_amounts(node.usage, amounts, sign)
         if node.parent is not None:
-            changes = {resource: node.above_own(resource) - previous for resource, previous in before.items()}
-            shift(node.parent.lent, {resource: change for resource, change in changes.items() if change}, 1)
+            changes = {resource: node.above_nominal(resource) - previous for resource, previous in before.items()}
+            add_amounts(node.parent.lent, {resource: change for resource, change in changes.items() if change}, 1)
 
     def _add_with_reserves(self, tenant: Tenant, amounts: Amounts, sign: int) -> None:
         for resource, amount in amounts.items():
             change = 0  # change in the amount that the child withholds
             for node in tenant.chain():
-                before = node.kept_back(resource)
+                before = node.withheld(resource)
                 self._adjust_usage(node, {resource: amount}, sign)
                 if change:
-                    shift(node.reserve, {resource: change}, 1)
-                change = node.kept_back(resource) - before
+                    add_amounts(node.reserve, {resource: change}, 1)
+                change = node.withheld(resource) - before
                 self._mark(node)
 
     @contextmanager
@@ -388,7 +392,7 @@ class Tenancy:
                     node.is_marked = False
                 del changed[count:]
 
-    def suppose(self, tenant: Tenant, row: TenantRow) -> None:
+    def override_row(self, tenant: Tenant, row: TenantRow) -> None:
         """Replace a tenant's settings for the rest of the active dry run.
 
         The tenant keeps its parent. The new row must have quotas for the same resources as the old row.
@@ -400,28 +404,30 @@ class Tenancy:
     def _set_row(self, tenant: Tenant, row: TenantRow) -> None:
         """Replace a tenant's settings, and update the `reserve` and `lent` counters of its ancestors."""
         old, resources = tenant.row.quotas, {**tenant.row.quotas, **row.quotas}
-        withheld_before = {resource: tenant.kept_back(resource) for resource in resources}
-        excess_before = {resource: tenant.above_own(resource) for resource in resources}
+        withheld_before = {resource: tenant.withheld(resource) for resource in resources}
+        excess_before = {resource: tenant.above_nominal(resource) for resource in resources}
         tenant.row = row
         for quotas, sign in ((old, -1), (row.quotas, 1)):
-            shift(self._quota_counts, dict.fromkeys(quotas, 1), sign)
-            shift(self._lend_limit_counts, {resource: 1 for resource, quota in quotas.items() if quota.unlent}, sign)
+            add_amounts(self._quota_counts, dict.fromkeys(quotas, 1), sign)
+            add_amounts(
+                self._lend_limit_counts, {resource: 1 for resource, quota in quotas.items() if quota.unlent}, sign
+            )
         for node in tenant.chain():
             self._mark(node)
         if tenant.parent is not None:
-            shift(
+            add_amounts(
                 tenant.parent.lent,
-                {resource: tenant.above_own(resource) - excess for resource, excess in excess_before.items()},
+                {resource: tenant.above_nominal(resource) - excess for resource, excess in excess_before.items()},
                 1,
             )
         for resource in resources:
-            change, ancestor = tenant.kept_back(resource) - withheld_before[resource], tenant.parent
+            change, ancestor = tenant.withheld(resource) - withheld_before[resource], tenant.parent
             while change and ancestor is not None:
-                withheld = ancestor.kept_back(resource)
-                shift(ancestor.reserve, {resource: change}, 1)
-                change, ancestor = ancestor.kept_back(resource) - withheld, ancestor.parent
+                withheld = ancestor.withheld(resource)
+                add_amounts(ancestor.reserve, {resource: change}, 1)
+                change, ancestor = ancestor.withheld(resource) - withheld, ancestor.parent
 
-    def suppose_nodes(self, nodes: tuple[Node, ...]) -> None:
+    def override_nodes(self, nodes: tuple[Node, ...]) -> None:
         """Replace the cluster's nodes for the rest of the active dry run."""
         assert self._undo_log is not None
         before = self.capacity, self.models
@@ -445,40 +451,44 @@ class Tenancy:
         if tick > self.tick:
             self.tick = tick
             for node in self.nodes.values():
-                if node.past or node.usage:
+                if node.decayed_usage or node.usage:
                     self._mark(node)
 
-    def past_of(self, node: Tenant) -> dict[str, int]:
+    def decayed_usage_of(self, node: Tenant) -> dict[str, int]:
         """Bring a tenant's decayed usage up to date and return it. The result is empty if usage decay is off."""
-        if node.past_tick != self.tick:
-            if node.past or node.usage:
-                node.past = settled(node.past, node.usage, self.tick - node.past_tick)
-            node.past_tick = self.tick
-        return node.past
+        if node.decay_tick != self.tick:
+            if node.decayed_usage or node.usage:
+                node.decayed_usage = decay_usage(node.decayed_usage, node.usage, self.tick - node.decay_tick)
+            node.decay_tick = self.tick
+        return node.decayed_usage
 
-    def past_to_note(self) -> dict[str, dict[str, int]] | None:
+    def decay_snapshot(self) -> dict[str, dict[str, int]] | None:
         """Return the decayed usage by tenant path, to be stored so that it survives a restart.
 
         Return None if usage decay is off or the previous snapshot is still recent.
         """
-        if not self.half_life_ms or self.tick - self.noted_tick < NOTED_TICKS:
+        if not self.half_life_ms or self.tick - self.snapshot_tick < SNAPSHOT_INTERVAL_TICKS:
             return None
-        return {path: self.past_of(node) for path, node in sorted(self.nodes.items()) if self.past_of(node)}
+        return {
+            path: self.decayed_usage_of(node)
+            for path, node in sorted(self.nodes.items())
+            if self.decayed_usage_of(node)
+        }
 
-    def set_past(self, now_ms: int, past: Mapping[str, dict[str, int]]) -> None:
+    def load_decay_snapshot(self, now_ms: int, past: Mapping[str, dict[str, int]]) -> None:
         """Load a snapshot of decayed usage taken at `now_ms`. Tenants missing from it have no usage history."""
         if not self.half_life_ms:
             return
         self.advance(now_ms)
-        self.noted_tick = self.tick
+        self.snapshot_tick = self.tick
         for path in past:
             self.tenant(path)
         for path, node in self.nodes.items():
-            node.past, node.past_tick = past.get(path, {}), self.tick
+            node.decayed_usage, node.decay_tick = past.get(path, {}), self.tick
 
     # -------------------------------------------------------------------------------------- Queries and change tracking
 
-    def books(self) -> dict[str, tuple[TenantRow, dict[str, int], str]]:
+    def accounting(self) -> dict[str, tuple[TenantRow, dict[str, int], str]]:
         """Return (settings, usage, parent path) for each tenant that is declared or has usage."""
         return {
             path: (node.row, node.usage, node.parent.path if node.parent else "")
@@ -519,8 +529,8 @@ class Tenancy:
     def update_nodes(self, gone: Sequence[Node], came: Sequence[Node]) -> None:
         """Update the total capacity and the GPU models for removed (`gone`) and added (`came`) nodes."""
         capacity = dict(self.capacity)
-        shift(capacity, capacity_of(gone), -1)
-        shift(capacity, capacity_of(came), 1)
+        add_amounts(capacity, capacity_of(gone), -1)
+        add_amounts(capacity, capacity_of(came), 1)
         self.capacity = capacity
         models = {*self.models, *_models_of(came)}
         self.models = tuple(sorted(model for model in models if f"{MODEL_PREFIX}{model}" in capacity))

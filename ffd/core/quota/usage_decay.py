@@ -24,7 +24,7 @@ def tick_of(now_ms: int, half_life_ms: int) -> int:
     return now_ms * TICKS // half_life_ms
 
 
-def settled(past: Mapping[str, int], usage: Mapping[str, int], ticks: int) -> dict[str, int]:
+def decay_usage(past: Mapping[str, int], usage: Mapping[str, int], ticks: int) -> dict[str, int]:
     """Return the moving average `past` after another `ticks` ticks of constant `usage`. Zero amounts are omitted."""
     averages = {}
     for resource in {**past, **usage}:

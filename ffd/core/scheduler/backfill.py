@@ -32,9 +32,9 @@ from ffd.core.queue.groups import Entry, Lane, Shape
 from ffd.core.quota.admission import QuotaBlock, check_quota
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import Amounts, amounts_on
-from ffd.core.scheduler.end_times import FOREVER_MS, ends_of
-from ffd.core.scheduler.placement import find_places, has_room, places_on
-from ffd.core.scheduler.release_search import ReleaseCandidates, fewest, held
+from ffd.core.scheduler.end_times import FOREVER_MS, sorted_end_times
+from ffd.core.scheduler.placement import find_places, has_capacity, places_on
+from ffd.core.scheduler.release_search import ReleaseCandidates, allocation_of, shortest_sufficient_prefix
 from ffd.core.spec import Resources, Task
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
@@ -84,43 +84,43 @@ def reserve(
     would not fit even after all of them have ended.
     """
     candidates, size = ReleaseCandidates(state, shape.ask), shape.sizes()[-1]
-    ends = ends_of(state, now_ms, with_gpus=candidates.is_by_gpus)
+    ends = sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only)
     # End times of the attempts visited so far. If an attempt is listed twice, its first entry applies.
     end_times: dict[AttemptId, int] = {}
 
     def by_end_time() -> Iterator[AttemptId]:
         for end_ms, _, attempt in ends:
-            if attempt in state.holders and candidates.by(attempt) and attempt not in end_times:
+            if attempt in state.allocations and candidates.includes(attempt) and attempt not in end_times:
                 end_times[attempt] = end_ms
                 yield attempt
 
-    result = fewest(
+    result = shortest_sufficient_prefix(
         by_end_time(),
-        lambda attempt: state.space.give(*held(state, attempt)),
-        state.space.trial,
-        lambda: find_places(state.space, shape.ask, shape.gang, size, domains, models),
+        lambda attempt: state.capacity.give(*allocation_of(state, attempt)),
+        state.capacity.trial,
+        lambda: find_places(state.capacity, shape.ask, shape.gang, size, domains, models),
     )
     if result is None:
         return None
     ended, places = result
     reserved_nodes = {place.node for place in places}  # membership tests only
     counts_on = tuple(
-        attempt for attempt in ended if any(place.node in reserved_nodes for place in held(state, attempt)[0])
+        attempt for attempt in ended if any(place.node in reserved_nodes for place in allocation_of(state, attempt)[0])
     )
-    return Reservation(entry, shape.ask, end_times[ended[-1]], places, counts_on, state.lanes.admitted_count)
+    return Reservation(entry, shape.ask, end_times[ended[-1]], places, counts_on, state.ready_queue.admitted_count)
 
 
-def binds(state: State, reservation: Reservation) -> bool:
+def is_enforced(state: State, reservation: Reservation) -> bool:
     """Return whether a reservation is enforced: it has a known start time or has reached the overtake limit."""
     return reservation.start_at_ms < FOREVER_MS or is_overtaken(state, reservation)
 
 
 def is_overtaken(state: State, reservation: Reservation) -> bool:
     """Return whether at least `overtakes_count` gangs have been admitted since the reservation was created."""
-    return state.lanes.admitted_count - reservation.made_at_count >= state.policy.overtakes_count
+    return state.ready_queue.admitted_count - reservation.made_at_count >= state.policy.overtakes_count
 
 
-def is_closed(state: State, reservation: Reservation) -> bool:
+def forbids_backfill(state: State, reservation: Reservation) -> bool:
     """Return whether the reserved capacity is off limits even to gangs that would end before the reserved start.
 
     This applies to preemption reservations, to reservations without a start time, and to postponed reservations that
@@ -131,7 +131,7 @@ def is_closed(state: State, reservation: Reservation) -> bool:
     return bool(reservation.late_nodes) and is_overtaken(state, reservation)
 
 
-def is_known_now(state: State, reservation: Reservation) -> bool:
+def can_estimate_start(state: State, reservation: Reservation) -> bool:
     """Return whether an unknown start time can now be estimated, because all blocking attempts are stopping."""
     if reservation.start_at_ms != FOREVER_MS:
         return False
@@ -139,7 +139,7 @@ def is_known_now(state: State, reservation: Reservation) -> bool:
     return bool(remaining) and all(item.state == "stopping" for _, _, item, _ in remaining)
 
 
-def is_for(reservation: Reservation, lane: Lane) -> bool:
+def is_usable_by(reservation: Reservation, lane: Lane) -> bool:
     """Return whether gangs from this lane may use the reservation, assuming that their shape matches.
 
     Capacity freed by preemption is available only to the project that preempted.
@@ -154,11 +154,11 @@ def fulfil(state: State, lane: Lane, places: tuple[Place, ...]) -> None:
         del state.reservations[lane.kind.shape]
 
 
-def promise(state: State, found: Reservation) -> None:
+def register_preemption(state: State, found: Reservation) -> None:
     """Register the reservation of a gang whose preemption victims are about to be stopped."""
     assert found.lane is not None
     state.reservations[found.lane.kind.shape] = found
-    state.lanes.stamp += 1
+    state.ready_queue.stamp += 1
 
 
 def is_used_up(state: State, reservation: Reservation, lane: Lane, places: tuple[Place, ...]) -> bool:
@@ -167,12 +167,12 @@ def is_used_up(state: State, reservation: Reservation, lane: Lane, places: tuple
     A preemption reservation is consumed only if the gang takes the reserved capacity or quota. Otherwise the next gang
     in the lane inherits it, so that the preemption is not wasted (invariant L7).
     """
-    if not is_for(reservation, lane) or not reservation.victims:
-        return is_for(reservation, lane)
+    if not is_usable_by(reservation, lane) or not reservation.victims:
+        return is_usable_by(reservation, lane)
     requested = amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
     others = [other for other in state.reservations.values() if other.victims and other is not reservation]
     preemptions = [*others, reservation]  # Check this reservation last, because the others are already satisfied.
-    if promised_block(state, preemptions, state.tenancy.tenant(lane.project), requested) is not None:
+    if reserved_quota_block(state, preemptions, state.tenancy.tenant(lane.project), requested) is not None:
         return True
     return reservation in conflicts(state, preemptions, places, reservation.ask)
 
@@ -190,22 +190,25 @@ def conflicts(
     """
     nodes = {place.node for place in places}  # membership tests only
     enforced = (
-        reservation for original in reservations if binds(state, original) for reservation in original.alternatives
+        reservation
+        for original in reservations
+        if is_enforced(state, original)
+        for reservation in original.alternatives
     )
     overlapping = [reservation for reservation in enforced if any(place.node in nodes for place in reservation.places)]
     conflicting: list[Reservation] = []
     for group in _alone_and_together(overlapping):
-        with state.space.trial() as trial:
+        with state.capacity.trial() as trial:
             for attempt in dict.fromkeys(attempt for reservation in group for attempt in reservation.counts_on):
                 if state.is_live(attempt):
-                    trial.give(*held(state, attempt))
+                    trial.give(*allocation_of(state, attempt))
             trial.take(places, ask)
             for reservation in group:
                 counts = Counter(place.node for place in reservation.places if place.node in nodes)
-                if not has_room(state.space, reservation.ask, counts):
+                if not has_capacity(state.capacity, reservation.ask, counts):
                     conflicting.append(reservation)
                 elif reservation is not group[-1]:
-                    trial.take(places_on(state.space, reservation.ask, counts), reservation.ask)
+                    trial.take(places_on(state.capacity, reservation.ask, counts), reservation.ask)
     return conflicting
 
 
@@ -221,14 +224,14 @@ def _alone_and_together(reservations: Sequence[Reservation]) -> Iterator[Sequenc
         yield preemptions
 
 
-def promised_block(
+def reserved_quota_block(
     state: State, reservations: Sequence[Reservation], tenant: Tenant, asked: Amounts
 ) -> QuotaBlock | None:
     """Return the quota that would block a request once the preemptions in progress are complete, or None.
 
     Reservations on lost nodes are ignored, because their gangs will be placed elsewhere.
     """
-    nodes = state.space.nodes
+    nodes = state.capacity.nodes
     preemptions = [
         reservation
         for reservation in reservations
@@ -240,35 +243,35 @@ def promised_block(
                 current = state.current(attempt)
                 if current is not None:
                     live, _, _, running = current
-                    amounts = amounts_on(state.ask_of(attempt, live), len(running.places), running.models)
+                    amounts = amounts_on(state.resources_of(attempt, live), len(running.places), running.models)
                     state.tenancy.discharge(live.tenant, amounts)
             for reservation in group:
-                state.tenancy.charge(*promised(state, reservation))
+                state.tenancy.charge(*reserved_usage(state, reservation))
             block = check_quota(tenant, asked)
         if block is not None:
             return block
     return None
 
 
-def promised(state: State, found: Reservation) -> tuple[Tenant, Amounts]:
+def reserved_usage(state: State, found: Reservation) -> tuple[Tenant, Amounts]:
     """Return the tenant of a preemption reservation and the resources that its gang will use."""
     assert found.lane is not None
     models = state.models_of(found.places, found.ask)
     return state.tenancy.tenant(found.lane.project), amounts_on(found.ask, len(found.places), models)
 
 
-def promised_places(state: State, found: Reservation) -> tuple[Place, ...] | None:
+def reserved_places(state: State, found: Reservation) -> tuple[Place, ...] | None:
     """Return a placement on the reserved nodes that fits now, or None.
 
     The reserved GPUs are preferred, but other GPUs on the same nodes are accepted.
     """
-    if not state.space.fits(found.places, found.ask):
+    if not state.capacity.placement_error(found.places, found.ask):
         return found.places
     counts = Counter(place.node for place in found.places)
-    return places_on(state.space, found.ask, counts) if has_room(state.space, found.ask, counts) else None
+    return places_on(state.capacity, found.ask, counts) if has_capacity(state.capacity, found.ask, counts) else None
 
 
-def places_beside(
+def find_unreserved_places(
     state: State,
     reservations: Sequence[Reservation],
     shape: Shape,
@@ -277,23 +280,26 @@ def places_beside(
     models: tuple[str, ...] | None,
 ) -> tuple[Place, ...] | None:
     """Find a placement that avoids the nodes of all enforced reservations, or return None."""
-    with state.space.trial() as trial:
+    with state.capacity.trial() as trial:
         enforced = (
-            reservation for original in reservations if binds(state, original) for reservation in original.alternatives
+            reservation
+            for original in reservations
+            if is_enforced(state, original)
+            for reservation in original.alternatives
         )
         for node in dict.fromkeys(place.node for reservation in enforced for place in reservation.places):
             trial.close(node, "reserved")
-        return find_places(state.space, shape.ask, shape.gang, size, domains, models)
+        return find_places(state.capacity, shape.ask, shape.gang, size, domains, models)
 
 
-def followed_domains(state: State, live: LiveWorkflow, task: Task) -> frozenset[str]:
+def affinity_domains(state: State, live: LiveWorkflow, task: Task) -> frozenset[str]:
     """Return the topology domains occupied by the tasks that this task must run near (`with`).
 
     An empty set means that none of those tasks is running, so any domain is allowed. Use the result only for membership
     tests.
     """
     if not task.gang.topology_with:
-        return NOWHERE
+        return ANY_DOMAIN
     places = [
         place
         for name in task.gang.topology_with
@@ -302,8 +308,8 @@ def followed_domains(state: State, live: LiveWorkflow, task: Task) -> frozenset[
         for place in item.live.places
     ]
     return frozenset(
-        state.space.domain(place.node, task.gang.topology) for place in places if place.node in state.space.nodes
+        state.capacity.domain(place.node, task.gang.topology) for place in places if place.node in state.capacity.nodes
     )
 
 
-NOWHERE: frozenset[str] = frozenset()
+ANY_DOMAIN: frozenset[str] = frozenset()

@@ -6,7 +6,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from ffd.core.cluster.capacity import ClusterCapacity
-from ffd.core.cluster.node_capacity import NodeSpace, without_others
+from ffd.core.cluster.node_capacity import NodeCapacity, without_others
 from ffd.core.model import Node
 from ffd.core.spec import WHOLE_MILLIS, Resources
 
@@ -14,7 +14,7 @@ Ints = NDArray[np.int64]
 
 
 class CapacityArrays:
-    """The free capacity of all nodes as arrays, indexed by `NodeSpace.index`. Call `sync` before reading them."""
+    """The free capacity of all nodes as arrays, indexed by `NodeCapacity.index`. Call `sync` before reading them."""
 
     __slots__ = (
         "_space",
@@ -24,6 +24,7 @@ class CapacityArrays:
         "disk",
         "gpu_millis",
         "gpu_slots",
+        "gpu_versions",
         "has_gpus",
         "kind_nodes",
         "kind_of",
@@ -31,7 +32,6 @@ class CapacityArrays:
         "memory",
         "mig",
         "others",
-        "shifts",
         "slots",
         "whole",
     )
@@ -46,8 +46,8 @@ class CapacityArrays:
         self.gpu_millis = np.full(
             (count, max_gpus), 0, np.int64
         )  # Rows of nodes with fewer GPUs are padded with zeros.
-        # The last copied `NodeSpace.gpu_version` of each node. Most changes involve no GPU and can skip the GPU arrays.
-        self.shifts = [-1] * count
+        # The last copied `NodeCapacity.gpu_version` of each node. Most changes involve no GPU and skip the GPU arrays.
+        self.gpu_versions = [-1] * count
         self.closed = np.zeros(count, bool)
         self.mig: dict[str, Ints] = {}  # profile -> free slices
         self.has_gpus = np.array([node_space.has_gpus for node_space in space.order], bool)
@@ -57,10 +57,10 @@ class CapacityArrays:
         )
         self.kind_of: list[int] = self.kinds.tolist()
         first = {kind: node_space.node for kind, node_space in zip(self.kind_of[::-1], space.order[::-1], strict=True)}
-        # One representative node for each distinct `NodeSpace.kind`.
+        # One representative node for each distinct `NodeCapacity.kind`.
         self.kind_nodes: list[Node] = [first[kind] for kind in range(len(kind_ids))]
 
-    def follow(self) -> None:
+    def sync(self) -> None:
         """Update the arrays from the capacity index's change log."""
         space = self._space
         changed = space.changed_since(self._synced_count) if self._synced_count >= 0 else None
@@ -70,7 +70,7 @@ class CapacityArrays:
             self._copy([space.order[index] for index in dict.fromkeys(changed)])
         self._synced_count = space.change_count
 
-    def _copy(self, nodes: list[NodeSpace]) -> None:
+    def _copy(self, nodes: list[NodeCapacity]) -> None:
         """Copy these nodes into the arrays in one batch, which is much faster than assigning single elements."""
         indices = np.array([node_space.index for node_space in nodes], np.int64)
         self.slots[indices] = [node_space.slots for node_space in nodes]
@@ -78,9 +78,11 @@ class CapacityArrays:
         self.memory[indices] = [node_space.memory_bytes for node_space in nodes]
         self.disk[indices] = [node_space.disk_bytes for node_space in nodes]
         self.closed[indices] = [node_space.is_closed for node_space in nodes]
-        self._copy_gpus([node_space for node_space in nodes if self.shifts[node_space.index] != node_space.gpu_shifts])
+        self._copy_gpus(
+            [node_space for node_space in nodes if self.gpu_versions[node_space.index] != node_space.gpu_version]
+        )
 
-    def _copy_gpus(self, nodes: list[NodeSpace]) -> None:
+    def _copy_gpus(self, nodes: list[NodeCapacity]) -> None:
         if not nodes:
             return
         indices = np.array([node_space.index for node_space in nodes], np.int64)
@@ -93,13 +95,13 @@ class CapacityArrays:
                 node_space.gpu_millis + [0] * (max_gpus - len(node_space.gpu_millis)) for node_space in nodes
             ]
         for node_space in nodes:
-            self.shifts[node_space.index] = node_space.gpu_shifts
+            self.gpu_versions[node_space.index] = node_space.gpu_version
             for profile in node_space.mig:
                 if profile not in self.mig:
                     self.mig[profile] = np.zeros(len(self._space.order), np.int64)
                 self.mig[profile][node_space.index] = node_space.free_slices_count(profile)
 
-    def room(self, ask: Resources, at: Ints | slice) -> Ints:
+    def fit_counts(self, ask: Resources, at: Ints | slice) -> Ints:
         """Return how many more replicas fit on each node selected by `at`, ignoring constraints such as labels."""
         counts = self._fit_counts_ignoring_gpus(ask, self.slots[at].copy(), at)
         if ask.gpu_count and ask.gpu_millis == WHOLE_MILLIS:
@@ -124,17 +126,17 @@ class CapacityArrays:
                 np.minimum(slots, free[indices] // requested, out=slots)
         return slots
 
-    def tight(self, ask: Resources) -> Ints:
+    def non_gpu_bottlenecks(self, ask: Resources) -> Ints:
         """Return the indices of the nodes on which a resource other than GPUs limits this request.
 
         On these nodes, the free CPU, memory, disk or slots allow fewer replicas than the empty node would hold. Slots
         occupied by GPU replicas count as free.
         """
         counts = self._fit_counts_ignoring_gpus(ask, self.slots + self.gpu_slots, slice(None))
-        return np.flatnonzero(counts < self.room_when_empty(ask))
+        return np.flatnonzero(counts < self.fit_counts_when_empty(ask))
 
-    def room_when_empty(self, ask: Resources) -> Ints:
+    def fit_counts_when_empty(self, ask: Resources) -> Ints:
         """Return how many replicas would fit on each node if it were empty, ignoring constraints such as labels."""
-        by_kind = np.array([NodeSpace(without_others(node)).room(ask) for node in self.kind_nodes], np.int64)
+        by_kind = np.array([NodeCapacity(without_others(node)).fit_count(ask) for node in self.kind_nodes], np.int64)
         counts: Ints = by_kind[self.kinds]
         return counts

@@ -43,21 +43,21 @@ from ffd.core.quota.admission import QuotaBlock, allowed_models, check_gang, che
 from ffd.core.resources import MODEL_PREFIX, amounts_on
 from ffd.core.scheduler.backfill import (
     Reservation,
+    affinity_domains,
+    can_estimate_start,
     conflicts,
-    followed_domains,
-    is_closed,
-    is_for,
-    is_known_now,
+    find_unreserved_places,
+    forbids_backfill,
+    is_usable_by,
     is_used_up,
-    places_beside,
-    promised_block,
-    promised_places,
+    reserved_places,
+    reserved_quota_block,
 )
 from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.late_reservations import postpone
-from ffd.core.scheduler.node_expiry import lasting_nodes, reserve_lasting
+from ffd.core.scheduler.node_expiry import exclude_expiring_nodes, reserve_before_expiry
 from ffd.core.scheduler.placement import find_places
-from ffd.core.scheduler.preemption import choose_victims, patient_until_ms, safe_size
+from ffd.core.scheduler.preemption import choose_victims, defer_preemption_until_ms, safe_size
 from ffd.core.scheduler.preemption_budget import VictimSearchBudget
 from ffd.core.scheduler.proposal import Proposal
 from ffd.core.scheduler.queue_order import Candidate, Heads, close, head_of
@@ -65,9 +65,9 @@ from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
 
 ADMISSION_UNITS: Final = 8  # work units charged per proposal, in addition to the placement search
-NODES_A_UNIT: Final = 256  # A placement search costs one work unit per this many nodes.
+NODES_PER_UNIT: Final = 256  # A placement search costs one work unit per this many nodes.
 ANYWHERE: Final = nullcontext()  # used instead of the expiry filter when no node expires
-HOLDERS_A_UNIT: Final = 16  # A reservation or victim search costs one work unit per this many allocations.
+ALLOCATIONS_PER_UNIT: Final = 16  # A reservation or victim search costs one work unit per this many allocations.
 
 
 class BackfillPlacement:
@@ -79,12 +79,12 @@ class BackfillPlacement:
         unreserved: A placement that delays no reservation however long the gang runs, or None.
     """
 
-    __slots__ = ("lasting", "places", "until_ms")
+    __slots__ = ("places", "unreserved", "until_ms")
 
     def __init__(self, places: tuple[Place, ...], until_ms: int, lasting: tuple[Place, ...] | None) -> None:
         self.places = places
         self.until_ms = until_ms
-        self.lasting = lasting
+        self.unreserved = lasting
 
 
 class Cycle:
@@ -98,7 +98,7 @@ class Cycle:
 
     def __init__(self, state: State, now_ms: int) -> None:
         self.is_done = True
-        self.is_loosened = False
+        self.needs_rerun = False
         self._has_held_back = False
         self._has_excluded_nodes = False  # whether expiring nodes are excluded for the current gang
         self._has_proposed = False
@@ -116,9 +116,9 @@ class Cycle:
             **self._completed_preemptions,
             **{shape: reservation for shape, reservation in state.reservations.items() if reservation.victims},
         }
-        state.lanes.begin_cycle(state.reservations, state.space.version, now_ms)
-        self._preemption_checks = list(state.lanes.news)[::-1]
-        self._heads = Heads(state, [kind for kind in state.lanes.kinds.values() if self._should_visit(kind)])
+        state.ready_queue.begin_cycle(state.reservations, state.capacity.version, now_ms)
+        self._preemption_checks = list(state.ready_queue.preemption_checks)[::-1]
+        self._heads = Heads(state, [kind for kind in state.ready_queue.kinds.values() if self._should_visit(kind)])
 
     def _expire_reservations(self) -> dict[Shape, Reservation]:
         """Remove or postpone outdated reservations, and return the preemption reservations whose victims have ended.
@@ -127,13 +127,15 @@ class Cycle:
         nodes is unavailable, its start time has passed, or its unknown start time can now be estimated. The cycle
         creates a replacement if one is needed.
         """
-        state, space = self._state, self._state.space
+        state, space = self._state, self._state.capacity
         completed = {}
         for shape, reservation in list(state.reservations.items()):
             has_lost_node = any(
                 place.node not in space.nodes or place.node in space.closed for place in reservation.places
             )
-            is_expired = has_lost_node or reservation.start_at_ms <= self._now_ms or is_known_now(state, reservation)
+            is_expired = (
+                has_lost_node or reservation.start_at_ms <= self._now_ms or can_estimate_start(state, reservation)
+            )
             is_wanted = bool(shape.kinds_count)
             if reservation.victims:
                 is_expired = not any(map(state.is_live, reservation.counts_on))
@@ -145,13 +147,13 @@ class Cycle:
                 postponed = postpone(state, shape, reservation, self._now_ms)
             if postponed is not None:
                 state.reservations[shape] = postponed
-                state.lanes.stamp += 1
+                state.ready_queue.stamp += 1
             elif is_expired or not is_wanted:
                 if reservation.victims:
                     state.tenancy.touch(reservation.lane.project)  # Other tenants can now use the reserved quota.
-                    state.holders.gpu_stamp += 1  # Failed victim searches may succeed with the freed capacity.
+                    state.allocations.gpu_version += 1  # Failed victim searches may succeed with the freed capacity.
                 del state.reservations[shape]
-                state.lanes.stamp += 1
+                state.ready_queue.stamp += 1
         return completed
 
     def _has_pending_gang(self, reservation: Reservation) -> bool:
@@ -164,19 +166,19 @@ class Cycle:
         or could get a reservation, or if backfill is off and they block the queue.
         """
         state, shape = self._state, kind.shape
-        if kind.held_at == (state.space.version, state.lanes.stamp):
+        if kind.held_at == (state.capacity.version, state.ready_queue.stamp):
             self._has_held_back = True
             return False  # Skipping these items lets a cycle resume after the previous one ran out of budget.
-        if shape.blocked_at != state.space.version or not state.policy.backfill:
+        if shape.blocked_at != state.capacity.version or not state.policy.backfill:
             return True
         return shape in state.reservations or (
-            len(state.reservations) < state.reservations_most_count and self._wants_reservation(shape)
+            len(state.reservations) < state.max_reservations and self._wants_reservation(shape)
         )
 
     def _wants_reservation(self, shape: Shape) -> bool:
         """Return whether other pending gangs could overtake this shape, unless it is known to be infeasible."""
-        is_infeasible = shape.hopeless_at == self._state.space.inventory_version
-        return not is_infeasible and len(self._state.lanes.shapes) > 1
+        is_infeasible = shape.infeasible_at == self._state.capacity.inventory_version
+        return not is_infeasible and len(self._state.ready_queue.shapes) > 1
 
     # -------------------------------------------------------------------------------------------------------- Main loop
 
@@ -198,7 +200,7 @@ class Cycle:
             if proposal is not None:
                 self._work_left -= ADMISSION_UNITS
                 self._has_proposed = True
-                self.is_loosened = self.is_loosened or self._has_held_back
+                self.needs_rerun = self.needs_rerun or self._has_held_back
                 self._placement_cache.clear()
                 if not proposal.victims:
                     self._before_admission(proposal)
@@ -217,11 +219,11 @@ class Cycle:
         if reservation is not None and is_used_up(state, reservation, lane, proposal.places):
             del self._enforced[lane.kind.shape]
         workflow = state.workflows[proposal.attempt.workflow]
-        if self._search_budget.in_vain.may_stop(workflow, lane.kind.shape.ask, len(proposal.places)):
-            state.lanes.leave()
+        if self._search_budget.failed.may_stop(workflow, lane.kind.shape.ask, len(proposal.places)):
+            state.ready_queue.mark_dirty()
         followers = workflow.dag.followers.get(proposal.attempt.task)
         if followers:
-            state.lanes.unblock_followers(workflow.row.id, followers)
+            state.ready_queue.unblock_followers(workflow.row.id, followers)
 
     def _preempt_for_changed_lanes(self) -> Proposal | None:
         """Try preemption for blocked lanes that have changed since the last cycle.
@@ -237,7 +239,7 @@ class Cycle:
             lane, shape = candidate.lane, candidate.lane.kind.shape
             workflow, name = self._task_of(candidate)
             block = check_gang(state.tenancy, workflow.tenant, shape.ask, shape.sizes()[-1])
-            if block is not None or state.space.version in (shape.blocked_at, lane.blocked_at):
+            if block is not None or state.capacity.version in (shape.blocked_at, lane.blocked_at):
                 with self._without_expiring_nodes(candidate):
                     proposal = self._try_preempt(candidate, workflow, name, block)
                 if proposal is not None:
@@ -245,12 +247,12 @@ class Cycle:
         if not all(
             map(self._has_pending_gang, [reservation for reservation in self._enforced.values() if reservation.victims])
         ):
-            self.is_loosened = True  # The preempting gang started elsewhere, so its reservation can be released.
+            self.needs_rerun = True  # The preempting gang started elsewhere, so its reservation can be released.
         return None
 
-    def put_off(self) -> dict[Lane, None]:
+    def postponed_lanes(self) -> dict[Lane, None]:
         """Return the lanes whose victim searches must wait for the next cycle. Call this after the cycle has ended."""
-        return self._search_budget.put_off(reversed(self._preemption_checks))
+        return self._search_budget.postponed_lanes(reversed(self._preemption_checks))
 
     def _admit_preemptor(self) -> Proposal | None:
         """Propose a gang whose preemption victims have all ended, ahead of the normal queue order.
@@ -281,7 +283,7 @@ class Cycle:
         """
         state, lane = self._state, candidate.lane
         workflow, name = self._task_of(candidate)
-        places = promised_places(state, reservation)
+        places = reserved_places(state, reservation)
         if places is None or lane.kind.shape.gang.topology_with:  # The task named in `with` may have moved.
             return None
         if conflicts(state, self._reservations_ahead_of(candidate), places, reservation.ask):
@@ -296,7 +298,7 @@ class Cycle:
 
     def _schedule(self, candidate: Candidate) -> tuple[Proposal | None, bool]:
         """Try to schedule one gang. Return the proposal, if any, and whether the cycle should continue."""
-        with self._without_expiring_nodes(candidate) if self._state.space.ending else ANYWHERE:
+        with self._without_expiring_nodes(candidate) if self._state.capacity.expiring else ANYWHERE:
             proposal, block, lacks_capacity = self._try_admit(candidate)
             return (proposal, True) if proposal is not None else self._handle_blocked(candidate, block, lacks_capacity)
 
@@ -309,7 +311,9 @@ class Cycle:
         """
         state = self._state
         workflow, name = self._task_of(candidate)
-        with lasting_nodes(state, workflow, workflow.dag.tasks[name], self._now_ms) as self._has_excluded_nodes:
+        with exclude_expiring_nodes(
+            state, workflow, workflow.dag.tasks[name], self._now_ms
+        ) as self._has_excluded_nodes:
             yield
         self._has_excluded_nodes = False
 
@@ -330,7 +334,7 @@ class Cycle:
             if max_replicas and size > max_replicas:
                 continue
             models: tuple[str, ...] | None = None
-            if workflow.tenant.may_bound(shape.resources):
+            if workflow.tenant.may_be_limited(shape.resources):
                 block = check_gang(state.tenancy, workflow.tenant, shape.ask, size)
                 models = allowed_models(state.tenancy, workflow.tenant, shape.ask, size)
             if block is not None:
@@ -340,10 +344,10 @@ class Cycle:
             if options is None:
                 if size == shape.sizes()[-1]:
                     is_shape_wide = models is None and not self._has_excluded_nodes
-                    state.lanes.block(shape if is_shape_wide else lane, state.space.version)
+                    state.ready_queue.block(shape if is_shape_wide else lane, state.capacity.version)
                 continue
             ends_at_ms = self._now_ms + lane.kind.duration_ms if lane.kind.duration_ms else FOREVER_MS
-            places = options.places if ends_at_ms <= options.until_ms else options.lasting
+            places = options.places if ends_at_ms <= options.until_ms else options.unreserved
             if places is not None:
                 block = self._reserved_quota_block(candidate, workflow, places) if self._enforced else None
                 if block is not None and block.resource.startswith(MODEL_PREFIX):
@@ -364,7 +368,7 @@ class Cycle:
             if f"{MODEL_PREFIX}{model}" == block.resource:
                 continue
             options = self._search_placement(candidate, size, (model,))
-            places = options.lasting if options is not None else None
+            places = options.unreserved if options is not None else None
             if (
                 places is not None
                 and self._reserved_quota_block(candidate, self._task_of(candidate)[0], places) is None
@@ -381,7 +385,7 @@ class Cycle:
     ) -> BackfillPlacement | None:
         """Return the gang's placement options, from the cache if possible, or None if the gang does not fit."""
         state, shape = self._state, candidate.lane.kind.shape
-        if shape.blocked_at == state.space.version:
+        if shape.blocked_at == state.capacity.version:
             return None
         # The result can be cached only if it is the same for every gang of this shape, whatever its project or
         # duration.
@@ -404,7 +408,7 @@ class Cycle:
         return [
             reservation
             for shape, reservation in self._enforced.items()
-            if shape is not lane.kind.shape or not is_for(reservation, lane)
+            if shape is not lane.kind.shape or not is_usable_by(reservation, lane)
         ]
 
     def _reserved_quota_block(
@@ -415,7 +419,7 @@ class Cycle:
             return None
         state, ask = self._state, candidate.lane.kind.shape.ask
         requested = amounts_on(ask, len(places), state.models_of(places, ask))
-        return promised_block(state, self._reservations_ahead_of(candidate), workflow.tenant, requested)
+        return reserved_quota_block(state, self._reservations_ahead_of(candidate), workflow.tenant, requested)
 
     def _search_placement(
         self, candidate: Candidate, size: int, models: tuple[str, ...] | None
@@ -423,18 +427,20 @@ class Cycle:
         """Find the gang's best placement and, if it conflicts with a reservation, an alternative on other nodes."""
         state, shape = self._state, candidate.lane.kind.shape
         workflow, name = self._task_of(candidate)
-        domains = followed_domains(state, workflow, workflow.dag.tasks[name])
-        self._work_left -= len(state.space.nodes) // NODES_A_UNIT
-        places = find_places(state.space, shape.ask, shape.gang, size, domains, models)
+        domains = affinity_domains(state, workflow, workflow.dag.tasks[name])
+        self._work_left -= len(state.capacity.nodes) // NODES_PER_UNIT
+        places = find_places(state.capacity, shape.ask, shape.gang, size, domains, models)
         if places is None:
             return None
         ahead = self._reservations_ahead_of(candidate)
         conflicting = conflicts(state, ahead, places, shape.ask)
         if not conflicting:
             return BackfillPlacement(places, FOREVER_MS, places)
-        until_ms = min(-1 if is_closed(state, reservation) else reservation.start_at_ms for reservation in conflicting)
-        self._work_left -= len(state.space.nodes) // NODES_A_UNIT
-        return BackfillPlacement(places, until_ms, places_beside(state, ahead, shape, size, domains, models))
+        until_ms = min(
+            -1 if forbids_backfill(state, reservation) else reservation.start_at_ms for reservation in conflicting
+        )
+        self._work_left -= len(state.capacity.nodes) // NODES_PER_UNIT
+        return BackfillPlacement(places, until_ms, find_unreserved_places(state, ahead, shape, size, domains, models))
 
     # ---------------------------------------------------------------------------------------------------- Blocked gangs
 
@@ -450,13 +456,13 @@ class Cycle:
         if block is not None:
             if not close(state, candidate.lane, block):
                 self._heads.drop()  # All projects share one lane, so the items behind this gang wait too.
-        elif shape.blocked_at == state.space.version:
+        elif shape.blocked_at == state.capacity.version:
             self._skipped_shapes.add(shape)
-        elif candidate.lane.blocked_at != state.space.version:
+        elif candidate.lane.blocked_at != state.capacity.version:
             if self._has_proposed:
-                self.is_loosened = True  # Earlier proposals may have moved this gang ahead of the reservation.
+                self.needs_rerun = True  # Earlier proposals may have moved this gang ahead of the reservation.
             else:
-                candidate.lane.kind.held_at = (state.space.version, state.lanes.stamp)
+                candidate.lane.kind.held_at = (state.capacity.version, state.ready_queue.stamp)
             self._has_held_back = True
             self._heads.drop()
         proposal = None
@@ -477,7 +483,7 @@ class Cycle:
             reservation = self._forecast(candidate, workflow, name)
             if reservation is not None:
                 state.reservations[shape] = reservation
-                state.lanes.stamp += 1
+                state.ready_queue.stamp += 1
         if reservation is not None:
             self._enforced[shape] = reservation
             self._placement_cache.clear()
@@ -485,22 +491,22 @@ class Cycle:
     def _forecast(self, candidate: Candidate, workflow: LiveWorkflow, name: str) -> Reservation | None:
         """Predict where and when the gang can start without preemption. Return None if it can never fit."""
         state, shape = self._state, candidate.lane.kind.shape
-        self._work_left -= len(state.holders) // HOLDERS_A_UNIT
-        domains = followed_domains(state, workflow, workflow.dag.tasks[name])
+        self._work_left -= len(state.allocations) // ALLOCATIONS_PER_UNIT
+        domains = affinity_domains(state, workflow, workflow.dag.tasks[name])
         models = allowed_models(state.tenancy, workflow.tenant, shape.ask, shape.sizes()[-1])
-        reservation = reserve_lasting(state, candidate.entry, shape, domains, models, self._now_ms)
+        reservation = reserve_before_expiry(state, candidate.entry, shape, domains, models, self._now_ms)
         if reservation is None and models is None and not domains and not self._has_excluded_nodes:
-            state.lanes.give_up(shape, state.space.inventory_version)
+            state.ready_queue.mark_infeasible(shape, state.capacity.inventory_version)
         return reservation
 
     def _ensure_reservation_slot(self) -> bool:
         """Return whether another reservation may be created, evicting that of a later gang if necessary."""
-        reservations, limit = self._state.reservations, self._state.reservations_most_count
+        reservations, limit = self._state.reservations, self._state.max_reservations
         later = [shape for shape in reservations if shape not in self._enforced]
         if len(reservations) >= limit and later and limit:
             del reservations[later[-1]]
-            self._state.lanes.stamp += 1
-            self.is_loosened = True
+            self._state.ready_queue.stamp += 1
+            self.needs_rerun = True
         return len(reservations) < limit
 
     def _try_preempt(
@@ -514,10 +520,10 @@ class Cycle:
         forecast = state.reservations.get(shape)
         if (forecast is not None and forecast.victims) or not self._search_budget.begin(lane, workflow, self._now_ms):
             return None
-        domains = followed_domains(state, workflow, workflow.dag.tasks[name])
-        self._work_left -= len(state.holders) // HOLDERS_A_UNIT
+        domains = affinity_domains(state, workflow, workflow.dag.tasks[name])
+        self._work_left -= len(state.allocations) // ALLOCATIONS_PER_UNIT
         if block is not None:
-            until_ms = patient_until_ms(state, shape, workflow.tenant, domains, block, self._now_ms)
+            until_ms = defer_preemption_until_ms(state, shape, workflow.tenant, domains, block, self._now_ms)
         else:
             forecast = forecast or self._forecast(candidate, workflow, name)
             if forecast is None:
@@ -528,9 +534,9 @@ class Cycle:
             return None
         reservation = choose_victims(state, candidate, workflow, domains, block, self._now_ms)
         if reservation is None:
-            self._search_budget.give_up(lane, workflow, block)
+            self._search_budget.record_failure(lane, workflow, block)
             return None
-        self.is_loosened = self.is_loosened or shape in state.reservations
+        self.needs_rerun = self.needs_rerun or shape in state.reservations
         self._enforced[shape] = reservation
         return Proposal(_next_attempt_id(workflow, name, candidate), (), lane, reservation)
 

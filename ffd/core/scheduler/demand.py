@@ -21,8 +21,8 @@ from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.scheduler.queue_order import head_of, in_order
 from ffd.core.state.apply import State
 
-GROUPS_MOST_COUNT = 1_000  # Later groups are reported once earlier groups have started.
-GANGS_MOST_COUNT = 10_000  # limit per group when each gang needs its own quota check
+MAX_GROUPS = 1_000  # Later groups are reported once earlier groups have started.
+MAX_GANGS_PER_GROUP = 10_000  # limit per group when each gang needs its own quota check
 
 
 def demand(state: State) -> tuple[Waiting, ...]:
@@ -30,7 +30,7 @@ def demand(state: State) -> tuple[Waiting, ...]:
 
     Earlier gangs count against the quota that is available to later gangs.
     """
-    order = list(islice(in_order(state), GROUPS_MOST_COUNT))
+    order = list(islice(in_order(state), MAX_GROUPS))
     groups: list[Waiting] = []
     with state.tenancy.trial():
         for lanes in order:
@@ -41,17 +41,17 @@ def demand(state: State) -> tuple[Waiting, ...]:
                 count = _allowed_count(state, tenant, shape, lane.count)
                 if count:
                     groups.append(Waiting(shape.ask, shape.gang, count, lane.kind.duration_ms))
-                if len(groups) >= GROUPS_MOST_COUNT:
+                if len(groups) >= MAX_GROUPS:
                     return tuple(groups)
     return tuple(groups)
 
 
 def _allowed_count(state: State, tenant: Tenant, shape: Shape, max_count: int) -> int:
     """Return how many gangs of this shape the quotas allow, and charge them to the tenant in the caller's dry run."""
-    if not tenant.may_bound(shape.resources):
+    if not tenant.may_be_limited(shape.resources):
         return max_count
     count, size = 0, shape.sizes()[-1]
-    while count < min(max_count, GANGS_MOST_COUNT) and check_gang(state.tenancy, tenant, shape.ask, size) is None:
+    while count < min(max_count, MAX_GANGS_PER_GROUP) and check_gang(state.tenancy, tenant, shape.ask, size) is None:
         state.tenancy.charge(tenant, shape.asked)
         count += 1
     return count

@@ -14,23 +14,23 @@ from ffd.core.state.allocations import End
 from ffd.core.state.apply import State
 
 FOREVER_MS = 1 << 62
-OVERDUE_PART = 4  # An overdue attempt is expected to continue for another quarter of its elapsed time.
-OVERDUE_LEAST_MS = 60_000
-STOPPING_LEAST_MS = 1_000
+OVERDUE_DIVISOR = 4  # An overdue attempt is expected to continue for another quarter of its elapsed time.
+MIN_OVERDUE_MS = 60_000
+MIN_STOPPING_MS = 1_000
 SPARE_COUNT = 64  # A list is rebuilt when it has this many entries more than twice the number of allocations.
 
 
-def ends_of(state: State, now_ms: int, *, with_gpus: bool) -> list[End]:
+def sorted_end_times(state: State, now_ms: int, *, with_gpus: bool) -> list[End]:
     """Return (expected end time, admission sequence, attempt) for the running attempts, in ascending order.
 
     All times are after `now_ms`. If `with_gpus` is set, only attempts with GPUs are listed. The caller must skip
     attempts that no longer have an allocation, and use only the first entry of each attempt.
     """
-    allocations = state.holders
+    allocations = state.allocations
     ends = allocations.gpu_ends if with_gpus else allocations.ends
-    if len(ends.row) > 2 * (len(allocations.with_gpus) if with_gpus else len(allocations)) + SPARE_COUNT:
-        ends.forget()
-    added, entries = allocations.take_fresh(ends), ends.row
+    if len(ends.entries) > 2 * (len(allocations.with_gpus) if with_gpus else len(allocations)) + SPARE_COUNT:
+        ends.invalidate_all()
+    added, entries = allocations.take_outdated(ends), ends.entries
     if len(added) * 8 > len(entries):
         entries += (_end(state, *allocation, now_ms) for allocation in added)
         entries.sort()
@@ -56,13 +56,13 @@ def end_at_ms(state: State, attempt: AttemptId, now_ms: int) -> int:
     running = item.live
     assert running is not None
     if item.state == "stopping":
-        return max(now_ms + STOPPING_LEAST_MS, item.since_at_ms + running.stop_grace_ms)
-    duration_ms = state.forecast.duration_ms(live.series, task)
+        return max(now_ms + MIN_STOPPING_MS, item.since_at_ms + running.stop_grace_ms)
+    duration_ms = state.duration_estimates.duration_ms(live.series, task)
     if not duration_ms:
         return FOREVER_MS
     began_at_ms = running.running_at_ms or now_ms
     if began_at_ms + duration_ms > now_ms:
         return began_at_ms + duration_ms
-    overdue_at_ms = now_ms + max(OVERDUE_LEAST_MS, (now_ms - began_at_ms) // OVERDUE_PART)
+    overdue_at_ms = now_ms + max(MIN_OVERDUE_MS, (now_ms - began_at_ms) // OVERDUE_DIVISOR)
     timeout_at_ms = began_at_ms + task.timeouts.run_ms
     return min(overdue_at_ms, timeout_at_ms) if timeout_at_ms > now_ms else overdue_at_ms

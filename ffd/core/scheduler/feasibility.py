@@ -12,49 +12,51 @@ from collections.abc import Hashable
 import msgspec
 import numpy as np
 
-from ffd.core.cluster.capacity import NodeSpace, could_host, misfit
+from ffd.core.cluster.capacity import NodeCapacity, could_host, mismatch_reason
 from ffd.core.cluster.node_capacity import condition_text, without_others
 from ffd.core.cluster.node_health import closed_text
 from ffd.core.cluster.topology import SAME_NODE
 from ffd.core.quota.admission import permanent_quota_block
 from ffd.core.quota.tenant_tree import Tenant
-from ffd.core.scheduler.fit_index import finder_of
+from ffd.core.scheduler.fit_index import fit_index_of
 from ffd.core.scheduler.placement import find_places
 from ffd.core.spec import Resources, Task
 from ffd.core.state.apply import State
 
 WHERE = {"any": "", "compact": " on whole nodes"}
-VERDICTS_MOST_COUNT = 1_024
+MAX_CACHED_RESULTS = 1_024
 
 
 def unschedulable_reason(state: State, tenant: Tenant, task: Task) -> str:
     """Explain why the quotas or nodes would prevent the task from running even on an idle cluster, or return ""."""
     block = permanent_quota_block(state.tenancy, tenant, task.resources, task.gang.min_replicas or task.gang.replicas)
-    return block.text() if block is not None else never_fits(state, task)
+    return block.text() if block is not None else infeasible_reason(state, task)
 
 
-def never_fits(state: State, task: Task) -> str:
+def infeasible_reason(state: State, task: Task) -> str:
     """Explain why the task would not fit even if every node were empty and schedulable, or return ""."""
     return _cached_reason(state, task, (task.resources, task.gang), ())
 
 
-def never_fits_open(state: State, task: Task) -> str:
+def infeasible_reason_on_open_nodes(state: State, task: Task) -> str:
     """Explain why the task would not fit on the currently schedulable nodes even if they were empty, or return ""."""
-    space, tolerate = state.space, task.resources.tolerate
+    space, tolerate = state.capacity, task.resources.tolerate
     closed = tuple(name for name in space.closed if name in space.nodes)
-    closed += tuple(node_space.node.name for node_space in space.unwell if condition_text(node_space.node, tolerate))
+    closed += tuple(node_space.node.name for node_space in space.unhealthy if condition_text(node_space.node, tolerate))
     return (
-        _cached_reason(state, task, (task.resources, task.gang, closed), closed) if closed else never_fits(state, task)
+        _cached_reason(state, task, (task.resources, task.gang, closed), closed)
+        if closed
+        else infeasible_reason(state, task)
     )
 
 
 def _cached_reason(state: State, task: Task, key: Hashable, closed: tuple[str, ...]) -> str:
-    cache = state.space.verdicts
+    cache = state.capacity.feasibility_cache
     reason = cache.get(key)
     if reason is None:
-        if len(cache) >= VERDICTS_MOST_COUNT:
+        if len(cache) >= MAX_CACHED_RESULTS:
             cache.clear()
-        with state.space.emptied().trial() as trial:
+        with state.capacity.emptied().trial() as trial:
             for name in closed:
                 trial.close(name, "closed")
             reason = cache[key] = _compute_reason(state, task)
@@ -63,19 +65,19 @@ def _cached_reason(state: State, task: Task, key: Hashable, closed: tuple[str, .
 
 def _compute_reason(state: State, task: Task) -> str:
     """Try to place the task on the empty copy of the cluster. Return the reason for a failure, or ""."""
-    request, empty = task.resources, state.space.emptied()
+    request, empty = task.resources, state.capacity.emptied()
     min_replicas = task.gang.min_replicas or task.gang.replicas
     if find_places(empty, request, task.gang, min_replicas) is not None:
         return ""
     hosts = [node_space for node_space in empty.order if could_host(node_space.node, request)]
     if not hosts:
-        reasons = Counter(misfit(node_space.node, request) for node_space in empty.order)
+        reasons = Counter(mismatch_reason(node_space.node, request) for node_space in empty.order)
         subjects = {1: "one node", len(empty.order): "every node"}
         clauses = (
             f"{subjects.get(count, f'each of {count} nodes')} {reason}" for reason, count in sorted(reasons.items())
         )
         return "; ".join(clauses) or "there are no nodes"
-    capacity = sum(node_space.room(request) for node_space in hosts)
+    capacity = sum(node_space.fit_count(request) for node_space in hosts)
     topology = task.gang.topology
     where = WHERE.get(topology, f" in one {topology} domain")
     is_known_level = topology in (*WHERE, SAME_NODE) or empty.topology.level(topology).is_labelled
@@ -92,10 +94,10 @@ def unfit_counts(state: State, ask: Resources) -> dict[str, int]:
 
     A node is counted as closed only if it otherwise matches the request.
     """
-    space = state.space
-    arrays = finder_of(space).mirror
+    space = state.capacity
+    arrays = fit_index_of(space).mirror
     without_labels = msgspec.structs.replace(ask, node_labels=())
-    by_kind = [misfit(node, without_labels) for node in arrays.kind_nodes]
+    by_kind = [mismatch_reason(node, without_labels) for node in arrays.kind_nodes]
     sizes = np.bincount(arrays.kinds, minlength=len(by_kind)).tolist() if by_kind else []
     counts: dict[str, int] = {}
     for reason, size in zip(by_kind, sizes, strict=True):
@@ -103,18 +105,18 @@ def unfit_counts(state: State, ask: Resources) -> dict[str, int]:
             counts[reason] = counts.get(reason, 0) + size
     if ask.node_labels:
         for node_space in space.order:
-            reason = misfit(node_space.node, ask)
+            reason = mismatch_reason(node_space.node, ask)
             if reason.startswith("has no label"):
                 counts[reason] = counts.get(reason, 0) + 1
     for name in space.closed:
         closed_node = space.nodes.get(name)
-        if closed_node is not None and not misfit(closed_node.node, ask):
+        if closed_node is not None and not mismatch_reason(closed_node.node, ask):
             status = _closed_status(state, closed_node)
             counts[status] = counts.get(status, 0) + 1
     return dict(sorted(counts.items()))
 
 
-def _closed_status(state: State, node_space: NodeSpace) -> str:
+def _closed_status(state: State, node_space: NodeCapacity) -> str:
     """Return a short status for a closed node, such as `is cordoned`. `ffd nodes` shows the user and the reason."""
     if not state.health.mark(node_space.node.name).is_closed:
         return "ends too early"  # `node_expiry` closed the node for this task only.
@@ -123,8 +125,8 @@ def _closed_status(state: State, node_space: NodeSpace) -> str:
 
 def closed_hosts(state: State, ask: Resources) -> list[str]:
     """Describe each closed or unhealthy node that could otherwise host a replica, giving its name and the reason."""
-    nodes, closed = state.space.nodes, dict(state.space.closed)
-    for node_space in state.space.unwell:
+    nodes, closed = state.capacity.nodes, dict(state.capacity.closed)
+    for node_space in state.capacity.unhealthy:
         condition = condition_text(node_space.node, ask.tolerate)
         if condition:
             closed.setdefault(node_space.node.name, condition)

@@ -19,7 +19,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from ffd.core.cluster.capacity import ClusterCapacity, misfit
+from ffd.core.cluster.capacity import ClusterCapacity, mismatch_reason
 from ffd.core.cluster.gpu_assignment import assign
 from ffd.core.cluster.topology import Level
 from ffd.core.model import Place
@@ -30,7 +30,7 @@ from ffd.core.spec import Resources
 Ints = NDArray[np.int64]
 Models = tuple[str, ...] | None  # GPU models that may be used; None = any
 
-REQUESTS_MOST_COUNT = 512  # At this limit, the least recently used request is evicted.
+MAX_CACHED_REQUESTS = 512  # At this limit, the least recently used request is evicted.
 
 
 class FitVectors:
@@ -54,9 +54,9 @@ class FitVectors:
         "_synced_count",
         "ask",
         "capacity",
-        "having",
+        "fit_counts",
+        "histogram",
         "hosts",
-        "room",
         "score",
         "space",
         "total",
@@ -70,7 +70,7 @@ class FitVectors:
         self._arrays, self._scorer = mirror, scorer
         self.hosts = _hosts(space, mirror, ask, models)
         count = len(space.order)
-        self.room: Ints = np.zeros(count, np.int64)
+        self.fit_counts: Ints = np.zeros(count, np.int64)
         self.score: NDArray[np.float64] = np.full(count, -np.inf)
         self.total = 0
         self.used_at = 0
@@ -78,10 +78,10 @@ class FitVectors:
         self._synced_count = -1  # `ClusterCapacity.change_count` at the last sync
         self._stamp = -1  # `Scorer.stamp` at the last sync
         self._domains: dict[str, Ints] = {}  # topology level -> replicas that fit in each domain
-        self.capacity: Ints = mirror.room_when_empty(ask) * self.hosts
-        self.having: list[int] = []
+        self.capacity: Ints = mirror.fit_counts_when_empty(ask) * self.hosts
+        self.histogram: list[int] = []
 
-    def follow(self) -> None:
+    def sync(self) -> None:
         """Update the vectors to match the current free capacity."""
         space = self.space
         stamp = self._scorer.stamp
@@ -100,31 +100,31 @@ class FitVectors:
         self._synced_count, self._stamp = space.change_count, stamp
 
     def _update_all(self) -> None:
-        self._arrays.follow()
-        self.room = self._arrays.room(self.ask, slice(None))
-        self.room[~self.hosts] = 0
-        self.total = int(self.room.sum())
+        self._arrays.sync()
+        self.fit_counts = self._arrays.fit_counts(self.ask, slice(None))
+        self.fit_counts[~self.hosts] = 0
+        self.total = int(self.fit_counts.sum())
         self._update_histogram()
         self._domains.clear()
-        self.score = np.full(len(self.room), -np.inf)
-        self._score_nodes(np.flatnonzero(self.room))
+        self.score = np.full(len(self.fit_counts), -np.inf)
+        self._score_nodes(np.flatnonzero(self.fit_counts))
 
     def _update_nodes(self, indices: Ints) -> None:
-        self._arrays.follow()
-        counts = self._arrays.room(self.ask, indices)
+        self._arrays.sync()
+        counts = self._arrays.fit_counts(self.ask, indices)
         counts[~self.hosts[indices]] = 0
-        before = self.room[indices]
+        before = self.fit_counts[indices]
         delta = counts - before
         self.total += int(delta.sum())
         for level_name, sums in self._domains.items():
             np.add.at(sums, self.space.topology.level(level_name).ids[indices], delta)
-        self.room[indices] = counts
+        self.fit_counts[indices] = counts
         self._update_histogram()
         self.score[indices[counts == 0]] = -np.inf
         self._score_nodes(indices[counts > 0])
 
     def _update_histogram(self) -> None:
-        self.having = np.bincount(self.room, minlength=int(self.capacity.max(initial=0)) + 1).tolist()
+        self.histogram = np.bincount(self.fit_counts, minlength=int(self.capacity.max(initial=0)) + 1).tolist()
 
     def _score_nodes(self, indices: Ints) -> None:
         if indices.size:
@@ -132,14 +132,14 @@ class FitVectors:
 
     def _update_node(self, index: int) -> None:
         node_space = self.space.order[index]
-        count = node_space.room(self.ask) if self.hosts[index] else 0
-        before = int(self.room[index])
+        count = node_space.fit_count(self.ask) if self.hosts[index] else 0
+        before = int(self.fit_counts[index])
         delta = count - before
         if delta:
-            self.room[index] = count
+            self.fit_counts[index] = count
             self.total += delta
-            self.having[before] -= 1
-            self.having[count] += 1
+            self.histogram[before] -= 1
+            self.histogram[count] += 1
             for level_name, sums in self._domains.items():
                 sums[self.space.topology.level(level_name).ids[index]] += delta
         self._set_score(index, self._scorer.score(node_space, self.ask) if count else -inf)
@@ -165,11 +165,11 @@ class FitVectors:
             self._best = index, float(self.score[index])
         return self._best[0]
 
-    def domain_rooms(self, level: Level) -> Ints:
+    def domain_fit_counts(self, level: Level) -> Ints:
         """Return how many replicas fit in each domain of a topology level."""
         counts = self._domains.get(level.word)
         if counts is None:
-            counts = np.bincount(level.ids, weights=self.room, minlength=level.count).astype(np.int64)
+            counts = np.bincount(level.ids, weights=self.fit_counts, minlength=level.count).astype(np.int64)
             self._domains[level.word] = counts
         return counts
 
@@ -185,7 +185,7 @@ def _hosts(space: ClusterCapacity, arrays: CapacityArrays, request: Resources, m
     )
     takes_gpus = bool(request.gpu_count or request.mig_count)
     by_kind = [
-        not misfit(node, without_labels) and (models is None or not takes_gpus or node.gpu_type in models)
+        not mismatch_reason(node, without_labels) and (models is None or not takes_gpus or node.gpu_type in models)
         for node in arrays.kind_nodes
     ]
     hosts = np.array(by_kind, bool)[arrays.kinds] if by_kind else np.zeros(0, bool)
@@ -199,7 +199,7 @@ def _without_labels(request: Resources) -> Resources:
     return msgspec.structs.replace(request, node_labels=())
 
 
-class Finder:
+class FitIndex:
     """An LRU cache of the `FitVectors` for recent resource requests."""
 
     __slots__ = ("_clock", "_space", "_vectors", "mirror", "scorer")
@@ -211,37 +211,37 @@ class Finder:
         self._vectors: dict[tuple[Resources, Models], FitVectors] = {}
         self._clock = 0  # lookup counter for LRU eviction
 
-    def rooms(self, ask: Resources, models: Models) -> FitVectors:
+    def vectors(self, ask: Resources, models: Models) -> FitVectors:
         """Return up-to-date fit counts and node scores for a request, creating them on first use."""
         vectors = self._vectors.get((ask, models))
         if vectors is None:
-            if len(self._vectors) >= REQUESTS_MOST_COUNT:
+            if len(self._vectors) >= MAX_CACHED_REQUESTS:
                 del self._vectors[min(self._vectors, key=lambda key: self._vectors[key].used_at)]
             vectors = self._vectors[ask, models] = FitVectors(self._space, self.mirror, self.scorer, ask, models)
         self._clock += 1
         vectors.used_at = self._clock
-        vectors.follow()
+        vectors.sync()
         return vectors
 
 
-def finder_of(space: ClusterCapacity) -> Finder:
+def fit_index_of(space: ClusterCapacity) -> FitIndex:
     """Return the fit index of a cluster, creating it on first use."""
     fit_index = space.memo
     if fit_index is None:
-        fit_index = space.memo = Finder(space)
-    assert isinstance(fit_index, Finder)
+        fit_index = space.memo = FitIndex(space)
+    assert isinstance(fit_index, FitIndex)
     return fit_index
 
 
-def tight_nodes(space: ClusterCapacity, ask: Resources) -> frozenset[str]:
+def non_gpu_bottleneck_nodes(space: ClusterCapacity, ask: Resources) -> frozenset[str]:
     """Return the names of the nodes on which tasks without GPUs could block this GPU request."""
-    arrays = finder_of(space).mirror
-    arrays.follow()
-    return frozenset(space.order[index].node.name for index in arrays.tight(ask).tolist())
+    arrays = fit_index_of(space).mirror
+    arrays.sync()
+    return frozenset(space.order[index].node.name for index in arrays.non_gpu_bottlenecks(ask).tolist())
 
 
-def is_tight(space: ClusterCapacity, ask: Resources) -> bool:
+def has_non_gpu_bottleneck(space: ClusterCapacity, ask: Resources) -> bool:
     """Return whether tasks without GPUs could block this GPU request on any node."""
-    arrays = finder_of(space).mirror
-    arrays.follow()
-    return bool(arrays.tight(ask).size)
+    arrays = fit_index_of(space).mirror
+    arrays.sync()
+    return bool(arrays.non_gpu_bottlenecks(ask).size)

@@ -64,7 +64,7 @@ class Fragments:
                 if not models or node.gpu_type in models:
                     self._shares[kind, met:, group_index[count, millis]] += share
 
-    def met(self, cpu: Ints) -> Ints:
+    def cpu_bounds_met(self, cpu: Ints) -> Ints:
         """Return how many of the distinct typical CPU requests fit into each node's free millicores."""
         return np.searchsorted(self._cpu_bounds, cpu, side="right")
 
@@ -73,7 +73,7 @@ class Fragments:
         fractions: Floats = self._shares[kinds, met]
         return fractions
 
-    def enough(self, free: Ints) -> tuple[Ints, Ints]:
+    def usable_gpus(self, free: Ints) -> tuple[Ints, Ints]:
         """Return the count and total free capacity of the GPUs on which each requested GPU fraction fits.
 
         Both arrays have one row per node and one column per distinct fraction.
@@ -81,7 +81,7 @@ class Fragments:
         enough = free[:, :, None] >= self._millis
         return enough.sum(axis=1), (free[:, :, None] * enough).sum(axis=1)
 
-    def useful(self, shares: Floats, counts: Ints, sums: Ints) -> Floats:
+    def usable_millis(self, shares: Floats, counts: Ints, sums: Ints) -> Floats:
         """Return the idle milli-GPUs on each node that an average request could use."""
         can_run = counts[:, self._group_millis] >= self._group_counts
         usable: Floats = (shares * can_run * sums[:, self._group_millis]).sum(axis=1)
@@ -101,15 +101,15 @@ class Fragments:
         if ask.gpu_count and ask.gpu_millis < WHOLE_MILLIS:
             return float(self.gpu_gains(kind, met, met_after, free, ask).max())
         taken = ask.gpu_count * WHOLE_MILLIS
-        counts, sums = self.enough(free[None, :])
-        before = self.useful(self._shares[kind, met], counts, sums)
-        after = self.useful(self._shares[kind, met_after], counts - ask.gpu_count, sums - taken)
+        counts, sums = self.usable_gpus(free[None, :])
+        before = self.usable_millis(self._shares[kind, met], counts, sums)
+        after = self.usable_millis(self._shares[kind, met_after], counts - ask.gpu_count, sums - taken)
         return float((after - before)[0]) + taken
 
     def gpu_gains(self, kind: int, met: int, met_after: int, free: Ints, ask: Resources) -> Floats:
         """Return how much a fractional request would reduce fragmentation on each GPU, or -inf where it cannot fit."""
-        counts, sums = self.enough(free[None, :])
-        before = self.useful(self._shares[kind, met], counts, sums)
+        counts, sums = self.usable_gpus(free[None, :])
+        before = self.usable_millis(self._shares[kind, met], counts, sums)
         after = self.after_shared(counts, sums, free, ask.gpu_millis)
-        gains = self.useful(self._shares[kind, met_after], *after) - before + ask.gpu_millis
+        gains = self.usable_millis(self._shares[kind, met_after], *after) - before + ask.gpu_millis
         return np.where(free >= ask.gpu_millis, gains, -np.inf)

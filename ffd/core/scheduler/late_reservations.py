@@ -24,15 +24,15 @@ from ffd.core.queue.groups import (
     Shape,
 )
 from ffd.core.quota.admission import allowed_models
-from ffd.core.scheduler.backfill import Reservation, followed_domains, reserve
-from ffd.core.scheduler.end_times import ends_of
-from ffd.core.scheduler.placement import has_room
-from ffd.core.scheduler.release_search import ReleaseCandidates, held
+from ffd.core.scheduler.backfill import Reservation, affinity_domains, reserve
+from ffd.core.scheduler.end_times import sorted_end_times
+from ffd.core.scheduler.placement import has_capacity
+from ffd.core.scheduler.release_search import ReleaseCandidates, allocation_of
 from ffd.core.state.apply import State
 
 # Each kept placement slows down the conflict checks on its nodes. The limit is safe because the kept nodes eventually
 # drain.
-ALSO_KEPT_MOST_COUNT = 16
+MAX_KEPT_PLACEMENTS = 16
 
 
 def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Reservation | None:
@@ -41,7 +41,7 @@ def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Res
     Return None if the reservation should be dropped, because the gang fits now or an earlier gang took its capacity.
     """
     counts = Counter(place.node for place in found.places)
-    busy_nodes = [node for node in counts if not has_room(state.space, found.ask, Counter({node: counts[node]}))]
+    busy_nodes = [node for node in counts if not has_capacity(state.capacity, found.ask, Counter({node: counts[node]}))]
     if not busy_nodes:
         return None
     delayed = _delay_on_same_nodes(state, found, counts, now_ms)
@@ -52,7 +52,7 @@ def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Res
         also_kept = ((found.places, found.counts_on), *also_kept)
         late_nodes = tuple(dict.fromkeys((*late_nodes, *busy_nodes)))
     alternative = (
-        _reserve_elsewhere(state, shape, found, late_nodes, now_ms) if len(also_kept) <= ALSO_KEPT_MOST_COUNT else None
+        _reserve_elsewhere(state, shape, found, late_nodes, now_ms) if len(also_kept) <= MAX_KEPT_PLACEMENTS else None
     )
     if alternative is None:
         return delayed._replace(late_nodes=late_nodes) if delayed is not None else None
@@ -65,16 +65,16 @@ def _delay_on_same_nodes(
     """Return the reservation with a new start time on the same nodes, or None if no task there is overdue."""
     candidates, is_late = ReleaseCandidates(state, reservation.ask), False
     ended: dict[AttemptId, None] = {}
-    with state.space.trial() as trial:
-        for at_ms, _, attempt in ends_of(state, now_ms, with_gpus=candidates.is_by_gpus):
-            if attempt not in state.holders or attempt in ended or not candidates.by(attempt):
+    with state.capacity.trial() as trial:
+        for at_ms, _, attempt in sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only):
+            if attempt not in state.allocations or attempt in ended or not candidates.includes(attempt):
                 continue
-            places, request = held(state, attempt)
+            places, request = allocation_of(state, attempt)
             if any(place.node in counts for place in places):
                 is_late = is_late or _is_overdue(state, attempt, now_ms)
                 ended[attempt] = None
                 trial.give(places, request)
-                if has_room(state.space, reservation.ask, counts):
+                if has_capacity(state.capacity, reservation.ask, counts):
                     return reservation._replace(start_at_ms=at_ms, counts_on=tuple(ended)) if is_late else None
     return None
 
@@ -86,11 +86,11 @@ def _reserve_elsewhere(
     live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
     if live is None:
         return None
-    domains = followed_domains(state, live, live.dag.tasks[live.dag.names[reservation.entry[ENTRY_TASK]]])
+    domains = affinity_domains(state, live, live.dag.tasks[live.dag.names[reservation.entry[ENTRY_TASK]]])
     models = allowed_models(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1])
-    with state.space.trial() as trial:
+    with state.capacity.trial() as trial:
         for node in late_nodes:
-            if node in state.space.nodes:
+            if node in state.capacity.nodes:
                 trial.close(node, "late")
         return reserve(state, reservation.entry, shape, domains, models, now_ms)
 
@@ -99,5 +99,5 @@ def _is_overdue(state: State, attempt: AttemptId, now_ms: int) -> bool:
     """Return whether an attempt has run longer than its estimated duration."""
     live = state.workflows[attempt.workflow]
     running = live.tasks[attempt.task].items[attempt.item].live
-    expected_ms = state.forecast.duration_ms(live.series, live.dag.tasks[attempt.task])
+    expected_ms = state.duration_estimates.duration_ms(live.series, live.dag.tasks[attempt.task])
     return running is not None and expected_ms > 0 and 0 < running.running_at_ms <= now_ms - expected_ms

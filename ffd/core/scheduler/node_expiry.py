@@ -22,23 +22,23 @@ from ffd.core.queue.groups import (
     Shape,
 )
 from ffd.core.scheduler.backfill import Reservation, reserve
-from ffd.core.scheduler.pending_item import in_text
+from ffd.core.scheduler.pending_item import time_until_text
 from ffd.core.spec import Task
 from ffd.core.state.apply import State
 from ffd.core.text import duration_text
 from ffd.core.workflow.live import LiveWorkflow
 
-TRIES_COUNT = 4  # Each new search excludes the nodes that expired too early for the previous result.
+MAX_SEARCHES = 4  # Each new search excludes the nodes that expired too early for the previous result.
 
 
 @contextmanager
-def lasting_nodes(state: State, live: LiveWorkflow, task: Task, now_ms: int) -> Iterator[bool]:
+def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms: int) -> Iterator[bool]:
     """Temporarily close the nodes that would expire before the task finishes, and yield whether there are any."""
-    duration_ms = state.forecast.duration_ms(live.series, task)
-    space = state.space
+    duration_ms = state.duration_estimates.duration_ms(live.series, task)
+    space = state.capacity
     too_early = [
         node_space
-        for node_space in space.ending
+        for node_space in space.expiring
         if node_space.node.ends_at_ms <= now_ms + duration_ms and not node_space.is_closed
     ]
     if not too_early:
@@ -47,25 +47,27 @@ def lasting_nodes(state: State, live: LiveWorkflow, task: Task, now_ms: int) -> 
     duration_note = f", but the task takes {duration_text(duration_ms)}" if duration_ms else ""
     with space.trial() as trial:
         for node_space in too_early:
-            trial.close(node_space.node.name, f"expires {in_text(node_space.node.ends_at_ms, now_ms)}{duration_note}")
+            trial.close(
+                node_space.node.name, f"expires {time_until_text(node_space.node.ends_at_ms, now_ms)}{duration_note}"
+            )
         yield True
 
 
-def reserve_lasting(
+def reserve_before_expiry(
     state: State, entry: Entry, shape: Shape, domains: frozenset[str], models: tuple[str, ...] | None, now_ms: int
 ) -> Reservation | None:
     """Compute the earliest reservation on nodes that will not expire before the gang finishes, or return None."""
-    if not state.space.ending:
+    if not state.capacity.expiring:
         return reserve(state, entry, shape, domains, models, now_ms)
     live = state.workflows[entry[ENTRY_WORKFLOW]]
-    duration_ms = state.forecast.duration_ms(live.series, live.dag.tasks[live.dag.names[entry[ENTRY_TASK]]])
-    with state.space.trial() as trial:
-        for _ in range(TRIES_COUNT):
+    duration_ms = state.duration_estimates.duration_ms(live.series, live.dag.tasks[live.dag.names[entry[ENTRY_TASK]]])
+    with state.capacity.trial() as trial:
+        for _ in range(MAX_SEARCHES):
             reservation = reserve(state, entry, shape, domains, models, now_ms)
             if reservation is None:
                 return None
             nodes = {place.node for place in reservation.places}  # membership tests only
-            expiring = [node_space for node_space in state.space.ending if node_space.node.name in nodes]
+            expiring = [node_space for node_space in state.capacity.expiring if node_space.node.name in nodes]
             too_early = [
                 node_space
                 for node_space in expiring

@@ -21,7 +21,7 @@ from ffd.core.workflow.live import LiveWorkflow
 SECOND_MS, MINUTE_MS = 1_000, 60_000
 
 
-class Subject(NamedTuple):
+class PendingItem(NamedTuple):
     """A pending item whose scheduling is being explained.
 
     Attributes:
@@ -54,20 +54,20 @@ class Subject(NamedTuple):
         return Shape(self.ask, self.task.gang, 0, self.is_small).sizes()
 
 
-def subject_of(state: State, live: LiveWorkflow, name: str, number: int) -> Subject:
-    is_small = (live.row.id, live.dag.vertices[name].order, number) in state.lanes.small
-    return Subject(live, live.dag.tasks[name], number, is_small)
+def subject_of(state: State, live: LiveWorkflow, name: str, number: int) -> PendingItem:
+    is_small = (live.row.id, live.dag.vertices[name].order, number) in state.ready_queue.small
+    return PendingItem(live, live.dag.tasks[name], number, is_small)
 
 
-def entry_of(state: State, it: Subject, lane: Lane) -> Entry:
+def entry_of(state: State, it: PendingItem, lane: Lane) -> Entry:
     """Build the item's queue entry as if the item had just become ready, without any priority aging."""
     live, task_index = it.live, it.live.dag.vertices[it.name].order
-    ready_since = state.lanes.admitted.get(lane.project, 0)
+    ready_since = state.ready_queue.admitted.get(lane.project, 0)
     attempt = live.tasks[it.name].items[it.number].number
     return (
         state.rank(live, it.name),
         live.row.id,
-        -state.tail_ms(live, task_index),
+        -state.critical_path_ms(live, task_index),
         task_index,
         it.number,
         ready_since,
@@ -113,9 +113,13 @@ class Visibility:
 
     def gang(self, live: LiveWorkflow, name: str, number: int) -> str:
         project = live.row.project
-        return label(live, name, number) + self.whose(project) if self.project(project) else "another tenant's gang"
+        return (
+            label(live, name, number) + self.project_suffix(project)
+            if self.project(project)
+            else "another tenant's gang"
+        )
 
-    def whose(self, project: str) -> str:
+    def project_suffix(self, project: str) -> str:
         return "" if project == self.home else f" of {project}"
 
 
@@ -126,14 +130,14 @@ def label(live: LiveWorkflow, name: str, number: int) -> str:
 
 def gang_text(task: Task) -> str:
     """Format a gang's resource request, e.g. `2 x (8 H100, 4 cpus, 16.0 GiB)`."""
-    return gang_of(task.gang.replicas, ask_text(task.resources))
+    return gang_of(task.gang.replicas, request_text(task.resources))
 
 
 def gang_of(replicas: int, inner: str) -> str:
     return f"{replicas} x ({inner})" if replicas > 1 else inner
 
 
-def ask_text(ask: Resources) -> str:
+def request_text(ask: Resources) -> str:
     """Format one replica's resource request, e.g. `8 H100, 4 cpus, 16.0 GiB`."""
     parts = []
     if ask.gpu_count:
@@ -148,12 +152,12 @@ def ask_text(ask: Resources) -> str:
     return ", ".join(parts) or "1 slot"
 
 
-def in_text(at_ms: int, now_ms: int) -> str:
+def time_until_text(at_ms: int, now_ms: int) -> str:
     """Format the time until a timestamp, e.g. `in 12m`."""
-    return f"in {about_text(max(0, at_ms - now_ms))}"
+    return f"in {rounded_duration_text(max(0, at_ms - now_ms))}"
 
 
-def about_text(ms: int) -> str:
+def rounded_duration_text(ms: int) -> str:
     """Format a duration, e.g. `4h29m`, rounded down to seconds or, from one hour up, to minutes."""
     unit_ms = SECOND_MS if ms < 60 * MINUTE_MS else MINUTE_MS
     return duration_text(ms // unit_ms * unit_ms if ms >= unit_ms else ms)

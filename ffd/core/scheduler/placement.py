@@ -29,11 +29,11 @@ from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.gpu_assignment import assign
 from ffd.core.cluster.topology import SAME_NODE, Level
 from ffd.core.model import Place
-from ffd.core.scheduler.fit_index import FitVectors, Ints, Models, finder_of
+from ffd.core.scheduler.fit_index import FitVectors, Ints, Models, fit_index_of
 from ffd.core.spec import Gang, Resources
 
 ANY, COMPACT = "any", "compact"
-TIGHTEST_TRIED = 4  # number of domains to try at each topology level before moving to a wider level
+MAX_DOMAINS_TRIED = 4  # number of domains to try at each topology level before moving to a wider level
 
 Counts = list[tuple[int, int]]  # (node index, number of replicas)
 
@@ -51,25 +51,25 @@ def find_places(
     If `domains` is not empty, it restricts the gang to those domains of its topology level (for `with`). If `models` is
     not None, it restricts the gang to those GPU models (for quotas).
     """
-    fit_index = finder_of(space)
+    fit_index = fit_index_of(space)
     if not ask.gpu_types:
-        return _place(fit_index.rooms(ask, models), gang, replicas, domains)
+        return _place(fit_index.vectors(ask, models), gang, replicas, domains)
     for model in ask.gpu_types:
         if models is None or model in models:
-            places = _place(fit_index.rooms(ask, (model,)), gang, replicas, domains)
+            places = _place(fit_index.vectors(ask, (model,)), gang, replicas, domains)
             if places is not None:
                 return places
     return None
 
 
-def has_room(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int]) -> bool:
+def has_capacity(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int]) -> bool:
     """Return whether each node in `counts` has capacity for its number of replicas, on any of its GPUs."""
-    return all(name in space.nodes and space.nodes[name].room(ask) >= count for name, count in counts.items())
+    return all(name in space.nodes and space.nodes[name].fit_count(ask) >= count for name, count in counts.items())
 
 
 def places_on(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int]) -> tuple[Place, ...]:
     """Return placements for the given number of replicas on each node. The caller must check that they fit."""
-    shared = finder_of(space).scorer.shared
+    shared = fit_index_of(space).scorer.shared
     return tuple(place for name, count in counts.items() for place in assign(space.nodes[name], ask, count, shared))
 
 
@@ -96,7 +96,7 @@ def _place_in_topology(vectors: FitVectors, gang: Gang, replicas: int, domains: 
     if topology == SAME_NODE:
         return _one_node(vectors, None, replicas, domains)
     level = vectors.space.topology.level(topology)
-    available = vectors.domain_rooms(level)
+    available = vectors.domain_fit_counts(level)
     enough = available >= replicas
     if domains:
         enough &= np.array([name in domains for name in level.names], bool)
@@ -123,12 +123,12 @@ def _one_node(
     vectors: FitVectors, members: Ints | None, replicas: int, names: frozenset[str] = frozenset()
 ) -> Counts | None:
     """Place all replicas on the highest-scoring node that fits them, or return None. The lowest index wins a tie."""
-    fit_counts, score = vectors.room, vectors.score
+    fit_counts, score = vectors.fit_counts, vectors.score
     if members is None and replicas == 1 and not names:  # Full nodes score -inf, so no filter is needed.
         return [(vectors.best(), 1)] if vectors.total else None
     if members is not None:
         fit_counts, score = fit_counts[members], score[members]
-    elif not any(vectors.having[replicas:]):
+    elif not any(vectors.histogram[replicas:]):
         return None
     enough = fit_counts >= replicas
     if names:
@@ -144,7 +144,7 @@ def _compact(vectors: FitVectors, replicas: int) -> Counts | None:
 
     This finds a compact placement whenever one exists, because the largest nodes leave the smallest remainder.
     """
-    fit_counts = vectors.room
+    fit_counts = vectors.fit_counts
     empty = np.flatnonzero((fit_counts > 0) & (fit_counts == vectors.capacity))
     empty = empty[np.argsort(-fit_counts[empty], kind="stable")]
     sizes = fit_counts[empty].tolist()
@@ -176,7 +176,7 @@ def _on_fewest_nodes(vectors: FitVectors, members: Ints | None, replicas: int) -
     counts = _one_node(vectors, members, replicas)
     if counts is not None:
         return counts
-    fewest = _min_node_count(vectors.having if members is None else _histogram(vectors, members), replicas)
+    fewest = _min_node_count(vectors.histogram if members is None else _histogram(vectors, members), replicas)
     if fewest is None:
         return None
     for level in vectors.space.topology.useful():
@@ -184,28 +184,28 @@ def _on_fewest_nodes(vectors: FitVectors, members: Ints | None, replicas: int) -
             inside = level.members(domain) if members is None else members[level.ids[members] == domain]
             if _min_node_count(_histogram(vectors, inside), replicas) == fewest:
                 return _pack(vectors, inside, replicas)
-    return _pack(vectors, np.arange(len(vectors.room)) if members is None else members, replicas)
+    return _pack(vectors, np.arange(len(vectors.fit_counts)) if members is None else members, replicas)
 
 
 def _tightest_domains(vectors: FitVectors, level: Level, members: Ints | None, replicas: int) -> list[int]:
     """Return up to `MAX_DOMAINS_TRIED` topology domains that fit the gang, with the tightest fit first."""
     if members is None:
-        available = vectors.domain_rooms(level)
+        available = vectors.domain_fit_counts(level)
     else:
-        available = np.bincount(level.ids[members], weights=vectors.room[members], minlength=level.count).astype(
+        available = np.bincount(level.ids[members], weights=vectors.fit_counts[members], minlength=level.count).astype(
             np.int64
         )
     enough = np.flatnonzero(available >= replicas)
-    if enough.size > TIGHTEST_TRIED:
-        cutoff = np.partition(available[enough], TIGHTEST_TRIED - 1)[TIGHTEST_TRIED - 1]
+    if enough.size > MAX_DOMAINS_TRIED:
+        cutoff = np.partition(available[enough], MAX_DOMAINS_TRIED - 1)[MAX_DOMAINS_TRIED - 1]
         enough = enough[available[enough] <= cutoff]
-    chosen: list[int] = enough[np.argsort(available[enough], kind="stable")][:TIGHTEST_TRIED].tolist()
+    chosen: list[int] = enough[np.argsort(available[enough], kind="stable")][:MAX_DOMAINS_TRIED].tolist()
     return chosen
 
 
 def _histogram(vectors: FitVectors, members: Ints) -> list[int]:
     """Return a list whose element n counts the nodes in `members` on which exactly n replicas fit."""
-    histogram: list[int] = np.bincount(vectors.room[members]).tolist()
+    histogram: list[int] = np.bincount(vectors.fit_counts[members]).tolist()
     return histogram
 
 
@@ -239,7 +239,7 @@ def _greedy_fill(histogram: list[int], replicas: int) -> tuple[int, int, int, in
 
 def _pack(vectors: FitVectors, members: Ints, replicas: int) -> Counts | None:
     """Fill the nodes with the most free capacity, and put the remaining replicas on the node with the tightest fit."""
-    fit_counts = vectors.room[members]
+    fit_counts = vectors.fit_counts[members]
     fill = _greedy_fill(_histogram(vectors, members), replicas)
     if fill is None:
         return None
@@ -247,9 +247,9 @@ def _pack(vectors: FitVectors, members: Ints, replicas: int) -> Counts | None:
     full = members[fit_counts > cutoff]
     tied = members[fit_counts == cutoff]
     chosen = np.concatenate([full, _break_tie(vectors, tied, at_cutoff)])
-    counts = [(index, int(vectors.room[index])) for index in chosen.tolist()]
+    counts = [(index, int(vectors.fit_counts[index])) for index in chosen.tolist()]
     if remainder:
-        free = vectors.room.copy()
+        free = vectors.fit_counts.copy()
         free[chosen] = 0
         counts += _place_remainder(vectors, members, free, remainder)
     return counts

@@ -43,20 +43,20 @@ from ffd.core.queue.groups import Shape
 from ffd.core.quota.admission import QuotaBlock, allowed_models, check_gang, is_within_nominal_quota
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import Amounts, amounts, amounts_on
-from ffd.core.scheduler.backfill import Reservation, promised, promised_places
-from ffd.core.scheduler.end_times import ends_of
+from ffd.core.scheduler.backfill import Reservation, reserved_places, reserved_usage
+from ffd.core.scheduler.end_times import sorted_end_times
 from ffd.core.scheduler.placement import COMPACT, find_places
 from ffd.core.scheduler.queue_order import Candidate
 from ffd.core.scheduler.queue_position import has_work
-from ffd.core.scheduler.release_search import ReleaseCandidates, fewest, held
+from ffd.core.scheduler.release_search import ReleaseCandidates, allocation_of, shortest_sufficient_prefix
 from ffd.core.spec import WHOLE_MILLIS, Resources
-from ffd.core.state.allocations import Held
+from ffd.core.state.allocations import AllocationEntry
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
 
 LENT, LOWER_PRIORITY = 0, 1
-LOOKED_MOST_COUNT = 256  # A longer search would stall the event loop.
-SPARED_COUNT = 256  # maximum number of victims before the unnecessary ones are spared
+MAX_CANDIDATES = 256  # A longer search would stall the event loop.
+MAX_UNPRUNED_VICTIMS = 256  # maximum number of victims before the unnecessary ones are spared
 # (reason, lost work, priority, admission sequence, attempt). The smallest tuple is preempted first. The reason is
 # `LENT` for quota reclaim, or `LOWER_PRIORITY`.
 Victim = tuple[int, int, int, int, AttemptId]
@@ -88,12 +88,12 @@ def choose_victims(
         assert places is not None
         for attempt in chosen:
             simulation.end(attempt)
-        if not is_safe(state, live.tenant, shape.ask, len(places)):
+        if not is_safe_from_reclaim(state, live.tenant, shape.ask, len(places)):
             return None
     victim_ids = tuple(sorted(chosen))
     counts_on = (*victim_ids, *_stopping_attempts(state, places, is_quota=block is not None))
     start_at_ms = max(now_ms + grace_ms(state, attempt) for attempt in counts_on)
-    lane, made_at_count = candidate.lane, state.lanes.admitted_count
+    lane, made_at_count = candidate.lane, state.ready_queue.admitted_count
     return Reservation(candidate.entry, shape.ask, start_at_ms, places, counts_on, made_at_count, victim_ids, lane)
 
 
@@ -102,7 +102,7 @@ def _cannot_free_enough_gpus(state: State, shape: Shape, victims: list[Victim]) 
 
     Most victim searches fail, so this cheap check of GPU counts runs before the simulation.
     """
-    request, gang, nodes = shape.ask, shape.gang, state.space.nodes
+    request, gang, nodes = shape.ask, shape.gang, state.capacity.nodes
     if (
         gang.topology != SAME_NODE
         or not gang.topology_required
@@ -111,8 +111,8 @@ def _cannot_free_enough_gpus(state: State, shape: Shape, victims: list[Victim]) 
     ):
         return False
     freed: dict[str, int] = {}  # node name -> number of GPUs
-    for attempt in (*state.holders.stopping, *(attempt for _, _, _, _, attempt in victims)):
-        for place in held(state, attempt)[0]:
+    for attempt in (*state.allocations.stopping, *(attempt for _, _, _, _, attempt in victims)):
+        for place in allocation_of(state, attempt)[0]:
             freed[place.node] = freed.get(place.node, 0) + len(place.gpus)
     max_free_gpus = max((nodes[name].whole_count + count for name, count in freed.items() if name in nodes), default=0)
     return max_free_gpus < request.gpu_count * shape.sizes()[-1]
@@ -121,12 +121,12 @@ def _cannot_free_enough_gpus(state: State, shape: Shape, victims: list[Victim]) 
 def _stopping_attempts(state: State, places: tuple[Place, ...], *, is_quota: bool) -> Iterator[AttemptId]:
     """Yield the stopping attempts on the nodes in `places`, or on all nodes if the gang is waiting for quota."""
     nodes = {place.node for place in places}  # membership tests only
-    for attempt in state.holders.stopping:
-        if is_quota or any(place.node in nodes for place in held(state, attempt)[0]):
+    for attempt in state.allocations.stopping:
+        if is_quota or any(place.node in nodes for place in allocation_of(state, attempt)[0]):
             yield attempt
 
 
-def patient_until_ms(
+def defer_preemption_until_ms(
     state: State, shape: Shape, tenant: Tenant, domains: frozenset[str], block: QuotaBlock, now_ms: int
 ) -> int:
     """Return the time until which to defer preemption for a quota-blocked gang, or 0 not to defer it.
@@ -134,12 +134,12 @@ def patient_until_ms(
     Preemption is deferred if the attempts expected to end within `patience_ms` would free enough quota and capacity.
     The result is the earliest of their end times.
     """
-    candidates, allocations = _release_candidates(state, shape, block), state.holders
-    ends = ends_of(state, now_ms, with_gpus=candidates.is_by_gpus)
+    candidates, allocations = _release_candidates(state, shape, block), state.allocations
+    ends = sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only)
     ending_soon = takewhile(lambda end: end[0] <= now_ms + state.policy.patience_ms, ends)
     end_times: dict[AttemptId, int] = {}
     for at_ms, _, attempt in ending_soon:
-        if attempt in allocations and attempt not in allocations.stopping and candidates.by(attempt):
+        if attempt in allocations and attempt not in allocations.stopping and candidates.includes(attempt):
             end_times.setdefault(attempt, at_ms)
     if not end_times:
         return 0
@@ -157,9 +157,9 @@ def _release_candidates(state: State, shape: Shape, block: QuotaBlock | None) ->
 
 def may_preempt(state: State, shape: Shape, live: LiveWorkflow) -> bool:
     """Check cheaply whether a gang could reclaim quota or preempt lower-priority work in its project."""
-    if live.tenant.has_quota and levels_due(shape, live.tenant):
+    if live.tenant.has_quota and reclaiming_tenants(shape, live.tenant):
         return True
-    return state.policy.preempt == "all" and state.holders.are_below(live.row.priority, live.tenant.path)
+    return state.policy.preempt == "all" and state.allocations.has_lower_priority(live.row.priority, live.tenant.path)
 
 
 def grace_ms(state: State, attempt: AttemptId) -> int:
@@ -183,13 +183,13 @@ def _candidate_victims(
     if state.policy.preempt == "all":
         lower_priority = (
             allocation
-            for allocation in candidates.of(workflow.tenant.path)
+            for allocation in candidates.for_tenant(workflow.tenant.path)
             if allocation[2].row.priority < workflow.row.priority
         )
         victims += _project_victims(state, LOWER_PRIORITY, lower_priority, now_ms)
     if block is None or block.is_pool:
         victims += _reclaim_victims(state, shape, workflow, candidates, now_ms)
-    limit = min(LOOKED_MOST_COUNT, max(state.policy.victims_count, len(state.space.nodes)))
+    limit = min(MAX_CANDIDATES, max(state.policy.victims_count, len(state.capacity.nodes)))
     return _order_by_node_cost(state, shape, victims)[:limit] or nsmallest(limit, victims)
 
 
@@ -199,15 +199,15 @@ def _order_by_node_cost(state: State, shape: Shape, victims: list[Victim]) -> li
     Only candidates on nodes whose GPUs can all be freed are included. Return an empty list if there is no such node, or
     if the gang does not need whole nodes.
     """
-    request, nodes = shape.ask, state.space.nodes
+    request, nodes = shape.ask, state.capacity.nodes
     gang_gpus = request.gpu_count * shape.sizes()[-1]
     if shape.gang.topology not in (SAME_NODE, COMPACT) or request.gpu_millis != WHOLE_MILLIS or not request.gpu_count:
         return []
     lost: dict[str, int] = {}
     freed = {name: one.whole_count for name, one in nodes.items() if 0 < one.node.gpu_count <= gang_gpus}
-    stopping = [(0, 0, 0, 0, attempt) for attempt in state.holders.stopping]
+    stopping = [(0, 0, 0, 0, attempt) for attempt in state.allocations.stopping]
     for _, work, _, _, attempt in (*stopping, *victims):
-        for place in held(state, attempt)[0]:
+        for place in allocation_of(state, attempt)[0]:
             if place.node in freed:
                 lost[place.node] = lost.get(place.node, 0) + work
                 freed[place.node] += len(place.gpus)
@@ -215,7 +215,7 @@ def _order_by_node_cost(state: State, shape: Shape, victims: list[Victim]) -> li
 
     def rank(victim: Victim) -> tuple[int, int, str, Victim] | None:
         reason, _lost, _priority, _sequence, attempt = victim
-        places, _ = held(state, attempt)
+        places, _ = allocation_of(state, attempt)
         node_costs = [(cost[place.node], place.node) for place in places if place.node in cost]
         return (reason, *min(node_costs), victim) if node_costs else None
 
@@ -226,14 +226,14 @@ def _reclaim_victims(
     state: State, shape: Shape, workflow: LiveWorkflow, candidates: ReleaseCandidates, now_ms: int
 ) -> Iterator[Victim]:
     """Yield candidate victims from the tenants that are borrowing quota that this gang may reclaim."""
-    borrower_paths = borrowing_siblings(levels_due(shape, workflow.tenant), amounts(shape.ask, 1))
-    for path in state.holders.tenants() if borrower_paths else ():
+    borrower_paths = borrowing_siblings(reclaiming_tenants(shape, workflow.tenant), amounts(shape.ask, 1))
+    for path in state.allocations.tenants() if borrower_paths else ():
         tenant = state.tenancy.tenant(path)
         if tenant is not workflow.tenant and any(level.path in borrower_paths for level in tenant.chain()):
-            yield from _project_victims(state, LENT, candidates.of(path), now_ms)
+            yield from _project_victims(state, LENT, candidates.for_tenant(path), now_ms)
 
 
-def _project_victims(state: State, reason: int, allocations: Iterable[Held], now_ms: int) -> list[Victim]:
+def _project_victims(state: State, reason: int, allocations: Iterable[AllocationEntry], now_ms: int) -> list[Victim]:
     """Turn one project's launching and running attempts into candidate victims.
 
     Each candidate's lost work is raised to at least that of all lower-priority candidates, so that those are preempted
@@ -243,7 +243,7 @@ def _project_victims(state: State, reason: int, allocations: Iterable[Held], now
     for sequence, attempt, workflow in allocations:
         item = workflow.tasks[attempt.task].items[attempt.item]
         if item.state == "admitted":
-            state.lanes.leave()  # The attempt was just admitted and cannot be preempted until the next cycle.
+            state.ready_queue.mark_dirty()  # A newly admitted attempt cannot be preempted until the next cycle.
         if item.live is not None and item.state in ("launching", "running"):
             victims.append(
                 (reason, work_lost(workflow, attempt, item.live, now_ms), workflow.row.priority, sequence, attempt)
@@ -268,7 +268,7 @@ def work_lost(live: LiveWorkflow, attempt: AttemptId, running: Attempt, now_ms: 
     return since_ms * weight * len(running.places)
 
 
-def levels_due(shape: Shape, tenant: Tenant) -> tuple[Tenant, ...]:
+def reclaiming_tenants(shape: Shape, tenant: Tenant) -> tuple[Tenant, ...]:
     """Return the tenants, among `tenant` and its ancestors, that could reclaim quota for a gang of this shape.
 
     A tenant qualifies if the gang fits within its nominal quota and a sibling is borrowing a requested resource.
@@ -298,7 +298,7 @@ def borrowing_siblings(due: tuple[Tenant, ...], asked: Amounts) -> frozenset[str
     )
 
 
-def holds_lent(due: tuple[Tenant, ...], shape: Shape, tenant: Tenant) -> bool:
+def is_reclaimable(due: tuple[Tenant, ...], shape: Shape, tenant: Tenant) -> bool:
     """Return whether `tenant` or an ancestor is borrowing resources that a sibling in `due` may reclaim."""
     requested = amounts(shape.ask, 1)
     for level in tenant.chain():
@@ -314,10 +314,12 @@ def safe_size(state: State, tenant: Tenant, shape: Shape, promised: int) -> int:
     The gang gets additional replicas only if no pending gang could reclaim their resources.
     """
     larger_sizes = range(promised + 1, shape.gang.replicas + 1)
-    return promised + bisect_left(larger_sizes, True, key=lambda size: not is_safe(state, tenant, shape.ask, size))
+    return promised + bisect_left(
+        larger_sizes, True, key=lambda size: not is_safe_from_reclaim(state, tenant, shape.ask, size)
+    )
 
 
-def is_safe(state: State, tenant: Tenant, ask: Resources, replicas: int) -> bool:
+def is_safe_from_reclaim(state: State, tenant: Tenant, ask: Resources, replicas: int) -> bool:
     """Return whether a tenant could start these replicas without another tenant's pending gang reclaiming them."""
     if not state.tenancy.has_quotas:
         return True
@@ -335,7 +337,7 @@ def _has_pending_reclaim(state: State, lender: Tenant, borrower: Tenant) -> bool
 
     An elastic gang counts at its minimum size, which it will eventually accept.
     """
-    for branch in state.lanes.branches.get(lender.path, {}).values():
+    for branch in state.ready_queue.branches.get(lender.path, {}).values():
         request, gang = branch.kind.shape.ask, branch.kind.shape.gang
         is_within_nominal = is_within_nominal_quota(lender, amounts(request, gang.min_replicas or gang.replicas))
         if is_within_nominal and _borrows_from(borrower, lender, amounts(request, 1)) and has_work(state, branch):
@@ -371,13 +373,13 @@ class SimulatedEviction:
         self._shape = shape
         self._tenant = tenant
         self._domains = domains
-        self._space = state.space.trial()
+        self._space = state.capacity.trial()
         self._tenancy = state.tenancy.trial()
 
     def __enter__(self) -> SimulatedEviction:
         self._space.__enter__()
         self._tenancy.__enter__()
-        for attempt in self._state.holders.stopping:
+        for attempt in self._state.allocations.stopping:
             self.end(attempt)
         self._apply_reservations()
         return self
@@ -386,10 +388,10 @@ class SimulatedEviction:
         """Allocate the capacity and quota reserved by earlier preemptions, so that this gang cannot count on them."""
         state = self._state
         for reservation in state.reservations.values():
-            places = promised_places(state, reservation) if reservation.victims else None
+            places = reserved_places(state, reservation) if reservation.victims else None
             if places is not None:
-                state.space.take(places, reservation.ask)
-                state.tenancy.charge(*promised(state, reservation))
+                state.capacity.take(places, reservation.ask)
+                state.tenancy.charge(*reserved_usage(state, reservation))
 
     def __exit__(self, *error: Any) -> None:
         self._tenancy.__exit__(*error)
@@ -411,7 +413,7 @@ class SimulatedEviction:
         workflow = self._state.workflows[attempt.workflow]
         running = workflow.tasks[attempt.task].items[attempt.item].live
         assert running is not None
-        request = self._state.ask_of(attempt, workflow)
+        request = self._state.resources_of(attempt, workflow)
         return workflow, running.places, request, amounts_on(request, len(running.places), running.models)
 
     def fits(self) -> tuple[Place, ...] | None:
@@ -421,7 +423,7 @@ class SimulatedEviction:
         if check_gang(state.tenancy, self._tenant, shape.ask, size) is not None:
             return None
         models = allowed_models(state.tenancy, self._tenant, shape.ask, size)
-        return find_places(state.space, shape.ask, shape.gang, size, self._domains, models)
+        return find_places(state.capacity, shape.ask, shape.gang, size, self._domains, models)
 
     def fits_without(self, attempts: Iterable[AttemptId]) -> tuple[Place, ...] | None:
         """Return the placement that the gang would get if these attempts were also evicted, or None."""
@@ -433,20 +435,20 @@ class SimulatedEviction:
     @contextmanager
     def trial(self) -> Iterator[None]:
         """Start a nested dry run whose evictions are undone on exit."""
-        with self._state.space.trial(), self._state.tenancy.trial():
+        with self._state.capacity.trial(), self._state.tenancy.trial():
             yield
 
-    def fair(self, victims: list[Victim]) -> list[AttemptId]:
+    def eligible_victims(self, victims: list[Victim]) -> list[AttemptId]:
         """Return the candidates that may still be preempted after the candidates before them have been evicted.
 
         Reclaim takes no more victims from a tenant once that tenant is back within its nominal quota.
         """
         state, eligible = self._state, list[AttemptId]()
-        lenders = levels_due(self._shape, self._tenant)
+        lenders = reclaiming_tenants(self._shape, self._tenant)
         with state.tenancy.trial():
             for reason, _, _, _, attempt in victims:
                 tenant = state.workflows[attempt.workflow].tenant
-                if reason == LOWER_PRIORITY or holds_lent(lenders, self._shape, tenant):
+                if reason == LOWER_PRIORITY or is_reclaimable(lenders, self._shape, tenant):
                     _, _, _, charged = self._allocation_of(attempt)
                     state.tenancy.discharge(tenant, charged)
                     eligible.append(attempt)
@@ -459,15 +461,19 @@ def _minimal_victims(state: State, simulation: SimulatedEviction, victims: list[
     Start with the shortest sufficient prefix of the candidates. Most of these are not on the gang's nodes, so try to
     drop those in one step before checking the rest individually.
     """
-    result = fewest(iter(simulation.fair(victims)), simulation.end, simulation.trial, simulation.fits)
+    result = shortest_sufficient_prefix(
+        iter(simulation.eligible_victims(victims)), simulation.end, simulation.trial, simulation.fits
+    )
     if result is None:
         return []
     chosen, places = result
     nodes = {place.node for place in places}  # membership tests only
-    on_gang_nodes = [attempt for attempt in chosen if any(place.node in nodes for place in held(state, attempt)[0])]
+    on_gang_nodes = [
+        attempt for attempt in chosen if any(place.node in nodes for place in allocation_of(state, attempt)[0])
+    ]
     if simulation.fits_without(on_gang_nodes) is not None:
         chosen = on_gang_nodes
-    return _drop_unneeded(simulation, chosen) if len(chosen) <= SPARED_COUNT else []
+    return _drop_unneeded(simulation, chosen) if len(chosen) <= MAX_UNPRUNED_VICTIMS else []
 
 
 def _drop_unneeded(simulation: SimulatedEviction, chosen: list[AttemptId]) -> list[AttemptId]:

@@ -16,23 +16,23 @@ from ffd.core.queue.groups import ANY_STAMP, Lane, Shape
 from ffd.core.quota.admission import QuotaBlock, is_within_nominal_quota
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import amounts
-from ffd.core.scheduler.fit_index import is_tight
+from ffd.core.scheduler.fit_index import has_non_gpu_bottleneck
 from ffd.core.scheduler.preemption import may_preempt
 from ffd.core.spec import Resources
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
 
-PREEMPTIONS_COUNT = 4  # The gangs at the front of the queue get these searches.
+MAX_SEARCHES_PER_CYCLE = 4  # The gangs at the front of the queue get these searches.
 
 
 class VictimSearchBudget:
     """One cycle's budget of searches for preemption victims. A dry run caches no results for later cycles."""
 
     def __init__(self, state: State) -> None:
-        self.left_count = PREEMPTIONS_COUNT if state.policy.preempt != "off" else 0
-        self.in_vain = FailedVictimSearches(state)
+        self.left_count = MAX_SEARCHES_PER_CYCLE if state.policy.preempt != "off" else 0
+        self.failed = FailedVictimSearches(state)
         self._state = state
-        self._uses_cache = not state.lanes.journal.is_open
+        self._uses_cache = not state.ready_queue.journal.is_open
         self._searched: dict[tuple[Tenant, Shape, int], None] = {}  # membership tests only
         self._postponed: dict[Lane, None] = {}  # lanes skipped because the budget ran out
 
@@ -42,10 +42,10 @@ class VictimSearchBudget:
         cache_key, versions = (live.tenant.path, live.row.priority), self._versions()
         if state.policy.preempt == "off":
             return False
-        if self._uses_cache and shape.was_in_vain(cache_key, versions, state.holders.stamp):
-            self.in_vain.add(*search_key)
+        if self._uses_cache and shape.has_search_failed(cache_key, versions, state.allocations.version):
+            self.failed.add(*search_key)
             return False
-        if search_key in self._searched or (self._uses_cache and shape.is_patient(cache_key, versions, now_ms)):
+        if search_key in self._searched or (self._uses_cache and shape.is_search_deferred(cache_key, versions, now_ms)):
             return False
         if not may_preempt(state, shape, live):
             self._cache_failure(shape, live, is_without_room=False)
@@ -60,16 +60,16 @@ class VictimSearchBudget:
     def wait(self, lane: Lane, live: LiveWorkflow, until_ms: int) -> None:
         """Defer the gang's next victim search until `until_ms`, because it should start soon without preemption."""
         if self._uses_cache:
-            self._state.lanes.patient[lane] = until_ms
-            lane.kind.shape.wait_for((live.tenant.path, live.row.priority), until_ms, self._versions())
+            self._state.ready_queue.preemption_deferred[lane] = until_ms
+            lane.kind.shape.defer_search((live.tenant.path, live.row.priority), until_ms, self._versions())
 
-    def give_up(self, lane: Lane, live: LiveWorkflow, block: QuotaBlock | None) -> None:
+    def record_failure(self, lane: Lane, live: LiveWorkflow, block: QuotaBlock | None) -> None:
         """Record a failed victim search. `block` is the quota that blocks the gang, or None if it lacks capacity."""
         self._cache_failure(lane.kind.shape, live, is_without_room=True)
         if block is not None and self._uses_cache:
-            self._state.lanes.roomless[lane] = self._state.space.version
+            self._state.ready_queue.preemption_failed[lane] = self._state.capacity.version
 
-    def put_off(self, news: Iterable[Lane]) -> dict[Lane, None]:
+    def postponed_lanes(self, news: Iterable[Lane]) -> dict[Lane, None]:
         """Return the lanes that got no victim search because the budget ran out.
 
         Call this at the end of the cycle, passing the lanes that were not checked yet as `news`.
@@ -80,16 +80,16 @@ class VictimSearchBudget:
     def _versions(self) -> tuple[int, int, int]:
         """Return the versions of the GPU allocations, inventory and tenant settings, to validate cached searches."""
         state = self._state
-        return state.holders.gpu_stamp, state.space.inventory_version, state.tenancy.rules_count
+        return state.allocations.gpu_version, state.capacity.inventory_version, state.tenancy.rules_count
 
     def _cache_failure(self, shape: Shape, live: LiveWorkflow, *, is_without_room: bool) -> None:
         """Record that a gang has no preemption victims. For a GPU gang, cache this result for later cycles too."""
         state = self._state
-        self.in_vain.add(live.tenant, shape, live.row.priority)
+        self.failed.add(live.tenant, shape, live.row.priority)
         if shape.ask.has_gpus and self._uses_cache:
-            depends_on_any = depends_on_all(state, shape, live.tenant, is_without_room=is_without_room)
-            stamp = state.holders.stamp if depends_on_any else ANY_STAMP
-            shape.give_up_for((live.tenant.path, live.row.priority), self._versions(), stamp)
+            depends_on_any = depends_on_non_gpu_allocations(state, shape, live.tenant, is_without_room=is_without_room)
+            stamp = state.allocations.version if depends_on_any else ANY_STAMP
+            shape.record_failed_search((live.tenant.path, live.row.priority), self._versions(), stamp)
 
 
 class FailedVictimSearches:
@@ -131,12 +131,12 @@ class FailedVictimSearches:
         return False
 
 
-def depends_on_all(state: State, shape: Shape, tenant: Tenant, *, is_without_room: bool) -> bool:
+def depends_on_non_gpu_allocations(state: State, shape: Shape, tenant: Tenant, *, is_without_room: bool) -> bool:
     """Return whether allocations without GPUs could change the result of a failed victim search for a GPU gang.
 
     Such allocations matter if they count against a quota that the gang needs. If the gang failed to fit
     (`is_without_room`), they can also occupy its nodes or belong to a task that it must run near.
     """
-    if any(not resource.startswith("gpus") for resource in shape.resources & tenant.quoted):
+    if any(not resource.startswith("gpus") for resource in shape.resources & tenant.quota_resources):
         return True
-    return is_without_room and (bool(shape.follows) or is_tight(state.space, shape.ask))
+    return is_without_room and (bool(shape.follows) or has_non_gpu_bottleneck(state.capacity, shape.ask))

@@ -48,7 +48,7 @@ def verify(state: State, proposal: Proposal) -> bool:
     live, task, item = target
     if item.state != "ready" or item.number + 1 != attempt.attempt:
         return False
-    if live.row.state != "running" or live.is_doomed(attempt.task) or not live.tenant.is_open:
+    if live.row.state != "running" or live.is_aborted(attempt.task) or not live.tenant.is_open:
         return False
     if proposal.victims:
         return all(_can_be_stopped(state, victim) for victim in proposal.victims)
@@ -58,7 +58,7 @@ def verify(state: State, proposal: Proposal) -> bool:
         usage = vertex.held(len(proposal.places), state.models_of(proposal.places, request))
         if check_quota(live.tenant, usage) is not None:
             return False
-    return not state.space.fits(proposal.places, request)
+    return not state.capacity.placement_error(proposal.places, request)
 
 
 def _can_be_stopped(state: State, victim: AttemptId) -> bool:

@@ -75,7 +75,7 @@ def head_of(state: State, lane: Lane) -> Candidate | None:
 
 def _is_single_project(state: State) -> bool:
     """Return whether tenant ordering can be skipped, because only one project is pending and no quotas exist."""
-    projects = state.lanes.projects
+    projects = state.ready_queue.projects
     return len(projects) == 1 and not state.tenancy.has_quotas
 
 
@@ -102,7 +102,7 @@ def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], order
         candidate = _first_in_subtree(state, child, (*path, key), order)
         if candidate is not None:
             return candidate
-        state.lanes.journal.shuts(child)
+        state.ready_queue.journal.reopen_on_undo(child)
         heappop(heap)
         child.is_queued, child.is_known = False, True  # Skip the child until its subtree changes.
     if head is None or lane is None:
@@ -111,8 +111,8 @@ def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], order
 
 
 def _head(state: State, lane: Lane, *, include_blocked: bool = False) -> tuple[int, Entry] | None:
-    if lane.blocked_at == state.space.version and not include_blocked:
-        was_visited = lane.looked_in_cycle == state.lanes.cycle_count
+    if lane.blocked_at == state.capacity.version and not include_blocked:
+        was_visited = lane.blocked_in_cycle == state.ready_queue.cycle_count
         if was_visited or lane.kind.shape not in state.reservations:
             return None
     return lane.head(state, bonus_of(state, lane))
@@ -122,7 +122,7 @@ def bonus_of(state: State, lane: Lane) -> AgingBonus | None:
     """Return the priority aging calculator for a lane, or None if aging is off."""
     policy = state.policy
     max_points = policy.aging_points_count if state.is_fair else 0
-    return state.lanes.bonus(lane, policy.aging_admissions_count, max_points) if max_points else None
+    return state.ready_queue.bonus(lane, policy.aging_admissions_count, max_points) if max_points else None
 
 
 def _update_heap(state: State, branch: Branch) -> None:
@@ -138,7 +138,7 @@ def _update_heap(state: State, branch: Branch) -> None:
             continue
         child.key = key
         heappush(branch.heap, (key, child))
-        if branch.closed_pool and key[KEY_BORROWS] and child.tenant.has_own(branch.closed_pool):
+        if branch.closed_pool and key[KEY_BORROWS] and child.tenant.has_unused_quota(branch.closed_pool):
             branch.closed_pool = ""  # This child has its own quota left for the exhausted resource.
     branch.fresh = []
     if len(branch.heap) > SPARE_COUNT + 2 * len(branch.children):
@@ -184,15 +184,15 @@ def refresh(state: State) -> None:
     """Update the queue order after changes to usage, weights, quotas or cluster capacity."""
     if _is_single_project(state):
         return  # The changes stay recorded until the tenant order matters again.
-    if state.lanes.passed:
-        state.lanes.offer_passed(state.space.version)
+    if state.ready_queue.blocked_lanes:
+        state.ready_queue.retry_blocked(state.capacity.version)
     for tenant in state.tenancy.take_changed():
         tenant.known_share = UNKNOWN
-        branches = state.lanes.branches.get(tenant.path)
+        branches = state.ready_queue.branches.get(tenant.path)
         if branches is not None:
             for branch in branches.values():
                 if branch.is_known:
-                    branch.renew()
+                    branch.invalidate()
 
 
 def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
@@ -206,7 +206,7 @@ def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
         subtree, branch = branch, branch.parent
     if branch is None:
         return False
-    state.lanes.journal.shuts(branch)
+    state.ready_queue.journal.reopen_on_undo(branch)
     branch.is_known = lane.branch.is_known = True
     if block.is_full:
         branch.is_closed = True
@@ -221,7 +221,7 @@ def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
         if subtree.key and subtree.key[KEY_BORROWS]:
             # Later siblings borrow too. A sibling with no nominal quota for this resource must borrow that resource.
             borrowers = (child for child in branch.children.values() if child.key and child.key[KEY_BORROWS])
-            if not any(child.tenant.has_own(block.resource) for child in borrowers):
+            if not any(child.tenant.has_unused_quota(block.resource) for child in borrowers):
                 branch.closed_pool = block.resource
     return True
 
@@ -233,7 +233,7 @@ def in_order(state: State) -> Iterator[list[Lane]]:
     groups are computed lazily, which makes it cheap to read only the first few.
     """
     refresh(state)
-    roots = [kind.root for kind in state.lanes.kinds.values()]
+    roots = [kind.root for kind in state.ready_queue.kinds.values()]
     heap: list[tuple[tuple[Key, ...], bool, list[Branch]]] = [((), False, roots)] if roots else []
     while heap:
         path, is_own, branches = heappop(heap)

@@ -21,16 +21,16 @@ from ffd.core.queue.groups import (
     item_key,
 )
 from ffd.core.quota.fair_share import BILLION
-from ffd.core.scheduler.pending_item import Subject, Visibility, entry_of
+from ffd.core.scheduler.pending_item import PendingItem, Visibility, entry_of
 from ffd.core.scheduler.queue_order import bonus_of, key_of
 from ffd.core.state.apply import State
 from ffd.core.text import counted, some
 
-TENANTS_LOOKED_COUNT = 1_000  # per level of the tenant tree
-GANGS_LOOKED_COUNT = 1_000  # within the gang's own project
+MAX_TENANTS_EXAMINED = 1_000  # per level of the tenant tree
+MAX_GANGS_EXAMINED = 1_000  # within the gang's own project
 
 
-class Before(NamedTuple):
+class TenantAhead(NamedTuple):
     """A tenant that is ahead of a pending gang in the queue.
 
     Attributes:
@@ -50,10 +50,10 @@ class Before(NamedTuple):
     own_share: int
 
 
-class Ahead(NamedTuple):
+class QueuePosition(NamedTuple):
     """The tenants, and the gangs in the same project, that are ahead of a pending gang."""
 
-    tenants: tuple[Before, ...]
+    tenants: tuple[TenantAhead, ...]
     hidden_count: int  # tenants that the user may not see
     urgent: int  # gangs with a higher priority
     older: int  # gangs with the same priority that were submitted earlier
@@ -83,23 +83,23 @@ class Ahead(NamedTuple):
         }
 
 
-def ahead_of(state: State, lane: Lane, it: Subject, sight: Visibility) -> Ahead:
+def ahead_of(state: State, lane: Lane, it: PendingItem, sight: Visibility) -> QueuePosition:
     """Return the tenants and gangs that are ahead of a pending item, based on the current shares."""
     tenants, hidden, has_all_tenants = _tenants_ahead(state, lane, sight)
     urgent, older, aged, has_all_gangs = _gangs_ahead(state, lane, it)
-    return Ahead(tuple(tenants), hidden, urgent, older, aged, has_all_gangs and has_all_tenants)
+    return QueuePosition(tuple(tenants), hidden, urgent, older, aged, has_all_gangs and has_all_tenants)
 
 
-def _tenants_ahead(state: State, lane: Lane, visibility: Visibility) -> tuple[list[Before], int, bool]:
-    tenants: list[Before] = []
+def _tenants_ahead(state: State, lane: Lane, visibility: Visibility) -> tuple[list[TenantAhead], int, bool]:
+    tenants: list[TenantAhead] = []
     hidden, is_exact = 0, True
     current = lane.branch
     while current.parent is not None:
         own_key = key_of(state, current)
-        siblings = islice(current.parent.tenant.children.values(), TENANTS_LOOKED_COUNT)
-        is_exact = is_exact and len(current.parent.tenant.children) <= TENANTS_LOOKED_COUNT
+        siblings = islice(current.parent.tenant.children.values(), MAX_TENANTS_EXAMINED)
+        is_exact = is_exact and len(current.parent.tenant.children) <= MAX_TENANTS_EXAMINED
         for tenant in siblings:
-            branches = state.lanes.branches.get(tenant.path)
+            branches = state.ready_queue.branches.get(tenant.path)
             if tenant is current.tenant or not branches or not tenant.is_open:
                 continue
             key = min(key_of(state, branch) for branch in branches.values())
@@ -112,9 +112,9 @@ def _tenants_ahead(state: State, lane: Lane, visibility: Visibility) -> tuple[li
     return tenants, hidden, is_exact
 
 
-def _compare_tenants(tenant: str, own: str, key: Key, own_key: Key) -> Before:
+def _compare_tenants(tenant: str, own: str, key: Key, own_key: Key) -> TenantAhead:
     share, own_share = key[KEY_SHARE], own_key[KEY_SHARE]
-    return Before(tenant, own, share < own_share, own_key[KEY_BORROWS] and not key[KEY_BORROWS], share, own_share)
+    return TenantAhead(tenant, own, share < own_share, own_key[KEY_BORROWS] and not key[KEY_BORROWS], share, own_share)
 
 
 def has_work(state: State, branch: Branch) -> bool:
@@ -124,7 +124,7 @@ def has_work(state: State, branch: Branch) -> bool:
     return any(has_work(state, child) for child in branch.children.values())
 
 
-def _gangs_ahead(state: State, lane: Lane, item: Subject) -> tuple[int, int, int, bool]:
+def _gangs_ahead(state: State, lane: Lane, item: PendingItem) -> tuple[int, int, int, bool]:
     """Count the gangs that are ahead of an item in its own project.
 
     Return the counts by reason (priority, submission order, aging), followed by whether the counts are complete.
@@ -133,12 +133,12 @@ def _gangs_ahead(state: State, lane: Lane, item: Subject) -> tuple[int, int, int
     bonus = bonus_of(state, lane)
     queued_entry = _find_entry(lane, entry, item.key)
     if queued_entry is None:
-        return 0, GANGS_LOOKED_COUNT, 0, False
+        return 0, MAX_GANGS_EXAMINED, 0, False
     rank = queued_entry[ENTRY_RANK]
     urgency = (rank - bonus.of(queued_entry) if bonus else rank, queued_entry)
     by_priority = by_order = by_aging = 0
-    budget = GANGS_LOOKED_COUNT
-    for branch in state.lanes.branches.get(lane.branch.tenant.path, {}).values():
+    budget = MAX_GANGS_EXAMINED
+    for branch in state.ready_queue.branches.get(lane.branch.tenant.path, {}).values():
         project_lane = branch.lane
         for other in project_lane.ahead(urgency, bonus, budget) if project_lane is not None and budget else ():
             budget -= 1
@@ -156,17 +156,17 @@ def _find_entry(lane: Lane, entry: Entry, key: tuple[int, int, int]) -> Entry | 
     """
     upper_bound = (entry[ENTRY_RANK], (*entry[:ENTRY_READY_SINCE], 1 << 62, 0))
     count = 0
-    for other in lane.ahead(upper_bound, None, GANGS_LOOKED_COUNT):
+    for other in lane.ahead(upper_bound, None, MAX_GANGS_EXAMINED):
         count += 1
         if item_key(other) == key and other[ENTRY_RANK] == entry[ENTRY_RANK]:
             return other
-    return entry if count < GANGS_LOOKED_COUNT else None
+    return entry if count < MAX_GANGS_EXAMINED else None
 
 
-def ahead_text(ahead: Ahead) -> str:
+def ahead_text(ahead: QueuePosition) -> str:
     """Describe the tenants and gangs that are ahead of a pending item."""
     if not ahead.is_exact and not ahead.tenants:
-        return f"more than {GANGS_LOOKED_COUNT} gangs are ahead in the queue"
+        return f"more than {MAX_GANGS_EXAMINED} gangs are ahead in the queue"
     parts = [_tenant_text(rival) for rival in ahead.tenants[:3]]
     if len(ahead.tenants) > 3:
         parts.append(f"{len(ahead.tenants) - 3} more tenants")
@@ -182,7 +182,7 @@ def ahead_text(ahead: Ahead) -> str:
     return "ahead in the queue: " + some(parts, most=6) if parts else "next in line"
 
 
-def _tenant_text(rival: Before) -> str:
+def _tenant_text(rival: TenantAhead) -> str:
     if rival.is_within:
         return f"tenant {rival.tenant} (within its nominal quota, while {rival.own} would have to borrow)"
     if not rival.has_lower_share:

@@ -19,9 +19,9 @@ from itertools import islice
 from typing import TypeVar
 
 from ffd.core.model import AttemptId, Place
-from ffd.core.scheduler.fit_index import tight_nodes
+from ffd.core.scheduler.fit_index import non_gpu_bottleneck_nodes
 from ffd.core.spec import Resources
-from ffd.core.state.allocations import Held
+from ffd.core.state.allocations import AllocationEntry
 from ffd.core.state.apply import State
 
 T = TypeVar("T")
@@ -37,38 +37,40 @@ class ReleaseCandidates:
         self._state = state
         self._accepts_all = is_any or not ask.has_gpus
         # Use this set only for membership tests, because its order is not deterministic.
-        self._bottleneck_nodes = frozenset[str]() if self._accepts_all else tight_nodes(state.space, ask)
+        self._bottleneck_nodes = (
+            frozenset[str]() if self._accepts_all else non_gpu_bottleneck_nodes(state.capacity, ask)
+        )
 
     @property
-    def is_by_gpus(self) -> bool:
+    def is_gpu_only(self) -> bool:
         """Whether only attempts with GPUs can free resources that the request needs."""
         return not self._accepts_all and not self._bottleneck_nodes
 
-    def by(self, attempt: AttemptId) -> bool:
+    def includes(self, attempt: AttemptId) -> bool:
         """Return whether ending this running attempt could help the request fit."""
-        if self._accepts_all or attempt in self._state.holders.with_gpus:
+        if self._accepts_all or attempt in self._state.allocations.with_gpus:
             return True
         return bool(self._bottleneck_nodes) and any(
-            place.node in self._bottleneck_nodes for place in held(self._state, attempt)[0]
+            place.node in self._bottleneck_nodes for place in allocation_of(self._state, attempt)[0]
         )
 
-    def of(self, tenant: str) -> Iterable[Held]:
+    def for_tenant(self, tenant: str) -> Iterable[AllocationEntry]:
         """Return the tenant's allocations whose release could help the request fit, oldest first."""
-        allocations = self._state.holders
-        if self._accepts_all or self.is_by_gpus:
-            return allocations.of(tenant, with_gpus=self.is_by_gpus)
-        return (allocation for allocation in allocations.of(tenant) if self.by(allocation[1]))
+        allocations = self._state.allocations
+        if self._accepts_all or self.is_gpu_only:
+            return allocations.of(tenant, with_gpus=self.is_gpu_only)
+        return (allocation for allocation in allocations.of(tenant) if self.includes(allocation[1]))
 
 
-def held(state: State, attempt: AttemptId) -> tuple[tuple[Place, ...], Resources]:
+def allocation_of(state: State, attempt: AttemptId) -> tuple[tuple[Place, ...], Resources]:
     """Return a live attempt's placements and the resources allocated to each replica."""
     live = state.workflows[attempt.workflow]
     running = live.tasks[attempt.task].items[attempt.item].live
     assert running is not None
-    return running.places, state.ask_of(attempt, live)
+    return running.places, state.resources_of(attempt, live)
 
 
-def fewest(
+def shortest_sufficient_prefix(
     row: Iterator[AttemptId],
     end: Callable[[AttemptId], None],
     trial: Callable[[], AbstractContextManager[object]],

@@ -24,7 +24,7 @@ from numpy.typing import NDArray
 
 from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.gpu_assignment import tightest_shared
-from ffd.core.cluster.node_capacity import NodeSpace
+from ffd.core.cluster.node_capacity import NodeCapacity
 from ffd.core.scheduler.capacity_arrays import CapacityArrays
 from ffd.core.scheduler.fragmentation import Fragments
 from ffd.core.spec import WHOLE_MILLIS, Resources
@@ -32,12 +32,12 @@ from ffd.core.spec import WHOLE_MILLIS, Resources
 Ints = NDArray[np.int64]
 Floats = NDArray[np.float64]
 
-GPU_FREE_FIRST = 1e6  # overriding bonus for placing a request without GPUs on a node without GPUs
+CPU_ONLY_BONUS = 1e6  # overriding bonus for placing a request without GPUs on a node without GPUs
 FIT_WEIGHT: Final = 100.0  # weight of the best-fit score, in milli-GPUs of fragmentation
 # The largest number of nodes to score individually instead of as arrays, with a cold and with a warm gain cache.
-FEW_COUNT, FEW_KNOWN_COUNT = 8, 32
-LATELY_COUNT = 1_000  # The cache statistics are halved after this many lookups.
-KNOWN_MOST_COUNT = 20_000
+MAX_SCALAR_NODES_COLD, MAX_SCALAR_NODES_WARM = 8, 32
+CACHE_STATS_WINDOW = 1_000  # The cache statistics are halved after this many lookups.
+MAX_CACHED_GAINS = 20_000
 FRONT_WEIGHT: Final = 0.1  # penalty per position in the inventory, in milli-GPUs of fragmentation
 
 
@@ -51,12 +51,12 @@ class Scorer(Protocol):
     def few_count(self) -> int:
         """The largest number of nodes for which separate `score` calls are faster than one `scores` call."""
 
-    def score(self, space: NodeSpace, ask: Resources) -> float:
+    def score(self, space: NodeCapacity, ask: Resources) -> float:
         """Score one node for a request. The result must match the vectorized `scores` method."""
 
     def scores(self, ask: Resources, at: Ints) -> Floats: ...
 
-    def shared(self, space: NodeSpace, free_millis: Sequence[int], ask: Resources) -> int:
+    def shared(self, space: NodeCapacity, free_millis: Sequence[int], ask: Resources) -> int:
         """Return the index of the node's best GPU for a fractional request."""
 
 
@@ -64,7 +64,7 @@ class BestFit:
     """A scorer that prefers the node with the least free CPU and GPU capacity, and then the fewest free slots."""
 
     stamp: int = 0
-    few_count: int = FEW_KNOWN_COUNT
+    few_count: int = MAX_SCALAR_NODES_WARM
 
     def __init__(self, space: ClusterCapacity, mirror: CapacityArrays) -> None:
         self._arrays = mirror
@@ -75,7 +75,7 @@ class BestFit:
         self._cpu, self._gpu = 0.5 / cpu if cpu else 0.0, 0.5 / (WHOLE_MILLIS * gpus) if gpus else 0.0
         self._slot = 1e-6 / slots if slots else 0.0
 
-    def score(self, space: NodeSpace, ask: Resources) -> float:
+    def score(self, space: NodeCapacity, ask: Resources) -> float:
         free = space.cpu_millis * self._cpu + space.slots * self._slot
         return -free - sum(space.gpu_millis) * self._gpu
 
@@ -86,7 +86,7 @@ class BestFit:
         scores: Floats = -free
         return scores
 
-    def shared(self, space: NodeSpace, free_millis: Sequence[int], ask: Resources) -> int:
+    def shared(self, space: NodeCapacity, free_millis: Sequence[int], ask: Resources) -> int:
         return tightest_shared(space, free_millis, ask)
 
 
@@ -113,19 +113,19 @@ class Gradient:
 
     @property
     def few_count(self) -> int:
-        return FEW_KNOWN_COUNT if self._miss_count * 8 <= self._lookup_count else FEW_COUNT
+        return MAX_SCALAR_NODES_WARM if self._miss_count * 8 <= self._lookup_count else MAX_SCALAR_NODES_COLD
 
-    def judged(self, gains: Floats) -> Floats:
+    def to_scores(self, gains: Floats) -> Floats:
         """Convert fragmentation gains into scores from 0 to 100."""
         scores: Floats = np.floor(100 / (1 + np.exp(-gains / 1000)))
         return scores
 
     # ------------------------------------------------------------------------------------------------- Scoring one node
 
-    def score(self, space: NodeSpace, ask: Resources) -> float:
-        return float(self.judged(np.array(self.gain(space, ask))))
+    def score(self, space: NodeCapacity, ask: Resources) -> float:
+        return float(self.to_scores(np.array(self.gain(space, ask))))
 
-    def gain(self, space: NodeSpace, ask: Resources) -> float:
+    def gain(self, space: NodeCapacity, ask: Resources) -> float:
         """Return how much placing one replica would reduce the node's GPU fragmentation."""
         if not space.gpu_millis or not (ask.gpu_count or ask.cpu_millis) or not self._space.mix.typical:
             return 0.0
@@ -140,7 +140,7 @@ class Gradient:
             gain = self._store(key, self._fragments.gain(*state, np.array(space.gpu_millis), ask))
         return gain
 
-    def shared(self, space: NodeSpace, free_millis: Sequence[int], ask: Resources) -> int:
+    def shared(self, space: NodeCapacity, free_millis: Sequence[int], ask: Resources) -> int:
         if not self._space.mix.typical:
             return tightest_shared(space, free_millis, ask)
         state = self._state(space, ask)
@@ -148,10 +148,10 @@ class Gradient:
         gpu_index = self._cache.get(key)
         if gpu_index is None:
             gains = self._fragments.gpu_gains(*state, np.array(free_millis), ask)
-            gpu_index = self._store(key, int(self.judged(gains).argmax()))
+            gpu_index = self._store(key, int(self.to_scores(gains).argmax()))
         return int(gpu_index)
 
-    def _state(self, space: NodeSpace, request: Resources) -> tuple[int, int, int]:
+    def _state(self, space: NodeCapacity, request: Resources) -> tuple[int, int, int]:
         """Return the node's kind, and how many typical CPU requests fit on it before and after the placement."""
         if self._stamp != self._space.mix.stamp:
             self._rebuild()
@@ -163,11 +163,11 @@ class Gradient:
         )
 
     def _store(self, key: tuple[object, ...], value: float) -> float:
-        if len(self._cache) >= KNOWN_MOST_COUNT:
+        if len(self._cache) >= MAX_CACHED_GAINS:
             self._cache.clear()
         self._cache[key] = value
         self._miss_count += 1
-        if self._lookup_count > LATELY_COUNT:
+        if self._lookup_count > CACHE_STATS_WINDOW:
             self._lookup_count, self._miss_count = self._lookup_count // 2, self._miss_count // 2
         return value
 
@@ -180,7 +180,7 @@ class Gradient:
     # ----------------------------------------------------------------------------------------------- Vectorized scoring
 
     def scores(self, ask: Resources, at: Ints) -> Floats:
-        return self.judged(self.gains(ask, at))
+        return self.to_scores(self.gains(ask, at))
 
     def gains(self, ask: Resources, at: Ints) -> Floats:
         """Return how much one replica would reduce fragmentation on each node whose index is in `at`.
@@ -192,39 +192,39 @@ class Gradient:
         self._sync()
         arrays, fragments = self._arrays, self._fragments
         counts, sums, before = self._counts[at], self._sums[at], self._usable[at]
-        shares = fragments.shares(arrays.kinds[at], fragments.met(arrays.cpu[at] - ask.cpu_millis))
+        shares = fragments.shares(arrays.kinds[at], fragments.cpu_bounds_met(arrays.cpu[at] - ask.cpu_millis))
         if not ask.gpu_count:
-            return fragments.useful(shares, counts, sums) - before
+            return fragments.usable_millis(shares, counts, sums) - before
         if ask.gpu_millis == WHOLE_MILLIS:
             taken = ask.gpu_count * WHOLE_MILLIS
-            return fragments.useful(shares, counts - ask.gpu_count, sums - taken) - before + taken
+            return fragments.usable_millis(shares, counts - ask.gpu_count, sums - taken) - before + taken
         free = np.sort(arrays.gpu_millis[at], axis=1)
         differs = np.ones(free.shape, bool)
         differs[:, 1:] = free[:, 1:] != free[:, :-1]
         rows, columns = np.nonzero(differs & (free >= ask.gpu_millis))
         after = fragments.after_shared(counts[rows], sums[rows], free[rows, columns], ask.gpu_millis)
-        useful = fragments.useful(shares[rows], *after)
+        useful = fragments.usable_millis(shares[rows], *after)
         starts = np.flatnonzero(np.diff(rows, prepend=-1))
         return np.maximum.reduceat(useful, starts) - before + ask.gpu_millis
 
     def _sync(self) -> None:
         space, arrays = self._space, self._arrays
-        arrays.follow()
+        arrays.sync()
         if self._stamp != space.mix.stamp:
             self._rebuild()
         changed = space.changed_since(self._synced_count) if self._synced_count >= 0 else None
         fragments = self._fragments
         if changed is None:
-            self._counts, self._sums = fragments.enough(arrays.gpu_millis)
-            shares = fragments.shares(arrays.kinds, fragments.met(arrays.cpu))
-            self._usable = fragments.useful(shares, self._counts, self._sums)
+            self._counts, self._sums = fragments.usable_gpus(arrays.gpu_millis)
+            shares = fragments.shares(arrays.kinds, fragments.cpu_bounds_met(arrays.cpu))
+            self._usable = fragments.usable_millis(shares, self._counts, self._sums)
         elif changed:
             indices = np.array(
                 sorted(dict.fromkeys(changed)), np.int64
             )  # np.unique would spend 20 ms importing numpy.ma.
-            self._counts[indices], self._sums[indices] = fragments.enough(arrays.gpu_millis[indices])
-            shares = fragments.shares(arrays.kinds[indices], fragments.met(arrays.cpu[indices]))
-            self._usable[indices] = fragments.useful(shares, self._counts[indices], self._sums[indices])
+            self._counts[indices], self._sums[indices] = fragments.usable_gpus(arrays.gpu_millis[indices])
+            shares = fragments.shares(arrays.kinds[indices], fragments.cpu_bounds_met(arrays.cpu[indices]))
+            self._usable[indices] = fragments.usable_millis(shares, self._counts[indices], self._sums[indices])
         self._synced_count = space.change_count
 
     def fragment_millis(self) -> tuple[float, int]:
@@ -245,9 +245,9 @@ class Blend(Gradient):
         super().__init__(space, mirror)
         self._fit = BestFit(space, mirror)
 
-    def score(self, space: NodeSpace, ask: Resources) -> float:
+    def score(self, space: NodeCapacity, ask: Resources) -> float:
         is_cpu_only = not (space.has_gpus or ask.gpu_count or ask.mig_count)
-        score = (GPU_FREE_FIRST if is_cpu_only else self.gain(space, ask)) - FRONT_WEIGHT * space.index
+        score = (CPU_ONLY_BONUS if is_cpu_only else self.gain(space, ask)) - FRONT_WEIGHT * space.index
         if ask.gpu_millis == WHOLE_MILLIS or not self._space.mix.typical:
             score += FIT_WEIGHT * self._fit.score(space, ask)
         return score
@@ -257,10 +257,10 @@ class Blend(Gradient):
         if ask.gpu_millis == WHOLE_MILLIS or not self._space.mix.typical:
             scores += FIT_WEIGHT * self._fit.scores(ask, at)
         if not (ask.gpu_count or ask.mig_count):
-            scores[~self._arrays.has_gpus[at]] += GPU_FREE_FIRST
+            scores[~self._arrays.has_gpus[at]] += CPU_ONLY_BONUS
         return scores
 
-    def judged(self, gains: Floats) -> Floats:
+    def to_scores(self, gains: Floats) -> Floats:
         return gains
 
 

@@ -11,12 +11,12 @@ from contextlib import contextmanager
 from ffd.core.model import AttemptId
 from ffd.core.workflow.live import LiveWorkflow
 
-FRESH_LEAST_COUNT = 64  # rebuild the end times once pending updates outnumber the entries by this much
+REBUILD_THRESHOLD = 64  # rebuild the end times once pending updates outnumber the entries by this much
 End = tuple[int, int, AttemptId]  # (end time, admission sequence number, attempt)
-Held = tuple[int, AttemptId, LiveWorkflow]  # (admission sequence number, attempt, workflow)
+AllocationEntry = tuple[int, AttemptId, LiveWorkflow]  # (admission sequence number, attempt, workflow)
 
 
-class Ends:
+class EndTimeIndex:
     """A lazily updated list of the attempts' estimated end times.
 
     Attributes:
@@ -25,20 +25,20 @@ class Ends:
             when it is next needed.
     """
 
-    __slots__ = ("fresh", "row")
+    __slots__ = ("entries", "outdated")
 
     def __init__(self) -> None:
-        self.row: list[End] = []
-        self.fresh: dict[AttemptId, None] | None = None
+        self.entries: list[End] = []
+        self.outdated: dict[AttemptId, None] | None = None
 
-    def note(self, attempt: AttemptId) -> None:
-        if self.fresh is not None:
-            self.fresh[attempt] = None
-            if len(self.fresh) > FRESH_LEAST_COUNT + len(self.row):
-                self.forget()
+    def invalidate(self, attempt: AttemptId) -> None:
+        if self.outdated is not None:
+            self.outdated[attempt] = None
+            if len(self.outdated) > REBUILD_THRESHOLD + len(self.entries):
+                self.invalidate_all()
 
-    def forget(self) -> None:
-        self.row, self.fresh = [], None
+    def invalidate_all(self) -> None:
+        self.entries, self.outdated = [], None
 
 
 class Allocations:
@@ -63,45 +63,45 @@ class Allocations:
         "_min_priority",
         "ends",
         "gpu_ends",
-        "gpu_stamp",
-        "stamp",
+        "gpu_version",
         "stopping",
+        "version",
         "with_gpus",
     )
 
     def __init__(self) -> None:
-        self._live: dict[AttemptId, Held] = {}
-        self._by_tenant: dict[str, dict[AttemptId, Held]] = {}
-        self._gpus_by_tenant: dict[str, dict[AttemptId, Held]] = {}
+        self._live: dict[AttemptId, AllocationEntry] = {}
+        self._by_tenant: dict[str, dict[AttemptId, AllocationEntry]] = {}
+        self._gpus_by_tenant: dict[str, dict[AttemptId, AllocationEntry]] = {}
         self._min_priority: dict[str, int] = {}  # tenant -> lower bound on the priorities of its attempts
         self._count = 0
-        self.ends, self.gpu_ends = Ends(), Ends()
+        self.ends, self.gpu_ends = EndTimeIndex(), EndTimeIndex()
         self.with_gpus: set[AttemptId] = set()  # for membership tests only; iteration order is not deterministic
         self.stopping: dict[AttemptId, None] = {}
-        self.stamp = 0
-        self.gpu_stamp = 0
+        self.version = 0
+        self.gpu_version = 0
 
     def add(self, attempt: AttemptId, live: LiveWorkflow) -> None:
         self._count += 1
         self._live[attempt] = held = (self._count, attempt, live)
         self._by_tenant.setdefault(live.tenant.path, {})[attempt] = held
-        self.ends.note(attempt)
-        self.has_priority(live)
-        self.stamp += 1
+        self.ends.invalidate(attempt)
+        self.track_priority(live)
+        self.version += 1
         request = live.dag.tasks[attempt.task].resources
         if request.gpu_count or request.mig_count:
             self._gpus_by_tenant.setdefault(live.tenant.path, {})[attempt] = held
             self.with_gpus.add(attempt)
-            self.gpu_ends.note(attempt)
-            self.gpu_stamp += 1
+            self.gpu_ends.invalidate(attempt)
+            self.gpu_version += 1
 
-    def has_priority(self, live: LiveWorkflow) -> None:
+    def track_priority(self, live: LiveWorkflow) -> None:
         """Update the tenant's lowest known priority after an admission or a priority change in this workflow."""
         path, priority = live.tenant.path, live.row.priority
         if path in self._by_tenant:
             self._min_priority[path] = min(priority, self._min_priority.get(path, priority))
 
-    def are_below(self, priority: int, tenant: str) -> bool:
+    def has_lower_priority(self, priority: int, tenant: str) -> bool:
         """Return whether the tenant has an active attempt with a priority lower than `priority`.
 
         A cached lower bound usually avoids scanning the attempts.
@@ -113,8 +113,8 @@ class Allocations:
 
     def changed(self, attempt: AttemptId) -> None:
         """Invalidate cached scheduling results after an attempt has moved or become preemptible."""
-        self.stamp += 1
-        self.gpu_stamp += attempt in self.with_gpus
+        self.version += 1
+        self.gpu_version += attempt in self.with_gpus
 
     def remove(self, attempt: AttemptId) -> None:
         """Remove an attempt. Raise `KeyError` if it has no allocation, which indicates a bug."""
@@ -122,27 +122,27 @@ class Allocations:
         tenant = live.tenant.path
         if self.stopping:
             self.stopping.pop(attempt, None)
-        self.stamp += 1
+        self.version += 1
         _drop(self._by_tenant, tenant, attempt)
         if tenant not in self._by_tenant:
             del self._min_priority[tenant]
         if attempt in self.with_gpus:
             _drop(self._gpus_by_tenant, tenant, attempt)
             self.with_gpus.remove(attempt)
-            self.gpu_stamp += 1
+            self.gpu_version += 1
 
     def stop(self, attempt: AttemptId) -> None:
         """Mark an attempt as stopping and invalidate its estimated end time."""
         self.stopping[attempt] = None
-        self.ends.note(attempt)
+        self.ends.invalidate(attempt)
         if attempt in self.with_gpus:
-            self.gpu_ends.note(attempt)
-        self.stamp += 1
-        self.gpu_stamp += 1
+            self.gpu_ends.invalidate(attempt)
+        self.version += 1
+        self.gpu_version += 1
 
-    def take_fresh(self, ends: Ends) -> list[tuple[int, AttemptId]]:
+    def take_outdated(self, ends: EndTimeIndex) -> list[tuple[int, AttemptId]]:
         """Return and clear the attempts whose end times must be recomputed, as (sequence number, attempt) pairs."""
-        outdated, ends.fresh = ends.fresh, {}
+        outdated, ends.outdated = ends.outdated, {}
         if outdated is None:
             by_tenant = self._gpus_by_tenant if ends is self.gpu_ends else self._by_tenant
             outdated = {attempt: None for held in by_tenant.values() for attempt in held}
@@ -154,15 +154,15 @@ class Allocations:
 
         The caller must remove any attempts that it adds inside the context.
         """
-        count, saved = self._count, [(ends, list(ends.row), ends.fresh) for ends in (self.ends, self.gpu_ends)]
+        count, saved = self._count, [(ends, list(ends.entries), ends.outdated) for ends in (self.ends, self.gpu_ends)]
         for ends, _, outdated in saved:
-            ends.fresh = None if outdated is None else dict(outdated)
+            ends.outdated = None if outdated is None else dict(outdated)
         try:
             yield
         finally:
             self._count = count
             for ends, entries, outdated in saved:
-                ends.row, ends.fresh = entries, outdated
+                ends.entries, ends.outdated = entries, outdated
 
     def clear(self) -> None:
         for index in (
@@ -191,12 +191,12 @@ class Allocations:
         """Iterate over the paths of the tenants that have allocations."""
         return iter(self._by_tenant)
 
-    def of(self, tenant: str, *, with_gpus: bool = False) -> Iterable[Held]:
+    def of(self, tenant: str, *, with_gpus: bool = False) -> Iterable[AllocationEntry]:
         """Return a tenant's allocations, oldest first. With `with_gpus`, return only those that include GPUs."""
         return (self._gpus_by_tenant if with_gpus else self._by_tenant).get(tenant, {}).values()
 
 
-def _drop(index: dict[str, dict[AttemptId, Held]], tenant: str, attempt: AttemptId) -> None:
+def _drop(index: dict[str, dict[AttemptId, AllocationEntry]], tenant: str, attempt: AttemptId) -> None:
     allocations = index[tenant]
     del allocations[attempt]
     if not allocations:

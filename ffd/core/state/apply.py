@@ -20,7 +20,7 @@ from ffd.core.model import REMOVED, TERMINAL, Approval, Attempt, AttemptId, Node
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW, UNDECLARED
 from ffd.core.resources import amounts_on
 from ffd.core.spec import Task as TaskSpec
-from ffd.core.state.indexes import Found
+from ffd.core.state.indexes import ItemLookup
 from ffd.core.state.persistence import PersistentState
 from ffd.core.workflow.dag import Dag, dag_of
 from ffd.core.workflow.live import WAITING, LiveTask, LiveWorkflow, end_suspension
@@ -28,7 +28,7 @@ from ffd.core.workflow.live import WAITING, LiveTask, LiveWorkflow, end_suspensi
 _encode = msgspec.msgpack.Encoder().encode
 
 # An int in milliseconds. With the type Any, mypyc passes the existing object instead of allocating a new one.
-Instant = Any
+TimestampMs = Any
 ITEM_ENDED: Final = {state: f"ItemEnded.{state}" for state in TERMINAL}  # precomputed lifecycle triggers
 TASK_ENDED: Final = {state: f"TaskEnded.{state}" for state in TERMINAL}
 NO_OUTPUTS: Final[dict[str, Any]] = {}  # shared by attempts without outputs; never modified in place
@@ -40,23 +40,23 @@ class State(PersistentState):
 
     # ------------------------------------------------------------------------------------------- dispatch and workflows
 
-    def apply(self, event: ev.AnyEvent, at_ms: Instant) -> None:
+    def apply(self, event: ev.AnyEvent, at_ms: TimestampMs) -> None:
         """Apply an event. Raise `IllegalTransition` if the current state does not allow it, which indicates a bug."""
         _APPLY[type(event)](self, event, at_ms)
 
-    def _spec_added(self, e: ev.SpecAdded, at_ms: Instant) -> None:
-        prebuilt = self.draft
+    def _spec_added(self, e: ev.SpecAdded, at_ms: TimestampMs) -> None:
+        prebuilt = self.prebuilt
         self.dags[e.digest] = Dag(e.spec) if prebuilt is None else prebuilt.dag
         self.dag_users.setdefault(e.digest, 0)
         if self.keeps_rows:
             self._dirty_specs[e.digest] = _encode(e.spec) if prebuilt is None else prebuilt.row
 
-    def _key_remembered(self, e: ev.KeyRemembered, at_ms: Instant) -> None:
+    def _key_remembered(self, e: ev.KeyRemembered, at_ms: TimestampMs) -> None:
         slot = self.key_count % self.limits.idempotency_keys_count
         self._add_idempotency_key(self.key_count, e.scope, e.payload_digest, e.workflow)
         self._dirty_meta[f"key/{slot}"] = _encode((self.key_count - 1, e.scope, e.payload_digest, e.workflow))
 
-    def _workflow_accepted(self, e: ev.WorkflowAccepted, at_ms: Instant) -> None:
+    def _workflow_accepted(self, e: ev.WorkflowAccepted, at_ms: TimestampMs) -> None:
         row = Workflow(
             e.workflow,
             e.name,
@@ -80,7 +80,7 @@ class State(PersistentState):
         self._add_workflow(row)
         self._touch(row.id)
 
-    def _numbers_skipped(self, e: ev.NumbersSkipped, at_ms: Instant) -> None:
+    def _numbers_skipped(self, e: ev.NumbersSkipped, at_ms: TimestampMs) -> None:
         self.next_workflow, self.first_number = e.next_workflow, e.first_number
         self._dirty_meta["next_workflow"] = _encode(self.next_workflow)
         if e.first_number:
@@ -96,42 +96,42 @@ class State(PersistentState):
         live.row.state = advance(WORKFLOW, live.row.state, trigger, live.row.handle)
         return live
 
-    def _workflow_started(self, e: ev.WorkflowStarted, at_ms: Instant) -> None:
+    def _workflow_started(self, e: ev.WorkflowStarted, at_ms: TimestampMs) -> None:
         self._transition_workflow(e.workflow, "WorkflowStarted").row.started_at_ms = at_ms
 
-    def _workflow_suspended(self, e: ev.WorkflowSuspended, at_ms: Instant) -> None:
+    def _workflow_suspended(self, e: ev.WorkflowSuspended, at_ms: TimestampMs) -> None:
         row = self._transition_workflow(e.workflow, "WorkflowSuspended").row
         if e.stops_clocks:
             row.suspensions = (*row.suspensions, at_ms)
-        self.lanes.leave()  # other workflows' items may now be first in their lanes
+        self.ready_queue.mark_dirty()  # other workflows' items may now be first in their lanes
 
-    def _workflow_resumed(self, e: ev.WorkflowResumed, at_ms: Instant) -> None:
+    def _workflow_resumed(self, e: ev.WorkflowResumed, at_ms: TimestampMs) -> None:
         live = self._transition_workflow(e.workflow, "WorkflowResumed")
         if e.restarts_clocks:
             live.row.suspensions = (live.row.started_at_ms,)
         end_suspension(live.row, at_ms)
         self._requeue(live)
 
-    def _workflow_doomed(self, e: ev.WorkflowDoomed, at_ms: Instant) -> None:
+    def _workflow_doomed(self, e: ev.WorkflowDoomed, at_ms: TimestampMs) -> None:
         previous_state = self.workflows[e.workflow].row.state
         live = self._transition_workflow(e.workflow, f"WorkflowDoomed.{e.verdict}")
         live.row.verdict = e.verdict
         live.row.skip_finally = e.skip_finally
         live.row.cause = e.cause
         if live.dag.has_bounds:
-            live.drop_backlogs(filter(live.is_doomed, live.dag.names))
+            live.drop_backlogs(filter(live.is_aborted, live.dag.names))
         if live.row.state != previous_state:
             end_suspension(live.row, at_ms)
             self._requeue(live)  # the suspension has ended, so the `finally` tasks can run
 
-    def _workflow_finalizing(self, e: ev.WorkflowFinalizing, at_ms: Instant) -> None:
+    def _workflow_finalizing(self, e: ev.WorkflowFinalizing, at_ms: TimestampMs) -> None:
         live = self._touch(e.workflow)
         live.row.finalizing = True
         live.row.cause = e.cause
         if e.state != "succeeded":
             live.row.verdict = e.state
 
-    def _workflow_ended(self, e: ev.WorkflowEnded, at_ms: Instant) -> None:
+    def _workflow_ended(self, e: ev.WorkflowEnded, at_ms: TimestampMs) -> None:
         live = self._transition_workflow(e.workflow, f"WorkflowEnded.{e.state}")
         live.row.ended_at_ms = at_ms
         live.row.cause = e.cause
@@ -139,10 +139,10 @@ class State(PersistentState):
             live.row.summary = live.summary()
         self.tenancy.discharge(live.tenant, ONE_WORKFLOW)
 
-    def _workflow_forgotten(self, e: ev.WorkflowForgotten, at_ms: Instant) -> None:
-        self.let_go(e.workflow)
+    def _workflow_forgotten(self, e: ev.WorkflowForgotten, at_ms: TimestampMs) -> None:
+        self.unload_workflow(e.workflow)
 
-    def _workflow_reopened(self, e: ev.WorkflowReopened, at_ms: Instant) -> None:
+    def _workflow_reopened(self, e: ev.WorkflowReopened, at_ms: TimestampMs) -> None:
         live = self._transition_workflow(e.workflow, "WorkflowReopened")
         self.tenancy.charge(live.tenant, ONE_WORKFLOW)
         row = live.row
@@ -160,9 +160,9 @@ class State(PersistentState):
             self._reopen_task(live, name, at_ms)
         for name in e.later:
             self._defer_item_retries(live, name)
-        for lane in self.lanes.lanes.values():
+        for lane in self.ready_queue.lanes.values():
             if lane.project == live.row.project or not self.is_fair:
-                self.lanes.discard(e.workflow, lane)  # stale entries from an earlier round must not become valid
+                self.ready_queue.discard(e.workflow, lane)  # stale entries from an earlier round must not become valid
         self._recount_dependencies(live)
         ready: dict[str, list[int]] = {}
         for name, number in e.items:
@@ -183,7 +183,7 @@ class State(PersistentState):
         removed = dict(row.gone)
         for name, task in old.items():
             if name not in dag.vertices:
-                removed[name] = task.used_count
+                removed[name] = task.highest_attempt
         tasks: dict[str, LiveTask] = {}
         for name, vertex in dag.vertices.items():
             if name in old:
@@ -201,14 +201,14 @@ class State(PersistentState):
         self.item_count += sum(max(1, len(task.items)) for task in tasks.values())
         self.item_count -= sum(max(1, len(task.items)) for task in old.values())
         row.mended, row.params, row.gone = encoded_spec, params, removed
-        live.dag, live.tasks, live.tails = dag, tasks, []
+        live.dag, live.tasks, live.critical_paths = dag, tasks, []
         self._clear_lookup_cache()
 
     def _reset_task(self, live: LiveWorkflow, name: str, since_round: int, *, forgets: bool) -> None:
         """Reset a task to `waiting`. Attempt numbering continues, because attempt IDs are never reused (S4)."""
         old = live.tasks[name]
         advance(TASK, old.row.state, "WorkflowReopened.waiting", f"{live.row.handle}/{name}")
-        attempts = old.used_count
+        attempts = old.highest_attempt
         forgotten_count = attempts if forgets else old.row.forgotten_count
         task = LiveTask(
             Task(attempts_before=attempts, forgotten_count=forgotten_count, since_round=since_round), old.vertex
@@ -230,9 +230,9 @@ class State(PersistentState):
         task = live.tasks[name]
         task.row.again_round = live.row.round
         task.left, task.failed, task.cancelled = task.failed + task.cancelled, 0, 0
-        self.put_off(live).again.append((name, 0))
+        self.deferred_work_for(live).retries.append((name, 0))
 
-    def _reopen_task(self, live: LiveWorkflow, name: str, at_ms: Instant) -> None:
+    def _reopen_task(self, live: LiveWorkflow, name: str, at_ms: TimestampMs) -> None:
         """Reopen a finished task for a retry, keeping its successful items."""
         task = live.tasks[name]
         row = task.row
@@ -241,7 +241,7 @@ class State(PersistentState):
         row.opened_at_ms, row.ended_at_ms, row.cause = at_ms, 0, None
         self._dirty_tasks[(live.row.id, name)] = row
 
-    def _reopen_item(self, live: LiveWorkflow, task: LiveTask, attempt: AttemptId, at_ms: Instant) -> None:
+    def _reopen_item(self, live: LiveWorkflow, task: LiveTask, attempt: AttemptId, at_ms: TimestampMs) -> None:
         """Make a failed or cancelled item ready again and reset its failure counts."""
         item = task.items[attempt.item]
         item.state = advance(ITEM, item.state, "WorkflowReopened", f"{live.row.handle}/{attempt.task}[{attempt.item}]")
@@ -250,13 +250,13 @@ class State(PersistentState):
         item.round = max(item.round, task.row.again_round)
         self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
 
-    def _priority_changed(self, e: ev.PriorityChanged, at_ms: Instant) -> None:
+    def _priority_changed(self, e: ev.PriorityChanged, at_ms: TimestampMs) -> None:
         live = self._touch(e.workflow)
         live.row.priority = e.priority
-        self.holders.gpu_stamp += 1  # the workflow's attempts may have become preemptible
-        self.holders.has_priority(live)
+        self.allocations.gpu_version += 1  # the workflow's attempts may have become preemptible
+        self.allocations.track_priority(live)
         self._requeue(live)
-        self.lanes.renew_for(live.tenant)
+        self.ready_queue.recheck_preemption_for(live.tenant)
 
     # ------------------------------------------------------------------------------------------------------ tasks
 
@@ -271,17 +271,17 @@ class State(PersistentState):
             self._dirty_tasks[(workflow, name)] = row
         return live, task
 
-    def _approval_asked(self, e: ev.ApprovalAsked, at_ms: Instant) -> None:
+    def _approval_asked(self, e: ev.ApprovalAsked, at_ms: TimestampMs) -> None:
         _, task = self._transition_task(e.workflow, e.task, "ApprovalAsked")
         row = task.row
         row.asked_at_ms, row.approval = at_ms, None
 
-    def _task_approved(self, e: ev.TaskApproved, at_ms: Instant) -> None:
+    def _task_approved(self, e: ev.TaskApproved, at_ms: TimestampMs) -> None:
         row = self.workflows[e.workflow].tasks[e.task].row
         row.approval = Approval(e.by, at_ms, e.reason)
         self._dirty_tasks[(e.workflow, e.task)] = row
 
-    def _task_opened(self, e: ev.TaskOpened, at_ms: Instant) -> None:
+    def _task_opened(self, e: ev.TaskOpened, at_ms: TimestampMs) -> None:
         count = e.item_count
         live, task = self._transition_task(e.workflow, e.task, "TaskOpened")
         row = task.row
@@ -295,16 +295,16 @@ class State(PersistentState):
         self.item_count += max(1, count) - 1
         self._queue(live, e.task, range(count))
 
-    def _task_ended(self, e: ev.TaskEnded, at_ms: Instant) -> None:
+    def _task_ended(self, e: ev.TaskEnded, at_ms: TimestampMs) -> None:
         live, task = self._transition_task(e.workflow, e.task, TASK_ENDED[e.state])
         task.row.ended_at_ms, task.row.cause, task.row.blocked = at_ms, e.cause, e.blocked
         self._count_ended_task(live, task)
-        if e.state == "failed" and e.cause and live.row.cause is None and not live.dag.is_excused(e.task):
+        if e.state == "failed" and e.cause and live.row.cause is None and not live.dag.is_failure_allowed(e.task):
             self._touch(e.workflow).row.cause = replace(e.cause, task=e.task)  # the workflow reports its first failure
 
     # -------------------------------------------------------------------------------------------- items, attempts
 
-    def _transition_item(self, attempt: AttemptId, trigger: str, at_ms: Instant) -> Found:
+    def _transition_item(self, attempt: AttemptId, trigger: str, at_ms: TimestampMs) -> ItemLookup:
         found = self.find(attempt)
         assert found is not None, attempt.label()
         _, _, item = found
@@ -314,26 +314,26 @@ class State(PersistentState):
             self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
         return found
 
-    def _item_admitted(self, e: ev.ItemAdmitted, at_ms: Instant) -> None:
+    def _item_admitted(self, e: ev.ItemAdmitted, at_ms: TimestampMs) -> None:
         attempt, places = e.attempt, e.places
         name = attempt.task
         live, task, item = self._transition_item(attempt, "ItemAdmitted", at_ms)
         item.number, item.queued_at_ms, vertex = attempt.attempt, -1, task.vertex
-        request = self.ask_of(attempt, live) if self.moved else vertex.spec.resources
+        request = self.resources_of(attempt, live) if self.lane_overrides else vertex.spec.resources
         models = self.models_of(places, request)
         exited = {} if len(places) > 1 else NO_EXITS
         item.live = Attempt(places, at_ms, exited=exited, outputs=NO_OUTPUTS, restored=item.checkpoint, models=models)
-        self.holders.add(attempt, live)
+        self.allocations.add(attempt, live)
         self._require_full_gang(live, name, attempt.item)
-        self.lanes.count(live.tenant, live.row.project if self.is_fair else "")
-        self.space.take(places, request)
-        self.space.mix.observe(request, len(places))
-        held = amounts_on(request, len(places), models) if self.moved else vertex.held(len(places), models)
+        self.ready_queue.record_admission(live.tenant, live.row.project if self.is_fair else "")
+        self.capacity.take(places, request)
+        self.capacity.mix.observe(request, len(places))
+        held = amounts_on(request, len(places), models) if self.lane_overrides else vertex.held(len(places), models)
         self.tenancy.charge(live.tenant, held)
 
-    def _attempt_launching(self, e: ev.AttemptLaunching, at_ms: Instant) -> None:
+    def _attempt_launching(self, e: ev.AttemptLaunching, at_ms: TimestampMs) -> None:
         self._transition_item(e.attempt, "AttemptLaunching", at_ms)
-        self.holders.changed(e.attempt)  # the attempt can now be preempted
+        self.allocations.changed(e.attempt)  # the attempt can now be preempted
 
     def _live_attempt(self, attempt: AttemptId) -> Attempt:
         found = self.current(attempt)
@@ -342,58 +342,58 @@ class State(PersistentState):
         self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
         return running
 
-    def _replica_started(self, e: ev.ReplicaStarted, at_ms: Instant) -> None:
+    def _replica_started(self, e: ev.ReplicaStarted, at_ms: TimestampMs) -> None:
         live = self._live_attempt(e.attempt)
         live.started = tuple(sorted((*live.started, e.rank)))
 
-    def _replica_moved(self, e: ev.ReplicaMoved, at_ms: Instant) -> None:
+    def _replica_moved(self, e: ev.ReplicaMoved, at_ms: TimestampMs) -> None:
         attempt, rank = self._live_attempt(e.attempt), e.rank
         live = self.workflows[e.attempt.workflow]
         vertex = live.tasks[e.attempt.task].vertex
         request, count = vertex.spec.resources, len(attempt.places)
         models = self.models_after_move(attempt, rank, e.place, request)
-        self.space.give((attempt.places[rank],), request)
-        self.space.take((e.place,), request)
+        self.capacity.give((attempt.places[rank],), request)
+        self.capacity.take((e.place,), request)
         self.tenancy.discharge(live.tenant, vertex.held(count, attempt.models))
         self.tenancy.charge(live.tenant, vertex.held(count, models))
         attempt.places = (*attempt.places[:rank], e.place, *attempt.places[rank + 1 :])
         attempt.models = models
-        self.holders.changed(e.attempt)
+        self.allocations.changed(e.attempt)
 
-    def _attempt_running(self, e: ev.AttemptRunning, at_ms: Instant) -> None:
+    def _attempt_running(self, e: ev.AttemptRunning, at_ms: TimestampMs) -> None:
         _, _, item = self._transition_item(e.attempt, "AttemptRunning", at_ms)
         assert item.live is not None
         item.live.running_at_ms = at_ms
         item.live.started = ()
 
-    def _replica_ended(self, e: ev.ReplicaEnded, at_ms: Instant) -> None:
+    def _replica_ended(self, e: ev.ReplicaEnded, at_ms: TimestampMs) -> None:
         live = self._live_attempt(e.attempt)
         assert live.exited is not NO_EXITS, e.attempt.label()
         live.exited[e.rank] = e.exit_code
 
-    def _attempt_stopping(self, e: ev.AttemptStopping, at_ms: Instant) -> None:
+    def _attempt_stopping(self, e: ev.AttemptStopping, at_ms: TimestampMs) -> None:
         _, _, item = self._transition_item(e.attempt, "AttemptStopping", at_ms)
         assert item.live is not None
         item.live.stop_cause = e.cause
         item.live.stop_grace_ms = e.grace_ms
-        self.holders.stop(e.attempt)
+        self.allocations.stop(e.attempt)
         if any(
             e.attempt in reservation.counts_on for reservation in self.reservations.values() if not reservation.victims
         ):
-            self.lanes.is_dirty = True  # a reservation that depends on this attempt may start earlier
+            self.ready_queue.is_dirty = True  # a reservation that depends on this attempt may start earlier
 
-    def _outputs_set(self, e: ev.OutputsSet, at_ms: Instant) -> None:
+    def _outputs_set(self, e: ev.OutputsSet, at_ms: TimestampMs) -> None:
         live = self._live_attempt(e.attempt)
         live.outputs = {**live.outputs, **e.outputs}
         if live.warnings or e.warnings:  # a valid value clears an earlier warning for the same output
             before = {name: warning for name, warning in (live.warnings or {}).items() if name not in e.outputs}
             live.warnings = {**before, **(e.warnings or {})}
 
-    def _checkpoint_saved(self, e: ev.CheckpointSaved, at_ms: Instant) -> None:
+    def _checkpoint_saved(self, e: ev.CheckpointSaved, at_ms: TimestampMs) -> None:
         self._live_attempt(e.attempt).saved_at_ms = at_ms
         self.workflows[e.attempt.workflow].tasks[e.attempt.task].items[e.attempt.item].checkpoint = e.value
 
-    def _attempt_ended(self, e: ev.AttemptEnded, at_ms: Instant) -> None:
+    def _attempt_ended(self, e: ev.AttemptEnded, at_ms: TimestampMs) -> None:
         attempt_id = e.attempt
         live, task, item = self._transition_item(attempt_id, "AttemptEnded", at_ms)
         name, attempt, vertex = attempt_id.task, item.live, task.vertex
@@ -401,8 +401,8 @@ class State(PersistentState):
         if e.outputs:
             attempt.outputs = {**attempt.outputs, **e.outputs}
         places = attempt.places
-        self.holders.remove(attempt_id)
-        self.space.give(places, vertex.spec.resources)
+        self.allocations.remove(attempt_id)
+        self.capacity.give(places, vertex.spec.resources)
         self.tenancy.discharge(live.tenant, vertex.held(len(places), attempt.models))
         self._release_slot(live, name, attempt_id.item)
         is_success = e.outcome == "succeeded"
@@ -416,18 +416,18 @@ class State(PersistentState):
 
     def _record_duration(self, live: LiveWorkflow, task: TaskSpec, ran_ms: int) -> None:
         """Update the task's duration estimate. If it changed significantly, update the queue and reservations too."""
-        update = self.forecast.observe(live.series, task, ran_ms)
+        update = self.duration_estimates.observe(live.series, task, ran_ms)
         if update is None:
             return
         slot, estimate = update
         _sequence, name, sample_count, _mean = estimate
         if self.keeps_rows:
             self._dirty_meta[f"learnt/{slot}"] = _encode(estimate)
-        if self.forecast.is_news(live.series, name.rpartition("/")[2]):
+        if self.duration_estimates.refresh_queue_mean(live.series, name.rpartition("/")[2]):
             self._reorder_queue(live, task.name)
             self._invalidate_end_times(live, task.name, is_first=sample_count == 1)
 
-    def _item_backed_off(self, e: ev.ItemBackedOff, at_ms: Instant) -> None:
+    def _item_backed_off(self, e: ev.ItemBackedOff, at_ms: TimestampMs) -> None:
         _, _, item = self._transition_item(e.attempt, "ItemBackedOff", at_ms)
         item.retry_at_ms = e.retry_at_ms
         if e.infra:
@@ -435,24 +435,24 @@ class State(PersistentState):
         else:
             item.user_failures += 1
 
-    def _item_ready(self, e: ev.ItemReady, at_ms: Instant) -> None:
+    def _item_ready(self, e: ev.ItemReady, at_ms: TimestampMs) -> None:
         found = self.find(e.attempt)
         assert found is not None, e.attempt.label()
         live, task, item = found
-        if task.is_due(item):
+        if task.awaits_retry(item):
             self._reopen_item(live, task, e.attempt, at_ms)
         else:
             self._transition_item(e.attempt, "ItemReady", at_ms)
             item.retry_at_ms = 0
         self._queue(live, e.attempt.task, (e.attempt.item,))
 
-    def _item_queued(self, e: ev.ItemQueued, at_ms: Instant) -> None:
+    def _item_queued(self, e: ev.ItemQueued, at_ms: TimestampMs) -> None:
         attempt = e.attempt
-        item = self.workflows[attempt.workflow].tasks[attempt.task].own_item(attempt.item)
+        item = self.workflows[attempt.workflow].tasks[attempt.task].mutable_item(attempt.item)
         item.queued_at_ms = at_ms
         self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
 
-    def _item_ended(self, e: ev.ItemEnded, at_ms: Instant) -> None:
+    def _item_ended(self, e: ev.ItemEnded, at_ms: TimestampMs) -> None:
         attempt, state, cause = e.attempt, e.state, e.cause
         live, task, item = self._transition_item(attempt, ITEM_ENDED[state], at_ms)
         item.cause, item.queued_at_ms = cause, -1
@@ -461,35 +461,35 @@ class State(PersistentState):
         self._count_ended_item(task, state)
         self._release_slot(live, attempt.task, attempt.item)  # an item that ends while queued still holds its slot
         self._require_full_gang(live, attempt.task, attempt.item)
-        self.lanes.leave()  # the item may have been first in its lane
+        self.ready_queue.mark_dirty()  # the item may have been first in its lane
         if state == "failed" and cause and task.row.cause is None:
             task.row.cause = replace(cause, item=attempt.item, attempt=attempt.attempt)  # keep only the first failure
             self._dirty_tasks[(attempt.workflow, attempt.task)] = task.row
 
-    def _inputs_read(self, e: ev.InputsRead, at_ms: Instant) -> None:
+    def _inputs_read(self, e: ev.InputsRead, at_ms: TimestampMs) -> None:
         self._live_attempt(e.attempt)
         self.workflows[e.attempt.workflow].tasks[e.attempt.task].items[e.attempt.item].has_inputs = True
 
-    def _result_kept(self, e: ev.ResultKept, at_ms: Instant) -> None:
+    def _result_kept(self, e: ev.ResultKept, at_ms: TimestampMs) -> None:
         found = self.find(e.attempt)
         assert found is not None, e.attempt.label()
         (live, task, item), attempt = found, e.attempt
         for key in e.dropped:
-            self.results.drop(key)
+            self.result_cache.drop(key)
             self._dirty_meta[f"result/{key}"] = REMOVED
         number = attempt.item if task.vertex.spec.is_fanout else -1
         origin = Origin(attempt.workflow, live.handle, attempt.task, number, attempt.attempt, at_ms)
         result = Result(origin, item.outputs or {}, item.warnings)
-        self._dirty_meta[f"result/{e.key}"] = self.results.keep(e.key, result)
+        self._dirty_meta[f"result/{e.key}"] = self.result_cache.keep(e.key, result)
 
-    def _nodes_changed(self, e: ev.NodesChanged, at_ms: Instant) -> None:
+    def _nodes_changed(self, e: ev.NodesChanged, at_ms: TimestampMs) -> None:
         before = {node.name: node for node in self.nodes}
         self._set_nodes(e.nodes)
         changed = [node for node in e.nodes if before.pop(node.name, None) != node or not self.has_node_rows]
         self.has_node_rows = True
         self._put_nodes(changed, before, 0)
 
-    def _nodes_updated(self, e: ev.NodesUpdated, at_ms: Instant) -> None:
+    def _nodes_updated(self, e: ev.NodesUpdated, at_ms: TimestampMs) -> None:
         self._update_nodes(e.nodes, e.removed)
         self._put_nodes(e.nodes, e.removed, self.updated_count + len(e.nodes) + len(e.removed))
 
@@ -507,39 +507,39 @@ class State(PersistentState):
             self._dirty_meta[f"node/{name}"] = _encode(self.health.mark(name))
         self._sync_node_health(node)
 
-    def _node_cordoned(self, e: ev.NodeCordoned, at_ms: Instant) -> None:
+    def _node_cordoned(self, e: ev.NodeCordoned, at_ms: TimestampMs) -> None:
         self._mark_node(e.node, node_health.cordoned(self.health.mark(e.node), e.by, e.why, e.draining, at_ms))
 
-    def _node_uncordoned(self, e: ev.NodeUncordoned, at_ms: Instant) -> None:
+    def _node_uncordoned(self, e: ev.NodeUncordoned, at_ms: TimestampMs) -> None:
         self._mark_node(e.node, node_health.UNMARKED)
 
-    def _node_failed(self, e: ev.NodeFailed, at_ms: Instant) -> None:
+    def _node_failed(self, e: ev.NodeFailed, at_ms: TimestampMs) -> None:
         self._mark_node(e.node, node_health.failed(self.health.mark(e.node), e.kind, at_ms))
 
-    def _node_quarantined(self, e: ev.NodeQuarantined, at_ms: Instant) -> None:
+    def _node_quarantined(self, e: ev.NodeQuarantined, at_ms: TimestampMs) -> None:
         self._mark_node(e.node, node_health.quarantined(self.health.mark(e.node), e.until_at_ms))
 
-    def _node_on_probation(self, e: ev.NodeOnProbation, at_ms: Instant) -> None:
+    def _node_on_probation(self, e: ev.NodeOnProbation, at_ms: TimestampMs) -> None:
         self._mark_node(e.node, node_health.on_probation(self.health.mark(e.node)))
 
-    def _node_proven(self, e: ev.NodeProven, at_ms: Instant) -> None:
+    def _node_proven(self, e: ev.NodeProven, at_ms: TimestampMs) -> None:
         self._mark_node(e.node, node_health.proven(self.health.mark(e.node)))
 
     # ----------------------------------------------------------------------------------------------------- tenants
 
-    def _tenant_changed(self, e: ev.TenantChanged, at_ms: Instant) -> None:
+    def _tenant_changed(self, e: ev.TenantChanged, at_ms: TimestampMs) -> None:
         self._update_tenant(e.tenant, weight_millis=e.weight_millis, enabled=e.enabled)
 
-    def _tenant_moved(self, e: ev.TenantMoved, at_ms: Instant) -> None:
+    def _tenant_moved(self, e: ev.TenantMoved, at_ms: TimestampMs) -> None:
         self._update_tenant(e.tenant, parent=e.parent)
 
-    def _tenant_removed(self, e: ev.TenantRemoved, at_ms: Instant) -> None:
+    def _tenant_removed(self, e: ev.TenantRemoved, at_ms: TimestampMs) -> None:
         self._update_tenant(e.tenant, **asdict(UNDECLARED))
         self.tenancy.forget(e.tenant)
-        self.lanes.rebuild()  # the queue must not refer to the removed tenant
+        self.ready_queue.rebuild()  # the queue must not refer to the removed tenant
         self._dirty_meta[f"tenant/{e.tenant}"] = _encode(None)  # a tombstone marks the tenant as removed
 
-    def _quota_changed(self, e: ev.QuotaChanged, at_ms: Instant) -> None:
+    def _quota_changed(self, e: ev.QuotaChanged, at_ms: TimestampMs) -> None:
         quotas = dict(self.tenancy.tenant(e.tenant).row.quotas)
         if e.quota is None:
             quotas.pop(e.resource, None)
@@ -547,8 +547,8 @@ class State(PersistentState):
             quotas[e.resource] = e.quota
         self._update_tenant(e.tenant, quotas=dict(sorted(quotas.items())))
 
-    def _usage_noted(self, e: ev.UsageNoted, at_ms: Instant) -> None:
-        self.tenancy.set_past(e.now_ms, e.past)
+    def _usage_noted(self, e: ev.UsageNoted, at_ms: TimestampMs) -> None:
+        self.tenancy.load_decay_snapshot(e.now_ms, e.past)
         self._dirty_meta["past"] = _encode((e.now_ms, e.past))
 
     def _update_tenant(self, path: str, **changed: Any) -> None:
@@ -558,14 +558,14 @@ class State(PersistentState):
         self.tenancy.declare({path: row})
         self._dirty_meta[f"tenant/{path}"] = _encode(row)
         if "parent" in changed:
-            self.lanes.rebuild()
+            self.ready_queue.rebuild()
         enabled = {name for name in disabled if self.tenancy.nodes[name].is_open}  # for membership tests only
         for live in self.workflows.values() if enabled else ():
             if live.tenant.path in enabled:
                 self._requeue(live)  # queue entries were dropped while the tenant was disabled
-        self.lanes.renew()
-        self.lanes.unblock()
-        self.lanes.leave()
+        self.ready_queue.recheck_preemption()
+        self.ready_queue.unblock()
+        self.ready_queue.mark_dirty()
 
 
 _APPLY: dict[type, Callable[[State, Any, int], None]] = {

@@ -37,13 +37,18 @@ class DryRun:
 
     def __enter__(self) -> Self:
         state = self.state
-        for trial in (state.holders.trial(), state.space.trial(), state.tenancy.trial(), state.lanes.trial()):
+        for trial in (
+            state.allocations.trial(),
+            state.capacity.trial(),
+            state.tenancy.trial(),
+            state.ready_queue.trial(),
+        ):
             self._stack.enter_context(trial)
-        capacity, mix, nodes, reservations = state.space, state.space.mix, state.nodes, dict(state.reservations)
+        capacity, mix, nodes, reservations = state.capacity, state.capacity.mix, state.nodes, dict(state.reservations)
         capacity.mix = mix.frozen()
 
         def undo() -> None:
-            state.space, state.nodes, state.reservations, state.moved = capacity, nodes, reservations, {}
+            state.capacity, state.nodes, state.reservations, state.lane_overrides = capacity, nodes, reservations, {}
             capacity.mix = mix
 
         self._undo.append(undo)
@@ -67,14 +72,14 @@ class DryRun:
             (attempt.workflow, attempt.task, attempt.item),
         )
         saved = {field: getattr(item, field) for field in item.__struct_fields__}
-        is_small, is_dirty = queue_key in state.lanes.small, row_key in state._dirty_items
+        is_small, is_dirty = queue_key in state.ready_queue.small, row_key in state._dirty_items
 
         def undo() -> None:
             for field, value in saved.items():
                 setattr(item, field, value)
-            state.holders.remove(attempt)
+            state.allocations.remove(attempt)
             if is_small:
-                state.lanes.small.add(queue_key)
+                state.ready_queue.small.add(queue_key)
             if not is_dirty:
                 del state._dirty_items[row_key]
 
@@ -89,10 +94,10 @@ class DryRun:
         state, order = self.state, live.dag.vertices[task.name].order
         lane = state.lane_for(live, task, is_small)
         for number in numbers:
-            state.moved[live.row.id, order, number] = lane
+            state.lane_overrides[live.row.id, order, number] = lane
         state._push_to(live, task.name, numbers, lane)
         for shape, reservation in list(state.reservations.items()):
-            if item_key(reservation.entry) in state.moved:
+            if item_key(reservation.entry) in state.lane_overrides:
                 del state.reservations[shape]
         return lane
 
@@ -107,7 +112,7 @@ class DryRun:
         live.row.priority = priority
         for name, task in live.tasks.items():
             if task.row.state == "open":
-                ready = [n for n, item in enumerate(task.items) if item.state == "ready" and live.holds_place(name, n)]
+                ready = [n for n, item in enumerate(task.items) if item.state == "ready" and live.holds_slot(name, n)]
                 if ready:
                     state._push(live, [(name, ready)])
 
@@ -115,6 +120,6 @@ class DryRun:
         """Add nodes to the cluster for the duration of the dry run."""
         state = self.state
         state.nodes = (*state.nodes, *nodes)
-        state.space = state.space.with_more(nodes)
-        self._stack.enter_context(state.space.trial())
-        state.tenancy.suppose_nodes(state.nodes)
+        state.capacity = state.capacity.with_extra_nodes(nodes)
+        self._stack.enter_context(state.capacity.trial())
+        state.tenancy.override_nodes(state.nodes)

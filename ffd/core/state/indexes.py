@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from ffd.core.cache.result_cache import Results
+from ffd.core.cache.result_cache import ResultCache
 from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.node_health import Health, closed_text
 from ffd.core.limits import Limits
@@ -39,19 +39,19 @@ from ffd.core.queue.groups import (
     item_key,
 )
 from ffd.core.queue.ready_queue import ReadyQueue
-from ffd.core.quota.tenant_tree import ONE_WORKFLOW, Tenancy
+from ffd.core.quota.tenant_tree import ONE_WORKFLOW, TenantTree
 from ffd.core.spec import Resources
 from ffd.core.spec import Task as TaskSpec
 from ffd.core.state.allocations import Allocations
-from ffd.core.workflow.dag import Dag, dag_of, has_queue_clock
-from ffd.core.workflow.duration_estimates import Forecast, length_ms, name_of
-from ffd.core.workflow.live import LiveTask, LiveWorkflow, Placed
-from ffd.core.workflow.prebuilt import Draft
+from ffd.core.workflow.dag import Dag, dag_of, has_queue_timer
+from ffd.core.workflow.duration_estimates import DurationEstimates, estimate_key, estimate_ms
+from ffd.core.workflow.live import LiveTask, LiveWorkflow, SchedulableItems
+from ffd.core.workflow.prebuilt import PrebuiltWorkflow
 
-Found = tuple[LiveWorkflow, LiveTask, Item]
-Current = tuple[LiveWorkflow, LiveTask, Item, Attempt]  # an active attempt with its workflow, task and item
+ItemLookup = tuple[LiveWorkflow, LiveTask, Item]
+AttemptLookup = tuple[LiveWorkflow, LiveTask, Item, Attempt]  # an active attempt with its workflow, task and item
 
-FEW_COUNT: Final = 8  # a workflow keeps references to empty lanes until it has this many lanes
+LANE_PRUNE_THRESHOLD: Final = 8  # a workflow keeps references to empty lanes until it has this many lanes
 
 
 class IndexedState(EligibilitySource):
@@ -63,26 +63,26 @@ class IndexedState(EligibilitySource):
         self.is_fair = self.policy.order == "fair"  # without fair share, all projects share one queue
         self.workflows: dict[int, LiveWorkflow] = {}
         self.series: dict[str, dict[int, LiveWorkflow]] = {}  # workflows grouped by "project/name"
-        self.unfinished: dict[int, DeferredWork] = {}  # keyed by workflow ID, in round-robin order
-        self.leaving = DeferredFrees()
-        self.draft: Draft | None = None  # precomputed data for the submission in progress
+        self.deferred_work: dict[int, DeferredWork] = {}  # keyed by workflow ID, in round-robin order
+        self.deferred_frees = DeferredFrees()
+        self.prebuilt: PrebuiltWorkflow | None = None  # precomputed data for the submission in progress
         self.dags: dict[str, Dag] = {}
         self.dag_users: dict[str, int] = {}
-        self.space = ClusterCapacity(self.policy)
+        self.capacity = ClusterCapacity(self.policy)
         self.nodes: tuple[Node, ...] = ()
         self.has_node_rows = True  # False if the nodes were loaded from storage format 1
         self.updated_count = 0  # nodes added, removed or changed since the last full inventory event
         self.health = Health()
-        self.tenancy = Tenancy(self.policy.usage_half_life_ms)
-        self.lanes = ReadyQueue(self.tenancy)
-        self.forecast = Forecast(self.limits.learnt_durations_count)
+        self.tenancy = TenantTree(self.policy.usage_half_life_ms)
+        self.ready_queue = ReadyQueue(self.tenancy)
+        self.duration_estimates = DurationEstimates(self.limits.learnt_durations_count)
         self.reservations: dict[Shape, Any] = {}  # values are `scheduler.backfill.Reservation`, oldest first
-        self.holders = Allocations()
-        self.results = Results()
+        self.allocations = Allocations()
+        self.result_cache = ResultCache()
         # During a dry run, maps (workflow, task order, item) to the item's hypothetical lane.
-        self.moved: dict[tuple[int, int, int], Lane] = {}
+        self.lane_overrides: dict[tuple[int, int, int], Lane] = {}
         # (workflow, task, items) for the items that got a `max_parallel` slot in this step.
-        self.turns: list[tuple[int, str, Sequence[int]]] = []
+        self.slot_grants: list[tuple[int, str, Sequence[int]]] = []
         self.now_ms = 0  # the latest timestamp of any step; used for estimates but never for ordering
         self.keys: dict[str, tuple[str, int]] = {}  # idempotency: scope -> (payload digest, workflow)
         self.key_ring: dict[int, str] = {}  # ring buffer of idempotency keys: slot -> scope
@@ -94,11 +94,11 @@ class IndexedState(EligibilitySource):
         self.stale_count = 0  # number of reports dropped because their attempt was stale; not stored
         self.keeps_rows = True  # if False, the caller stores nothing and frequent row changes are not tracked
         self._last_lookup_id: AttemptId | None = None  # the key of the cached `find` result
-        self._last_lookup: Found | None = None
+        self._last_lookup: ItemLookup | None = None
 
     # ---------------------------------------------------------------------------------------------------------- lookups
 
-    def find(self, attempt: AttemptId) -> Found | None:
+    def find(self, attempt: AttemptId) -> ItemLookup | None:
         """Return the workflow, task and item of an attempt, or None if they are not in memory.
 
         The last result is cached, because consecutive events often refer to the same attempt.
@@ -112,14 +112,14 @@ class IndexedState(EligibilitySource):
         number, items = attempt.item, task.items
         if not 0 <= number < len(items):
             return None
-        self._last_lookup_id, self._last_lookup = attempt, (live, task, task.own_item(number))
+        self._last_lookup_id, self._last_lookup = attempt, (live, task, task.mutable_item(number))
         return self._last_lookup
 
     def _clear_lookup_cache(self) -> None:
         """Discard the cached result of `find`, because its objects may have been removed or replaced."""
         self._last_lookup_id = self._last_lookup = None
 
-    def current(self, attempt: AttemptId) -> Current | None:
+    def current(self, attempt: AttemptId) -> AttemptLookup | None:
         """Return the workflow, task, item and attempt, or None unless `attempt` is the item's active attempt (S11)."""
         reservation = self.find(attempt)
         if reservation is None:
@@ -134,9 +134,9 @@ class IndexedState(EligibilitySource):
         return self.current(attempt) is not None
 
     @property
-    def reserved_count(self) -> int:
+    def allocation_count(self) -> int:
         """The number of attempts that hold resources."""
-        return len(self.holders)
+        return len(self.allocations)
 
     def is_eligible(self, entry: Entry, lane: Lane) -> bool:
         """Return whether a ready queue entry is still valid.
@@ -150,26 +150,26 @@ class IndexedState(EligibilitySource):
         order, number = entry[ENTRY_TASK], entry[ENTRY_ITEM]
         name = live.dag.names[order]
         items = live.tasks[name].items
-        if number >= len(items) or items[number].state != "ready" or live.is_doomed(name):
+        if number >= len(items) or items[number].state != "ready" or live.is_aborted(name):
             return False
         if items[number].number != entry[ENTRY_ATTEMPT]:  # the item has run since then and has a newer entry
             return False
         if self.is_fair and live.row.priority != -entry[ENTRY_RANK]:
             return False
-        if self.moved and item_key(entry) in self.moved:
-            return self.moved[item_key(entry)] is lane
+        if self.lane_overrides and item_key(entry) in self.lane_overrides:
+            return self.lane_overrides[item_key(entry)] is lane
         is_elastic = lane.kind.shape.gang.min_replicas
         return not is_elastic or self._accepts_smaller_gang(live.row.id, order, number) == lane.kind.shape.is_small
 
     def _accepts_smaller_gang(self, workflow: int, order: int, number: int) -> bool:
-        return (workflow, order, number) in self.lanes.small
+        return (workflow, order, number) in self.ready_queue.small
 
     def wants_cycle(self) -> bool:
         """Return whether a scheduling cycle is needed because the queue or capacity changed or a start is overdue."""
-        lanes = self.lanes
+        lanes = self.ready_queue
         if not lanes.lanes:
             return False
-        return lanes.is_dirty or lanes.seen_version != self.space.version or self._is_overdue()
+        return lanes.is_dirty or lanes.seen_version != self.capacity.version or self._is_overdue()
 
     def runs_from(self, workflow: int) -> int:
         live = self.workflows.get(workflow)
@@ -178,9 +178,9 @@ class IndexedState(EligibilitySource):
         return live.runs_from() if live.row.verdict else 0
 
     @property
-    def reservations_most_count(self) -> int:
+    def max_reservations(self) -> int:
         """The current limit on the number of backfill reservations."""
-        project_limit = self.policy.project_reservations_count if len(self.lanes.projects) <= 1 else 0
+        project_limit = self.policy.project_reservations_count if len(self.ready_queue.projects) <= 1 else 0
         return max(self.policy.reservations_count, project_limit) if self.policy.reservations_count else 0
 
     def _is_overdue(self) -> bool:
@@ -189,15 +189,15 @@ class IndexedState(EligibilitySource):
         If so, other gangs may be able to use its reserved capacity for now, or it may be entitled to preempt.
         """
         now_ms = self.now_ms
-        if any(until_ms <= now_ms for until_ms in self.lanes.patient.values()):
+        if any(until_ms <= now_ms for until_ms in self.ready_queue.preemption_deferred.values()):
             return True
         return any(
             reservation.start_at_ms <= now_ms and not reservation.victims for reservation in self.reservations.values()
         )
 
-    def reserved(self) -> Iterator[tuple[AttemptId, Attempt, LiveWorkflow]]:
+    def active_attempts(self) -> Iterator[tuple[AttemptId, Attempt, LiveWorkflow]]:
         """Yield all attempts that hold resources, in admission order (or in workflow order after a restart)."""
-        for attempt, live in self.holders.items():
+        for attempt, live in self.allocations.items():
             running = live.tasks[attempt.task].items[attempt.item].live
             if running is not None:
                 yield attempt, running, live
@@ -208,8 +208,8 @@ class IndexedState(EligibilitySource):
         tenancy = self.tenancy
         if len(tenancy.nodes) + tenancy.new_count(row.project) > self.limits.tenants_count:
             tenancy.drop_idle()
-            self.lanes.rebuild()  # the queue must not refer to the dropped tenants
-        dag, prebuilt = dag_of(row.mended) if row.mended else self.dags[row.spec], self.draft
+            self.ready_queue.rebuild()  # the queue must not refer to the dropped tenants
+        dag, prebuilt = dag_of(row.mended) if row.mended else self.dags[row.spec], self.prebuilt
         if prebuilt is not None and prebuilt.dag is dag:
             tasks = prebuilt.tasks
         live = LiveWorkflow(row, dag, tenancy.tenant(row.project), tasks)
@@ -223,14 +223,14 @@ class IndexedState(EligibilitySource):
 
     def _count_ended_task(self, live: LiveWorkflow, task: LiveTask) -> None:
         """Update the workflow's task counters and the downstream dependency counters after a task has ended."""
-        vertex, end = task.vertex, task.end
+        vertex, end = task.vertex, task.outcome
         if vertex.is_final:
             live.finally_left -= 1
         else:
             live.main_left -= 1
         for name, ends in vertex.children:
             child = live.tasks[name]
-            child.unheard -= 1
+            child.unfinished_needs -= 1
             if end in ends:
                 child.unmet -= 1
 
@@ -249,35 +249,35 @@ class IndexedState(EligibilitySource):
         self.keys[scope] = (payload_digest, workflow)
         self.key_count = max(self.key_count, sequence + 1)
 
-    def ask_of(self, attempt: AttemptId, live: LiveWorkflow) -> Resources:
+    def resources_of(self, attempt: AttemptId, live: LiveWorkflow) -> Resources:
         """Return the attempt's resource request per replica, including any override from a dry run."""
-        if self.moved:
-            lane = self.moved.get((attempt.workflow, live.dag.vertices[attempt.task].order, attempt.item))
+        if self.lane_overrides:
+            lane = self.lane_overrides.get((attempt.workflow, live.dag.vertices[attempt.task].order, attempt.item))
             if lane is not None:
                 return lane.kind.shape.ask
         return live.dag.tasks[attempt.task].resources
 
     def _set_nodes(self, nodes: tuple[Node, ...]) -> None:
         self.nodes = nodes
-        changed = self.space.replace(nodes)
+        changed = self.capacity.replace(nodes)
         self.tenancy.set_nodes(nodes)
         self._reapply_allocations(changed)
 
     def _update_nodes(self, nodes: tuple[Node, ...], removed: tuple[str, ...]) -> None:
-        version, known = self.space.inventory_version, self.space.nodes
+        version, known = self.capacity.inventory_version, self.capacity.nodes
         old_nodes = [known[name].node for name in (*removed, *(node.name for node in nodes)) if name in known]
-        changed = self.space.update(nodes, removed)
-        self.nodes = tuple([entry.node for entry in self.space.order])
-        if self.space.inventory_version != version:  # otherwise only the usage outside ffd has changed
+        changed = self.capacity.update(nodes, removed)
+        self.nodes = tuple([entry.node for entry in self.capacity.order])
+        if self.capacity.inventory_version != version:  # otherwise only the usage outside ffd has changed
             self.tenancy.update_nodes(old_nodes, nodes)
         self._reapply_allocations(changed)
 
     def _reapply_allocations(self, changed: frozenset[str]) -> None:
         """Subtract existing allocations from the capacity of new or changed nodes."""
-        self.lanes.renew()
-        for attempt_id, attempt, live in self.reserved() if changed else ():
+        self.ready_queue.recheck_preemption()
+        for attempt_id, attempt, live in self.active_attempts() if changed else ():
             places = tuple(place for place in attempt.places if place.node in changed)
-            self.space.take(places, live.dag.tasks[attempt_id.task].resources)
+            self.capacity.take(places, live.dag.tasks[attempt_id.task].resources)
 
     def _sync_node_health(self, node: str) -> None:
         """Mark a node as schedulable or unschedulable in the capacity index, according to its health.
@@ -287,18 +287,18 @@ class IndexedState(EligibilitySource):
         """
         reason = closed_text(self.health.mark(node))
         if reason:
-            if node not in self.space.closed:
-                self.lanes.leave()
-            self.space.close(node, reason)
+            if node not in self.capacity.closed:
+                self.ready_queue.mark_dirty()
+            self.capacity.close(node, reason)
         else:
-            self.space.open(node)
-            self.lanes.renew()
+            self.capacity.open(node)
+            self.ready_queue.recheck_preemption()
 
     def models_of(self, places: tuple[Place, ...], ask: Resources) -> tuple[str, ...]:
         """Return the GPU model of each replica, or a single entry if all replicas use the same model."""
         if not ask.gpu_count:
             return ()
-        models = tuple(self.space.nodes[place.node].node.gpu_type for place in places)
+        models = tuple(self.capacity.nodes[place.node].node.gpu_type for place in places)
         return models[:1] if models.count(models[0]) == len(models) else models
 
     def models_after_move(self, attempt: Attempt, rank: int, place: Place, ask: Resources) -> tuple[str, ...]:
@@ -306,7 +306,7 @@ class IndexedState(EligibilitySource):
 
         The replica keeps its previous model if the new node is not in the inventory.
         """
-        target = self.space.nodes.get(place.node)
+        target = self.capacity.nodes.get(place.node)
         if not ask.gpu_count or target is None:
             return attempt.models
         models = list(attempt.models if len(attempt.models) > 1 else attempt.models * len(attempt.places))
@@ -328,25 +328,27 @@ class IndexedState(EligibilitySource):
         duration_ms = 0
         # Backfilled work must end on time, so prefer the enforced timeout to an estimate.
         if policy.backfill and policy.reservations_count:
-            duration_ms = task.timeouts.run_ms or self.forecast.plans(live.series).get(task.name, 0)
+            duration_ms = task.timeouts.run_ms or self.duration_estimates.queue_means(live.series).get(task.name, 0)
         follows = live.row.id if task.gang.topology_with else 0
         project = live.row.project if self.is_fair else ""
-        return self.lanes.lane(task.resources, task.gang, follows, is_small, duration_ms, project)
+        return self.ready_queue.lane(task.resources, task.gang, follows, is_small, duration_ms, project)
 
     def rank(self, live: LiveWorkflow, name: str) -> int:
         """Return the task's primary sort key in its project's queue. Lower values are scheduled first."""
         if self.policy.order == "sjf":
             declared_ms = live.dag.tasks[name].timeouts.run_ms
-            mean = self.forecast.plans(live.series).get(name_of(name, declared_ms), 0)
-            return length_ms(declared_ms, mean)
+            mean = self.duration_estimates.queue_means(live.series).get(estimate_key(name, declared_ms), 0)
+            return estimate_ms(declared_ms, mean)
         return -live.row.priority if self.is_fair else 0
 
-    def tail_ms(self, live: LiveWorkflow, order: int) -> int:
+    def critical_path_ms(self, live: LiveWorkflow, order: int) -> int:
         """Return the estimated length of the critical path from the start of a task to the end of its workflow."""
-        if not live.tails:
-            estimates = self.forecast.plans(live.series)
-            live.tails = live.dag.tails_by(estimates) if estimates else live.dag.tails()
-        return live.tails[order]
+        if not live.critical_paths:
+            estimates = self.duration_estimates.queue_means(live.series)
+            live.critical_paths = (
+                live.dag.estimated_critical_paths(estimates) if estimates else live.dag.critical_paths()
+            )
+        return live.critical_paths[order]
 
     def _queue(self, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> None:
         """Enqueue newly ready items, or defer them for a cache lookup if the task uses the cache.
@@ -356,89 +358,91 @@ class IndexedState(EligibilitySource):
         if live.tasks[name].vertex.spec.cache is None or live.row.no_cache:
             self.enter_queue(live, name, numbers)
         elif numbers:
-            self.put_off(live).recall.append((name, numbers))
+            self.deferred_work_for(live).cache_lookups.append((name, numbers))
 
     def enter_queue(self, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> None:
         """Add ready items to the queue as soon as `max_parallel` allows."""
-        self._enqueue_granted(live, live.ask_places(name, numbers))
+        self._enqueue_granted(live, live.request_slots(name, numbers))
 
     def _runnable_items(self, live: LiveWorkflow, name: str) -> list[int]:
         """Return the indices of a task's ready items, except those that are waiting for a cache lookup."""
         ready = [number for number, item in enumerate(live.tasks[name].items) if item.state == "ready"]
-        deferred = self.unfinished.get(live.row.id)
-        awaiting_lookup = deferred.recalled(name) if deferred is not None and deferred.recall else ()
+        deferred = self.deferred_work.get(live.row.id)
+        awaiting_lookup = (
+            deferred.awaiting_cache_lookup(name) if deferred is not None and deferred.cache_lookups else ()
+        )
         return [number for number in ready if number not in awaiting_lookup] if awaiting_lookup else ready
 
-    def _push_batch(self, live: LiveWorkflow, placed: Placed) -> None:
+    def _push_batch(self, live: LiveWorkflow, placed: SchedulableItems) -> None:
         """Enqueue the first batch of each task's items, and defer the rest to later steps."""
         batch_size = self.limits.portion_count
         for name, numbers in placed:
             if len(numbers) > batch_size:
-                self.put_off(live).queue.append((name, numbers[batch_size:]))
+                self.deferred_work_for(live).queue.append((name, numbers[batch_size:]))
             self._push(live, [(name, numbers[:batch_size])])
 
-    def put_off(self, live: LiveWorkflow) -> DeferredWork:
+    def deferred_work_for(self, live: LiveWorkflow) -> DeferredWork:
         """Return the workflow's record of deferred work, creating it if necessary."""
-        deferred = self.unfinished.get(live.row.id)
+        deferred = self.deferred_work.get(live.row.id)
         if deferred is None:
-            deferred = self.unfinished[live.row.id] = DeferredWork()
+            deferred = self.deferred_work[live.row.id] = DeferredWork()
         return deferred
 
     def end_turn(self, workflow: int) -> None:
         """Move a workflow's deferred work to the end of the round-robin order, or drop it if none is left."""
-        deferred = self.unfinished.pop(workflow, None)
+        deferred = self.deferred_work.pop(workflow, None)
         if deferred:
-            self.unfinished[workflow] = deferred
+            self.deferred_work[workflow] = deferred
 
     def queue_more(self, live: LiveWorkflow) -> int:
         """Enqueue the workflow's next batch of deferred items. Return the number of items examined."""
-        name, numbers = self.unfinished[live.row.id].queue.popleft()
+        name, numbers = self.deferred_work[live.row.id].queue.popleft()
         items, count = live.tasks[name].items, self.limits.portion_count
         self._push(live, [(name, [number for number in numbers[:count] if items[number].state == "ready"])])
         if len(numbers) > count:
-            self.unfinished[live.row.id].queue.appendleft((name, numbers[count:]))
+            self.deferred_work[live.row.id].queue.appendleft((name, numbers[count:]))
         return min(len(numbers), count)
 
     def _release_slot(self, live: LiveWorkflow, name: str, number: int) -> None:
         """Release the item's `max_parallel` slot, if it has one, and enqueue the items that get a slot next."""
-        if live.placed:
-            self._enqueue_granted(live, live.give_place(name, number))
+        if live.slot_holders:
+            self._enqueue_granted(live, live.release_slot(name, number))
 
-    def _enqueue_granted(self, live: LiveWorkflow, placed: Placed) -> None:
+    def _enqueue_granted(self, live: LiveWorkflow, placed: SchedulableItems) -> None:
         """Enqueue items that `max_parallel` now allows, and record those whose queue timers must start."""
         for name, numbers in placed if live.dag.has_bounds else ():
-            if live.is_bounded(name) and has_queue_clock(live.dag.tasks[name]):
-                self.turns.append((live.row.id, name, numbers))
+            if live.is_bounded(name) and has_queue_timer(live.dag.tasks[name]):
+                self.slot_grants.append((live.row.id, name, numbers))
         self._push_batch(live, placed)
 
-    def set_hopeless(self, live: LiveWorkflow, name: str, *, is_hopeless: bool) -> None:
+    def set_infeasible(self, live: LiveWorkflow, name: str, *, is_infeasible: bool) -> None:
         """Mark a task as infeasible under the current nodes and quotas, or as feasible again.
 
         Infeasible items give up their `max_parallel` slots. Once feasible, they wait for slots again.
         """
-        if is_hopeless:
-            self._enqueue_granted(live, live.despair(name))
+        if is_infeasible:
+            self._enqueue_granted(live, live.mark_infeasible(name))
             # `max_parallel` no longer delays the items, so start their timers
-            if has_queue_clock(live.dag.tasks[name]):
+            if has_queue_timer(live.dag.tasks[name]):
                 items = enumerate(live.tasks[name].items)
                 without_timer = [number for number, item in items if item.state == "ready" and item.queued_at_ms < 0]
-                self.turns.append((live.row.id, name, without_timer))
+                self.slot_grants.append((live.row.id, name, without_timer))
             return
         key = live.row.id, live.dag.vertices[name].order
         for lane in live.lanes:
             lane.keep(lambda entry: (entry[ENTRY_WORKFLOW], entry[ENTRY_TASK]) != key)
-        self.lanes.leave()
-        deferred = self.unfinished.get(live.row.id)
+        self.ready_queue.mark_dirty()
+        deferred = self.deferred_work.get(live.row.id)
         if deferred is not None:
             deferred.queue = deque(waiting for waiting in deferred.queue if waiting[0] != name)
-        self._enqueue_granted(live, live.hope(name, self._runnable_items(live, name)))
+        self._enqueue_granted(live, live.mark_feasible(name, self._runnable_items(live, name)))
 
-    def _push(self, live: LiveWorkflow, placed: Placed) -> None:
+    def _push(self, live: LiveWorkflow, placed: SchedulableItems) -> None:
         for name, numbers in placed:
             vertex = live.tasks[name].vertex
             if vertex.spec.gang.min_replicas:
                 if not vertex.spec.gang.wait_ms:
-                    self.lanes.small.update((live.row.id, vertex.order, number) for number in numbers)
+                    self.ready_queue.small.update((live.row.id, vertex.order, number) for number in numbers)
                 reduced = [
                     number for number in numbers if self._accepts_smaller_gang(live.row.id, vertex.order, number)
                 ]
@@ -450,8 +454,8 @@ class IndexedState(EligibilitySource):
         if numbers:
             task = live.tasks[name]
             order = task.vertex.order
-            rank, tail_ms = self.rank(live, name), self.tail_ms(live, order)
-            admissions = self.lanes.admitted.get(lane.project, 0)
+            rank, tail_ms = self.rank(live, name), self.critical_path_ms(live, order)
+            admissions = self.ready_queue.admitted.get(lane.project, 0)
             items = task.items
             self._enter_lane(
                 live,
@@ -460,9 +464,11 @@ class IndexedState(EligibilitySource):
             )
 
     def _enter_lane(self, live: LiveWorkflow, lane: Lane, entries: list[Entry]) -> None:
-        self.lanes.push(lane, entries, self)
+        self.ready_queue.push(lane, entries, self)
         if lane not in live.lanes:
-            if len(live.lanes) >= FEW_COUNT and len(live.lanes).bit_count() == 1:  # prune at each power of two
+            if (
+                len(live.lanes) >= LANE_PRUNE_THRESHOLD and len(live.lanes).bit_count() == 1
+            ):  # prune at each power of two
                 live.lanes = {other: None for other in live.lanes if other.count}
             live.lanes[lane] = None
 
@@ -477,16 +483,18 @@ class IndexedState(EligibilitySource):
             live_task, orders = live.tasks.get(task), list[int]()
             if live_task is not None and live_task.left > (live is source):
                 orders.append(live_task.vertex.order)
-            if live.are_tails_old():
-                old_tails, live.tails = live.tails, []
-                orders += [order for order, tail_ms in enumerate(old_tails) if tail_ms != self.tail_ms(live, order)]
+            if live.count_estimate_change():
+                old_tails, live.critical_paths = live.critical_paths, []
+                orders += [
+                    order for order, tail_ms in enumerate(old_tails) if tail_ms != self.critical_path_ms(live, order)
+                ]
             if orders and live.is_waiting():
                 affected.update(((workflow, order), live) for order in orders)
         for lane in dict.fromkeys(lane for live in affected.values() for lane in live.lanes):
             for (workflow, order), entries in lane.take(affected).items():
                 live = affected[workflow, order]
                 name = live.dag.names[order]
-                sort_key = self.rank(live, name), workflow, -self.tail_ms(live, order)
+                sort_key = self.rank(live, name), workflow, -self.critical_path_ms(live, order)
                 updated: list[Entry] = [(*sort_key, *entry[3:]) for entry in entries]
                 self._enter_lane(live, self.lane_of(live, name, lane.kind.shape.is_small), updated)
 
@@ -497,49 +505,49 @@ class IndexedState(EligibilitySource):
         """
         attempts = {
             attempt
-            for _, attempt, live in self.holders.of(source.tenant.path)
+            for _, attempt, live in self.allocations.of(source.tenant.path)
             if attempt.task == task and live.series == source.series
         }
         if not attempts:
             return
-        self.holders.ends.forget()
-        self.holders.gpu_ends.forget()
+        self.allocations.ends.invalidate_all()
+        self.allocations.gpu_ends.invalidate_all()
         for shape, reservation in list(self.reservations.items()):
             if reservation.victims or attempts.isdisjoint(reservation.counts_on):
                 continue
             if is_first:  # the reservation was made without an estimate, so the next cycle replaces it
                 del self.reservations[shape]
-                self.lanes.leave()
+                self.ready_queue.mark_dirty()
             else:
                 # Make the reservation overdue so that the next cycle rechecks it.
                 self.reservations[shape] = reservation._replace(start_at_ms=self.now_ms)
 
-    def accept_less(self, live: LiveWorkflow, name: str, number: int) -> None:
+    def allow_smaller_gang(self, live: LiveWorkflow, name: str, number: int) -> None:
         """Allow an elastic gang to start with fewer replicas, because its `gang.wait` period has ended."""
         if self._accepts_smaller_gang(live.row.id, live.dag.vertices[name].order, number):
             return
-        self.lanes.small.add((live.row.id, live.dag.vertices[name].order, number))
-        self.lanes.leave()
-        deferred = self.unfinished.get(live.row.id)
-        if live.holds_place(name, number) and (deferred is None or deferred.is_queued(name, number)):
+        self.ready_queue.small.add((live.row.id, live.dag.vertices[name].order, number))
+        self.ready_queue.mark_dirty()
+        deferred = self.deferred_work.get(live.row.id)
+        if live.holds_slot(name, number) and (deferred is None or deferred.is_queued(name, number)):
             self._push_to(live, name, [number], self.lane_of(live, name, is_small=True))
 
     def _require_full_gang(self, live: LiveWorkflow, name: str, number: int) -> None:
         """Reset an elastic gang that leaves the queue, so that its next attempt first waits for the full size."""
-        if self.lanes.small:
-            self.lanes.small.discard((live.row.id, live.dag.vertices[name].order, number))
+        if self.ready_queue.small:
+            self.ready_queue.small.discard((live.row.id, live.dag.vertices[name].order, number))
 
     def _requeue(self, live: LiveWorkflow) -> None:
         """Rebuild a workflow's queue entries after a suspension or a priority change, without creating duplicates."""
         opened = [name for name, task in live.tasks.items() if task.row.state == "open"]
         for lane in live.lanes:
-            self.lanes.discard(live.row.id, lane)
+            self.ready_queue.discard(live.row.id, lane)
         live.lanes = {}
-        if live.row.id in self.unfinished:
-            self.unfinished[live.row.id].queue.clear()
-        self.lanes.leave()
+        if live.row.id in self.deferred_work:
+            self.deferred_work[live.row.id].queue.clear()
+        self.ready_queue.mark_dirty()
         for name in opened:
             ready = self._runnable_items(live, name)
             if live.is_bounded(name):
-                ready = [number for number in ready if live.holds_place(name, number)]
+                ready = [number for number in ready if live.holds_slot(name, number)]
             self._push_batch(live, [(name, ready)])

@@ -12,7 +12,7 @@ import msgspec
 
 from ffd.core.cluster.node_health import NodeMark
 from ffd.core.limits import Limits
-from ffd.core.model import TERMINAL, AttemptId, Item, Learnt, Listing, Node, Rows, Task, TenantRow, Workflow
+from ffd.core.model import TERMINAL, AttemptId, DurationEstimate, Item, Listing, Node, Rows, Task, TenantRow, Workflow
 from ffd.core.policy import Policy
 from ffd.core.resources import amounts_on
 from ffd.core.spec import Spec
@@ -28,7 +28,7 @@ _decode_spec = msgspec.msgpack.Decoder(Spec).decode
 _decode_nodes = msgspec.msgpack.Decoder(tuple[Node, ...] | int).decode
 _decode_node = msgspec.msgpack.Decoder(Node).decode
 _decode_mark = msgspec.msgpack.Decoder(NodeMark).decode
-_decode_estimate = msgspec.msgpack.Decoder(Learnt).decode
+_decode_estimate = msgspec.msgpack.Decoder(DurationEstimate).decode
 _decode_tenant = msgspec.msgpack.Decoder(TenantRow | None).decode  # None marks a removed tenant
 _decode_past_usage = msgspec.msgpack.Decoder(tuple[int, dict[str, dict[str, int]]]).decode
 _decode_key = msgspec.msgpack.Decoder(tuple[int, str, str, int]).decode
@@ -64,8 +64,8 @@ class PersistentState(IndexedState):
         """Reset change tracking and return no rows. Callers that store nothing use this instead of `take_rows`."""
         self._dirty_workflows, self._dirty_tasks, self._dirty_items = {}, {}, {}
         self._dirty_specs, self._dirty_meta = {}, {}
-        self.turns = []
-        self.leaving.free()
+        self.slot_grants = []
+        self.deferred_frees.free()
         return Rows(), []
 
     def rows_of(self, workflow: int) -> Rows:
@@ -98,22 +98,22 @@ class PersistentState(IndexedState):
         for estimate in sorted(
             _decode_estimate(blob) for name, blob in rows.meta.items() if name.startswith("learnt/")
         ):
-            state.forecast.keep(estimate)
+            state.duration_estimates.load(estimate)
         results = {name: blob for name, blob in rows.meta.items() if blob and name.startswith("result/")}
-        state.results.load({name.removeprefix("result/"): blob for name, blob in results.items()})
+        state.result_cache.load({name.removeprefix("result/"): blob for name, blob in results.items()})
         state.adopt(rows)
         state._restore_allocations()
         state._set_nodes(state.nodes)
-        for attempt_id, attempt, live in state.reserved():
+        for attempt_id, attempt, live in state.active_attempts():
             request = live.dag.tasks[attempt_id.task].resources
-            state.space.mix.observe(request, len(attempt.places))
+            state.capacity.mix.observe(request, len(attempt.places))
             state.tenancy.charge(live.tenant, amounts_on(request, len(attempt.places), attempt.models))
         tenants = [name for name in sorted(rows.meta) if name.startswith("tenant/")]
         declared = {name.removeprefix("tenant/"): _decode_tenant(rows.meta[name]) for name in tenants}
         state.tenancy.declare({path: row for path, row in declared.items() if row is not None})
         if "past" in rows.meta:
-            state.tenancy.set_past(*_decode_past_usage(rows.meta["past"]))
-        state.lanes.rebuild()
+            state.tenancy.load_decay_snapshot(*_decode_past_usage(rows.meta["past"]))
+        state.ready_queue.rebuild()
         return state
 
     def _load_meta(self, name: str, blob: bytes) -> None:
@@ -181,7 +181,7 @@ class PersistentState(IndexedState):
         self._recount_dependencies(live)
         return live
 
-    def let_go(self, workflow: int) -> None:
+    def unload_workflow(self, workflow: int) -> None:
         """Remove a finished workflow from memory."""
         self._clear_lookup_cache()
         live = self.workflows.pop(workflow)
@@ -189,19 +189,19 @@ class PersistentState(IndexedState):
         del series[workflow]
         if not series:
             del self.series[live.series]
-        self.unfinished.pop(workflow, None)
+        self.deferred_work.pop(workflow, None)
         for task in live.tasks.values():
             self.item_count -= len(task.items) or 1
             if len(task.items) > 1:
-                self.leaving.add(task.items)
-        self.leaving.add(tuple(live.tasks.values()))
+                self.deferred_frees.add(task.items)
+        self.deferred_frees.add(tuple(live.tasks.values()))
         digest = live.row.spec
         self.dag_users[digest] -= 1
         if not self.dag_users[digest]:
             dag = self.dags.pop(digest)
             del self.dag_users[digest]
-            self.leaving.add(tuple(dag.vertices.values()))
-            self.leaving.add(tuple(dag.tasks.values()))
+            self.deferred_frees.add(tuple(dag.vertices.values()))
+            self.deferred_frees.add(tuple(dag.tasks.values()))
 
     def _recount(self, live: LiveWorkflow) -> None:
         """Rebuild a workflow's counters and queue entries from its rows. The workflow must not be queued yet."""
@@ -220,10 +220,10 @@ class PersistentState(IndexedState):
     def _recount_dependencies(self, live: LiveWorkflow) -> None:
         """Recount the workflow's unfinished tasks and their dependencies, and clear its `max_parallel` slots."""
         live.main_left, live.finally_left = len(live.dag.main_names), len(live.dag.finally_names)
-        live.forget_places()
-        live.deeds = None
+        live.clear_slots()
+        live.fingerprints = None
         for task in live.tasks.values():
-            task.unheard = task.unmet = len(task.vertex.spec.needs)
+            task.unfinished_needs = task.unmet = len(task.vertex.spec.needs)
         for task in live.tasks.values():
             if task.row.state in TERMINAL:
                 self._count_ended_task(live, task)
@@ -232,17 +232,17 @@ class PersistentState(IndexedState):
         task.left, task.failed, task.cancelled = len(task.items), 0, 0
         for number, item in enumerate(task.items):
             if item.state in TERMINAL:
-                if not task.is_due(item):
+                if not task.awaits_retry(item):
                     self._count_ended_item(task, item.state)
             elif item.live is not None:
-                live.take_place(name, number)
+                live.take_slot(name, number)
 
     def _restore_slots(self, live: LiveWorkflow, name: str, numbers: list[int]) -> list[int]:
         """Give `max_parallel` slots back to the items that held them before loading. Return the remaining items."""
         remaining = []
         for number in numbers:
-            if live.tasks[name].items[number].queued_at_ms >= 0 and live.has_room_for(name):
-                live.take_place(name, number)
+            if live.tasks[name].items[number].queued_at_ms >= 0 and live.has_free_slot(name):
+                live.take_slot(name, number)
                 self._push(live, [(name, [number])])
             else:
                 remaining.append(number)
@@ -258,17 +258,17 @@ class PersistentState(IndexedState):
         resolved: dict[str, None] = {}
         for name, task in tasks.items():
             if task.row.state == "open" and task.row.again_round == live.row.round:
-                self.put_off(live).again.append((name, 0))
+                self.deferred_work_for(live).retries.append((name, 0))
             if task.row.state in TERMINAL:
-                resolved.update((child, None) for child, ends in task.vertex.children if task.end not in ends)
+                resolved.update((child, None) for child, ends in task.vertex.children if task.outcome not in ends)
             elif not task.unmet:
                 resolved[name] = None
-        waiting = [name for name in resolved if tasks[name].row.state == "waiting" and not live.is_doomed(name)]
+        waiting = [name for name in resolved if tasks[name].row.state == "waiting" and not live.is_aborted(name)]
         to_evaluate = [name for name in waiting if live.row.finalizing or not live.is_finally(name)]
         if to_evaluate:
-            self.put_off(live).judge.extend(to_evaluate)
-        if any(live.is_doomed(name) and task.row.state not in TERMINAL for name, task in tasks.items()):
-            self.put_off(live).settle = (0, 0)
+            self.deferred_work_for(live).evaluations.extend(to_evaluate)
+        if any(live.is_aborted(name) and task.row.state not in TERMINAL for name, task in tasks.items()):
+            self.deferred_work_for(live).finalize_from = (0, 0)
 
     def _restore_allocations(self) -> None:
         """Rebuild the allocation index from the loaded item rows."""
@@ -277,9 +277,9 @@ class PersistentState(IndexedState):
                 for number, item in enumerate(task.items):
                     if item.live is not None:
                         attempt = AttemptId(workflow, name, number, item.number)
-                        self.holders.add(attempt, live)
+                        self.allocations.add(attempt, live)
                         if item.state == "stopping":
-                            self.holders.stop(attempt)
+                            self.allocations.stop(attempt)
 
 
 def listing(live: LiveWorkflow) -> Listing:

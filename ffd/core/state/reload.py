@@ -19,7 +19,7 @@ from ffd.core.state.apply import State
 from ffd.core.workflow.dag import Dag
 
 T = TypeVar("T")
-PIECE_COUNT: Final = 1_000  # item rows per batch
+BATCH_SIZE: Final = 1_000  # item rows per batch
 LARGE_BYTES: Final = 1 << 20  # larger specs are decoded task by task to avoid blocking other threads
 
 _decode_task = msgspec.msgpack.Decoder(Task).decode
@@ -36,7 +36,7 @@ def load_ended(rows: Rows, limits: Limits) -> State:
             state.dags[digest] = Dag(_decode_spec_incrementally(blob))
     state.adopt_tasks(rows)
     while rows.items:
-        state.adopt_items(dict(rows.items.popitem() for _ in range(min(PIECE_COUNT, len(rows.items)))))
+        state.adopt_items(dict(rows.items.popitem() for _ in range(min(BATCH_SIZE, len(rows.items)))))
     for live in state.workflows.values():
         for name, task in live.tasks.items():
             state.count_items(live, name, task)
@@ -56,12 +56,12 @@ def _decode_spec_incrementally(blob: bytes) -> Spec:
     return replace(rest, tasks=tasks, finally_tasks=finally_tasks)
 
 
-def look_once(view: Callable[[State], T], state: State) -> T:
+def view_and_free(view: Callable[[State], T], state: State) -> T:
     """Return `view(state)` and then free the state in batches. The state cannot be used afterward."""
     try:
         return view(state)
     finally:
         for workflow in tuple(state.workflows):
-            state.let_go(workflow)
-        while state.leaving:
-            state.leaving.free()
+            state.unload_workflow(workflow)
+        while state.deferred_frees:
+            state.deferred_frees.free()

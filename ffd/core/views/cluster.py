@@ -11,10 +11,10 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 
 from ffd.core.cluster.capacity import Trial
-from ffd.core.cluster.node_capacity import NodeSpace, condition_text
+from ffd.core.cluster.node_capacity import NodeCapacity, condition_text
 from ffd.core.cluster.node_health import NodeMark, closed_text, failures_text
-from ffd.core.explain.checks import in_brief
-from ffd.core.explain.shortfall import is_kept
+from ffd.core.explain.checks import brief_reason
+from ffd.core.explain.shortfall import is_reservation_intact
 from ffd.core.handlers.nodes import Victim, select, victims
 from ffd.core.model import Node
 from ffd.core.pages import DrainPage, GpuPage, HoldPage, NodeDetail, NodePage, QueuePage, StopPage
@@ -23,7 +23,7 @@ from ffd.core.queue.groups import (
     ENTRY_TASK,
     ENTRY_WORKFLOW,
 )
-from ffd.core.scheduler.backfill import Reservation, is_for
+from ffd.core.scheduler.backfill import Reservation, is_usable_by
 from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.pending_item import gang_text, subject_of
 from ffd.core.scheduler.placement import find_places
@@ -32,7 +32,7 @@ from ffd.core.spec import Gang, Resources
 from ffd.core.state.apply import State
 from ffd.errors import Refusal
 
-QUEUE_MOST_COUNT = 1_000  # maximum number of lanes listed individually
+MAX_QUEUE_LANES = 1_000  # maximum number of lanes listed individually
 
 # ------------------------------------------------------------------------------------------------------------- nodes
 
@@ -42,10 +42,10 @@ def node_pages(state: State, after: str = "", limit: int = 1000) -> list[NodePag
 
     Nodes that have left the inventory are included as long as they are cordoned or quarantined.
     """
-    order, marks = state.space.order, state.health.marks
+    order, marks = state.capacity.order, state.health.marks
     first = bisect_right(order, after, key=lambda space: space.node.name) if after else 0
     pages = [_node_page(state, space) for space in order[first : first + limit]]
-    lost = [name for name in marks if name > after and name not in state.space.nodes and marks[name].is_closed]
+    lost = [name for name in marks if name > after and name not in state.capacity.nodes and marks[name].is_closed]
     return sorted((*pages, *(_lost_page(state, name) for name in lost)), key=lambda page: page.name)[:limit]
 
 
@@ -57,10 +57,10 @@ def node_detail(state: State, name: str) -> NodeDetail:
     selection = select(state, (name,), {})
     if isinstance(selection, Refusal):
         raise selection
-    space = state.space.nodes.get(name)
+    space = state.capacity.nodes.get(name)
     page = _node_page(state, space) if space is not None else _lost_page(state, name)
     holds = []
-    for attempt, running, live in state.reserved():
+    for attempt, running, live in state.active_attempts():
         places = [place for place in running.places if place.node == name]
         if places:
             holds.append(
@@ -79,7 +79,7 @@ def node_detail(state: State, name: str) -> NodeDetail:
     return NodeDetail(node=page, holds=tuple(sorted(holds, key=lambda hold: hold.since_at_ms)))
 
 
-def _node_page(state: State, space: NodeSpace) -> NodePage:
+def _node_page(state: State, space: NodeCapacity) -> NodePage:
     node, others, mark = space.node, space.node.others, state.health.mark(space.node.name)
     used_slots = node.slot_count - space.slots
     return NodePage(
@@ -137,14 +137,14 @@ def _mark_reason(mark: NodeMark) -> str:
 
 def gpu_pages(state: State) -> list[GpuPage]:
     """Summarize the usage of each GPU model, sorted by model name. The cost is linear in the number of nodes."""
-    by_model: dict[str, list[NodeSpace]] = {}
-    for space in state.space.order:
+    by_model: dict[str, list[NodeCapacity]] = {}
+    for space in state.capacity.order:
         if space.node.gpu_count:
             by_model.setdefault(space.node.gpu_type, []).append(space)
     return [_gpu_page(state, model, by_model[model]) for model in sorted(by_model)]
 
 
-def _gpu_page(state: State, model: str, spaces: list[NodeSpace]) -> GpuPage:
+def _gpu_page(state: State, model: str, spaces: list[NodeCapacity]) -> GpuPage:
     total = free = fragmented = cordoned = quarantined = 0
     empty: dict[int, list[Node]] = {}  # schedulable nodes whose GPUs are all free, by GPU count
     for space in spaces:
@@ -183,10 +183,10 @@ def _largest_domains(state: State, nodes: list[Node]) -> dict[str, int]:
     Levels that do not divide the cluster are omitted.
     """
     largest: dict[str, int] = {}
-    for level in state.space.topology.useful():
+    for level in state.capacity.topology.useful():
         counts: dict[int, int] = {}
         for node in nodes:
-            domain = int(level.ids[state.space.nodes[node.name].index])
+            domain = int(level.ids[state.capacity.nodes[node.name].index])
             counts[domain] = counts.get(domain, 0) + 1
         largest[level.word] = max(counts.values(), default=0)
     return largest
@@ -208,26 +208,26 @@ def queue_pages(state: State, project: str = "") -> list[QueuePage]:
         if project and lanes[0].project not in ("", project):  # with fifo and sjf, shared lanes have project ""
             position += len(lanes)
             for lane in lanes:
-                if lane.kind.shape in reserved and is_for(reserved[lane.kind.shape], lane):
+                if lane.kind.shape in reserved and is_usable_by(reserved[lane.kind.shape], lane):
                     del reserved[lane.kind.shape]
             continue
         heads = (head_of(state, lane) for lane in lanes)
         for candidate in sorted((head for head in heads if head is not None), key=lambda head: head.urgency):
             position += 1
             shape, reservation = candidate.lane.kind.shape, reserved.get(candidate.lane.kind.shape)
-            own = reserved.pop(shape) if reservation is not None and is_for(reservation, candidate.lane) else None
+            own = reserved.pop(shape) if reservation is not None and is_usable_by(reservation, candidate.lane) else None
             page = _queue_page(state, candidate, position, own)
             if not project or page.project == project:
                 pages.append(page)
                 shown_count += page.waiting_count
-            if len(pages) == QUEUE_MOST_COUNT:
+            if len(pages) == MAX_QUEUE_LANES:
                 return [*pages, *_overflow_pages(state, project, position, shown_count)]
     return pages
 
 
 def _overflow_pages(state: State, project: str, position: int, shown_count: int) -> list[QueuePage]:
     """Return one entry that counts the pending gangs that were not listed, or an empty list if all were listed."""
-    lanes = state.lanes.lanes.values()
+    lanes = state.ready_queue.lanes.values()
     count = sum(lane.count for lane in lanes if not project or lane.project in ("", project)) - shown_count
     reason = "later gangs are not listed" + ("" if project else "; filter by project to see more")
     rest = QueuePage(position=position + 1, project=project, gang="", waiting_count=count, head="", reason=reason)
@@ -244,7 +244,7 @@ def _queue_page(state: State, candidate: Candidate, position: int, reservation: 
         gang=gang_text(live.dag.tasks[name]),
         waiting_count=lane.count,
         head=f"{live.row.handle}/{name}[{entry[ENTRY_ITEM]}]",
-        reason=in_brief(state, subject_of(state, live, name, entry[ENTRY_ITEM]), state.now_ms),
+        reason=brief_reason(state, subject_of(state, live, name, entry[ENTRY_ITEM]), state.now_ms),
         expected_at_ms=_expected_at_ms(state, reservation) if reservation is not None else 0,
     )
 
@@ -252,7 +252,7 @@ def _queue_page(state: State, candidate: Candidate, position: int, reservation: 
 def _expected_at_ms(state: State, reservation: Reservation) -> int:
     """Return the reservation's expected start time, or 0 if it is unknown or no longer achievable."""
     is_known = reservation.start_at_ms < FOREVER_MS and (
-        reservation.victims or is_kept(state, reservation, state.now_ms)
+        reservation.victims or is_reservation_intact(state, reservation, state.now_ms)
     )
     return reservation.start_at_ms if is_known else 0
 
@@ -273,7 +273,7 @@ def drain_page(
         raise names
     closed = frozenset(names)  # membership tests only
     evicted = sorted(victims(state, names), key=lambda victim: (-victim.live.row.priority, victim.attempt))
-    with state.space.trial() as trial:
+    with state.capacity.trial() as trial:
         for name in names:
             trial.close(name, "drained")
         for victim in evicted:
@@ -302,7 +302,7 @@ def _new_placements(state: State, trial: Trial, evicted: list[Victim]) -> list[t
         task = victim.live.dag.tasks[victim.attempt.task]
         places = None
         if (task.resources, task.gang) not in unplaceable:
-            places = find_places(state.space, task.resources, task.gang, task.gang.replicas)
+            places = find_places(state.capacity, task.resources, task.gang, task.gang.replicas)
         if places is None:
             unplaceable.add((task.resources, task.gang))
         else:

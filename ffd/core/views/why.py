@@ -12,23 +12,28 @@ from typing import Literal
 from msgspec.structs import replace
 
 from ffd.core.event_text import any_of
-from ffd.core.explain.checks import Found, examine
-from ffd.core.explain.what_if import MADE_UP, helpful, parse_changes, try_changes
+from ffd.core.explain.checks import CheckResults, examine
+from ffd.core.explain.what_if import HYPOTHETICAL_NODE_PREFIX, parse_changes, suggest_changes, try_changes
 from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Cause, Item, Workflow
 from ffd.core.pages import Check, Explain, HolderPage, WaitPage, WhatIfPage
 from ffd.core.scheduler.end_times import FOREVER_MS
-from ffd.core.scheduler.pending_item import Subject, Visibility, in_text, label, subject_of
+from ffd.core.scheduler.pending_item import PendingItem, Visibility, label, subject_of, time_until_text
 from ffd.core.spec import Need
 from ffd.core.state.apply import State
 from ffd.core.text import counted, some
-from ffd.core.views.workflows import nodes_of, task_word, waits_for
+from ffd.core.views.workflows import nodes_of, task_display_state, waits_for
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.errors import Refusal
 
 TASKS_EXAMINED_COUNT = 12  # ready tasks explained per workflow; the rest are only counted
 MUST = {"success": "succeed", "not-failed": "not fail", "failed": "fail", "done": "end"}
-HELD = ("quota", "space", "preemption", "reservation")  # reasons caused by other attempts holding resources
-WORDS = {
+CONTENTION_REASONS = (
+    "quota",
+    "space",
+    "preemption",
+    "reservation",
+)  # reasons caused by other attempts holding resources
+BASIS_TEXTS = {
     "declared": "based on its declared duration",
     "learnt": "based on earlier attempts",
     "stopping": "it is being stopped",
@@ -89,7 +94,7 @@ def _refuse_what_if(what_if: Sequence[str], subject: str, state: str) -> None:
 def _explain_workflow(state: State, live: LiveWorkflow, sight: Visibility, now_ms: int) -> Explain:
     row = live.row
     if row.state in TERMINAL:
-        allowed = [name for name, task in live.tasks.items() if task.end == "allowed"]
+        allowed = [name for name, task in live.tasks.items() if task.outcome == "allowed"]
         despite = f"; {some(allowed)} failed, which is allowed" if allowed else ""
         return Explain(
             subject=row.handle,
@@ -168,7 +173,7 @@ def _ready_groups(
     """
     items = live.tasks[name].items
     for has_slot in (True, False):
-        numbers = (n for n, item in enumerate(items) if item.state == "ready" and live.holds_place(name, n) is has_slot)
+        numbers = (n for n, item in enumerate(items) if item.state == "ready" and live.holds_slot(name, n) is has_slot)
         first = next(numbers, None)
         if first is None:
             continue
@@ -218,13 +223,13 @@ def _explain_unapproved(subject: str, task: LiveTask) -> Explain:
 def _skipped_dependency_hints(live: LiveWorkflow, name: str) -> Iterator[str]:
     """Yield hints on how to make the task run even when one of its dependencies is skipped."""
     for need in live.dag.tasks[name].needs:
-        if need.outcome == "success" and live.tasks[need.task].end == "skipped":
+        if need.outcome == "success" and live.tasks[need.task].outcome == "skipped":
             yield f"use `needs: {{{need.task}: not-failed}}` to run this task even when {need.task} is skipped"
 
 
 def _need_check(need: Need, parent: LiveTask) -> Check:
     verdict: Literal["pass", "wait"] = "pass" if parent.row.state in TERMINAL else "wait"
-    detail = f"{need.task} must {MUST[need.outcome]} (current state: {task_word(parent, parent.counts())})"
+    detail = f"{need.task} must {MUST[need.outcome]} (current state: {task_display_state(parent, parent.counts())})"
     return Check(name=f"needs {need.task}", verdict=verdict, detail=detail)
 
 
@@ -242,7 +247,7 @@ def _explain_item(
 ) -> Explain:
     item, subject = live.tasks[name].items[number], label(live, name, number)
     cause = item.cause or (item.live.stop_cause if item.live else None)
-    if live.tasks[name].is_due(item):
+    if live.tasks[name].awaits_retry(item):
         _refuse_what_if(what_if, subject, item.state)
         return Explain(subject=subject, state="ready", headline="it is being retried and is about to enter the queue")
     if item.state != "ready":
@@ -257,14 +262,14 @@ def _explain_item(
     if changes is not None:
         what_ifs: tuple[WhatIfPage, ...] = (try_changes(state, pending, changes, sight, now_ms),)
     else:
-        what_ifs = helpful(state, pending, results, now_ms)
+        what_ifs = suggest_changes(state, pending, results, now_ms)
     return _waiting_page(state, pending, results, what_ifs, sight, now_ms, cause)
 
 
 def _waiting_page(
     state: State,
-    pending: Subject,
-    results: Found,
+    pending: PendingItem,
+    results: CheckResults,
     what_ifs: tuple[WhatIfPage, ...],
     sight: Visibility,
     now_ms: int,
@@ -272,7 +277,7 @@ def _waiting_page(
 ) -> Explain:
     check = results.check(results.reason)
     start_ms = results.reservation.start_at_ms if results.reservation else FOREVER_MS
-    is_blocked = check is not None and check.verdict == "wait" and results.reason in HELD
+    is_blocked = check is not None and check.verdict == "wait" and results.reason in CONTENTION_REASONS
     holders = results.holders if is_blocked else ()
     return Explain(
         subject=label(pending.live, pending.name, pending.number),
@@ -298,7 +303,7 @@ def _hints(
         if page.outcome == "starts":
             yield f"would start now with {' and '.join(page.changes)}{_where(page)}"
         elif page.outcome == "waits":
-            when = f"; expected to start {in_text(page.start_at_ms, now_ms)}" if page.start_at_ms else ""
+            when = f"; expected to start {time_until_text(page.start_at_ms, now_ms)}" if page.start_at_ms else ""
             check = page.check or "order"
             yield f"with {' and '.join(page.changes)} it would still wait ({check}): {page.detail}{when}"
         else:
@@ -309,7 +314,7 @@ def _hints(
 
 def _where(page: WhatIfPage) -> str:
     """Format the nodes on which the item would start, omitting hypothetical nodes."""
-    nodes = [name for name in page.nodes if not name.startswith(MADE_UP)]
+    nodes = [name for name in page.nodes if not name.startswith(HYPOTHETICAL_NODE_PREFIX)]
     return f", on {some(nodes)}" if nodes else ""
 
 
@@ -321,9 +326,9 @@ def _holder_text(holder: HolderPage, sight: Visibility, now_ms: int) -> str:
     item = f"[{holder.item}]" if holder.item >= 0 else ""
     ends = "has no estimated end time"
     if holder.ends_at_ms:
-        ends = f"should end {in_text(holder.ends_at_ms, now_ms)} ({WORDS[holder.basis]})"
+        ends = f"should end {time_until_text(holder.ends_at_ms, now_ms)} ({BASIS_TEXTS[holder.basis]})"
     where = f" on {some(list(holder.nodes))}" if holder.nodes else ""
-    project_suffix = sight.whose(holder.project)
+    project_suffix = sight.project_suffix(holder.project)
     return f"{holder.workflow}/{holder.task}{item}{project_suffix} is using the required resources{where} and {ends}"
 
 

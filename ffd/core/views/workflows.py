@@ -17,7 +17,7 @@ from ffd.core.event_text import any_of, event_text, warning_text
 from ffd.core.handlers.preconditions import no_task as no_task  # re-exported
 from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Approval, AttemptId, Item, Summary, Workflow
 from ffd.core.pages import (
-    RETRY_TASKS_COUNT,
+    MAX_RETRY_PREVIEW_TASKS,
     ApprovalPage,
     EventPage,
     ItemPage,
@@ -27,12 +27,12 @@ from ffd.core.pages import (
     WorkflowPage,
 )
 from ffd.core.scheduler.pending_item import gang_text
-from ffd.core.spec import JOINT, Spec
+from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Spec
 from ffd.core.state.apply import State
-from ffd.core.workflow.expr_context import Values, foreach_values, output_values
+from ffd.core.workflow.expr_context import ExprContext, foreach_values, output_values
 from ffd.core.workflow.fanout import binding
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
-from ffd.core.workflow.retry_plan import not_ended, plan_retry
+from ffd.core.workflow.retry_plan import not_finished_error, plan_retry
 from ffd.core.workflow.spec_diff import diff_spec
 
 
@@ -88,7 +88,7 @@ def live_workflow_pages(
     return [workflow_page(state, row.id) for row in ordered[skip:]]
 
 
-def task_word(task: LiveTask, counts: dict[str, int]) -> str:
+def task_display_state(task: LiveTask, counts: dict[str, int]) -> str:
     """Return the state to display for a task. For a task in progress, this is its highest-precedence item state."""
     return task.row.state if task.row.state != "open" else next(state for state in STATE_PRECEDENCE if state in counts)
 
@@ -103,7 +103,7 @@ def task_pages(state: State, workflow: int, after: str = "", limit: int = 1000) 
 def _task_page(state: State, live: LiveWorkflow, name: str) -> TaskPage:
     task, spec = live.tasks[name], live.dag.tasks[name]
     counts = task.counts()
-    task_state = task_word(task, counts)
+    task_state = task_display_state(task, counts)
     only_item = task.items[0] if len(task.items) == 1 else None
     origins = [] if spec.cache is None else [item.origin for item in task.items if item.origin is not None]
     return TaskPage(
@@ -179,7 +179,7 @@ def _short_reason(state: State, live: LiveWorkflow, name: str, task_state: str) 
     if task_state == "ready":
         if live.row.state == "suspended":
             return "the workflow is suspended"
-        if state.lane_of(live, name).kind.shape.blocked_at == state.space.version:
+        if state.lane_of(live, name).kind.shape.blocked_at == state.capacity.version:
             return f"waiting for resources: {gang_text(live.dag.tasks[name])}"
         return "in the queue"
     return ""
@@ -207,7 +207,7 @@ def item_pages(
     `progress` holds the latest progress report of each running attempt.
     """
     live, spec = state.workflows[workflow], state.workflows[workflow].dag.tasks[task]
-    items, is_due = live.tasks[task].items, live.tasks[task].is_due
+    items, is_due = live.tasks[task].items, live.tasks[task].awaits_retry
     foreach = foreach_values(live, spec)
     return [
         ItemPage(
@@ -241,12 +241,12 @@ def retry_page(live: LiveWorkflow, mended: Spec | None = None, given: Mapping[st
     """
     row = live.row
     if row.state not in TERMINAL:
-        raise not_ended(row)
+        raise not_finished_error(row)
     change = diff_spec(live, mended, given or {}) if mended else None
     plan = plan_retry(live, change)
     names, counts = plan.names(), dict(plan.partly)
     existing, dag = live.tasks, change.dag if change else live.dag
-    shown = [name for name in dag.names if name in names][:RETRY_TASKS_COUNT]
+    shown = [name for name in dag.names if name in names][:MAX_RETRY_PREVIEW_TASKS]
     pages = [
         RetryTaskPage(
             task=name,
@@ -263,7 +263,7 @@ def retry_page(live: LiveWorkflow, mended: Spec | None = None, given: Mapping[st
         again=tuple(pages),
         again_count=len(names),
         kept_count=len(dag.names) - len(names),
-        lost=plan.lost[:RETRY_TASKS_COUNT],
+        lost=plan.lost[:MAX_RETRY_PREVIEW_TASKS],
     )
 
 
@@ -318,9 +318,9 @@ def _subworkflow_prefixes(live: LiveWorkflow, name: str) -> list[str]:
     The task's program refers to parameters and other tasks without these prefixes.
     """
     prefixes, start, rest = [], "", ""
-    for part in name.split(JOINT)[:-1]:
+    for part in name.split(SUBWORKFLOW_SEPARATOR)[:-1]:
         is_subworkflow = _uses_workflow(live, start + part)
-        start, rest = start + part + JOINT, rest + part + JOINT
+        start, rest = start + part + SUBWORKFLOW_SEPARATOR, rest + part + SUBWORKFLOW_SEPARATOR
         if is_subworkflow:
             prefixes.append(rest)
             rest = ""
@@ -335,8 +335,10 @@ def _uses_workflow(live: LiveWorkflow, name: str) -> bool:
 
 def _is_subworkflow_param(live: LiveWorkflow, start: str, param: str) -> bool:
     """Return whether a parameter such as `train__lr` belongs to a sub-workflow nested under the prefix `start`."""
-    parts = param.split(JOINT)
-    return any(_uses_workflow(live, start + JOINT.join(parts[:count])) for count in range(1, len(parts)))
+    parts = param.split(SUBWORKFLOW_SEPARATOR)
+    return any(
+        _uses_workflow(live, start + SUBWORKFLOW_SEPARATOR.join(parts[:count])) for count in range(1, len(parts))
+    )
 
 
 def _within(prefix: str, values: dict[str, Any]) -> dict[str, Any]:
@@ -366,6 +368,6 @@ def task_inputs(state: State, attempt: AttemptId) -> dict[str, Any]:
         "project": live.row.project,
         "params": params,
         "outputs": outputs,
-        "binding": Values(live, spec, attempt.item).binding(),
+        "binding": ExprContext(live, spec, attempt.item).binding(),
         "checkpoint": running.restored,
     }

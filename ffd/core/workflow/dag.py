@@ -12,9 +12,9 @@ import msgspec
 
 from ffd.core.expr import Expect, Program, Scope, compile_expr
 from ffd.core.resources import Amounts, amounts_on
-from ffd.core.spec import PARTS_COUNT, Gang, Need, Resources, Spec, Task, Template, share_parts
-from ffd.core.workflow.duration_estimates import length_ms, name_of
-from ffd.core.workflow.outcomes import MEETS
+from ffd.core.spec import INTERN_CACHE_SIZE, Gang, Need, Resources, Spec, Task, Template, share_parts
+from ffd.core.workflow.duration_estimates import estimate_key, estimate_ms
+from ffd.core.workflow.outcomes import SATISFYING_OUTCOMES
 
 Edges = tuple[tuple[str, frozenset[str]], ...]
 
@@ -37,9 +37,9 @@ class Vertex:
         "_held",
         "_models",
         "_replicas",
+        "awaits_all_needs",
         "children",
         "has_expressions",
-        "hears_all",
         "is_final",
         "is_timed",
         "order",
@@ -53,7 +53,7 @@ class Vertex:
         self.is_final = is_final
         self.is_timed = is_timed(spec)
         self.has_expressions = not is_literal(spec)
-        self.hears_all = False
+        self.awaits_all_needs = False
         self._held: Amounts | None = None  # cached result of the last `held` call
         self._replicas = 0
         self._models: tuple[str, ...] = ()
@@ -67,7 +67,7 @@ class Vertex:
         return held
 
 
-@lru_cache(PARTS_COUNT)
+@lru_cache(INTERN_CACHE_SIZE)
 def _cached_amounts(request: Resources, replicas: int, models: tuple[str, ...]) -> Amounts:
     """Return a gang's total resources, cached so that tasks with the same request share one object."""
     return amounts_on(request, replicas, models)
@@ -148,7 +148,7 @@ class Dag:
         edges: dict[str, list[tuple[str, frozenset[str]]]] = {}
         for task in self.tasks.values():
             for need in task.needs:
-                edges.setdefault(need.task, []).append((task.name, MEETS[need.outcome]))
+                edges.setdefault(need.task, []).append((task.name, SATISFYING_OUTCOMES[need.outcome]))
         main_count = len(self.main_names)
         vertices = {
             name: Vertex(task, order, tuple(edges.get(name, ())), order >= main_count)
@@ -157,18 +157,18 @@ class Dag:
         stack = [need.task for task in self.tasks.values() for need in task.needs if need.outcome == "not-failed"]
         while stack:
             vertex = vertices[stack.pop()]
-            if not vertex.hears_all:
-                vertex.hears_all = True
+            if not vertex.awaits_all_needs:
+                vertex.awaits_all_needs = True
                 stack.extend(need.task for need in vertex.spec.needs)
         return vertices
 
-    def tails(self) -> list[int]:
+    def critical_paths(self) -> list[int]:
         """Return the critical path length from each task in milliseconds, based only on declared timeouts."""
         if self._critical_paths is None:
-            self._critical_paths = self.tails_by({})
+            self._critical_paths = self.estimated_critical_paths({})
         return self._critical_paths
 
-    def tails_by(self, learnt: dict[str, int]) -> list[int]:
+    def estimated_critical_paths(self, learnt: dict[str, int]) -> list[int]:
         """Return the critical path length from each task in milliseconds, indexed by `Vertex.order`.
 
         A path includes the task itself. The queue uses the lengths for "highest level first" scheduling (Hu, Oper. Res.
@@ -182,8 +182,8 @@ class Dag:
             downstream_ms = 0
             for child in children:
                 downstream_ms = max(downstream_ms, tails[child])
-            mean = learnt.get(name_of(name, declared_ms), 0) if learnt else 0
-            tails[order] = downstream_ms + (length_ms(declared_ms, mean) or 1)
+            mean = learnt.get(estimate_key(name, declared_ms), 0) if learnt else 0
+            tails[order] = downstream_ms + (estimate_ms(declared_ms, mean) or 1)
         return tails
 
     def _reverse_topological(self) -> Iterator[tuple[int, str, int, tuple[int, ...]]]:
@@ -200,7 +200,7 @@ class Dag:
                 if not unvisited[need.task]:
                     stack.append(need.task)
 
-    def is_excused(self, name: str) -> bool:
+    def is_failure_allowed(self, name: str) -> bool:
         """Return whether the workflow can succeed even if this task fails.
 
         Specs accepted with `rules` version 1 keep their original behavior: a failure is allowed if another task has a
@@ -247,7 +247,7 @@ def is_timed(task: Task) -> bool:
     return bool(timeouts.run_ms or timeouts.queue_ms or timeouts.start_ms or timeouts.idle_ms or task.gang.min_replicas)
 
 
-def has_queue_clock(task: Task) -> bool:
+def has_queue_timer(task: Task) -> bool:
     """Return whether the task needs a timer while it is queued, for `timeout.queue` or an elastic `gang.wait`."""
     return bool(task.timeouts.queue_ms or task.gang.min_replicas)
 
@@ -269,4 +269,4 @@ def is_literal(task: Task) -> bool:
 
 def is_met(need: Need, end: str) -> bool:
     """Return whether the upstream outcome `end` satisfies the dependency (see `outcomes.task_outcome`)."""
-    return end in MEETS[need.outcome]
+    return end in SATISFYING_OUTCOMES[need.outcome]

@@ -16,33 +16,33 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, Literal
 
-from ffd.core.model import Learnt
+from ffd.core.model import DurationEstimate
 from ffd.core.spec import Task
 
-LEARN_FROM_MS: Final = 1_000  # shorter attempts hardly affect scheduling and are not worth a row write
-SLOW_COUNT: Final = 10  # after this many samples, each new sample has a fixed weight of 1/10
-WHOLE: Final = 1_000_000_000  # the fixed-point value for 100% of a timeout
-OF_TIMEOUT: Final = "%"  # marks the names of estimates that are fractions of a timeout
-MOVED_PART: Final = 4  # reorder the queue when an average changes by more than 1/4
+MIN_SAMPLE_MS: Final = 1_000  # shorter attempts hardly affect scheduling and are not worth a row write
+SMOOTHING_SAMPLES: Final = 10  # after this many samples, each new sample has a fixed weight of 1/10
+FULL_TIMEOUT: Final = 1_000_000_000  # the fixed-point value for 100% of a timeout
+FRACTION_SUFFIX: Final = "%"  # marks the names of estimates that are fractions of a timeout
+REORDER_DIVISOR: Final = 4  # reorder the queue when an average changes by more than 1/4
 
-UNKNOWN: Final[dict[str, Learnt]] = {}
-NO_PLANS: Final[dict[str, int]] = {}
+UNKNOWN: Final[dict[str, DurationEstimate]] = {}
+NO_QUEUE_MEANS: Final[dict[str, int]] = {}
 
 
-def name_of(task: str, declared_ms: int) -> str:
+def estimate_key(task: str, declared_ms: int) -> str:
     """Return the key of a task's duration estimate. Tasks with a timeout (`declared_ms`) use a separate key."""
-    return task + OF_TIMEOUT if declared_ms else task
+    return task + FRACTION_SUFFIX if declared_ms else task
 
 
-def length_ms(declared_ms: int, mean: int) -> int:
+def estimate_ms(declared_ms: int, mean: int) -> int:
     """Estimate a task's duration from its timeout and its recorded average. Return 0 if both are 0 (unknown).
 
     If the task has a timeout (`declared_ms`), `mean` is a fraction of that timeout. Otherwise it is in milliseconds.
     """
-    return max(1, declared_ms * mean // WHOLE) if declared_ms and mean else declared_ms or mean
+    return max(1, declared_ms * mean // FULL_TIMEOUT) if declared_ms and mean else declared_ms or mean
 
 
-class Forecast:
+class DurationEstimates:
     """A fixed-size table of duration estimates, keyed by series and task.
 
     A series is the `project/name` that all runs of a workflow share. Each estimate is named `project/name/task` and
@@ -55,51 +55,51 @@ class Forecast:
     def __init__(self, bound_count: int) -> None:
         self._max_entries = bound_count
         self._slots: dict[int, tuple[str, str]] = {}  # slot -> (series, task)
-        self._estimates: dict[str, dict[str, Learnt]] = {}
+        self._estimates: dict[str, dict[str, DurationEstimate]] = {}
         self._queue_means: dict[str, dict[str, int]] = {}
         self.next_sequence = 0
 
-    def copied(self) -> Forecast:
+    def copied(self) -> DurationEstimates:
         """Return an independent copy of the current estimates."""
-        copy = Forecast(self._max_entries)
+        copy = DurationEstimates(self._max_entries)
         for estimate in self:
-            copy.keep(estimate)
+            copy.load(estimate)
         return copy
 
-    def observe(self, series: str, task: Task, ran_ms: int) -> tuple[int, Learnt] | None:
+    def observe(self, series: str, task: Task, ran_ms: int) -> tuple[int, DurationEstimate] | None:
         """Record the run time of a successful attempt.
 
         Return the storage slot and the updated estimate, or None if the attempt was too short to record.
         """
         declared_ms = task.timeouts.run_ms
-        if ran_ms < LEARN_FROM_MS and (not declared_ms or self.duration_ms(series, task) < LEARN_FROM_MS):
+        if ran_ms < MIN_SAMPLE_MS and (not declared_ms or self.duration_ms(series, task) < MIN_SAMPLE_MS):
             return None
-        sample = max(1, ran_ms * WHOLE // declared_ms) if declared_ms else ran_ms
-        return self.learn(series, name_of(task.name, declared_ms), sample)
+        sample = max(1, ran_ms * FULL_TIMEOUT // declared_ms) if declared_ms else ran_ms
+        return self.learn(series, estimate_key(task.name, declared_ms), sample)
 
-    def learn(self, series: str, task: str, sample: int) -> tuple[int, Learnt]:
+    def learn(self, series: str, task: str, sample: int) -> tuple[int, DurationEstimate]:
         """Add a sample to an estimate, and return the storage slot and the updated estimate.
 
         `task` is a key from `estimate_key`. `sample` is in milliseconds, or a fraction of the timeout if there is one.
         """
-        existing = self.learnt(series, task)
+        existing = self.get(series, task)
         if existing is None:
             estimate = (self.next_sequence, f"{series}/{task}", 1, sample)
             return self._insert(series, task, estimate), estimate
         sequence, name, count, mean = existing
         count += 1
-        estimate = (sequence, name, count, mean + (sample - mean) // min(count, SLOW_COUNT))
+        estimate = (sequence, name, count, mean + (sample - mean) // min(count, SMOOTHING_SAMPLES))
         self._estimates[series][task] = estimate
         return sequence % self._max_entries, estimate
 
-    def keep(self, learnt: Learnt) -> None:
+    def load(self, learnt: DurationEstimate) -> None:
         """Load a stored estimate, evicting any estimate that occupies the same slot."""
         _sequence, name, _count, _mean = learnt
         series, _, task = name.rpartition("/")
         self._insert(series, task, learnt)
-        self.is_news(series, task)  # nothing is queued yet, so no reordering is needed
+        self.refresh_queue_mean(series, task)  # nothing is queued yet, so no reordering is needed
 
-    def _insert(self, series: str, task: str, estimate: Learnt) -> int:
+    def _insert(self, series: str, task: str, estimate: DurationEstimate) -> int:
         sequence = estimate[0]
         slot = sequence % self._max_entries
         old = self._slots.get(slot)
@@ -115,7 +115,7 @@ class Forecast:
 
         The estimate may have a different slot if its rows were stored when the table was larger.
         """
-        existing = self.learnt(series, task)
+        existing = self.get(series, task)
         if existing is not None and existing[0] % self._max_entries == slot:
             for index in (self._estimates, self._queue_means):
                 tasks = index.get(series, {})
@@ -123,46 +123,46 @@ class Forecast:
                 if not tasks:
                     index.pop(series, None)
 
-    def of(self, series: str) -> dict[str, Learnt]:
+    def of(self, series: str) -> dict[str, DurationEstimate]:
         """Return the task estimates of a workflow series (`project/name`). Do not modify the result."""
         return self._estimates.get(series, UNKNOWN)
 
-    def learnt(self, series: str, task: str) -> Learnt | None:
+    def get(self, series: str, task: str) -> DurationEstimate | None:
         return self.of(series).get(task)
 
     def duration_ms(self, series: str, task: Task) -> int:
         """Return the estimated duration of one attempt of the task, or 0 if unknown."""
         declared_ms = task.timeouts.run_ms
-        estimate = self.learnt(series, name_of(task.name, declared_ms))
+        estimate = self.get(series, estimate_key(task.name, declared_ms))
         if estimate is None:
-            return length_ms(declared_ms, 0)
+            return estimate_ms(declared_ms, 0)
         _sequence, _name, _count, mean = estimate
-        return length_ms(declared_ms, mean)
+        return estimate_ms(declared_ms, mean)
 
     def basis(self, series: str, task: Task) -> Literal["", "declared", "learnt"]:
         """Return the estimate's source: earlier attempts ("learnt"), its timeout ("declared") or none ("")."""
         declared_ms = task.timeouts.run_ms
-        if self.learnt(series, name_of(task.name, declared_ms)) is not None:
+        if self.get(series, estimate_key(task.name, declared_ms)) is not None:
             return "learnt"
         return "declared" if declared_ms else ""
 
     # ------------------------------------------------------------------------------------------------------ queue order
 
-    def plans(self, series: str) -> dict[str, int]:
+    def queue_means(self, series: str) -> dict[str, int]:
         """Return the average durations used to sort the queue, keyed by `estimate_key`. Do not modify the result."""
-        return self._queue_means.get(series, NO_PLANS)
+        return self._queue_means.get(series, NO_QUEUE_MEANS)
 
-    def is_news(self, series: str, name: str) -> bool:
+    def refresh_queue_mean(self, series: str, name: str) -> bool:
         """Update the average used to sort the queue if the estimate changed by more than 25%. Return whether it did."""
         _sequence, _name, _count, mean = self._estimates[series][name]
-        default = WHOLE if name.endswith(OF_TIMEOUT) else 0
-        previous = self.plans(series).get(name, default)
-        if abs(mean - previous) * MOVED_PART <= previous:
+        default = FULL_TIMEOUT if name.endswith(FRACTION_SUFFIX) else 0
+        previous = self.queue_means(series).get(name, default)
+        if abs(mean - previous) * REORDER_DIVISOR <= previous:
             return False
         self._queue_means.setdefault(series, {})[name] = mean
         return True
 
-    def __iter__(self) -> Iterator[Learnt]:
+    def __iter__(self) -> Iterator[DurationEstimate]:
         """Iterate over all estimates."""
         for tasks in self._estimates.values():
             yield from tasks.values()

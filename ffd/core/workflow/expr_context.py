@@ -23,7 +23,7 @@ from ffd.core.expr import (
     render_string,
     render_text,
 )
-from ffd.core.spec import JOINT, Task, Template, Text
+from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Task, Template, Text
 from ffd.core.workflow.fanout import binding, item_count
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
@@ -47,7 +47,7 @@ def _depends_on_item(text: Template) -> bool:
     return any(name.startswith(("item", "matrix")) for name in names)
 
 
-class Values(Mapping[str, Any]):
+class ExprContext(Mapping[str, Any]):
     """A lazy mapping of expression variables, such as `params.x` or `tasks.t.outputs.o`, for one item of a task.
 
     An `index` of -1 selects the task as a whole, for `when` and `foreach`. Variables that currently have no value are
@@ -82,7 +82,7 @@ class Values(Mapping[str, Any]):
 
     # ------------------------------------------------------------------------------------------------ evaluation
 
-    def source(self, source: str, expect: Expect = "any") -> Any:
+    def evaluate_source(self, source: str, expect: Expect = "any") -> Any:
         """Evaluate one CEL expression."""
         program = self._live.dag.program(self._task, source, once=self._index < 0, expect=expect)
         return evaluate(program, self, meter=self._meter)
@@ -95,7 +95,7 @@ class Values(Mapping[str, Any]):
         if isinstance(text, str):
             return text
         try:
-            return render_string(render_text(text, self.source))
+            return render_string(render_text(text, self.evaluate_source))
         except ExprError as error:
             if error.field != "text_bytes":
                 raise
@@ -117,7 +117,7 @@ class Values(Mapping[str, Any]):
                 )
             if path in contents:
                 raise ExprError(f"files: two entries evaluate to the same path {path!r:.80}")
-            contents[path] = shared[name] if name in shared else render_content(text, self.source)
+            contents[path] = shared[name] if name in shared else render_content(text, self.evaluate_source)
             if isinstance(text, Template) and not _depends_on_item(text):
                 shared[name] = contents[path]
             remaining_bytes -= len(contents[path].encode("utf-8", "replace"))
@@ -126,13 +126,13 @@ class Values(Mapping[str, Any]):
                 raise ExprError(f"files: `{name}` brings the total size above {limit}", field="files_bytes")
         return contents
 
-    def deep(self, value: Any) -> Any:
+    def render_json(self, value: Any) -> Any:
         """Recursively evaluate the templates in a JSON value. A template is encoded as `{"$cel": [part, ...]}`."""
         if isinstance(value, dict):
             if set(value) == {"$cel"}:
-                return render_text(Template(tuple(value["$cel"])), self.source)
-            return {key: self.deep(child) for key, child in value.items()}
-        return [self.deep(child) for child in value] if isinstance(value, list) else value
+                return render_text(Template(tuple(value["$cel"])), self.evaluate_source)
+            return {key: self.render_json(child) for key, child in value.items()}
+        return [self.render_json(child) for child in value] if isinstance(value, list) else value
 
     # ----------------------------------------------------------------------------------------------------------- lookup
 
@@ -175,11 +175,11 @@ class Values(Mapping[str, Any]):
 
 
 _ROOTS = {
-    "params": Values._param,
-    "tasks": Values._task_field,
-    "item": Values._item,
-    "matrix": Values._matrix,
-    "run": Values._run,
+    "params": ExprContext._param,
+    "tasks": ExprContext._task_field,
+    "item": ExprContext._item,
+    "matrix": ExprContext._matrix,
+    "run": ExprContext._run,
 }
 
 
@@ -248,7 +248,7 @@ def _subworkflow_outputs(live: LiveWorkflow, name: str) -> dict[str, Any]:
     If the sub-workflow is a fan-out, return a list for each output that every copy has set.
     """
     copies: dict[str, dict[str, Any]] = {}  # task name prefix -> outputs, in reverse order
-    prefix_pattern = re.compile(rf"{name}(_\d+)?{JOINT}")
+    prefix_pattern = re.compile(rf"{name}(_\d+)?{SUBWORKFLOW_SEPARATOR}")
     is_fanout = False
     for order in range(live.dag.vertices[name].order - 1, -1, -1):  # the sub-workflow's tasks directly precede it
         inner = live.dag.names[order]
@@ -267,9 +267,9 @@ def _subworkflow_outputs(live: LiveWorkflow, name: str) -> dict[str, Any]:
     }
 
 
-def is_true(live: LiveWorkflow, task: Task, meter: Meter) -> bool:
+def evaluate_when(live: LiveWorkflow, task: Task, meter: Meter) -> bool:
     """Evaluate the task's `when` condition."""
-    return bool(Values(live, task, meter=meter).source(task.when, "bool"))
+    return bool(ExprContext(live, task, meter=meter).evaluate_source(task.when, "bool"))
 
 
 def fan_out(live: LiveWorkflow, task: Task, room: Mapping[str, int], meter: Meter) -> tuple[list[Any] | None, int]:
@@ -279,7 +279,7 @@ def fan_out(live: LiveWorkflow, task: Task, room: Mapping[str, int], meter: Mete
     """
     foreach: list[Any] | None = None
     if isinstance(task.foreach, Template):
-        foreach = Values(live, task, meter=meter).source(task.foreach.parts[1], "list")
+        foreach = ExprContext(live, task, meter=meter).evaluate_source(task.foreach.parts[1], "list")
     literal = task.foreach if isinstance(task.foreach, tuple) else None
     count = item_count(task, foreach if literal is None else literal)
     for limit, allowed in room.items():

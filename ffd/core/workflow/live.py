@@ -15,15 +15,15 @@ from ffd.core.model import Item, Summary, Task, Workflow
 from ffd.core.queue.groups import NOWHERE, Lane
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.workflow.dag import Dag, Vertex
-from ffd.core.workflow.outcomes import end_of
+from ffd.core.workflow.outcomes import task_outcome
 
-WRONG: Final = frozenset({"failed", "cancelled"})  # a manual retry reruns items in these states
+RETRYABLE_STATES: Final = frozenset({"failed", "cancelled"})  # a manual retry reruns items in these states
 WAITING: Final = Task()  # shared by all tasks in their initial state; never modified in place
-SUSPENSIONS_COUNT: Final = 16  # beyond this number, the oldest suspensions are merged
-NEWS_PART: Final = 8  # recompute critical paths after one estimate change per this many tasks
+MAX_SUSPENSIONS: Final = 16  # beyond this number, the oldest suspensions are merged
+RECOMPUTE_DIVISOR: Final = 8  # recompute critical paths after one estimate change per this many tasks
 STATE: Final = attrgetter("state")
-NOBODY: Final[frozenset[str]] = frozenset()
-Placed = list[tuple[str, Sequence[int]]]  # (task name, item indices in ascending order)
+NO_TASKS: Final[frozenset[str]] = frozenset()
+SchedulableItems = list[tuple[str, Sequence[int]]]  # (task name, item indices in ascending order)
 
 
 class LiveTask:
@@ -47,7 +47,7 @@ class LiveTask:
         "left",
         "row",
         "shared",
-        "unheard",
+        "unfinished_needs",
         "unmet",
         "vertex",
     )
@@ -55,7 +55,7 @@ class LiveTask:
     def __init__(self, row: Task, vertex: Vertex, unmet: int = 0) -> None:
         self.row = row
         self.vertex = vertex
-        self.unheard = unmet
+        self.unfinished_needs = unmet
         self.unmet = unmet
         self.left = 0
         self.failed = 0
@@ -66,9 +66,9 @@ class LiveTask:
         self.backlog: deque[int] | None = None
 
     @property
-    def end(self) -> str:
+    def outcome(self) -> str:
         """The task's outcome, which downstream dependencies are checked against."""
-        return end_of(self.vertex.spec, self.row)
+        return task_outcome(self.vertex.spec, self.row)
 
     @property
     def lacks_approval(self) -> bool:
@@ -79,7 +79,7 @@ class LiveTask:
         return self.row.asked_at_ms >= 0 and self.row.approval is None
 
     @property
-    def used_count(self) -> int:
+    def highest_attempt(self) -> int:
         """The highest attempt number that any item of the task has used."""
         return max(self.row.attempts_before, max((item.number for item in self.items), default=0))
 
@@ -87,12 +87,12 @@ class LiveTask:
         """Create an item in its initial state. Such an item needs no row in the store."""
         return Item(number=self.row.attempts_before, round=self.row.since_round)
 
-    def is_due(self, item: Item) -> bool:
+    def awaits_retry(self, item: Item) -> bool:
         """Return whether a failed or cancelled item is still waiting to be reset by a batched retry.
 
         Such an item counts as unfinished. Decision record 2 in docs/decisions has an example.
         """
-        return item.round < self.row.again_round and item.state in WRONG
+        return item.round < self.row.again_round and item.state in RETRYABLE_STATES
 
     def make_items(self, count: int) -> None:
         """Create `count` items in their initial state. They share one object until `mutable_item` is called."""
@@ -100,7 +100,7 @@ class LiveTask:
         self.items = [item] * count if count > 1 else (item,) * count
         self.shared = item if count > 1 else None
 
-    def own_item(self, number: int) -> Item:
+    def mutable_item(self, number: int) -> Item:
         """Return an item that is safe to modify, replacing the shared placeholder if necessary (copy on write)."""
         item = self.items[number]
         if item is self.shared:
@@ -157,19 +157,19 @@ class LiveWorkflow:
     """
 
     __slots__ = (
-        "behind",
+        "backlogged",
+        "critical_paths",
         "dag",
-        "deeds",
+        "estimate_changes",
         "finally_left",
+        "fingerprints",
         "handle",
-        "hopeless",
+        "infeasible",
         "lanes",
         "main_left",
-        "news_count",
-        "placed",
         "row",
         "series",
-        "tails",
+        "slot_holders",
         "tasks",
         "tenant",
     )
@@ -183,14 +183,14 @@ class LiveWorkflow:
         self.tasks = new_tasks(dag) if tasks is None else tasks
         self.main_left = len(dag.main_names)
         self.finally_left = len(dag.finally_names)
-        self.placed: set[tuple[int, int]] = set()  # for membership tests only; the order is not deterministic
-        self.behind: list[int] = []
-        self.hopeless: set[int] = set()  # indices of tasks that cannot run on this cluster and need no slots
+        self.slot_holders: set[tuple[int, int]] = set()  # for membership tests only; the order is not deterministic
+        self.backlogged: list[int] = []
+        self.infeasible: set[int] = set()  # indices of tasks that cannot run on this cluster and need no slots
         # The lanes in which items were queued. A task's current lane can differ once its duration estimate changes.
         self.lanes: dict[Lane, None] = {}
-        self.tails: list[int] = []  # lengths in milliseconds, by task index; computed on first use
-        self.news_count = 0  # estimate changes since the critical paths were computed
-        self.deeds: dict[str, Any] | None = None  # task name -> `TaskFingerprint`, for fan-outs with `cache`
+        self.critical_paths: list[int] = []  # lengths in milliseconds, by task index; computed on first use
+        self.estimate_changes = 0  # estimate changes since the critical paths were computed
+        self.fingerprints: dict[str, Any] | None = None  # task name -> `TaskFingerprint`, for fan-outs with `cache`
 
     def summary(self) -> Summary:
         """Summarize the workflow's current task count and item states."""
@@ -202,50 +202,52 @@ class LiveWorkflow:
             else:
                 item_state: str = task.row.state
                 if task.items and not task.lacks_approval:
-                    item_state = "ready" if task.row.again_round and task.is_due(task.items[0]) else task.items[0].state
+                    item_state = (
+                        "ready" if task.row.again_round and task.awaits_retry(task.items[0]) else task.items[0].state
+                    )
                 counts[item_state] = counts.get(item_state, 0) + 1
         return Summary(self.dag.spec.description, len(self.tasks), dict(sorted(counts.items())))
 
     def is_finally(self, task: str) -> bool:
         return bool(self.dag.finally_names) and self.dag.vertices[task].is_final
 
-    def is_doomed(self, task: str) -> bool:
+    def is_aborted(self, task: str) -> bool:
         """Return whether the task can no longer start because the workflow was aborted.
 
         Tasks that handle the failure can still start. So can `finally` tasks, unless `skip_finally` is set.
         """
-        if not self.row.verdict or task in self.spared:
+        if not self.row.verdict or task in self.failure_handlers:
             return False
         return self.row.skip_finally or not self.is_finally(task)
 
     @property
-    def spared(self) -> frozenset[str]:
+    def failure_handlers(self) -> frozenset[str]:
         """The tasks that still run after a failure has aborted the workflow, because they handle that failure."""
         row = self.row
         if row.verdict != "failed" or self.dag.spec.rules == 1 or row.cause is None or not row.cause.task:
-            return NOBODY
+            return NO_TASKS
         return self.dag.after_failure(row.cause.task)
 
     def runs_from(self) -> int:
         """Return the index of the first task that can still start in an aborted workflow, or `NOWHERE` if none can."""
         dag, row = self.dag, self.row
         first = len(dag.main_names) if dag.finally_names and not row.skip_finally else NOWHERE
-        return min(first, dag.first_after_failure(row.cause.task)) if row.cause and self.spared else first
+        return min(first, dag.first_after_failure(row.cause.task)) if row.cause and self.failure_handlers else first
 
     def is_waiting(self) -> bool:
         """Return whether any item of the workflow is in the `ready` state."""
         opened = (task for task in self.tasks.values() if task.row.state == "open")
         return any(item.state == "ready" for task in opened for item in task.items)
 
-    def are_tails_old(self) -> bool:
+    def count_estimate_change(self) -> bool:
         """Count a change to a duration estimate, and return whether the critical paths should be recomputed.
 
         Changes are batched in proportion to the number of tasks. Recomputing after each task would take quadratic time.
         """
-        self.news_count += 1
-        if self.news_count * NEWS_PART < len(self.dag.names) or len(self.dag.names) == 1:
+        self.estimate_changes += 1
+        if self.estimate_changes * RECOMPUTE_DIVISOR < len(self.dag.names) or len(self.dag.names) == 1:
             return False
-        self.news_count = 0
+        self.estimate_changes = 0
         return True
 
     def waits_since_ms(self, name: str, number: int) -> int | None:
@@ -256,7 +258,7 @@ class LiveWorkflow:
         """
         task = self.tasks[name]
         item = task.items[number]
-        if self.row.state == "suspended" or not self.holds_place(name, number):
+        if self.row.state == "suspended" or not self.holds_slot(name, number):
             return None
         since_ms = item.queued_at_ms if item.queued_at_ms >= 0 else item.since_at_ms or task.row.opened_at_ms
         suspensions = self.row.suspensions
@@ -272,101 +274,101 @@ class LiveWorkflow:
         dag = self.dag
         if not dag.has_bounds or not (dag.spec.max_parallel or dag.tasks[name].max_parallel):
             return False
-        return not self.hopeless or dag.vertices[name].order not in self.hopeless
+        return not self.infeasible or dag.vertices[name].order not in self.infeasible
 
-    def holds_place(self, name: str, number: int) -> bool:
+    def holds_slot(self, name: str, number: int) -> bool:
         """Return whether `max_parallel` allows the item to be scheduled."""
-        return not self.is_bounded(name) or (self.dag.vertices[name].order, number) in self.placed
+        return not self.is_bounded(name) or (self.dag.vertices[name].order, number) in self.slot_holders
 
     def is_full(self, name: str) -> bool:
         """Return whether the task has reached its own `max_parallel` limit."""
         limit = self.dag.tasks[name].max_parallel
         return bool(limit) and self.tasks[name].active >= limit
 
-    def ask_places(self, name: str, numbers: Sequence[int]) -> Placed:
+    def request_slots(self, name: str, numbers: Sequence[int]) -> SchedulableItems:
         """Request `max_parallel` slots for newly ready items. Return the items that can be scheduled now."""
         if not self.is_bounded(name):
             return [(name, numbers)]
         task = self.tasks[name]
         if not task.backlog:
             task.backlog = deque()
-            heappush(self.behind, self.dag.vertices[name].order)
+            heappush(self.backlogged, self.dag.vertices[name].order)
         task.backlog.extend(numbers)
         return self._grant_slots()
 
-    def take_place(self, name: str, number: int) -> None:
+    def take_slot(self, name: str, number: int) -> None:
         """Assign a `max_parallel` slot without checking the limit, e.g. for an item that is already running."""
         if self.is_bounded(name):
-            self.placed.add((self.dag.vertices[name].order, number))
+            self.slot_holders.add((self.dag.vertices[name].order, number))
             self.tasks[name].active += 1
 
-    def give_place(self, name: str, number: int) -> Placed:
+    def release_slot(self, name: str, number: int) -> SchedulableItems:
         """Release the item's `max_parallel` slot, if it has one. Return the items that get a slot as a result."""
         slot = (self.dag.vertices[name].order, number)
-        if slot not in self.placed:
+        if slot not in self.slot_holders:
             return []
-        self.placed.remove(slot)
+        self.slot_holders.remove(slot)
         task = self.tasks[name]
         task.active -= 1
         if task.backlog:
-            heappush(self.behind, slot[0])
+            heappush(self.backlogged, slot[0])
         return self._grant_slots()
 
-    def despair(self, name: str) -> Placed:
+    def mark_infeasible(self, name: str) -> SchedulableItems:
         """Mark a task as unable to run on this cluster, and release the `max_parallel` slots of its ready items.
 
         Return the items to enqueue. They include this task's backlog, so that users can see why those items are
         pending.
         """
         task, order = self.tasks[name], self.dag.vertices[name].order
-        held = {(order, number) for number, item in enumerate(task.items) if item.state == "ready"} & self.placed
-        self.placed -= held
+        held = {(order, number) for number, item in enumerate(task.items) if item.state == "ready"} & self.slot_holders
+        self.slot_holders -= held
         task.active -= len(held)
         waiting = sorted(number for number in task.backlog or () if task.items[number].state == "ready")
         task.backlog = None
-        self.hopeless.add(order)
+        self.infeasible.add(order)
         return [(name, waiting), *self._grant_slots()]
 
-    def hope(self, name: str, ready: Sequence[int]) -> Placed:
+    def mark_feasible(self, name: str, ready: Sequence[int]) -> SchedulableItems:
         """Mark a task as able to run again, and request `max_parallel` slots for its ready items."""
-        self.hopeless.remove(self.dag.vertices[name].order)
-        return self.ask_places(name, ready)
+        self.infeasible.remove(self.dag.vertices[name].order)
+        return self.request_slots(name, ready)
 
     def drop_backlogs(self, names: Iterable[str]) -> None:
         """Stop the items of these aborted tasks from waiting for `max_parallel` slots."""
         for name in names:
             self.tasks[name].backlog = None
 
-    def forget_places(self) -> None:
-        self.placed, self.behind, self.hopeless = set(), [], set()
+    def clear_slots(self) -> None:
+        self.slot_holders, self.backlogged, self.infeasible = set(), [], set()
         for task in self.tasks.values():
             task.active, task.backlog = 0, None
 
-    def _grant_slots(self) -> Placed:
+    def _grant_slots(self) -> SchedulableItems:
         """Assign free `max_parallel` slots to tasks in file order, and to each task's items in FIFO order."""
-        granted: Placed = []
-        while self.behind and not self._is_at_limit():
-            order = heappop(self.behind)
+        granted: SchedulableItems = []
+        while self.backlogged and not self._is_at_limit():
+            order = heappop(self.backlogged)
             name = self.dag.names[order]
             task = self.tasks[name]
             numbers = []
             while task.backlog and not self.is_full(name) and not self._is_at_limit():
                 number = task.backlog.popleft()
                 if task.items[number].state == "ready":  # skip items that ended while waiting for a slot
-                    self.placed.add((order, number))
+                    self.slot_holders.add((order, number))
                     task.active += 1
                     numbers.append(number)
             if task.backlog and not self.is_full(name):
-                heappush(self.behind, order)
+                heappush(self.backlogged, order)
             if numbers:
                 granted.append((name, sorted(numbers)))
         return granted
 
     def _is_at_limit(self) -> bool:
         limit = self.dag.spec.max_parallel
-        return bool(limit) and len(self.placed) >= limit
+        return bool(limit) and len(self.slot_holders) >= limit
 
-    def has_room_for(self, name: str) -> bool:
+    def has_free_slot(self, name: str) -> bool:
         """Return whether a `max_parallel` slot is free for another item of the task."""
         return not self.is_full(name) and not self._is_at_limit()
 
@@ -380,6 +382,6 @@ def end_suspension(row: Workflow, at_ms: int) -> None:
     if len(suspensions) % 2 == 0:
         return  # the workflow was suspended by an older release that did not pause timers
     suspensions = (*suspensions, at_ms)
-    if len(suspensions) > 2 * SUSPENSIONS_COUNT:
+    if len(suspensions) > 2 * MAX_SUSPENSIONS:
         suspensions = (suspensions[0] + suspensions[2] - suspensions[1], *suspensions[3:])
     row.suspensions = suspensions

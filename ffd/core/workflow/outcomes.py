@@ -21,17 +21,17 @@ from typing import Final
 from ffd.core.model import Task as Row
 from ffd.core.spec import NeedOutcome, Task
 
-MEETS: Final[dict[NeedOutcome, frozenset[str]]] = {  # keyed by dependency condition
+SATISFYING_OUTCOMES: Final[dict[NeedOutcome, frozenset[str]]] = {  # keyed by dependency condition
     "success": frozenset({"succeeded", "allowed"}),
     "not-failed": frozenset({"succeeded", "allowed", "skipped"}),
     "failed": frozenset({"failed", "allowed"}),
     "done": frozenset({"succeeded", "allowed", "failed", "skipped", "blocked", "cancelled"}),
 }
 # A task that is skipped after one of these upstream outcomes has the outcome `blocked`.
-BLOCKS: Final[frozenset[str]] = frozenset({"failed", "blocked", "cancelled"})
+BLOCKING_OUTCOMES: Final[frozenset[str]] = frozenset({"failed", "blocked", "cancelled"})
 
 
-def end_of(task: Task, row: Row) -> str:
+def task_outcome(task: Task, row: Row) -> str:
     """Return the outcome that downstream dependencies are checked against, or the task's state if it has not ended."""
     if row.state == "failed" and task.allow_failure:
         return "allowed"

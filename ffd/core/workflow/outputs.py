@@ -25,15 +25,15 @@ from ffd.core.limits import Limits
 from ffd.core.spec import OutputType, Task
 
 SHOWN_CHARS = 200  # length of an invalid value quoted in a warning, which is the only record of the value
-ENDLESS = ("nan", "inf", "infinity")  # as printed by Python and C, e.g. when training diverges
-BESIDE_BYTES = 4  # the quotes, colon and comma around a JSON name and value
-ROOM_LEVELS = 32  # recursion depth reserved for enclosing containers and calls when a value is re-encoded
-MOST_LEVELS = 900  # every supported Python version can decode values of this depth
+NON_FINITE = ("nan", "inf", "infinity")  # as printed by Python and C, e.g. when training diverges
+JSON_ENTRY_OVERHEAD_BYTES = 4  # the quotes, colon and comma around a JSON name and value
+NESTING_HEADROOM = 32  # recursion depth reserved for enclosing containers and calls when a value is re-encoded
+MAX_NESTING_DEPTH = 900  # every supported Python version can decode values of this depth
 _json_bytes = msgspec.json.Encoder().encode
 _row_bytes = msgspec.msgpack.Encoder().encode
 
 
-class OutputFault(Exception):
+class OutputError(Exception):
     """A problem with a task output, with a message for the user.
 
     Attributes:
@@ -46,12 +46,12 @@ class OutputFault(Exception):
         super().__init__(message)
         self.field = field
         self.code = code
-        self.is_slip = is_slip
+        self.is_warning = is_slip
 
 
 def read_outputs(
     task: Task, pairs: Iterable[tuple[str, Any]], before: Mapping[str, Any], limits: Limits, *, is_text: bool = False
-) -> tuple[dict[str, Any], dict[str, OutputFault]]:
+) -> tuple[dict[str, Any], dict[str, OutputError]]:
     """Validate outputs, and return the values to commit and the problems, both keyed by output name.
 
     Undeclared outputs are kept unchanged. Values that have the wrong type or exceed a limit are discarded.
@@ -62,29 +62,29 @@ def read_outputs(
         is_text: Whether string values are raw text that must be parsed as the declared type.
     """
     values: dict[str, Any] = {}
-    problems: dict[str, OutputFault] = {}
+    problems: dict[str, OutputError] = {}
     total = len(_json_bytes(before))
     for name, value in dict(pairs).items():
         declared = task.outputs.get(name)
         try:
             typed = value if declared is None else _convert(name, value, declared, is_text)
-            size = _bounded_size(name, typed, limits) + len(name.encode()) + BESIDE_BYTES
+            size = _bounded_size(name, typed, limits) + len(name.encode()) + JSON_ENTRY_OVERHEAD_BYTES
             if total + size > limits.output_bytes:
                 raise _too_large(
                     f"output {name} brings the attempt's outputs to", total + size, "output_bytes", limits.output_bytes
                 )
-        except OutputFault as error:
+        except OutputError as error:
             problems[name] = error
             continue
         values[name] = typed
         total += size
         if declared is None:
             message = f"output {name} is not declared: the value is stored, but expressions cannot read it"
-            problems[name] = OutputFault(message, name, is_slip=True)
+            problems[name] = OutputError(message, name, is_slip=True)
     return values, problems
 
 
-def never_set(task: Task, given: Mapping[str, Any]) -> dict[str, str]:
+def missing_output_warnings(task: Task, given: Mapping[str, Any]) -> dict[str, str]:
     """Return a warning for each declared output that is missing from `given`, keyed by output name."""
     templates = {False: "output {} is declared, but was not set", True: "artifact {} was not registered"}
     return {name: templates[task.is_artifact(name)].format(name) for name in task.outputs if name not in given}
@@ -94,25 +94,25 @@ def _bounded_size(name: str, value: Any, limits: Limits) -> int:
     try:
         size = size_bytes(value)
     except ValueError as error:
-        raise OutputFault(f"output {name} {error}", name) from None
+        raise OutputError(f"output {name} {error}", name) from None
     if size > limits.output_value_bytes:
         raise _too_large(f"output {name} is", size, "output_value_bytes", limits.output_value_bytes)
     return size
 
 
-def _too_large(prefix: str, size: int, limit: str, maximum: int) -> OutputFault:
-    return OutputFault(f"{prefix} {size:,} bytes, more than limits.{limit} ({maximum:,})", f"limits.{limit}", "limit")
+def _too_large(prefix: str, size: int, limit: str, maximum: int) -> OutputError:
+    return OutputError(f"{prefix} {size:,} bytes, more than limits.{limit} ({maximum:,})", f"limits.{limit}", "limit")
 
 
 def size_bytes(value: Any) -> int:
     """Return the size of the value as JSON. Raise `ValueError` if it cannot be stored or sent in a response."""
     wrapped = value
-    for _ in range(ROOM_LEVELS):
+    for _ in range(NESTING_HEADROOM):
         wrapped = [wrapped]
     try:
         _row_bytes(wrapped)
         text = _json_bytes(value)
-        if text.count(b"[") + text.count(b"{") > MOST_LEVELS and _is_deeper(value, MOST_LEVELS):
+        if text.count(b"[") + text.count(b"{") > MAX_NESTING_DEPTH and _is_deeper(value, MAX_NESTING_DEPTH):
             raise RecursionError
         return len(text)
     except OverflowError:
@@ -140,9 +140,9 @@ def _convert(name: str, value: Any, declared: OutputType, is_text: bool) -> Any:
         text = repr(value)
         excerpt = text if len(text) <= SHOWN_CHARS else text[: SHOWN_CHARS - 3] + "..."
         message = f"output {name} is declared as {declared}"
-        if declared == "float" and str(value).strip().lower().lstrip("+-") in ENDLESS:
+        if declared == "float" and str(value).strip().lower().lstrip("+-") in NON_FINITE:
             message = f"output {name} was discarded: JSON does not support NaN or infinity"
-        raise OutputFault(f"{message}, got {excerpt}", name, is_slip=True) from None
+        raise OutputError(f"{message}, got {excerpt}", name, is_slip=True) from None
 
 
 def _string(value: Any) -> str:

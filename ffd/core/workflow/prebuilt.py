@@ -11,7 +11,7 @@ from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.live import LiveTask, new_tasks
 
 
-class Draft:
+class PrebuiltWorkflow:
     """The precomputed data for one workflow submission.
 
     Attributes:
@@ -24,6 +24,6 @@ class Draft:
     def __init__(self, spec: Spec, row: bytes) -> None:
         self.dag = Dag(spec)
         self.dag.requests()
-        self.dag.tails()
+        self.dag.critical_paths()
         self.row = row
         self.tasks: dict[str, LiveTask] = new_tasks(self.dag)

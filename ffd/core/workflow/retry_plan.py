@@ -25,7 +25,7 @@ from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.spec_diff import SpecDiff
 from ffd.errors import Refusal
 
-WANTED: Final = ("input", "expression")  # failure causes that can result from a missing upstream output
+MISSING_INPUT_CAUSES: Final = ("input", "expression")  # failure causes that can result from a missing upstream output
 
 
 class RetryPlan(msgspec.Struct, frozen=True):
@@ -46,19 +46,19 @@ class RetryPlan(msgspec.Struct, frozen=True):
         return dict.fromkeys((*self.waiting, *(name for name, _ in self.partly)))
 
 
-def plan_retry(live: LiveWorkflow, mended: SpecDiff | None = None) -> RetryPlan:
-    """Plan the retry of a finished workflow. `mended` describes the changes in an updated workflow file.
+def plan_retry(live: LiveWorkflow, diff: SpecDiff | None = None) -> RetryPlan:
+    """Plan the retry of a finished workflow. `diff` describes the changes in an updated workflow file.
 
     Raise `Refusal` with the code `conflict` if the workflow succeeded and no task needs to run again.
     """
-    plan = _build_plan(live, mended.dag, mended.changed) if mended else _build_plan(live, live.dag, frozenset())
+    plan = _build_plan(live, diff.dag, diff.changed) if diff else _build_plan(live, live.dag, frozenset())
     if live.row.state == "succeeded" and not plan.names():
         message = f"{live.row.handle} succeeded: there is nothing to retry"
         raise Refusal(message, code="conflict", hint="to rerun the whole workflow, submit it again")
-    if mended is None:
+    if diff is None:
         return plan
     reset_anyway = _build_plan(live, live.dag, frozenset()).waiting
-    dropped = (name for name in (*plan.waiting, *mended.gone) if name in live.tasks and name not in reset_anyway)
+    dropped = (name for name in (*plan.waiting, *diff.gone) if name in live.tasks and name not in reset_anyway)
     lost = tuple(name for name in dropped if _has_results(live.tasks[name]))
     return RetryPlan(plan.waiting, plan.partly, lost)
 
@@ -71,7 +71,7 @@ def _build_plan(live: LiveWorkflow, dag: Dag, changed: frozenset[str]) -> RetryP
     """Select the tasks of `dag` to rerun. Tasks in `changed`, which includes new tasks, always start over."""
     states = {name: "changed" if name in changed else live.tasks[name].row.state for name in dag.names}
     candidates = [name for name, state in states.items() if state in ("failed", "cancelled", "changed")]
-    required = [name for name in candidates if states[name] != "failed" or not dag.is_excused(name)]
+    required = [name for name in candidates if states[name] != "failed" or not dag.is_failure_allowed(name)]
     roots = required or candidates
     if not roots:
         return RetryPlan() if live.row.state == "succeeded" else RetryPlan(dag.finally_names)
@@ -103,7 +103,7 @@ def _failed_producers(live: LiveWorkflow, dag: Dag, name: str) -> Iterable[str]:
     These dependencies must run again despite `allow_failure`, or the task could never succeed.
     """
     cause = live.tasks[name].row.cause
-    if cause is None or cause.kind not in WANTED:
+    if cause is None or cause.kind not in MISSING_INPUT_CAUSES:
         return ()
     return [need.task for need in dag.tasks[name].needs if live.tasks[need.task].row.state == "failed"]
 
@@ -119,7 +119,7 @@ def _add_downstream(dag: Dag, rerun: dict[str, None]) -> None:
 # --------------------------------------------------------------------------------------------------------------- errors
 
 
-def not_ended(row: Workflow) -> Refusal:
+def not_finished_error(row: Workflow) -> Refusal:
     return Refusal(f"{row.handle} is {row.state}: only a finished workflow can be retried", code="conflict")
 
 

@@ -18,7 +18,7 @@ from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.live import LiveWorkflow
 
 # These fields affect only how a task is run, so changing them does not discard its results.
-HOW: Final = (
+EXECUTION_FIELDS: Final = (
     "line", "resources", "retry", "timeouts", "max_parallel", "allow_failure", "template", "secrets", "cache",
     "approve",
 )  # fmt: skip
@@ -59,7 +59,7 @@ _MISSING = object()
 
 def _comparable(task: Task) -> Task:
     """Return the task with its execution settings reset to their defaults, so that comparisons ignore them."""
-    return msgspec.structs.replace(task, **{name: getattr(_DEFAULT_TASK, name) for name in HOW})
+    return msgspec.structs.replace(task, **{name: getattr(_DEFAULT_TASK, name) for name in EXECUTION_FIELDS})
 
 
 _DEFAULT_TASK = Task("plain", "run")

@@ -112,7 +112,7 @@ class _File(msgspec.Struct, forbid_unknown_fields=True):
     token: tuple[_Entry, ...] = ()
 
 
-def closed_to(owner: int) -> int:
+def forbidden_mode_bits(owner: int) -> int:
     """Return the permission bits that must not be set on a secret file owned by the UID `owner`.
 
     Group read access is allowed if root owns the file and this process is not root, because Kubernetes mounts secrets
@@ -163,7 +163,7 @@ class TokenAuth:
                 stamp = (status.st_ino, status.st_mtime_ns, status.st_size)
                 if stamp == self._stamp:
                     return
-                if stat.S_IMODE(status.st_mode) & closed_to(status.st_uid):
+                if stat.S_IMODE(status.st_mode) & forbidden_mode_bits(status.st_uid):
                     raise WrongSettings(f"{self._path} is accessible to other users", hint=f"chmod 600 {self._path}")
                 if status.st_size > MAX_FILE_BYTES:
                     raise WrongSettings(f"{self._path} is larger than {MAX_FILE_BYTES} bytes")

@@ -26,12 +26,12 @@ import anyio.to_thread
 
 from ffd.core.model import AttemptId
 from ffd.plugins.file_io import Disk
-from ffd.plugins.logs.inotify import Changes
+from ffd.plugins.logs.inotify import FileWatcher
 from ffd.plugins.ports import Chunk
 
-LOOK_S = 0.05  # Polling interval for a log that does not exist yet.
-LOOK_MOST_S = 0.25  # Polling interval when change notifications are unavailable.
-AGE_MS = 20  # A file's mtime can lag by this much, because the kernel uses a coarse clock.
+MISSING_LOG_POLL_S = 0.05  # Polling interval for a log that does not exist yet.
+FALLBACK_POLL_S = 0.25  # Polling interval when change notifications are unavailable.
+MTIME_TOLERANCE_MS = 20  # A file's mtime can lag by this much, because the kernel uses a coarse clock.
 TIMES = re.compile(rb"^(\d+) (\d+)\n", re.MULTILINE)  # Skips partial lines left by a full disk.
 
 
@@ -47,7 +47,7 @@ class FileLogs:
         self._root = os.path.abspath(logs_dir or f"{state_dir}/runs")
         self._disk = Disk(is_shared=logs_dir is not None)
         self._uses_inotify = logs_dir is None  # inotify does not report writes from other machines.
-        self._watcher: Changes | None = None  # Created on first use.
+        self._watcher: FileWatcher | None = None  # Created on first use.
 
     async def read(self, attempt: AttemptId, rank: int, offset: int, limit_bytes: int) -> Chunk:
         return await self._disk.run(read, self._path(attempt, rank), offset, limit_bytes)
@@ -76,13 +76,13 @@ class FileLogs:
     async def _wait_for_change(self, path: str, offset: int) -> None:
         """Wait until the file may have grown beyond `offset` bytes."""
         if not self._uses_inotify:
-            await asyncio.sleep(LOOK_MOST_S)
+            await asyncio.sleep(FALLBACK_POLL_S)
             return
         if self._watcher is None:
-            self._watcher = Changes()
-        changed = self._watcher.next_of(path)
+            self._watcher = FileWatcher()
+        changed = self._watcher.next_change(path)
         if changed is None:
-            await asyncio.sleep(LOOK_MOST_S if os.path.exists(path) else LOOK_S)
+            await asyncio.sleep(FALLBACK_POLL_S if os.path.exists(path) else MISSING_LOG_POLL_S)
         elif _size(path) <= offset:  # Check again, because the file may have grown before the watch started.
             await changed
 
@@ -184,7 +184,7 @@ def _offset_at(path: str, at_ms: int) -> int:
         status = os.stat(f"{path}.log")
     except FileNotFoundError:
         return 0
-    if status.st_mtime_ns // 1_000_000 + AGE_MS < at_ms:
+    if status.st_mtime_ns // 1_000_000 + MTIME_TOLERANCE_MS < at_ms:
         return status.st_size
     return max((int(size) for sampled_at_ms, size in _times(path) if int(sampled_at_ms) <= at_ms), default=0)
 

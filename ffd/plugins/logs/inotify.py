@@ -12,7 +12,7 @@ _EVENT = struct.Struct("iIII")  # struct inotify_event: watch, mask, cookie, nam
 _READ_BYTES = 64 << 10
 
 
-class Changes:
+class FileWatcher:
     """An inotify instance attached to the running event loop."""
 
     def __init__(self) -> None:
@@ -25,7 +25,7 @@ class Changes:
         if self._fd >= 0:
             self._loop.add_reader(self._fd, self._on_readable)
 
-    def next_of(self, path: str) -> asyncio.Future[None] | None:
+    def next_change(self, path: str) -> asyncio.Future[None] | None:
         """Return a future that completes on the next write to `path`. Cancel the future to stop waiting.
 
         Returns None if the file does not exist, inotify is unavailable or the kernel's `max_user_watches` limit is

@@ -22,10 +22,10 @@ import msgspec
 
 from ffd.core.spec import ARTIFACT, SCHEME
 
-MOST_BYTES = 64 << 10  # Maximum size of the artifact lines at the end of an output file.
+MAX_ARTIFACT_LINES_BYTES = 64 << 10  # Maximum size of the artifact lines at the end of an output file.
 UNKNOWN = "-"
 # Messages for the error codes that the wrapper writes in place of an artifact's size.
-FAULTS = {
+ERROR_MESSAGES = {
     "missing": "{0} does not exist; make the task write to $FFD_ARTIFACT_{1}, or correct the artifact's `path`",
     "unset": "{0} is not set in the task's environment; use a different `path`",
     "unread": "cannot read {0}; see the task's log for details",
@@ -93,7 +93,7 @@ if command -v sha256sum; then sha=sha256sum; elif command -v shasum; then sha='s
 """
 
 
-class Registered(msgspec.Struct, frozen=True):
+class ParsedArtifacts(msgspec.Struct, frozen=True):
     """The artifacts parsed from a task's output file.
 
     Attributes:
@@ -109,7 +109,7 @@ class Registered(msgspec.Struct, frozen=True):
     rest: bytes
 
 
-def registering(
+def wrap_with_artifacts(
     command: Sequence[str], places: dict[str, str], idle_ms: int, kept: Sequence[str] | None = None
 ) -> tuple[str, ...]:
     """Wrap a command in a shell script that registers its artifacts. Return it unchanged if there are none.
@@ -147,17 +147,17 @@ def _export_lines(name: str, value: str) -> list[str]:
     return [*unset, f"place {name} {''.join(words)}"]
 
 
-def registered(data: bytes) -> Registered:
+def parse_artifacts(data: bytes) -> ParsedArtifacts:
     """Parse the artifact lines in an output file. `data` may be the whole file or only its end."""
     values: dict[str, dict[str, Any]] = {}
     error = warning = ""
     for fields in _LINE.findall(data) if ARTIFACT.encode() in data else ():
         name, size, sha256, uri = (part.decode(errors="replace") for part in fields)
-        if size in FAULTS:
-            error = f"artifact {name}: {FAULTS[size].format(uri, name)}"
+        if size in ERROR_MESSAGES:
+            error = f"artifact {name}: {ERROR_MESSAGES[size].format(uri, name)}"
             continue
         metadata = {"size": int(size) if size.isdecimal() else UNKNOWN, "sha256": sha256}
         values[name] = {"uri": uri, **{key: value for key, value in metadata.items() if value != UNKNOWN}}
         if size != UNKNOWN and sha256 == UNKNOWN:
             warning = f"artifact {name} has no checksum because neither sha256sum nor shasum is on the task's PATH"
-    return Registered(values, error, warning, _LINE.sub(b"", data) if values or error else data)
+    return ParsedArtifacts(values, error, warning, _LINE.sub(b"", data) if values or error else data)

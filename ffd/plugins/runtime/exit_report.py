@@ -12,10 +12,10 @@ import msgspec
 
 from ffd.core.model import AttemptId
 from ffd.core.reports import LaunchFailed, ReplicaExited
-from ffd.plugins.runtime.artifacts import MOST_BYTES, registered
+from ffd.plugins.runtime.artifacts import MAX_ARTIFACT_LINES_BYTES, parse_artifacts
 
 TAIL_LINES_COUNT = 20
-NOT_THE_FILES_FAULT = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EIO})
+TRANSIENT_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EIO})
 # Launch errors that are caused by the task's definition.
 USERS_ERRNOS = {
     errno.E2BIG: "the task's arguments and environment exceed the system's size limit; pass large values in `files`",
@@ -126,11 +126,11 @@ def read_outputs(path: str, limit_bytes: int) -> Outputs:
     except FileNotFoundError:
         return Outputs()
     except OSError as error:
-        if error.errno in NOT_THE_FILES_FAULT:
+        if error.errno in TRANSIENT_ERRNOS:
             raise
         return Outputs(fault=f"cannot read $FFD_OUTPUT: {error.strerror}")
     if len(data) > limit_bytes:
-        end = _read(path, MOST_BYTES, is_tail=True)
+        end = _read(path, MAX_ARTIFACT_LINES_BYTES, is_tail=True)
         return parse_outputs(end, f"$FFD_OUTPUT is larger than {limit_bytes} bytes (limits.output_bytes)")
     return parse_outputs(data)
 
@@ -140,7 +140,7 @@ def parse_outputs(data: bytes, fault: str = "") -> Outputs:
 
     If the caller passes an error message in `fault`, `data` is only the end of the file and only artifacts are parsed.
     """
-    artifacts = registered(data)
+    artifacts = parse_artifacts(data)
     outputs = Outputs(fault=fault) if fault else _parse(artifacts.rest)
     if artifacts.rest is data:
         return outputs

@@ -23,11 +23,11 @@ import msgspec
 
 from ffd.plugins.runtime.sparse_files import punch_hole
 
-LOOK_LEAST_S, LOOK_MOST_S = 0.05, 0.5
-LOOKS_PER_FILL = 8  # Number of checks in the time that the fastest log needs to reach the limit.
+MIN_CHECK_INTERVAL_S, MAX_CHECK_INTERVAL_S = 0.05, 0.5
+CHECKS_PER_FILL = 8  # Number of checks in the time that the fastest log needs to reach the limit.
 BLOCK_BYTES = 4096
-LEAST_BYTES = 16 * BLOCK_BYTES  # Smaller limits are raised to this value.
-NOTE_MS = 1_000  # Minimum interval between entries in a timestamp index.
+MIN_LIMIT_BYTES = 16 * BLOCK_BYTES  # Smaller limits are raised to this value.
+INDEX_INTERVAL_MS = 1_000  # Minimum interval between entries in a timestamp index.
 TIMES_BYTES = 32 << 10  # Maximum size of a timestamp index (about 1,000 entries).
 
 
@@ -50,7 +50,7 @@ class LogTruncator:
     """A background monitor that limits each log to `log_bytes` of disk space."""
 
     def __init__(self, log_bytes: int) -> None:
-        self._log_bytes = max(log_bytes, LEAST_BYTES)
+        self._log_bytes = max(log_bytes, MIN_LIMIT_BYTES)
         self._logs: dict[str, Log] = {}
         self._task: asyncio.Task[None] | None = None
 
@@ -73,19 +73,19 @@ class LogTruncator:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _monitor(self) -> None:
-        interval_s = LOOK_LEAST_S
+        interval_s = MIN_CHECK_INTERVAL_S
         while self._logs:
             await asyncio.sleep(interval_s)
-            max_growth = await anyio.to_thread.run_sync(look_at_all, list(self._logs.values()), self._log_bytes)
+            max_growth = await anyio.to_thread.run_sync(check_logs, list(self._logs.values()), self._log_bytes)
             fill_s = interval_s * self._log_bytes / max(max_growth, 1)
-            interval_s = min(max(fill_s / LOOKS_PER_FILL, LOOK_LEAST_S), LOOK_MOST_S)
+            interval_s = min(max(fill_s / CHECKS_PER_FILL, MIN_CHECK_INTERVAL_S), MAX_CHECK_INTERVAL_S)
 
 
 def _now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def look_at_all(logs: list[Log], log_bytes: int) -> int:
+def check_logs(logs: list[Log], log_bytes: int) -> int:
     """Truncate oversized logs and update the timestamp indexes.
 
     Return the largest number of bytes by which any log has grown since the last check.
@@ -96,12 +96,16 @@ def look_at_all(logs: list[Log], log_bytes: int) -> int:
         max_growth = max(max_growth, size - log.size_bytes)
         log.size_bytes = size
         at_ms = _now_ms()  # Read the clock after the size, so that all of those bytes predate the timestamp.
-        if size != log.noted_bytes and at_ms - log.noted_at_ms >= NOTE_MS and note(log.path, at_ms, size):
+        if (
+            size != log.noted_bytes
+            and at_ms - log.noted_at_ms >= INDEX_INTERVAL_MS
+            and record_timestamp(log.path, at_ms, size)
+        ):
             log.noted_at_ms, log.noted_bytes = at_ms, size
     return max_growth
 
 
-def note(log: str, at_ms: int, size_bytes: int) -> bool:
+def record_timestamp(log: str, at_ms: int, size_bytes: int) -> bool:
     """Append a timestamp and size to a log's timestamp index. Return False if the write fails."""
     path = f"{log.removesuffix('.log')}.times"
     try:

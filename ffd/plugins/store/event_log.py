@@ -41,7 +41,7 @@ from ffd.errors import Fenced, WrongSettings
 from ffd.plugins.ports import Batch, Head, StoryEntry, Verdict
 
 GENESIS = Head(0, bytes(32))  # The head of an empty store.
-FAULTS_COUNT = 100  # Maximum number of problems that a Verdict lists. Further problems are only counted.
+MAX_REPORTED_PROBLEMS = 100  # Maximum number of problems that a Verdict lists. Further problems are only counted.
 
 
 class SpecStored(Event, frozen=True, gc=False):
@@ -149,12 +149,12 @@ def commit_of(batch: Batch, entries: Sequence[Entry], previous: bytes) -> Commit
     return Commit(batch.number, batch.epoch, batch.at_ms, len(entries), payload, digest)
 
 
-def is_same(last: Commit, batch: Batch, entries: Sequence[Entry]) -> bool:
+def is_already_committed(last: Commit, batch: Batch, entries: Sequence[Entry]) -> bool:
     """Return whether the batch is already stored as `last`, which happens when a successful commit is retried."""
     return (last.number, last.epoch) == (batch.number, batch.epoch) and last.payload == _payload_digest(entries)
 
 
-def follow(last: Commit | None, batch: Batch) -> bytes:
+def previous_digest(last: Commit | None, batch: Batch) -> bytes:
     """Return the digest of the commit before `batch`. Raise Fenced if the batch does not directly follow `last`."""
     head = last.head if last else GENESIS
     if batch.number != head.number + 1:
@@ -169,7 +169,7 @@ def fenced(epoch: int, current: int) -> Fenced:
     )
 
 
-def vanished(workflow: int) -> Fenced:
+def workflow_deleted_error(workflow: int) -> Fenced:
     """Build the error for reopening a workflow that the retention policy has already deleted."""
     return Fenced(f"workflow {workflow} has been deleted by the retention policy", hint="load the state again")
 
@@ -212,7 +212,7 @@ def _commit_digest(previous: bytes, epoch: int, number: int, at_ms: int, payload
 # ------------------------------------------------------------------------------------------------------- reading
 
 
-def story_entry(entry: Entry, spec_row: bytes | None, after: tuple[int, int]) -> StoryEntry | None:
+def decode_entry(entry: Entry, spec_row: bytes | None, after: tuple[int, int]) -> StoryEntry | None:
     """Decode a stored entry, keeping only the events after position `after`. Return None if no events remain.
 
     `spec_row` is the encoded spec that the entry adds, if any. Raises msgspec.DecodeError if the entry is corrupt.
@@ -250,8 +250,8 @@ class Audit:
         self._problems: list[str] = []
         self._omitted_count = 0
 
-    def fault(self, text: str) -> None:
-        if len(self._problems) < FAULTS_COUNT:
+    def add_problem(self, text: str) -> None:
+        if len(self._problems) < MAX_REPORTED_PROBLEMS:
             self._problems.append(text)
         else:
             self._omitted_count += 1
@@ -267,44 +267,46 @@ class Audit:
             previous = last.digest
             if commit.number != last.number + 1:
                 previous = None
-                self.fault(f"commits {last.number + 1} to {commit.number - 1} are missing")
+                self.add_problem(f"commits {last.number + 1} to {commit.number - 1} are missing")
             if commit.epoch < last.epoch:
-                self.fault(f"{where} has epoch {commit.epoch}, which is lower than the previous commit's epoch")
+                self.add_problem(f"{where} has epoch {commit.epoch}, which is lower than the previous commit's epoch")
         if previous is not None:
             expected = _commit_digest(previous, commit.epoch, commit.number, commit.at_ms, commit.payload)
             if expected != commit.digest:
-                self.fault(f"{where} does not match its digest")
+                self.add_problem(f"{where} does not match its digest")
         if len(entries) > commit.entries:
-            self.fault(f"{where} has {len(entries)} event log entries, but was written with only {commit.entries}")
+            self.add_problem(
+                f"{where} has {len(entries)} event log entries, but was written with only {commit.entries}"
+            )
         elif len(entries) == commit.entries and _payload_digest(entries) != commit.payload:
-            self.fault(f"the event log entries of {where} do not match the commit's payload digest")
+            self.add_problem(f"the event log entries of {where} do not match the commit's payload digest")
         for entry in entries:
             self.entry(entry)
         self._last = commit
         self._commits += 1
 
-    def early(self, entry: Entry) -> None:
+    def check_early_entry(self, entry: Entry) -> None:
         """Check an entry that precedes the oldest stored commit. Such an entry must not belong to a workflow."""
         if entry.workflow:
-            self.stray(entry)
+            self.report_orphan_entry(entry)
         else:
             self.entry(entry)
 
-    def stray(self, entry: Entry) -> None:
+    def report_orphan_entry(self, entry: Entry) -> None:
         """Report an entry whose commit is missing."""
-        self.fault(f"commit {entry.number} is missing, but its event log entry at event {entry.index} exists")
+        self.add_problem(f"commit {entry.number} is missing, but its event log entry at event {entry.index} exists")
 
     def entry(self, entry: Entry) -> None:
         """Check that an entry matches its digest, can be decoded and refers only to intact specs."""
         where = f"the event log entry at commit {entry.number}, event {entry.index}"
         digest = _entry_digest(entry.number, entry.index, entry.workflow, entry.at_ms, entry.count, entry.events)
         if digest != entry.digest:
-            self.fault(f"{where} does not match its digest")
+            self.add_problem(f"{where} does not match its digest")
             return
         try:
             events = _decode(entry.events)
         except msgspec.MsgspecError as error:
-            self.fault(f"{where} cannot be read: {error}")
+            self.add_problem(f"{where} cannot be read: {error}")
             return
         self._events += len(events)
         for event in events:
@@ -314,9 +316,9 @@ class Audit:
     def _check_spec(self, event: SpecStored, where: str) -> None:
         row = self._spec_row(event.digest)
         if row is None:
-            self.fault(f"{where} adds workflow definition {event.digest}, which is missing")
+            self.add_problem(f"{where} adds workflow definition {event.digest}, which is missing")
         elif _short_digest(row) != event.row_digest:
-            self.fault(f"workflow definition {event.digest} does not match the digest in {where}")
+            self.add_problem(f"workflow definition {event.digest} does not match the digest in {where}")
 
     def verdict(self) -> Verdict:
         more = (f"and {self._omitted_count} more",) if self._omitted_count else ()

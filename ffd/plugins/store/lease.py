@@ -76,7 +76,7 @@ class Candidate:
         self._seen: tuple[int, int, int] = (0, 0, 0)  # The last observed (epoch, renewals, commit number).
         self._seen_at_ms = 0  # When those values were first observed.
 
-    def judge(self, row: LeaseRow, claim: Claim) -> LeaseRow | None:
+    def evaluate_claim(self, row: LeaseRow, claim: Claim) -> LeaseRow | None:
         """Return the lease row to write if `claim` can acquire or renew the lease, or None if another owner holds it.
 
         The same row gives the same result, so a store can call this before a transaction and again inside it.

@@ -171,7 +171,7 @@ class MemoryStore:
     async def hold(self, owner: str, address: str, ttl_ms: int, now_ms: int, epoch: int = 0) -> Lease | LeaseInfo:
         db = self._require_open()
         claim = Claim(owner, address, ttl_ms, now_ms, epoch)
-        new_row = self._candidate.judge(db.lease, claim)
+        new_row = self._candidate.evaluate_claim(db.lease, claim)
         if new_row is None:
             return db.lease.info()
         db.lease = new_row
@@ -209,11 +209,11 @@ class MemoryStore:
             raise event_log.fenced(batch.epoch, row.epoch)
         for workflow in event_log.reopened(batch):
             if workflow not in db.workflows:
-                raise event_log.vanished(workflow)
+                raise event_log.workflow_deleted_error(workflow)
         last = db.commits[-1] if db.commits else None
-        if last is not None and event_log.is_same(last, batch, entries):
+        if last is not None and event_log.is_already_committed(last, batch, entries):
             return last.head
-        commit = event_log.commit_of(batch, entries, event_log.follow(last, batch))
+        commit = event_log.commit_of(batch, entries, event_log.previous_digest(last, batch))
         self._failpoint("commit.written")
         db.write(batch, commit, entries)
         self._failpoint("commit.after")
@@ -265,7 +265,7 @@ class MemoryStore:
         for entry in entries[start:]:
             if len(results) >= limit:
                 break
-            decoded = event_log.story_entry(entry, db.specs.get(entry.spec), after)
+            decoded = event_log.decode_entry(entry, db.specs.get(entry.spec), after)
             if decoded is not None:
                 results.append(decoded)
         return results
@@ -277,7 +277,7 @@ class MemoryStore:
         entries = iter(db.entries)
         entry = next(entries, None)
         while entry is not None and entry.number < first:
-            audit.early(entry)
+            audit.check_early_entry(entry)
             entry = next(entries, None)
         for commit in db.commits:
             commit_entries = []

@@ -46,7 +46,7 @@ def prepare(directory: Path, database: Path) -> None:
         ) from error
 
 
-def lengthen(path: Path, size_bytes: int) -> None:
+def preallocate(path: Path, size_bytes: int) -> None:
     """Extend a file to `size_bytes` with zeros and sync it. On OSError, restore the original size and re-raise."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
     try:

@@ -9,19 +9,19 @@ To add a format, write a module for it and register it in `formats`. `ffd.simula
 """
 
 from ffd.simulate.trace.cells import LONGEST_S
-from ffd.simulate.trace.formats import FORMS, form_of
+from ffd.simulate.trace.formats import TRACE_FORMATS, format_of_header
 from ffd.simulate.trace.native import NAME
-from ffd.simulate.trace.reader import DEFAULT_PROJECT, ROWS_COUNT, read_csv, read_table
+from ffd.simulate.trace.reader import DEFAULT_PROJECT, MAX_ROWS, read_csv, read_table
 from ffd.simulate.trace.trace_format import Cluster
 
 __all__ = [
     "DEFAULT_PROJECT",
-    "FORMS",
     "LONGEST_S",
+    "MAX_ROWS",
     "NAME",
-    "ROWS_COUNT",
+    "TRACE_FORMATS",
     "Cluster",
-    "form_of",
+    "format_of_header",
     "read_csv",
     "read_table",
 ]

@@ -6,8 +6,8 @@ openb-pod-0022,4000,15258,1,220,,BE,Running,9679175,9973826,9679175
 
 from __future__ import annotations
 
-from ffd.simulate.trace.cells import instant_ms, whole
-from ffd.simulate.trace.trace_format import Cluster, Form, LeftOut, Row
+from ffd.simulate.trace.cells import parse_int, timestamp_ms
+from ffd.simulate.trace.trace_format import Cluster, Row, SkipRow, TraceFormat
 
 COLUMNS = {
     "name": "name",
@@ -24,20 +24,24 @@ COLUMNS = {
 
 def cells(row: Row, cluster: Cluster) -> Row:
     if not row["scheduled_time"]:
-        raise LeftOut("jobs that never started")
-    ran_ms = instant_ms("deletion_time", row["deletion_time"]) - instant_ms("scheduled_time", row["scheduled_time"])
-    gpus = whole("num_gpu", row["num_gpu"], 1_000) * whole("gpu_milli", row.get("gpu_milli") or "1000", 1_000) / 1_000
+        raise SkipRow("jobs that never started")
+    ran_ms = timestamp_ms("deletion_time", row["deletion_time"]) - timestamp_ms("scheduled_time", row["scheduled_time"])
+    gpus = (
+        parse_int("num_gpu", row["num_gpu"], 1_000)
+        * parse_int("gpu_milli", row.get("gpu_milli") or "1000", 1_000)
+        / 1_000
+    )
     return {
         "submit_s": row["creation_time"],
         "duration_s": str(max(0, ran_ms) / 1_000),
         "exit_code": "1" if row.get("pod_phase") == "Failed" else "0",
         "name": row.get("name", ""),
         "gpu_type": cluster.models(row.get("gpu_spec", "").split("|")) if gpus else "",
-        **cluster.held(gpus, whole("cpu_milli", row.get("cpu_milli") or "0", 999_999_999) / 1_000),
+        **cluster.resource_cells(gpus, parse_int("cpu_milli", row.get("cpu_milli") or "0", 999_999_999) / 1_000),
     }
 
 
-ALIBABA = Form(
+ALIBABA = TraceFormat(
     "alibaba",
     COLUMNS,
     marks=frozenset({"creation_time", "num_gpu"}),

@@ -16,7 +16,7 @@ _NUMBER = re.compile(r"[0-9]{1,9}(\.[0-9]*)?([eE]\+?[0-9]{1,2})?", re.ASCII)
 _CLOCK = re.compile(r"(?:(\d{1,5})-)?(?:(\d{1,5}):)?(\d{1,5}):(\d{1,2}(?:\.\d+)?)", re.ASCII)
 
 
-class Cell(Exception):
+class CellError(Exception):
     """An invalid cell in a trace. `column` is the column's name in the trace, or its native equivalent."""
 
     def __init__(self, column: str, message: str, hint: str = "") -> None:
@@ -24,7 +24,7 @@ class Cell(Exception):
         self.column, self.message, self.hint = column, message, hint
 
 
-def instant_ms(column: str, text: str) -> int:
+def timestamp_ms(column: str, text: str) -> int:
     """Parse a timestamp, given in seconds or as a date such as `2026-03-02T08:00:00`, into milliseconds."""
     try:
         seconds = float(text)
@@ -33,7 +33,7 @@ def instant_ms(column: str, text: str) -> int:
     if 0 <= seconds <= LATEST_S:
         return round(seconds * 1_000)
     hint = "if the values are milliseconds, divide them by 1000" if LATEST_S < seconds < math.inf else ""
-    raise Cell(column, f"expected a number of seconds from 0 to {LATEST_S:.0f}, got {text[:40]}", hint)
+    raise CellError(column, f"expected a number of seconds from 0 to {LATEST_S:.0f}, got {text[:40]}", hint)
 
 
 def _date_s(column: str, text: str) -> float:
@@ -42,7 +42,7 @@ def _date_s(column: str, text: str) -> float:
         date = datetime.fromisoformat(text.strip())
     except ValueError:
         hint = "write dates as 2026-03-02 08:00:00" if _DATE.search(text) else ""
-        raise Cell(column, f"expected a number of seconds, got `{text[:40]}`", hint) from None
+        raise CellError(column, f"expected a number of seconds, got `{text[:40]}`", hint) from None
     return (date if date.tzinfo else date.replace(tzinfo=UTC)).timestamp()
 
 
@@ -51,10 +51,10 @@ def date_ms(column: str, text: str) -> int:
 
     Small numbers are rejected, because Excel saves some dates as days since 1900 and these would pass for seconds.
     """
-    at_ms = instant_ms(column, text)
+    at_ms = timestamp_ms(column, text)
     if at_ms < EARLIEST_MS:
         hint = "write dates as 2026-03-02T08:00:00; in a spreadsheet, import the column as text"
-        raise Cell(column, f"expected a date, got `{text[:40]}`", hint)
+        raise CellError(column, f"expected a date, got `{text[:40]}`", hint)
     return at_ms
 
 
@@ -62,9 +62,9 @@ def seconds_ms(column: str, text: str) -> int:
     try:
         seconds = float(text)
     except ValueError:
-        raise Cell(column, f"expected a number of seconds, got `{text[:40]}`") from None
+        raise CellError(column, f"expected a number of seconds, got `{text[:40]}`") from None
     if not (math.isfinite(seconds) and 0 <= seconds <= LONGEST_S):
-        raise Cell(column, f"expected a number of seconds from 0 to {LONGEST_S:.0f}, got {text[:40]}")
+        raise CellError(column, f"expected a number of seconds from 0 to {LONGEST_S:.0f}, got {text[:40]}")
     return round(seconds * 1_000)
 
 
@@ -72,12 +72,12 @@ def clock_s(column: str, text: str) -> float:
     """Parse a duration such as `1-02:03:04` (days first), `02:03:04` or `03:04` into seconds."""
     match = _CLOCK.fullmatch(text.strip())
     if match is None:
-        raise Cell(column, f"expected a time such as 1-12:00:00, got `{text[:40]}`")
+        raise CellError(column, f"expected a time such as 1-12:00:00, got `{text[:40]}`")
     days, hours, minutes, seconds = (float(part or 0) for part in match.groups())
     return days * 86_400 + hours * 3_600 + minutes * 60 + seconds
 
 
-def whole(column: str, text: str, most: int) -> int:
+def parse_int(column: str, text: str, most: int) -> int:
     """Parse an integer from 0 to `most`.
 
     Also accepts `8E+00` and `8.0`. Pandas writes integers as floats if their column has empty cells.
@@ -85,10 +85,10 @@ def whole(column: str, text: str, most: int) -> int:
     text = text.strip()
     value = float(text) if _NUMBER.fullmatch(text) else 0.5
     if not value.is_integer() or value > most:
-        raise Cell(column, f"expected a whole number from 0 to {most}, got `{text[:40]}`")
+        raise CellError(column, f"expected a whole number from 0 to {most}, got `{text[:40]}`")
     return int(value)
 
 
-def one_line(text: str) -> str:
+def normalize_name(text: str) -> str:
     """Normalize a name: collapse whitespace, remove control characters and convert to Unicode NFC."""
     return unicodedata.normalize("NFC", _CONTROLS.sub("", " ".join(text.split())))

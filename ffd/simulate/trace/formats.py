@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ffd.simulate.trace.alibaba import ALIBABA
-from ffd.simulate.trace.native import OURS
+from ffd.simulate.trace.native import NATIVE
 from ffd.simulate.trace.sacct import SACCT
 from ffd.simulate.trace.swf import SWF
 from ffd.simulate.trace.table import column_name
-from ffd.simulate.trace.trace_format import Form
+from ffd.simulate.trace.trace_format import TraceFormat
 
-FORMS = {form.name: form for form in (OURS, SACCT, ALIBABA, SWF)}
+TRACE_FORMATS = {form.name: form for form in (NATIVE, SACCT, ALIBABA, SWF)}
 
 
-def form_of(header: Iterable[str]) -> Form | None:
+def format_of_header(header: Iterable[str]) -> TraceFormat | None:
     """Return the format whose identifying columns all appear in the header, or None if there is no such format."""
     names = {column_name(name) for name in header}
-    return next((form for form in FORMS.values() if form.marks and form.marks <= names), None)
+    return next((form for form in TRACE_FORMATS.values() if form.marks and form.marks <= names), None)

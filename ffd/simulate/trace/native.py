@@ -25,14 +25,14 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from ffd.simulate.trace.cells import Cell, whole
-from ffd.simulate.trace.trace_format import Cluster, Form, Row, each_of
+from ffd.simulate.trace.cells import CellError, parse_int
+from ffd.simulate.trace.trace_format import Cluster, Row, TraceFormat, gpus_per_replica
 
 NAME = "job"
 PER_ROW = ("submit_s", "duration_s", "exit_code")
 ALIASES = {"tenant": "project"}
 # The columns that define the task, each with the path of the field that it sets.
-PLACES: dict[str, tuple[str, ...]] = {
+FIELD_PATHS: dict[str, tuple[str, ...]] = {
     "gpus": ("resources", "gpus"),
     "gpus_per_replica": ("resources", "gpus"),
     "replicas": ("gang", "replicas"),
@@ -47,15 +47,15 @@ PLACES: dict[str, tuple[str, ...]] = {
     "retries": ("retry", "max"),
     "checkpoint": ("checkpoint",),
 }
-WHOSE = ("project", "name", "priority")
-COLUMNS = (*PER_ROW, *PLACES, *WHOSE)
+WORKFLOW_COLUMNS = ("project", "name", "priority")
+COLUMNS = (*PER_ROW, *FIELD_PATHS, *WORKFLOW_COLUMNS)
 NUMBERS = frozenset(COLUMNS) - {"gpu_type", "topology", "checkpoint", "project", "name"}
 TOPOLOGIES = ("any", "same-node", "nvlink", "same-rack")  # any other value names a topology level
 _INTEGER_LIMITS = {"replicas": 1_000_000, "min_replicas": 1_000_000, "retries": 1_000_000, "priority": 1_000}
 _FLAGS = {"true": True, "yes": True, "1": True, "1.0": True, "false": False, "no": False, "0": False, "0.0": False}
 _FRACTION = re.compile(r"0?\.[0-9]{1,6}", re.ASCII)
 
-OURS = Form(
+NATIVE = TraceFormat(
     "csv",
     {**{name: name for name in COLUMNS}, **ALIASES},
     marks=frozenset({"submit_s"}),
@@ -64,22 +64,22 @@ OURS = Form(
 )
 
 
-def task_of(cells: Row, cluster: Cluster, report: Callable[[Cell], None]) -> dict[str, Any]:
+def task_of(cells: Row, cluster: Cluster, report: Callable[[CellError], None]) -> dict[str, Any]:
     """Convert a row to a task definition in the workflow file format. Call `report` for each invalid cell."""
     task: dict[str, Any] = {}
-    for column, (*groups, field) in PLACES.items():
+    for column, (*groups, field) in FIELD_PATHS.items():
         if text := cells.get(column, "").strip():
             inner = task
             for group in groups:
                 inner = inner.setdefault(group, {})
             try:
                 inner[field] = value_of(column, text)
-            except Cell as error:
+            except CellError as error:
                 report(error)
                 inner[field] = None
     try:
         _split_gpus(cells, task, cluster.gpus)
-    except Cell as error:
+    except CellError as error:
         if task["resources"]["gpus"] is not None:  # otherwise the error was already reported above
             report(error)
     return task
@@ -88,12 +88,12 @@ def task_of(cells: Row, cluster: Cluster, report: Callable[[Cell], None]) -> dic
 def value_of(column: str, text: str) -> Any:
     """Convert a cell to the value of the corresponding workflow file field."""
     if column in _INTEGER_LIMITS:
-        return whole(column, text, _INTEGER_LIMITS[column])
+        return parse_int(column, text, _INTEGER_LIMITS[column])
     if column in ("gpus", "gpus_per_replica"):
         return _gpus(column, text)
     if column == "checkpoint":
         if text.lower() not in _FLAGS:
-            raise Cell(column, f"expected true or false, got `{text[:40]}`")
+            raise CellError(column, f"expected true or false, got `{text[:40]}`")
         return _FLAGS[text.lower()]
     if column == "gpu_type":
         return text.split("|")
@@ -108,7 +108,7 @@ def value_of(column: str, text: str) -> Any:
 def _gpus(column: str, text: str) -> int | float:
     """Parse a whole number of GPUs, or a fraction of one GPU such as 0.25."""
     text = text.strip()
-    return float(text) if _FRACTION.fullmatch(text) and float(text) else whole(column, text, 1_000_000)
+    return float(text) if _FRACTION.fullmatch(text) and float(text) else parse_int(column, text, 1_000_000)
 
 
 def _split_gpus(cells: Row, task: dict[str, Any], largest: int) -> None:
@@ -125,15 +125,15 @@ def _split_gpus(cells: Row, task: dict[str, Any], largest: int) -> None:
         per_replica = _gpus("gpus_per_replica", per_replica_text)
         replicas = replicas or max(1, int(gpus // (per_replica or 1)))
         if abs(per_replica * replicas - gpus) > 1e-6:
-            raise Cell(
+            raise CellError(
                 "gpus", f"the total of {gpus} GPUs does not match {replicas} replicas with {per_replica} GPUs each"
             )
     elif replicas:
         per_replica = gpus / replicas
         if gpus >= 1 and gpus % replicas:
-            raise Cell("gpus", f"{gpus} GPUs cannot be split into {replicas} equal replicas")
+            raise CellError("gpus", f"{gpus} GPUs cannot be split into {replicas} equal replicas")
     else:
-        per_replica = each_of(gpus, largest)
+        per_replica = gpus_per_replica(gpus, largest)
         replicas = round(gpus / per_replica) if per_replica else 1
     task.setdefault("resources", {})["gpus"] = (
         int(per_replica) if per_replica >= 1 or not per_replica else round(per_replica, 3)

@@ -17,18 +17,18 @@ from msgspec.structs import replace
 from ffd.core.document import Fault, compile_document
 from ffd.core.spec import Spec
 from ffd.plugins.simulated_task import Behaviour
-from ffd.simulate.diagnostics import FaultList, TooMany, did_you_mean
-from ffd.simulate.trace.cells import LONGEST_S, Cell, instant_ms, one_line, seconds_ms, whole
-from ffd.simulate.trace.formats import FORMS, form_of
-from ffd.simulate.trace.native import ALIASES, COLUMNS, NAME, NUMBERS, OURS, PER_ROW, PLACES, task_of, value_of
+from ffd.simulate.diagnostics import FaultList, TooManyErrors, did_you_mean
+from ffd.simulate.trace.cells import LONGEST_S, CellError, normalize_name, parse_int, seconds_ms, timestamp_ms
+from ffd.simulate.trace.formats import TRACE_FORMATS, format_of_header
+from ffd.simulate.trace.native import ALIASES, COLUMNS, FIELD_PATHS, NAME, NATIVE, NUMBERS, PER_ROW, task_of, value_of
 from ffd.simulate.trace.table import Table, column_name
-from ffd.simulate.trace.trace_format import Cluster, Form, LeftOut, Row
-from ffd.simulate.workload import Workload, declare
+from ffd.simulate.trace.trace_format import Cluster, Row, SkipRow, TraceFormat
+from ffd.simulate.workload import Workload, declare_durations
 
 NAMES_COUNT = 10_000  # maximum distinct job names; jobs with further names get the default name
-ROWS_COUNT = 20_000_000
+MAX_ROWS = 20_000_000
 DEFAULT_PROJECT = "default"
-KNOWN = frozenset(name for form in FORMS.values() for name in form.columns)
+KNOWN_COLUMNS = frozenset(name for form in TRACE_FORMATS.values() for name in form.columns)
 
 
 def read_csv(lines: Iterable[str], filename: str, *, node_gpus: int = 8, knows: bool = False) -> Workload:
@@ -42,7 +42,7 @@ def read_csv(lines: Iterable[str], filename: str, *, node_gpus: int = 8, knows: 
 
 
 def read_table(
-    lines: Iterable[str], filename: str, *, cluster: Cluster, form: Form | None = None, knows: bool = False
+    lines: Iterable[str], filename: str, *, cluster: Cluster, form: TraceFormat | None = None, knows: bool = False
 ) -> Workload:
     """Read a trace in any tabular format. Raise `InvalidInput` if it is invalid.
 
@@ -50,21 +50,23 @@ def read_table(
     duration in advance.
     """
     reader = _Reader(lines, filename, cluster, form, knows)
-    with suppress(TooMany):
+    with suppress(TooManyErrors):
         reader.read()
-    reader.faults.refuse()
+    reader.faults.raise_if_any()
     return reader.workload
 
 
 class _Reader:
-    def __init__(self, lines: Iterable[str], filename: str, cluster: Cluster, form: Form | None, knows: bool) -> None:
+    def __init__(
+        self, lines: Iterable[str], filename: str, cluster: Cluster, form: TraceFormat | None, knows: bool
+    ) -> None:
         self.faults = FaultList(filename)
         self.workload = Workload(begins_with_first=True)
         self._cluster = cluster
         self._declare_durations = knows
-        self._format = form or OURS
+        self._format = form or NATIVE
         self._has_explicit_format = form is not None
-        self._table = Table(lines, KNOWN, has_header=not self._format.header)
+        self._table = Table(lines, KNOWN_COLUMNS, has_header=not self._format.header)
         self._header: list[str] = list(self._format.header)
         self._first_ms = -1  # submission time of the first row
         self._templates: dict[tuple[Any, ...], int] = {}
@@ -84,12 +86,12 @@ class _Reader:
             for row in rows:
                 try:
                     self._add_job(self._convert_row(row))
-                except LeftOut as reason:
+                except SkipRow as reason:
                     skipped[str(reason)] += 1
-                except Cell as cell_error:
+                except CellError as cell_error:
                     self._report(cell_error)
         except csv.Error as error:
-            self._report(Cell("", f"invalid CSV: {error}"))
+            self._report(CellError("", f"invalid CSV: {error}"))
         if not (len(self.workload) or skipped or self.faults.count):
             self.faults.add(Fault("the trace contains no jobs", line=1, column=1))
         if skipped:
@@ -102,34 +104,35 @@ class _Reader:
     def _read_header(self, names: list[str] | None) -> None:
         if names is None:
             hint = f"the first line must name the columns: {', '.join(COLUMNS[:4])}, ..."
-            self._report(Cell("", "the file is empty", hint))
+            self._report(CellError("", "the file is empty", hint))
             return
         if not self._has_explicit_format:
-            self._format = form_of(names) or OURS
+            self._format = format_of_header(names) or NATIVE
         self._header = [column_name(name) for name in names]
-        if self._format is OURS:
+        if self._format is NATIVE:
             self._header = [ALIASES.get(name, name) for name in self._header]
             self._check_native_header(names)
         missing = [group for group in self._format.needs if not set(group) & set(self._header)]
         if missing and self._format.hint:
             columns = ", ".join(" or ".join(group) for group in missing)
-            self._report(Cell("", f"missing required columns: {columns}", self._format.hint))
+            self._report(CellError("", f"missing required columns: {columns}", self._format.hint))
             return
         for group in missing:
             hint = did_you_mean(group[0], [name for name in names if name.strip()])
-            self._report(Cell("", f"missing required column `{group[0]}`", hint))
+            self._report(CellError("", f"missing required column `{group[0]}`", hint))
 
     def _check_native_header(self, names: list[str]) -> None:
         """Report duplicate and apparently misspelled columns. Other unknown columns are ignored with a note."""
         ignored = []
         for at, (name, normalized) in enumerate(zip(names, self._header, strict=True)):
             if normalized in COLUMNS and normalized in self._header[:at]:
-                self._report(Cell(normalized, f"the column `{normalized}` appears twice"), at)
+                self._report(CellError(normalized, f"the column `{normalized}` appears twice"), at)
             elif normalized and normalized not in COLUMNS:
                 hint = did_you_mean(normalized, (*COLUMNS, *ALIASES))
                 if hint.startswith("did you mean"):
                     self._report(
-                        Cell(normalized, f"unknown column `{name.strip()}`", f"{hint} If not, remove the column"), at
+                        CellError(normalized, f"unknown column `{name.strip()}`", f"{hint} If not, remove the column"),
+                        at,
                     )
                 ignored.append(name.strip())
         if ignored:
@@ -144,8 +147,8 @@ class _Reader:
         elif surplus > 0 and not any(map(str.strip, row[len(self._header) :])):
             del row[len(self._header) :]
         if len(row) != len(self._header):
-            raise Cell("", f"expected {len(self._header)} cells in this row, got {len(row)}")
-        if self._format is not OURS:
+            raise CellError("", f"expected {len(self._header)} cells in this row, got {len(row)}")
+        if self._format is not NATIVE:
             return self._format.cells(dict(zip(self._header, map(str.strip, row), strict=True)), self._cluster)
         cells = dict(zip(self._header, row, strict=True))
         return {
@@ -159,8 +162,8 @@ class _Reader:
         try:
             at_ms = self._submit_time_ms(cells["submit_s"])
             length_ms = seconds_ms("duration_s", cells["duration_s"])
-            code = whole("exit_code", cells["exit_code"], 255) if cells.get("exit_code") else 0
-        except Cell as error:
+            code = parse_int("exit_code", cells["exit_code"], 255) if cells.get("exit_code") else 0
+        except CellError as error:
             self._report(error)
             self._report_remaining(cells, error.column)
             return
@@ -172,15 +175,15 @@ class _Reader:
             template = self._templates[key] = self._add_template(cells, length_ms)
         if template >= 0:
             self.workload.add(at_ms, template, Behaviour(length_ms, code) if code else length_ms)
-        if len(self.workload) > ROWS_COUNT:
-            raise Cell("", f"the trace exceeds the limit of {ROWS_COUNT} rows")
+        if len(self.workload) > MAX_ROWS:
+            raise CellError("", f"the trace exceeds the limit of {MAX_ROWS} rows")
 
     def _submit_time_ms(self, text: str) -> int:
-        at_ms = instant_ms("submit_s", text)
+        at_ms = timestamp_ms("submit_s", text)
         if self._first_ms < 0:
             self._first_ms = at_ms
         if abs(at_ms - self._first_ms) > LONGEST_S * 1_000:
-            raise Cell("submit_s", f"{text[:40]} is more than ten years away from the first row's submission time")
+            raise CellError("submit_s", f"{text[:40]} is more than ten years away from the first row's submission time")
         return at_ms
 
     def _report_remaining(self, cells: Row, reported: str) -> None:
@@ -191,17 +194,17 @@ class _Reader:
                     if column == "duration_s":
                         seconds_ms(column, cells[column])
                     elif cells[column]:
-                        whole(column, cells[column], 255)
-                except Cell as error:
+                        parse_int(column, cells[column], 255)
+                except CellError as error:
                     self._report(error)
         self._add_template(cells, 0)
 
-    def _report(self, error: Cell, at: int = -1) -> None:
+    def _report(self, error: CellError, at: int = -1) -> None:
         """Record an error at cell index `at`. Without an index, use the error's column or the start of the row."""
         column = error.column if error.column in self._header else self._format.source_of(error.column, self._header)
         if at < 0 and column in self._header:
             at = self._header.index(column)
-        line, position, text = self._table.place(at)
+        line, position, text = self._table.cell_position(at)
         self.faults.add(Fault(error.message, column, line, position, error.hint), text)
 
     # -------------------------------------------------------------------------------------------------- templates
@@ -217,28 +220,30 @@ class _Reader:
         if cells.get("priority", "").strip():
             try:
                 priority = value_of("priority", cells["priority"])
-            except Cell as error:
+            except CellError as error:
                 self._report(error)
         if self.faults.count > before:
             return -1
-        key = tuple(cells.get(column, "") for column in PLACES)
+        key = tuple(cells.get(column, "") for column in FIELD_PATHS)
         spec = self._specs.get(key)
         if spec is None:
             compiled = compile_document({"name": NAME, "tasks": {NAME: {"run": "true", **task}}})
             for compile_error in compiled.faults:
-                self._report(Cell(_column_of(compile_error.path, cells), compile_error.message, compile_error.hint))
+                self._report(
+                    CellError(_column_of(compile_error.path, cells), compile_error.message, compile_error.hint)
+                )
             if compiled.spec is None:
                 return -1
             spec = self._specs[key] = compiled.spec
         spec = replace(spec, name=self._name(cells.get("name", "")))
         if self._declare_durations:
-            spec = declare(spec, lambda task: length_ms)
-        project = one_line(cells.get("project", "")).strip("/")
-        return self.workload.shape(spec, project or DEFAULT_PROJECT, priority)
+            spec = declare_durations(spec, lambda task: length_ms)
+        project = normalize_name(cells.get("project", "")).strip("/")
+        return self.workload.add_template(spec, project or DEFAULT_PROJECT, priority)
 
     def _name(self, text: str) -> str:
         """Normalize a job's name. Names matter because the scheduler learns durations per name."""
-        name = one_line(text) or NAME
+        name = normalize_name(text) or NAME
         if name not in self._names and len(self._names) >= NAMES_COUNT:
             note = (
                 f"the trace has more than {NAMES_COUNT} distinct job names; additional names were replaced by `{NAME}`"
@@ -252,7 +257,7 @@ class _Reader:
 
 def _column_of(path: str, cells: Row) -> str:
     """Return the native column that sets the workflow field at `path`, or "" if there is none."""
-    for column, field_path in PLACES.items():
+    for column, field_path in FIELD_PATHS.items():
         if cells.get(column, "").strip() and path.startswith(".".join(("tasks", NAME, *field_path))):
             return column
     return ""

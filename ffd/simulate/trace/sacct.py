@@ -17,8 +17,8 @@
 
 from __future__ import annotations
 
-from ffd.simulate.trace.cells import Cell, clock_s, date_ms, whole
-from ffd.simulate.trace.trace_format import Cluster, Form, LeftOut, Row, limit_of
+from ffd.simulate.trace.cells import CellError, clock_s, date_ms, parse_int
+from ffd.simulate.trace.trace_format import Cluster, Row, SkipRow, TraceFormat, limit_of
 
 COLUMNS = {
     "jobid": "", "jobidraw": "",
@@ -38,12 +38,12 @@ FAILED = ("BOOT_FAIL", "DEADLINE", "FAILED", "NODE_FAIL", "OUT_OF_MEMORY", "PREE
 def cells(row: Row, cluster: Cluster) -> Row:
     job_id = row.get("jobid") or row.get("jobidraw", "")
     if "." in job_id:
-        raise LeftOut("job steps")
+        raise SkipRow("job steps")
     date_ms("submit", row["submit"])
     state = row.get("state", "").partition(" ")[0]  # the first word of e.g. `CANCELLED by 1000`
     duration_s = _duration_s(row)
     if row.get("start", "?") in NEVER or state == "PENDING" or (state == "CANCELLED" and not duration_s):
-        raise LeftOut("jobs that never started")
+        raise SkipRow("jobs that never started")
     resources = _parse_tres(row)
     gpus = resources.get("gres/gpu", 0) or sum(
         count for name, count in resources.items() if name.startswith("gres/gpu:")
@@ -57,20 +57,20 @@ def cells(row: Row, cluster: Cluster) -> Row:
         "name": row.get("jobname", ""),
         "timeout": limit_of(_limit_s(row), duration_s),
         "gpu_type": cluster.models(models) if gpus else "",
-        **cluster.held(gpus, resources.get("cpu", 0), resources.get("node", 0)),
+        **cluster.resource_cells(gpus, resources.get("cpu", 0), resources.get("node", 0)),
     }
 
 
 def _duration_s(row: Row) -> float:
     if row.get("elapsedraw"):
-        return float(whole("elapsedraw", row["elapsedraw"], 999_999_999))
+        return float(parse_int("elapsedraw", row["elapsedraw"], 999_999_999))
     if row.get("elapsed"):
         return clock_s("elapsed", row["elapsed"])
     start, end = row.get("start", ""), row.get("end", "")
     if start in NEVER:
         return 0.0
     if end in NEVER:
-        raise LeftOut("running jobs without an Elapsed value")
+        raise SkipRow("running jobs without an Elapsed value")
     return max(0, date_ms("end", end) - date_ms("start", start)) / 1_000
 
 
@@ -79,7 +79,7 @@ def _parse_tres(row: Row) -> dict[str, int]:
     column = "alloctres" if row.get("alloctres") else "reqtres"
     parts = [part.partition("=") for part in row.get(column, "").split(",")]
     return {
-        name: whole(column, count, 999_999_999)
+        name: parse_int(column, count, 999_999_999)
         for name, _, count in parts
         if name in ("cpu", "node") or (name.startswith("gres/gpu") and name[8:9] in ("", ":"))
     }
@@ -87,7 +87,7 @@ def _parse_tres(row: Row) -> dict[str, int]:
 
 def _limit_s(row: Row) -> float:
     if row.get("timelimitraw", "") not in ENDLESS:
-        return 60.0 * whole("timelimitraw", row["timelimitraw"], 999_999_999)
+        return 60.0 * parse_int("timelimitraw", row["timelimitraw"], 999_999_999)
     text = row.get("timelimit", "")
     return 0.0 if text in ENDLESS else clock_s("timelimit", text)
 
@@ -100,11 +100,11 @@ def _exit_code(row: Row, state: str) -> str:
     try:
         exit_code = int(code) or (128 + int(signal or 0) if int(signal or 0) else 0)
     except ValueError:
-        raise Cell("exitcode", f"expected an exit code such as 0:0, got `{text[:40]}`") from None
+        raise CellError("exitcode", f"expected an exit code such as 0:0, got `{text[:40]}`") from None
     return str(min(exit_code, 255) or int(state in FAILED))
 
 
-SACCT = Form(
+SACCT = TraceFormat(
     "sacct",
     COLUMNS,
     marks=frozenset({"jobid"}),

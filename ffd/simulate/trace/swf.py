@@ -10,8 +10,8 @@ SWF measures jobs in processors. Each processor is simulated as a GPU, or as a C
 
 from __future__ import annotations
 
-from ffd.simulate.trace.cells import seconds_ms, whole
-from ffd.simulate.trace.trace_format import Cluster, Form, LeftOut, Row, limit_of
+from ffd.simulate.trace.cells import parse_int, seconds_ms
+from ffd.simulate.trace.trace_format import Cluster, Row, SkipRow, TraceFormat, limit_of
 
 COLUMNS = {
     "job": "",
@@ -40,12 +40,12 @@ PARTS = ("2", "3", "4")
 def cells(row: Row, cluster: Cluster) -> Row:
     known = {name: cell for name, cell in row.items() if cell != UNKNOWN}
     if known.get("status") in PARTS:
-        raise LeftOut("partial job runs")
+        raise SkipRow("partial job runs")
     duration_s = seconds_ms("run_time", known.get("run_time", "0")) / 1_000
     column = "processors" if known.get("processors", "0") != "0" else "requested_processors"
-    processors = whole(column, known.get(column, "0"), 999_999_999)
+    processors = parse_int(column, known.get(column, "0"), 999_999_999)
     if not (duration_s and processors):
-        raise LeftOut("jobs that never started")
+        raise SkipRow("jobs that never started")
     names = [f"{field}-{known[field]}" for field in ("user", "application") if field in known]
     return {
         "submit_s": row["submit"],
@@ -54,8 +54,8 @@ def cells(row: Row, cluster: Cluster) -> Row:
         "project": f"group-{known['group']}" if "group" in known else "",
         "name": " ".join(names),
         "timeout": limit_of(seconds_ms("requested_time", known.get("requested_time", "0")) / 1_000, duration_s),
-        **cluster.held(processors, processors),
+        **cluster.resource_cells(processors, processors),
     }
 
 
-SWF = Form("swf", COLUMNS, marks=frozenset(), needs=(), cells=cells, header=tuple(COLUMNS))
+SWF = TraceFormat("swf", COLUMNS, marks=frozenset(), needs=(), cells=cells, header=tuple(COLUMNS))

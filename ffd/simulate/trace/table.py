@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterable, Iterator
 from itertools import chain, islice
 from typing import Literal
 
-from ffd.simulate.trace.cells import Cell
+from ffd.simulate.trace.cells import CellError
 
 SEPARATORS = ",;\t|"
 HEADER_LINES = 20  # the header must be within this many lines of the start
@@ -97,10 +97,10 @@ class Table:
         if _THOUSANDS.fullmatch(cell):
             plain = cell.strip().replace(".", "")
             hint = f"write either {plain} or {float(cell):g}"
-            raise Cell(column, f"the number is ambiguous: it could mean {int(plain):,} or {float(cell):g}", hint)
+            raise CellError(column, f"the number is ambiguous: it could mean {int(plain):,} or {float(cell):g}", hint)
         return cell.replace(",", ".") if _DECIMAL_COMMA.fullmatch(cell) else cell
 
-    def place(self, index: int) -> tuple[int, int, str]:
+    def cell_position(self, index: int) -> tuple[int, int, str]:
         """Return the 1-based line and column of a cell in the current row, and the text of that line.
 
         An `index` of -1 selects the start of the row.

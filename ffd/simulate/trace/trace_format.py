@@ -15,7 +15,7 @@ from ffd.core.model import Node
 Row = dict[str, str]  # column -> cell
 
 
-class LeftOut(Exception):
+class SkipRow(Exception):
     """Raised to skip a row that cannot be simulated as a job. The message names the category, e.g. `job steps`."""
 
 
@@ -29,7 +29,7 @@ class Cluster:
         self._models = {node.gpu_type.lower(): node.gpu_type for node in nodes if node.gpu_type}
         self.missing: set[str] = set()  # requested GPU models that the cluster does not have
 
-    def held(self, gpus: float, cpus: float, nodes: int = 0) -> Row:
+    def resource_cells(self, gpus: float, cpus: float, nodes: int = 0) -> Row:
         """Convert a job's total GPUs or CPUs to native cells with a replica count and a request per replica.
 
         `nodes` is the number of nodes that the job used, or 0 if unknown. Raises `SkipRow` if the job used no GPUs or,
@@ -37,13 +37,15 @@ class Cluster:
         """
         if self.gpus:
             if not gpus:
-                raise LeftOut("jobs without GPUs")
+                raise SkipRow("jobs without GPUs")
             per_replica = (
-                gpus / nodes if nodes and not gpus % nodes and gpus <= nodes * self.gpus else each_of(gpus, self.gpus)
+                gpus / nodes
+                if nodes and not gpus % nodes and gpus <= nodes * self.gpus
+                else gpus_per_replica(gpus, self.gpus)
             )
             return {"gpus_per_replica": f"{per_replica:g}", "replicas": f"{gpus / per_replica:.0f}"}
         if not cpus:
-            raise LeftOut("jobs without CPUs")
+            raise SkipRow("jobs without CPUs")
         replicas = nodes if cpus <= nodes * self.cpus else math.ceil(cpus / max(self.cpus, 1))
         return {"cpus": f"{cpus / replicas:.3f}", "replicas": str(replicas)}
 
@@ -57,7 +59,7 @@ class Cluster:
         return "|".join(dict.fromkeys(self._models[name.lower()] for name in names if name.lower() in self._models))
 
 
-def each_of(gpus: float, largest: int) -> float:
+def gpus_per_replica(gpus: float, largest: int) -> float:
     """Return the largest replica size that divides `gpus` evenly and fits a node with `largest` GPUs.
 
     On nodes with 8 GPUs, 16 GPUs give replicas of 8, 12 give 6, and 11 give 1. A fractional GPU is not divided.
@@ -67,7 +69,7 @@ def each_of(gpus: float, largest: int) -> float:
     return next(per_replica for per_replica in range(int(min(gpus, max(largest, 1))), 0, -1) if gpus % per_replica == 0)
 
 
-class Form(NamedTuple):
+class TraceFormat(NamedTuple):
     """A tabular trace format.
 
     Attributes:

@@ -89,7 +89,7 @@ async def a_workflow_is_removed_whole_and_no_other(writer: Writer) -> None:
 # -------------------------------------------------------------------------------------------------------------- time
 
 
-async def nothing_written_since_is_left_out(writer: Writer) -> None:
+async def offset_at_never_skips_newer_data(writer: Writer) -> None:
     """Check that `offset_at` never skips data written at or after the requested time.
 
     The offset may be earlier than necessary. For a time after the last write, it must be the end of the log.
@@ -137,7 +137,7 @@ async def a_wait_ends_at_once_or_with_its_time(writer: Writer) -> None:
     assert await writer.store.wait(OTHER, 0, 0, 1) is False
 
 
-async def a_waiter_that_went_away_leaves_nothing(writer: Writer) -> None:
+async def a_cancelled_waiter_does_not_affect_others(writer: Writer) -> None:
     await writer.write(ONE, 0, b"abc", AT_MS)
     async with waiting(writer.store, 3) as cancelled, waiting(writer.store, 3) as task:
         cancelled.cancel()
@@ -151,8 +151,8 @@ CHECKS: tuple[Check, ...] = (
     an_unknown_log_is_empty,
     replicas_are_told_apart,
     a_workflow_is_removed_whole_and_no_other,
-    nothing_written_since_is_left_out,
+    offset_at_never_skips_newer_data,
     a_wait_ends_with_the_write,
     a_wait_ends_at_once_or_with_its_time,
-    a_waiter_that_went_away_leaves_nothing,
+    a_cancelled_waiter_does_not_affect_others,
 )

@@ -187,7 +187,7 @@ async def outputs_come_with_the_exit(world: World) -> None:
         assert exited.output_fault == ""
 
 
-async def what_cannot_start_is_told(world: World) -> None:
+async def a_launch_failure_is_reported(world: World) -> None:
     async with opened(world) as watched:
         attempt = attempt_of("a")
         await watched.launch(world.order(attempt, Wish(cannot_start=True), 2))
@@ -199,7 +199,7 @@ async def what_cannot_start_is_told(world: World) -> None:
         assert await watched.runtime.list() == []
 
 
-async def many_at_once_are_all_told(world: World) -> None:
+async def concurrent_exits_are_all_reported(world: World) -> None:
     async with opened(world) as watched:
         attempts = [attempt_of("many", item=item) for item in range(40)]
         for attempt in attempts:
@@ -244,7 +244,7 @@ async def a_late_launch_completes_a_gang(world: World) -> None:
         await watched.exits(attempt, 3)
 
 
-async def what_never_ran_is_lost_when_only_a_report_is_asked(world: World) -> None:
+async def report_only_launch_reports_unknown_replicas_as_lost(world: World) -> None:
     async with opened(world) as watched:
         attempt = attempt_of("gang")
         request = world.order(attempt, Wish(waits=True), 2)
@@ -395,7 +395,7 @@ async def what_lives_is_not_forgotten(world: World) -> None:
         assert exited.rank == 1
 
 
-async def another_daemon_reports_what_it_is_told_to_report(world: World) -> None:
+async def report_only_launch_resends_status_after_a_restart(world: World) -> None:
     running, ended = attempt_of("living"), attempt_of("ended")
     requests = [world.order(running, Wish(waits=True)), world.order(ended, Wish(exit_code=2))]
     async with opened(world) as watched:
@@ -443,7 +443,7 @@ async def a_changed_inventory_is_told_at_once(world: World) -> None:
         await watched.exits(attempt)
 
 
-async def it_says_what_it_can_do_and_where_replicas_are(world: World) -> None:
+async def capabilities_and_placements_are_reported(world: World) -> None:
     """Check the runtime's declared capabilities and reported placements.
 
     A runtime that chooses nodes itself must include the node in every start and exit report. Other runtimes may omit
@@ -478,11 +478,11 @@ CHECKS: tuple[Check, ...] = (
     a_failure_has_its_exit_code,
     a_gang_reports_each_rank,
     outputs_come_with_the_exit,
-    what_cannot_start_is_told,
-    many_at_once_are_all_told,
+    a_launch_failure_is_reported,
+    concurrent_exits_are_all_reported,
     launching_twice_starts_once,
     a_late_launch_completes_a_gang,
-    what_never_ran_is_lost_when_only_a_report_is_asked,
+    report_only_launch_reports_unknown_replicas_as_lost,
     stopping_ends_every_rank,
     what_ignores_term_is_killed_after_the_grace,
     a_shorter_grace_wins,
@@ -492,9 +492,9 @@ CHECKS: tuple[Check, ...] = (
     another_daemon_learns_what_ended_meanwhile,
     exits_are_told_until_they_are_forgotten,
     what_lives_is_not_forgotten,
-    another_daemon_reports_what_it_is_told_to_report,
+    report_only_launch_resends_status_after_a_restart,
     the_inventory_is_sorted,
     a_changed_inventory_is_told_at_once,
-    it_says_what_it_can_do_and_where_replicas_are,
+    capabilities_and_placements_are_reported,
     demand_may_be_told_at_any_time,
 )

@@ -34,12 +34,12 @@ from ffd.testing.conformance.store_setup import (
     ended,
     inventory,
     leading,
+    nodes_removed,
     opened,
     progress,
     raises,
     reopened,
     updated,
-    without,
 )
 
 __all__ = ["CHECKS", "Check", "Opener"]
@@ -75,7 +75,7 @@ async def a_free_lease_is_taken_at_once(opener: Opener) -> None:
         assert await one.hold("one", "here:1", TTL_MS, 60) == LeaseInfo(2, "two", "here:2")
 
 
-async def a_silent_holder_is_succeeded_after_its_time(opener: Opener) -> None:
+async def an_expired_lease_is_taken_over(opener: Opener) -> None:
     async with opened(opener) as one, opened(opener) as two:
         lease = await one.hold("one", "here:1", TTL_MS, 0)
         start_ms = 987_654  # the standby's clock is independent of the leader's
@@ -90,7 +90,7 @@ async def a_silent_holder_is_succeeded_after_its_time(opener: Opener) -> None:
         assert await one.hold("one", "here:1", TTL_MS, 6, epoch=1) == LeaseInfo(2, "two", "")
 
 
-async def a_commit_proves_life(opener: Opener) -> None:
+async def a_commit_renews_the_lease(opener: Opener) -> None:
     async with leading(opener) as (store, lease), opened(opener) as standby:
         assert isinstance(await standby.hold("standby", "", TTL_MS, 0), LeaseInfo)
         await commit(store, lease, inventory("n1"))
@@ -196,7 +196,7 @@ async def what_was_committed_is_there_for_the_next_process(opener: Opener) -> No
         assert (await store.verify()).faults == ()
 
 
-async def anybody_may_look_at_what_is_live(opener: Opener) -> None:
+async def loading_needs_no_lease(opener: Opener) -> None:
     """Check that loading without a lease returns the same rows as the leader gets, and does not fence the leader."""
     async with leading(opener) as (store, lease):
         assert await store.load(None) == await store.load(lease)
@@ -393,7 +393,7 @@ async def retention_removes_all_of_a_workflow_and_nothing_else(opener: Opener) -
         await raises(Fenced, commit(store, lease, reopened(1)))  # the workflow's rows were deleted
 
 
-async def retention_trims_the_front_of_the_story(opener: Opener) -> None:
+async def retention_trims_the_oldest_events(opener: Opener) -> None:
     quota = QuotaChanged("lab", "gpus", Quota(8_000), "me")
     async with leading(opener) as (store, lease):
         await commit(store, lease, inventory("n1"))
@@ -432,7 +432,7 @@ async def updates_of_nodes_are_trimmed_behind_a_whole_inventory(opener: Opener) 
 async def a_removed_row_is_gone(opener: Opener) -> None:
     async with leading(opener) as (store, lease):
         await commit(store, lease, updated("n1", "n2"))
-        await commit(store, lease, without("n1", "never-there"))
+        await commit(store, lease, nodes_removed("n1", "never-there"))
         meta = (await store.load(lease)).rows.meta
         assert [name for name, row in meta.items() if row != REMOVED] == ["inventory/n2"]
         await commit(store, lease, updated("n1"))
@@ -454,14 +454,14 @@ async def what_a_newer_version_wrote_is_refused(opener: Opener) -> None:
 CHECKS: tuple[Check, ...] = (
     empty_store_answers,
     a_free_lease_is_taken_at_once,
-    a_silent_holder_is_succeeded_after_its_time,
-    a_commit_proves_life,
+    an_expired_lease_is_taken_over,
+    a_commit_renews_the_lease,
     an_old_epoch_is_fenced,
     only_the_next_number_is_taken,
     rows_are_replaced_and_only_live_ones_load,
     large_batches_are_whole,
     what_was_committed_is_there_for_the_next_process,
-    anybody_may_look_at_what_is_live,
+    loading_needs_no_lease,
     a_cancelled_caller_leaves_no_half_commit,
     a_closed_store_says_so,
     every_event_comes_back_as_it_was,
@@ -470,7 +470,7 @@ CHECKS: tuple[Check, ...] = (
     listings_are_paged_newest_first,
     retention_follows_the_policy,
     retention_removes_all_of_a_workflow_and_nothing_else,
-    retention_trims_the_front_of_the_story,
+    retention_trims_the_oldest_events,
     updates_of_nodes_are_trimmed_behind_a_whole_inventory,
     a_removed_row_is_gone,
     what_a_newer_version_wrote_is_refused,

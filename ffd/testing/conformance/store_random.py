@@ -26,10 +26,10 @@ from ffd.testing.conformance.store_setup import (
     batch,
     ended,
     inventory,
+    nodes_removed,
     progress,
     reopened,
     updated,
-    without,
 )
 
 HANDLES = ("left", "right")
@@ -47,7 +47,7 @@ _part = st.one_of(
     st.builds(lambda workflow: (reopened(workflow),), _workflow),
     st.builds(lambda name: (inventory(name),), _digest),
     st.builds(lambda name: (updated(name),), _digest),
-    st.builds(lambda name: (without(name),), _digest),
+    st.builds(lambda name: (nodes_removed(name),), _digest),
 )
 _parts = st.lists(_part, min_size=1, max_size=5).map(lambda drawn: tuple(part for parts in drawn for part in parts))
 _skew = st.sampled_from((0,) * 30 + (-1, 1))

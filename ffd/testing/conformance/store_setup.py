@@ -159,7 +159,7 @@ def updated(*names: str) -> Part:
     return Part([ev.NodesUpdated(nodes, ())], Rows(meta={f"inventory/{node.name}": _encode(node) for node in nodes}))
 
 
-def without(*names: str) -> Part:
+def nodes_removed(*names: str) -> Part:
     """Build a change that removes the named nodes and their rows."""
     return Part([ev.NodesUpdated((), names)], Rows(meta={f"inventory/{name}": REMOVED for name in names}))
 

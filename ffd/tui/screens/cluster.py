@@ -15,8 +15,8 @@ from textual.widget import Widget
 from ffd.core.pages import DaemonPage, HoldPage, NodeDetail, NodePage, QuotaPage
 from ffd.errors import FfdError
 from ffd.tui import lists, state_styles
-from ffd.tui.actions import OF_NODES
-from ffd.tui.screens.frame import Frame, keys_of
+from ffd.tui.actions import NODE_ACTIONS
+from ffd.tui.screens.frame import Frame, action_bindings
 from ffd.tui.screens.live_list import LiveList
 from ffd.tui.screens.report import Report, facts, table, title
 from ffd.tui.widgets.bars import Bar, Part
@@ -27,8 +27,8 @@ from ffd.view import formatting, refs, terminal
 if TYPE_CHECKING:
     from ffd.client.client import Client
 
-NODES_COUNT = 1_000  # maximum number of nodes on the GPU map
-HOLDS = (
+MAX_MAP_NODES = 1_000  # maximum number of nodes on the GPU map
+ALLOCATION_COLUMNS = (
     Column("STATE", lambda hold, now: hold.state, 12, 12, is_state=True),
     Column("SINCE", lambda hold, now: terminal.duration(now - hold.since_at_ms), 7, 7, is_right=True),
     Column("GPUS", lambda hold, now: formatting.ranges(hold.gpus), 8, 10),
@@ -56,8 +56,8 @@ QUOTAS = (
 class Nodes(LiveList):
     """A screen that lists all nodes by name."""
 
-    BINDINGS = keys_of(OF_NODES)
-    actions = OF_NODES
+    BINDINGS = action_bindings(NODE_ACTIONS)
+    actions = NODE_ACTIONS
     crumb = "nodes"
     listing = lists.NODES
 
@@ -72,14 +72,14 @@ class Nodes(LiveList):
 class Node(Report):
     """A screen that shows a node's details and the attempts allocated to it."""
 
-    BINDINGS = keys_of(OF_NODES)
-    actions = OF_NODES
+    BINDINGS = action_bindings(NODE_ACTIONS)
+    actions = NODE_ACTIONS
 
     def __init__(self, name: str) -> None:
         super().__init__()
         self.crumb = name
 
-    def twin(self) -> str:
+    def cli_command(self) -> str:
         return f"ffd nodes {self.crumb}"
 
     def acted_on(self) -> NodePage | None:
@@ -112,7 +112,7 @@ class Node(Report):
     def _allocation_lines(self, holds: Sequence[HoldPage], now_ms: int) -> Iterator[Text]:
         if holds:
             yield from title("Attempts on this node")
-            yield from table(holds, HOLDS, now_ms)
+            yield from table(holds, ALLOCATION_COLUMNS, now_ms)
 
 
 class NodeMap(Vertical):
@@ -134,18 +134,18 @@ class NodeMap(Vertical):
     async def _follow(self) -> None:
         frame = cast(Frame, self.screen)
         try:
-            async with aclosing(frame.live(NodePage, limit=NODES_COUNT)) as updates:
+            async with aclosing(frame.live(NodePage, limit=MAX_MAP_NODES)) as updates:
                 async for page in updates:
                     self._map.show(page.rows)
                     self._title.show(_map_header(page.rows))
         except FfdError as error:
-            frame.complain(error)
+            frame.show_error(error)
 
 
 def _map_header(nodes: Sequence[NodePage]) -> list[Part]:
     """Build the GPU map's header from the node counts by state and the legend."""
     counts = Counter(node.state for node in nodes)
-    prefix = "FIRST " if len(nodes) == NODES_COUNT else ""
+    prefix = "FIRST " if len(nodes) == MAX_MAP_NODES else ""
     parts = [Part(f"{count:,} {state}", state_styles.style(state)) for state, count in counts.most_common()]
     return [Part(f"{prefix}NODES", state_styles.DIM, worth=9), *parts, Part(LEGEND, state_styles.DIM, worth=1)]
 
@@ -173,7 +173,7 @@ class Queue(LiveList):
     def target(self) -> refs.Target | None:
         return refs.parse(self.row.head) if self.row and self.row.head else None
 
-    def called(self) -> str:
+    def target_label(self) -> str:
         return self.row.head if self.row else ""
 
     def action_open(self) -> None:
@@ -192,7 +192,7 @@ class Quotas(Report):
 
     crumb = "quotas"
 
-    def twin(self) -> str:
+    def cli_command(self) -> str:
         return "ffd quota ls"
 
     async def find(self, client: Client) -> list[QuotaPage]:
@@ -207,7 +207,7 @@ class Daemon(Report):
 
     crumb = "daemon"
 
-    def twin(self) -> str:
+    def cli_command(self) -> str:
         return "ffd daemon status"
 
     async def find(self, client: Client) -> DaemonPage:
@@ -226,6 +226,6 @@ class Daemon(Report):
             ("Workflows", f"{page.workflow_count:,} active"),
             ("Items", f"{page.ready_count:,} queued, {page.running_count:,} running"),
             ("Degraded", page.degraded),
-            ("Latency", f"{self.feed.answer_ms} ms"),
+            ("Latency", f"{self.feed.latency_ms} ms"),
         ]
         return list(facts([(label, value) for label, value in fields if value]))

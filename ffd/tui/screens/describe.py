@@ -28,7 +28,10 @@ ATTEMPTS = (
 
 def _nodes_and_cause(page: Any) -> str:
     return "; ".join(
-        filter(None, (formatting.some(page.nodes, 4), formatting.ended_how(page.cause) if page.cause else ""))
+        filter(
+            None,
+            (formatting.truncated_list(page.nodes, 4), formatting.exit_description(page.cause) if page.cause else ""),
+        )
     )
 
 
@@ -72,11 +75,11 @@ class Describe(Report):
     def _lines(self, page: Any, items: list[ItemPage], now_ms: int) -> Iterator[Text]:
         _, name, item, *_ = self.subject
         if not name:
-            yield from facts(details.of_workflow(page, now_ms))
+            yield from facts(details.describe_workflow(page, now_ms))
         elif item >= 0:
-            yield from facts(details.of_item(page, now_ms))
+            yield from facts(details.describe_item(page, now_ms))
         else:
-            yield from facts(details.of_task(page, items, now_ms))
+            yield from facts(details.describe_task(page, items, now_ms))
         if page.cause is not None:
             yield Text("")
             yield from map(

@@ -37,8 +37,8 @@ if TYPE_CHECKING:
     from ffd.tui.feed import Feed
 
 SLOW_MS = 1_000  # latency above which the connection is shown as slow
-SAID_S = 6.0  # how long a message stays in the key bar
-LEAD_ON = ("open", "why", "logs", "go to", "keys", "back")  # hidden last when the key bar is too narrow
+MESSAGE_DURATION_S = 6.0  # how long a message stays in the key bar
+NAVIGATION_KEYS = ("open", "why", "logs", "go to", "keys", "back")  # hidden last when the key bar is too narrow
 
 
 class Frame(Screen[None], inherit_bindings=False):
@@ -78,7 +78,7 @@ class Frame(Screen[None], inherit_bindings=False):
         """Return the selected workflow, task or item, for use by the `why`, `logs` and `describe` keys."""
         return None
 
-    def called(self) -> str:
+    def target_label(self) -> str:
         """Return a short name for the selected object, for use in breadcrumbs."""
         return ""
 
@@ -86,7 +86,7 @@ class Frame(Screen[None], inherit_bindings=False):
         """Return the details to show after the breadcrumbs, such as counts and active filters."""
         return []
 
-    def twin(self) -> str:
+    def cli_command(self) -> str:
         """Return the CLI command that prints the same information as this screen, or "" if there is none."""
         return ""
 
@@ -152,7 +152,7 @@ class Frame(Screen[None], inherit_bindings=False):
             if error
             else []
         )
-        command = Part(f"$ {self.twin()}" if self.twin() else "", state_styles.DIM, worth=0)
+        command = Part(f"$ {self.cli_command()}" if self.cli_command() else "", state_styles.DIM, worth=0)
         self._breadcrumbs.show(
             [Part(" › ".join(crumbs), state_styles.BOLD, worth=9), *self.facts(), *error_parts, command]
         )
@@ -169,7 +169,9 @@ class Frame(Screen[None], inherit_bindings=False):
             if binding.show and binding.description not in shown:
                 shown[binding.description] = Part(binding.description, key=self.app.get_key_display(binding))
         order = sorted(shown.values(), key=lambda part: (part.text == "back", part.text != "open"))
-        return [part._replace(worth=(part.text in LEAD_ON) * len(order) - index) for index, part in enumerate(order)]
+        return [
+            part._replace(worth=(part.text in NAVIGATION_KEYS) * len(order) - index) for index, part in enumerate(order)
+        ]
 
     def on_lines_moved(self) -> None:
         self.update_frame()
@@ -178,13 +180,13 @@ class Frame(Screen[None], inherit_bindings=False):
         """Show a message in place of the key bar for a few seconds."""
         self._flash_message = text
         self.update_frame()
-        self.set_timer(SAID_S, self._clear_flash_message)
+        self.set_timer(MESSAGE_DURATION_S, self._clear_flash_message)
 
     def _clear_flash_message(self) -> None:
         self._flash_message = ""
         self.update_frame()
 
-    def complain(self, error: FfdError) -> None:
+    def show_error(self, error: FfdError) -> None:
         self.say(f"{error.message} ({error.hint})" if error.hint else error.message)
 
     # ------------------------------------------------------------------------------------------------------ actions
@@ -246,7 +248,7 @@ class Frame(Screen[None], inherit_bindings=False):
             if not question or await self.app.push_screen_wait(Question(question, preview_lines)):
                 self.say(await self.feed.ask(call))
         except FfdError as error:
-            self.complain(error)
+            self.show_error(error)
 
     # ------------------------------------------------------------------------------------------------------- prompt
 
@@ -278,7 +280,7 @@ class Frame(Screen[None], inherit_bindings=False):
             self.dashboard.leave()
 
 
-def keys_of(actions: Sequence[Action]) -> list[BindingType]:
+def action_bindings(actions: Sequence[Action]) -> list[BindingType]:
     """Create the key bindings for a screen's actions."""
     return [Binding(action.key, f"do('{action.name}')", action.name) for action in actions]
 
@@ -303,7 +305,7 @@ def connection(feed: Feed, name: str, now_ms: int) -> list[Part]:
         return [*parts, lost]
     if feed.status is None:
         return [*parts, Part("○ connecting", worth=9)]
-    latency_ms = max(feed.answer_ms, now_ms - feed.asked_at_ms if feed.asked_at_ms else 0)
+    latency_ms = max(feed.latency_ms, now_ms - feed.asked_at_ms if feed.asked_at_ms else 0)
     if latency_ms > SLOW_MS:
         return [*parts, Part(f"◐ slow: {terminal.duration(latency_ms)}", state_styles.WARNING, worth=9)]
     return [*parts, Part("● live", state_styles.style("succeeded"), worth=9)]

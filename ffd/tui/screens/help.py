@@ -16,7 +16,7 @@ class Help(Frame):
 
     def __init__(self, below: Frame) -> None:
         super().__init__()
-        self._cli_command = below.twin()
+        self._cli_command = below.cli_command()
         keys_by_action: dict[str, list[str]] = {}
         for active in sorted(below.active_bindings.values(), key=lambda active: not active.binding.show):
             binding = active.binding

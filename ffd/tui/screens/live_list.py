@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from ffd.tui.app import Dashboard
     from ffd.tui.feed import Feed
 
-PAGE_COUNT = 500  # number of rows in one live subscription
+PAGE_SIZE = 500  # number of rows in one live subscription
 
 
 class Rows(Vertical):
@@ -42,7 +42,7 @@ class Rows(Vertical):
         self,
         listing: Listing,
         *where: str,
-        limit: int = PAGE_COUNT,
+        limit: int = PAGE_SIZE,
         drawn: type[Table] = Table,
         id: str | None = None,
         **query: Any,
@@ -107,7 +107,7 @@ class Rows(Vertical):
                     if before != (self.table.row, self.place()):
                         frame.update_frame()
         except FfdError as error:
-            frame.complain(error)
+            frame.show_error(error)
 
     def on_lines_beyond(self, event: Lines.Beyond) -> None:
         """Load the next or previous page when the cursor moves past either end of the table."""
@@ -168,7 +168,7 @@ class LiveList(Frame):
         """The selected row, if any."""
         return self.rows.table.row if self.rows.is_known else None
 
-    def twin(self) -> str:
+    def cli_command(self) -> str:
         return self.rows.listing.twin
 
     def facts(self) -> list[Part]:

@@ -9,20 +9,20 @@ from textual.binding import Binding
 
 from ffd.errors import FfdError
 from ffd.tui import state_styles
-from ffd.tui.screens.pager import Reading
+from ffd.tui.screens.pager import Pager
 from ffd.tui.widgets.bars import Part
-from ffd.tui.widgets.log import Writers
+from ffd.tui.widgets.log import LineAssembler
 from ffd.view import refs
 
 if TYPE_CHECKING:
     from ffd.client.client import Client, LogLines
     from ffd.core.pages import TaskPage
 
-END_BYTES = 64 << 10  # size of the tail initially shown from each log
-TASKS_COUNT = 1_000  # maximum number of tasks fetched to build line prefixes
+TAIL_BYTES = 64 << 10  # size of the tail initially shown from each log
+MAX_TASKS = 1_000  # maximum number of tasks fetched to build line prefixes
 
 
-class Logs(Reading):
+class Logs(Pager):
     """A screen that follows the logs of a workflow, task or item, starting near the end of each log.
 
     Pressing `f` narrows the view to the replica that failed first.
@@ -53,12 +53,12 @@ class Logs(Reading):
         """Clear the view and start streaming the logs of `self.subject`."""
         self.log_lines.clear()
         self._state = "following"
-        self.log_lines.say_when_empty("waiting for output")
+        self.log_lines.set_placeholder("waiting for output")
         self.run_worker(self._follow(), exclusive=True, group="log")
 
     async def _follow(self) -> None:
         ref, task, item, attempt, rank = self.subject
-        assembler = Writers()
+        assembler = LineAssembler()
         try:
             await self.feed.until_live()
             if not self._tasks:
@@ -69,7 +69,7 @@ class Logs(Reading):
                 item=item,
                 attempt=attempt,
                 ranks=(rank,) if rank >= 0 else (),
-                offset=-END_BYTES if self._tail_only else 0,
+                offset=-TAIL_BYTES if self._tail_only else 0,
             )
             async with aclosing(batches) as stream:
                 async for batch in stream:
@@ -80,19 +80,19 @@ class Logs(Reading):
                             for entry in assembler.take(self._line_prefix(lines), lines, self._tail_only)
                         ]
                     )
-            self.log_lines.say_when_empty("no log output")
+            self.log_lines.set_placeholder("no log output")
             self._state = "ended"
             self.add(assembler.end())
         except FfdError as error:
             self._state = ""
-            self.log_lines.say_when_empty(error.message)
-            self.complain(error)
+            self.log_lines.set_placeholder(error.message)
+            self.show_error(error)
 
     async def _find_tasks(self, client: Client) -> dict[str, TaskPage]:
         tasks = {}
         async for page in client.all_tasks(self.subject.workflow):
             tasks[page.name] = page
-            if len(tasks) == TASKS_COUNT:
+            if len(tasks) == MAX_TASKS:
                 break
         return tasks
 
@@ -104,7 +104,7 @@ class Logs(Reading):
         return f"{lines.task}{item}{attempt}" + (f":{lines.rank}" if page is None or page.replicas > 1 else "")
 
     def facts(self) -> list[Part]:
-        source = refs.shown("", *self.subject[1:]).removeprefix("/")
+        source = refs.format_ref("", *self.subject[1:]).removeprefix("/")
         return [Part(source, worth=7), Part(self._state, state_styles.DIM, worth=5), *super().facts()]
 
     # --------------------------------------------------------------------------------------------------------- keys
@@ -132,7 +132,7 @@ class Logs(Reading):
         try:
             cause = (await self.feed.ask(lambda client: client.why(ref, task, item))).cause
         except FfdError as error:
-            return self.complain(error)
+            return self.show_error(error)
         if cause is None or cause.rank < 0:
             return self.say("no replica has failed")
         self.subject = refs.Target(

@@ -15,9 +15,9 @@ from textual.widget import Widget
 
 from ffd.core.pages import GpuPage, QueuePage, WorkflowPage
 from ffd.tui import lists
-from ffd.tui.actions import OF_WORKFLOWS
+from ffd.tui.actions import WORKFLOW_ACTIONS
 from ffd.tui.screens.cluster import Gpus, NodeMap, Shares
-from ffd.tui.screens.frame import Frame, keys_of
+from ffd.tui.screens.frame import Frame, action_bindings
 from ffd.tui.screens.live_list import Rows
 from ffd.tui.screens.workflow import Tasks
 from ffd.tui.screens.workflows import WorkflowRows
@@ -27,8 +27,8 @@ from ffd.tui.widgets.table import Table
 from ffd.view import refs
 
 LIVE = ("accepted", "running", "suspended")
-SHOWN_COUNT = 50  # maximum rows per panel; the dedicated screens show the full lists
-NOTHING_RUNS = "no active workflows: start one with `ffd submit FILE`"
+MAX_PANEL_ROWS = 50  # maximum rows per panel; the dedicated screens show the full lists
+NO_ACTIVE_WORKFLOWS = "no active workflows: start one with `ffd submit FILE`"
 
 
 class Pulse(Frame):
@@ -43,17 +43,17 @@ class Pulse(Frame):
     Pulse.-narrow #right { display: none; }
     """
     HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (140, "-wide")]
-    BINDINGS = [Binding("enter", "open", "open"), *keys_of(OF_WORKFLOWS)]
-    actions = OF_WORKFLOWS
+    BINDINGS = [Binding("enter", "open", "open"), *action_bindings(WORKFLOW_ACTIONS)]
+    actions = WORKFLOW_ACTIONS
     crumb = "pulse"
 
     def body(self) -> Iterator[Widget]:
         yield Rows(lists.GPUS, id="gpus")
         with Horizontal():
             with Vertical():
-                yield WorkflowRows("ACTIVE", NOTHING_RUNS, states=LIVE, limit=SHOWN_COUNT)
-                yield Rows(lists.WAITING, limit=SHOWN_COUNT)
-                yield WorkflowRows("FAILED", "no failed workflows", states=("failed",), limit=SHOWN_COUNT)
+                yield WorkflowRows("ACTIVE", NO_ACTIVE_WORKFLOWS, states=LIVE, limit=MAX_PANEL_ROWS)
+                yield Rows(lists.WAITING, limit=MAX_PANEL_ROWS)
+                yield WorkflowRows("FAILED", "no failed workflows", states=("failed",), limit=MAX_PANEL_ROWS)
             with Vertical(id="right"):
                 yield NodeMap()
                 yield Rows(lists.SHARES, id="shares")
@@ -86,7 +86,7 @@ class Pulse(Frame):
     def facts(self) -> list[Part]:
         return [Part(self.rows.place() if self.rows else "", worth=3)]
 
-    def twin(self) -> str:
+    def cli_command(self) -> str:
         return self.rows.listing.twin if self.rows else ""
 
     def target(self) -> refs.Target | None:
@@ -94,7 +94,7 @@ class Pulse(Frame):
             return refs.Target(str(self.row.id))
         return refs.parse(self.row.head) if isinstance(self.row, QueuePage) and self.row.head else None
 
-    def called(self) -> str:
+    def target_label(self) -> str:
         return getattr(self.row, "handle", "") or getattr(self.row, "head", "")
 
     def acted_on(self) -> WorkflowPage | None:

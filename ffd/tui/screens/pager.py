@@ -13,7 +13,7 @@ from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.log import Entry, Log
 
 
-class Reading(Frame):
+class Pager(Frame):
     """The base class for screens that stream lines of text through `add`.
 
     The view scrolls automatically while the last line is visible.
@@ -62,11 +62,11 @@ class Reading(Frame):
         self.log_lines.search(words, is_only_found)
         self._match_count = self.log_lines.found_count()
         if words and not is_only_found:
-            self.log_lines.go_to_found(-1)
+            self.log_lines.go_to_match(-1)
         self.update_frame()
 
     def action_found(self, step: int) -> None:
-        self.log_lines.go_to_found(step)
+        self.log_lines.go_to_match(step)
 
     def action_only_found(self) -> None:
         self.search(self.log_lines.words, not self.log_lines.is_only_found)

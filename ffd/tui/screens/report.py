@@ -13,13 +13,13 @@ from ffd.errors import FfdError
 from ffd.tui import state_styles
 from ffd.tui.screens.frame import Frame
 from ffd.tui.widgets.prose import Hanging, Prose
-from ffd.tui.widgets.table import GAP, Column, placed
+from ffd.tui.widgets.table import GAP, Column, pad_to_width
 from ffd.view import terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
 
-ASK_AGAIN_S = 5.0
+POLL_INTERVAL_S = 5.0
 
 
 class Report(Frame):
@@ -57,13 +57,13 @@ class Report(Frame):
             try:
                 self.found = await self.feed.ask(self.find)
             except FfdError as error:
-                self.complain(error)
+                self.show_error(error)
                 if self.found is None:
                     self._prose.show(
                         [state_styles.line((error.message, state_styles.WARNING)), state_styles.line(error.hint)]
                     )
             self.tick()
-            await asyncio.sleep(ASK_AGAIN_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     def tick(self) -> None:
         if self.found is not None:
@@ -85,15 +85,17 @@ def table(rows: Sequence[Any], columns: Sequence[Column], now_ms: int) -> Iterat
     for texts in cells:
         line = Hanging("  ")
         for text, size, column in zip(texts, widths, fixed_columns, strict=False):
-            shown = state_styles.signed(text) if column.is_state else text
+            shown = state_styles.with_symbol(text) if column.is_state else text
             style = state_styles.style(text) if column.is_state else state_styles.PLAIN
-            line.append(placed(shown, size, column.is_right) + " " * GAP, style)
+            line.append(pad_to_width(shown, size, column.is_right) + " " * GAP, style)
         line.indent = line.cell_len
         yield line.append(texts[-1])
 
 
 def _row(texts: Sequence[str], widths: Sequence[int], columns: Sequence[Column]) -> str:
-    cells = [placed(text, size, column.is_right) for text, size, column in zip(texts, widths, columns, strict=False)]
+    cells = [
+        pad_to_width(text, size, column.is_right) for text, size, column in zip(texts, widths, columns, strict=False)
+    ]
     return (" " * GAP).join([*cells, texts[-1]])
 
 
@@ -101,7 +103,7 @@ def facts(pairs: Sequence[tuple[str, str]]) -> Iterator[Text]:
     """Render (label, value) pairs as aligned lines."""
     size = max((len(title) for title, _ in pairs), default=0) + GAP
     for title, text in pairs:
-        shown = state_styles.signed(text) if title == "State" else text
+        shown = state_styles.with_symbol(text) if title == "State" else text
         yield state_styles.line(
             (f"{title:<{size}}", state_styles.DIM),
             (shown, state_styles.style(text) if title == "State" else state_styles.PLAIN),

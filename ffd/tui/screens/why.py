@@ -45,7 +45,7 @@ class Why(Report):
     def target(self) -> refs.Target:
         return self.subject
 
-    def twin(self) -> str:
+    def cli_command(self) -> str:
         return f"ffd why {formatting.quoted(self.found.subject)}" if self.found else ""
 
     async def find(self, client: Client) -> Explain:
@@ -61,7 +61,7 @@ class Why(Report):
         return {number: remedy for number, remedy in remedies(self.found).items() if self.dashboard.may(remedy.verb)}
 
     def text(self, found: Explain, now_ms: int) -> Sequence[Text]:
-        return list(said(found, now_ms, self._remedies()))
+        return list(explanation_lines(found, now_ms, self._remedies()))
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
         if action == "apply":
@@ -73,7 +73,7 @@ class Why(Report):
         self.act(remedy.question, lambda client: remedy.apply(client, self.subject.workflow))
 
 
-def said(page: Explain, now_ms: int, remedies: dict[int, Remedy]) -> Iterator[Text]:
+def explanation_lines(page: Explain, now_ms: int, remedies: dict[int, Remedy]) -> Iterator[Text]:
     """Render an explanation: its headline, expected start time, scheduling checks, failure cause and hints."""
     before, state, after = formatting.headline(page)
     yield state_styles.line((before, state_styles.BOLD), (state, state_styles.style(state)), after)

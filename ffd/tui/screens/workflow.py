@@ -13,10 +13,10 @@ from ffd.core.model import TERMINAL
 from ffd.core.pages import TaskPage, WorkflowPage
 from ffd.errors import FfdError
 from ffd.tui import lists, state_styles
-from ffd.tui.actions import OF_TASKS, OF_WORKFLOWS, Action, OfTask
-from ffd.tui.screens.frame import Frame, keys_of
+from ffd.tui.actions import TASK_ACTIONS, WORKFLOW_ACTIONS, Action, SelectedTask
+from ffd.tui.screens.frame import Frame, action_bindings
 from ffd.tui.screens.live_list import LiveList, Rows
-from ffd.tui.screens.pager import Reading
+from ffd.tui.screens.pager import Pager
 from ffd.tui.screens.report import Report, facts
 from ffd.tui.widgets import graph, timeline
 from ffd.tui.widgets.bars import Part
@@ -27,25 +27,25 @@ from ffd.view.refs import Target
 if TYPE_CHECKING:
     from ffd.client.client import Client
 
-TASKS_COUNT = 1_000  # maximum number of tasks in a graph or timeline
+MAX_GRAPH_TASKS = 1_000  # maximum number of tasks in a graph or timeline
 OUTPUT_CHARS = 2_000  # display limit per output, because a large fan-out produces long lists
-SIDES = ("tasks", "graph", "timeline", "events", "outputs", "document")
+VIEWS = ("tasks", "graph", "timeline", "events", "outputs", "document")
 
 
-class OfWorkflow(Frame):
+class WorkflowScreen(Frame):
     """The base class for the views of one workflow.
 
     `chosen` is the name of the selected task, which is preserved when the user switches views.
     """
 
     BINDINGS = [
-        *keys_of(OF_WORKFLOWS),
+        *action_bindings(WORKFLOW_ACTIONS),
         *(
             Binding(str(number), f"side('{side}')", "views", key_display="1-6", tooltip=side)
-            for number, side in enumerate(SIDES, start=1)
+            for number, side in enumerate(VIEWS, start=1)
         ),
     ]
-    actions: ClassVar[tuple[Action, ...]] = OF_WORKFLOWS
+    actions: ClassVar[tuple[Action, ...]] = WORKFLOW_ACTIONS
     side = "tasks"
 
     def __init__(self, workflow: WorkflowPage, chosen: str = "") -> None:
@@ -66,13 +66,13 @@ class OfWorkflow(Frame):
                     self.workflow = page.rows[0] if page.rows else self.workflow
                     self.update_frame()
         except FfdError as error:
-            self.complain(error)
+            self.show_error(error)
 
     def facts(self) -> list[Part]:
         page = self.workflow
         state = formatting.workflow(page)
         return [
-            Part(state_styles.signed(state), state_styles.style(state), worth=8),
+            Part(state_styles.with_symbol(state), state_styles.style(state), worth=8),
             Part(formatting.took(page.started_at_ms, page.ended_at_ms, self.dashboard.now_ms()), worth=5),
             Part(formatting.counts(page.counts), worth=2),
             *super().facts(),
@@ -81,10 +81,10 @@ class OfWorkflow(Frame):
     def target(self) -> Target:
         return Target(str(self.workflow.id), self.chosen)
 
-    def called(self) -> str:
+    def target_label(self) -> str:
         return self.chosen or self.workflow.handle
 
-    def twin(self) -> str:
+    def cli_command(self) -> str:
         return f"ffd describe {self.workflow.handle}"
 
     def acted_on(self) -> WorkflowPage:
@@ -93,21 +93,21 @@ class OfWorkflow(Frame):
     def action_side(self, name: str) -> None:
         """Switch to the named view of the workflow."""
         if self.side != name:
-            screens: tuple[type[OfWorkflow], ...] = (Tasks, Graph, Timeline, Events, Outputs, Document)
-            self.app.switch_screen(screens[SIDES.index(name)](self.workflow, self.target().task))
+            screens: tuple[type[WorkflowScreen], ...] = (Tasks, Graph, Timeline, Events, Outputs, Document)
+            self.app.switch_screen(screens[VIEWS.index(name)](self.workflow, self.target().task))
 
 
-class Tasks(OfWorkflow, LiveList):
+class Tasks(WorkflowScreen, LiveList):
     """A view that lists a workflow's tasks in file order. A fan-out takes one row, which opens to show its items."""
 
-    BINDINGS = keys_of(OF_TASKS)
-    actions = (*OF_WORKFLOWS, *OF_TASKS)
+    BINDINGS = action_bindings(TASK_ACTIONS)
+    actions = (*WORKFLOW_ACTIONS, *TASK_ACTIONS)
     listing = lists.TASKS
 
     def subject_of(self, one: Action) -> Any | None:
-        if one not in OF_TASKS:
+        if one not in TASK_ACTIONS:
             return self.workflow
-        return OfTask(self.workflow, self.row) if self.row else None
+        return SelectedTask(self.workflow, self.row) if self.row else None
 
     def listed(self) -> Rows:
         rows = Rows(self.listing, str(self.workflow.id))
@@ -117,7 +117,7 @@ class Tasks(OfWorkflow, LiveList):
     def target(self) -> Target:
         return Target(str(self.workflow.id), self.row.name if self.row else self.chosen)
 
-    def called(self) -> str:
+    def target_label(self) -> str:
         return self.row.name if self.row else self.workflow.handle
 
     def action_open(self) -> None:
@@ -133,7 +133,7 @@ class Graph(Tasks):
     listing = lists.GRAPH
 
     def listed(self) -> Rows:
-        rows = Rows(self.listing, str(self.workflow.id), limit=TASKS_COUNT, drawn=self.drawn)
+        rows = Rows(self.listing, str(self.workflow.id), limit=MAX_GRAPH_TASKS, drawn=self.drawn)
         rows.table.choose(self.chosen or None)
         return rows
 
@@ -149,12 +149,12 @@ class Timeline(Graph):
         return [*super().facts(), Part(timeline.LEGEND, state_styles.DIM, worth=2)]
 
 
-class Events(OfWorkflow, Reading):
+class Events(WorkflowScreen, Pager):
     """A view that follows the workflow's event log."""
 
     side = "events"
 
-    def twin(self) -> str:
+    def cli_command(self) -> str:
         return f"ffd events {self.workflow.handle}"
 
     def on_mount(self) -> None:
@@ -166,19 +166,19 @@ class Events(OfWorkflow, Reading):
                 async for batch in batches:
                     self.add([_entry(event) for event in batch.events])
         except FfdError as error:
-            self.complain(error)
+            self.show_error(error)
 
 
 def _entry(event: Any) -> Entry:
     return Entry(terminal.clock(event.at_ms), state_styles.DIM, terminal.cell(event.text))
 
 
-class Outputs(OfWorkflow, Report):
+class Outputs(WorkflowScreen, Report):
     """A view that lists the outputs of the workflow's tasks."""
 
     side = "outputs"
 
-    def twin(self) -> str:
+    def cli_command(self) -> str:
         return f"ffd describe {self.workflow.handle} -o yaml"
 
     async def find(self, client: Client) -> list[TaskPage]:
@@ -196,12 +196,12 @@ class Outputs(OfWorkflow, Report):
         return list(facts(outputs)) or [state_styles.line(("no outputs yet", state_styles.DIM))]
 
 
-class Document(OfWorkflow, Report):
+class Document(WorkflowScreen, Report):
     """A view that shows the compiled workflow definition as YAML."""
 
     side = "document"
 
-    def twin(self) -> str:
+    def cli_command(self) -> str:
         return f"ffd describe {self.workflow.handle} --document"
 
     async def find(self, client: Client) -> str:
@@ -231,11 +231,11 @@ class Items(LiveList):
     def target(self) -> Target:
         return Target(str(self._workflow.id), self._task_name, self.row.item if self.row else -1)
 
-    def called(self) -> str:
+    def target_label(self) -> str:
         return str(self.row.item) if self.row else ""
 
     def action_open(self) -> None:
         self.dashboard.action_show("describe")
 
-    def twin(self) -> str:
+    def cli_command(self) -> str:
         return f"ffd items {self._workflow.handle}/{self._task_name}"

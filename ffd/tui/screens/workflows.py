@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 from ffd.core.pages import Explain, WorkflowPage
 from ffd.errors import FfdError
 from ffd.tui import lists
-from ffd.tui.actions import OF_WORKFLOWS
-from ffd.tui.screens.frame import keys_of
+from ffd.tui.actions import WORKFLOW_ACTIONS
+from ffd.tui.screens.frame import action_bindings
 from ffd.tui.screens.live_list import LiveList, Rows
 from ffd.tui.screens.workflow import Tasks
 from ffd.view import formatting
@@ -20,9 +20,9 @@ from ffd.view.refs import Target
 if TYPE_CHECKING:
     from ffd.client.client import Client
 
-REASONS_COUNT = 10  # maximum number of `why` requests per refresh
-ASK_AGAIN_S = 5.0
-FOUND_BY_DAEMON = ("state", "name", "by", "project")  # filter keys that the daemon evaluates, e.g. state=failed
+MAX_WHY_REQUESTS = 10  # maximum number of `why` requests per refresh
+POLL_INTERVAL_S = 5.0
+SERVER_FILTER_KEYS = ("state", "name", "by", "project")  # filter keys that the daemon evaluates, e.g. state=failed
 
 
 class WorkflowRows(Rows):
@@ -37,14 +37,14 @@ class WorkflowRows(Rows):
 
     async def _poll_reasons(self) -> None:
         while True:
-            waiting = list(filter(formatting.may_wait, self.table.seen()))[:REASONS_COUNT]
+            waiting = list(filter(formatting.may_wait, self.table.seen()))[:MAX_WHY_REQUESTS]
             for page in waiting:
                 with suppress(FfdError):  # the workflow has ended or the daemon is down; both are shown elsewhere
                     answer = await self.feed.ask(_why(str(page.id)))
                     self._reasons[page.id] = formatting.short_reason(page, answer.headline)
             if waiting:
                 self.table.update_lines(is_later=True)
-            await asyncio.sleep(ASK_AGAIN_S if waiting else 1.0)
+            await asyncio.sleep(POLL_INTERVAL_S if waiting else 1.0)
 
 
 def _why(ref: str) -> Callable[[Client], Awaitable[Explain]]:
@@ -54,8 +54,8 @@ def _why(ref: str) -> Callable[[Client], Awaitable[Explain]]:
 class Workflows(LiveList):
     """A screen that lists all workflows that the user has permission to see, newest first."""
 
-    BINDINGS = keys_of(OF_WORKFLOWS)
-    actions = OF_WORKFLOWS
+    BINDINGS = action_bindings(WORKFLOW_ACTIONS)
+    actions = WORKFLOW_ACTIONS
     crumb = "workflows"
 
     def listed(self) -> Rows:
@@ -64,7 +64,7 @@ class Workflows(LiveList):
     def target(self) -> Target | None:
         return Target(str(self.row.id)) if self.row else None
 
-    def called(self) -> str:
+    def target_label(self) -> str:
         return self.row.handle if self.row else ""
 
     def acted_on(self) -> WorkflowPage | None:
@@ -84,7 +84,7 @@ class Workflows(LiveList):
         keywords = []
         for word in words.split():
             key, equals, value = word.partition("=")
-            if equals and key in FOUND_BY_DAEMON:
+            if equals and key in SERVER_FILTER_KEYS:
                 query["states" if key == "state" else key] = value.split(",") if key == "state" else value
             else:
                 keywords.append(word)

@@ -14,7 +14,7 @@ from textual.widget import Widget
 from ffd.tui import state_styles
 from ffd.view import terminal
 
-LEAST_CUT = 30  # a part is hidden rather than truncated to fewer columns than this
+MIN_TRUNCATED_WIDTH = 30  # a part is hidden rather than truncated to fewer columns than this
 
 
 class Part(NamedTuple):
@@ -36,7 +36,7 @@ def fitting(parts: Sequence[Part], width: int, between: str) -> list[Part]:
     while (overflow := sum(part.size + len(between) for part in kept) - len(between) - width) > 0 and len(kept) > 1:
         lowest = min(reversed(kept), key=lambda part: part.worth)
         remaining = terminal.width(lowest.text) - overflow
-        if remaining >= LEAST_CUT and not lowest.key:
+        if remaining >= MIN_TRUNCATED_WIDTH and not lowest.key:
             return [part._replace(text=terminal.fit(part.text, remaining)) if part is lowest else part for part in kept]
         kept.remove(lowest)
     return [part._replace(text=terminal.fit(part.text, width)) if not part.key else part for part in kept]

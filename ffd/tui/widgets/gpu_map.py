@@ -34,7 +34,7 @@ STYLES = {"█": state_styles.style("running"), "▓": state_styles.style("runni
           "▒": state_styles.style("wait"), "✗": state_styles.style("failed")}  # fmt: skip
 
 
-def signs(node: NodePage) -> str:
+def gpu_symbols(node: NodePage) -> str:
     """Return one status symbol for each of a node's GPUs, in index order."""
     free = CLOSED.get(node.state, "·")
     free_millis = node.gpu_free_millis or (1_000,) * node.gpu_count
@@ -43,9 +43,9 @@ def signs(node: NodePage) -> str:
     return "".join("█" if not millis else free if millis == 1_000 else "▓" for millis in free_millis)
 
 
-def sign(node: NodePage) -> str:
+def node_symbol(node: NodePage) -> str:
     """Summarize a node's GPUs as one symbol: their common symbol, or `▓` if they differ."""
-    distinct = set(signs(node))
+    distinct = set(gpu_symbols(node))
     return distinct.pop() if len(distinct) == 1 else "▓"
 
 
@@ -77,7 +77,7 @@ class GpuMap(Lines):
         is_compact = len(self._gpu_nodes) > nodes_per_line * max(1, self.size.height)
         if is_compact != self._is_compact:
             self._is_compact = is_compact
-            self.draw_again()
+            self.redraw()
         if is_compact:
             nodes_per_line = max(1, self.size.width - NAME_COLUMNS)
         rows = [
@@ -100,6 +100,6 @@ class GpuMap(Lines):
         name = terminal.fit(terminal.cell(row[0].name), NAME_COLUMNS - 2)
         segments = [Segment(f"{name:<{NAME_COLUMNS}}", state_styles.DIM)]
         for node in row:
-            symbols = sign(node) if self._is_compact else f"{signs(node)} "
+            symbols = node_symbol(node) if self._is_compact else f"{gpu_symbols(node)} "
             segments += [Segment(symbol, STYLES.get(symbol)) for symbol in symbols]
         return Strip(segments).simplify()

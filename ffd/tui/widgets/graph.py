@@ -22,7 +22,7 @@ from ffd.core.pages import TaskPage
 from ffd.tui import state_styles
 from ffd.tui.widgets.table import GAP, Table
 
-LANES_COUNT = 24  # maximum number of parallel edges; a wider graph is shown as a plain list
+MAX_GRAPH_WIDTH = 24  # maximum number of parallel edges; a wider graph is shown as a plain list
 
 
 class Branch(NamedTuple):
@@ -53,7 +53,7 @@ class Graph(Table):
         has_task = [line.page is not None for line in self._lines]
         return sum(has_task[: self.cursor + 1]), sum(has_task)
 
-    def room(self) -> int:
+    def available_width(self) -> int:
         return self.size.width - self._edges_width - GAP
 
     def titles(self) -> str:
@@ -64,7 +64,7 @@ class Graph(Table):
         if shape != self._shape:
             self._shape, self._drawn_edges = shape, list(edges(rows))
             self._edges_width = max((len(line) for line, _ in self._drawn_edges), default=0)
-            self.draw_again()
+            self.redraw()
         pages = {page.name: page for page in rows}
         lines = [Branch(line, pages.get(name)) for line, name in self._drawn_edges]
         for y, (before, after) in enumerate(zip(self._lines, lines, strict=False)):
@@ -78,7 +78,7 @@ class Graph(Table):
             return Strip([Segment(line.edges, state_styles.DIM)])
         before, node, after = line.edges.partition(NODE)
         symbol = Segment(
-            state_styles.SIGNS.get(line.page.state, node) if node else "", state_styles.style(line.page.state)
+            state_styles.SYMBOLS.get(line.page.state, node) if node else "", state_styles.style(line.page.state)
         )
         gap = " " * (self._edges_width - len(line.edges) + GAP)
         return Strip(
@@ -102,7 +102,7 @@ def edges(pages: Sequence[TaskPage]) -> Iterator[tuple[str, str]]:
     from ffd.core.document import graph_layout  # imported lazily to keep dashboard startup fast
 
     order, children = sorted_by_needs(pages)
-    if graph_layout.width_count(order, children) > LANES_COUNT:
+    if graph_layout.width_count(order, children) > MAX_GRAPH_WIDTH:
         yield from (("", name) for name in order)
         return
     names = iter(order)

@@ -23,7 +23,7 @@ from textual.strip import Strip
 from ffd.tui import state_styles
 from ffd.view import terminal
 
-KEPT_COUNT = 2_000  # the cache of rendered lines is cleared when it reaches this size
+MAX_CACHED_LINES = 2_000  # the cache of rendered lines is cleared when it reaches this size
 
 
 class Drawn(NamedTuple):
@@ -108,7 +108,7 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
     def _line(self, y: int) -> Strip:
         source, cached = self.source(y), self._drawn.get(y)
         if cached is None or cached.source is not source:
-            if len(self._drawn) >= KEPT_COUNT:
+            if len(self._drawn) >= MAX_CACHED_LINES:
                 self._drawn.clear()
             cached = self._drawn[y] = Drawn(source, self.draw(y))
         return cached.strip
@@ -132,13 +132,13 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
             if cached is None or self._line(y) != cached.strip:
                 self.refresh(Region(0, y - top, self.size.width, 1))
 
-    def say_when_empty(self, text: str) -> None:
+    def set_placeholder(self, text: str) -> None:
         """Set the placeholder to show when the list is empty."""
         if text != self._empty:
             self._empty = text
             self.refresh()
 
-    def draw_again(self) -> None:
+    def redraw(self) -> None:
         """Clear the render cache and repaint all lines, e.g. after the width or the columns change."""
         self._drawn.clear()
         self.refresh()
@@ -150,7 +150,7 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
             self.refresh()
 
     def on_resize(self) -> None:
-        self.draw_again()
+        self.redraw()
         self.show_cursor()
 
     # -------------------------------------------------------------------------------------------------------- moving

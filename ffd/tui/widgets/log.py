@@ -14,9 +14,9 @@ from ffd.tui import state_styles
 from ffd.tui.widgets.lines import Lines
 from ffd.view import terminal
 
-KEPT_LINES = 50_000
+MAX_LINES = 50_000
 LINE_CHARS = 10_000  # longer lines are truncated
-HEADS = tuple(Style(color=name) for name in ("cyan", "magenta", "yellow", "green", "blue", "red"))
+PREFIX_STYLES = tuple(Style(color=name) for name in ("cyan", "magenta", "yellow", "green", "blue", "red"))
 COLOURS = re.compile(r"\x1b\[[0-9;:]*m")  # color codes are stripped because they would override our styles
 
 
@@ -28,7 +28,7 @@ class Entry(NamedTuple):
     text: str
 
 
-class Writers:
+class LineAssembler:
     """A line splitter for the log streams of multiple replicas. It buffers each replica's incomplete last line."""
 
     def __init__(self) -> None:
@@ -41,7 +41,7 @@ class Writers:
         Set `is_end` when reading only the tail of a log. The first line is then dropped if it may be incomplete.
         """
         if head not in self._styles:
-            self._styles[head] = HEADS[len(self._styles) % len(HEADS)]
+            self._styles[head] = PREFIX_STYLES[len(self._styles) % len(PREFIX_STYLES)]
             data = lines.data.partition(b"\n")[2] if is_end and lines.offset else lines.data
         else:
             data = self._partial.pop(head, b"") + lines.data
@@ -102,7 +102,7 @@ class Log(Lines):
         if self._shown is not self.entries:
             self._shown += [entry for entry in entries if self._has_match(entry)]
         for lines in {id(kept): kept for kept in (self.entries, self._shown)}.values():
-            del lines[: len(lines) - KEPT_LINES]
+            del lines[: len(lines) - MAX_LINES]
         self._breadth = max(
             self._breadth, max((len(entry.head) + 1 + terminal.width(entry.text) for entry in entries), default=0)
         )
@@ -125,7 +125,7 @@ class Log(Lines):
         offset = 0
         for start in self._match_offsets(text):
             end = start + len(self.words)
-            segments += [Segment(text[offset:start]), Segment(text[start:end], state_styles.FOUND)]
+            segments += [Segment(text[offset:start]), Segment(text[start:end], state_styles.SEARCH_MATCH)]
             offset = end
         return Strip([*segments, Segment(text[offset:])])
 
@@ -146,13 +146,13 @@ class Log(Lines):
         self._shown = (
             [entry for entry in self.entries if self._has_match(entry)] if self.is_only_found else self.entries
         )
-        self.draw_again()
+        self.redraw()
         self.update_lines()
 
     def found_count(self) -> int:
         return sum(map(self._has_match, self.entries)) if self.words else 0
 
-    def go_to_found(self, step: int) -> None:
+    def go_to_match(self, step: int) -> None:
         """Scroll to the next matching line if `step` is 1, or to the previous one if it is -1."""
         y = self.scroll_offset.y + step
         while 0 <= y < self.count():

@@ -13,7 +13,7 @@ from textual.strip import Strip
 from ffd.tui.widgets.lines import Lines
 
 INDENT = 2  # extra indentation of continuation lines
-LEAST_TEXT = 30  # indentation is reduced to leave this many columns for text (at most half the width)
+MIN_TEXT_WIDTH = 30  # indentation is reduced to leave this many columns for text (at most half the width)
 
 
 class Hanging(Text):
@@ -67,7 +67,7 @@ def wrapped(text: Text, width: int, console: Console) -> list[Text]:
         return [text]
     hanging_indent = text.indent if isinstance(text, Hanging) else 0
     indent = min(
-        hanging_indent or len(text.plain) - len(text.plain.lstrip()) + INDENT, max(width // 2, width - LEAST_TEXT)
+        hanging_indent or len(text.plain) - len(text.plain.lstrip()) + INDENT, max(width // 2, width - MIN_TEXT_WIDTH)
     )
     first, *overflow = text.wrap(console, width)
     if not overflow:

@@ -18,7 +18,7 @@ from ffd.tui.widgets.lines import Lines
 from ffd.view import terminal
 
 GAP = 2
-NAMES = 9  # the highest column priority, used for columns that identify a row
+HIGHEST_PRIORITY = 9  # the highest column priority, used for columns that identify a row
 NUMBER = re.compile(r"((?:(?<![^\s=])-)?\d+(?:\.\d+)?(?:e[+-]?\d+\b)?)")
 MEASURED_COUNT = 50  # number of rows sampled to size the columns
 
@@ -42,7 +42,7 @@ class Column(NamedTuple):
     text: Callable[[Any, int], str]
     least: int
     most: int = 0
-    worth: int = NAMES
+    worth: int = HIGHEST_PRIORITY
     is_right: bool = False
     is_state: bool = False
     by: Callable[[Any, int], Any] | None = None
@@ -64,7 +64,7 @@ def arrange(
     """
     kept = [
         column._replace(least=max(column.least, min(column.most, needed.get(column.title, 0))))
-        if column.worth == NAMES
+        if column.worth == HIGHEST_PRIORITY
         else column
         for column in columns
     ]
@@ -135,7 +135,7 @@ class Table(Lines):
         top = self.scroll_offset.y
         return self._lines[top : top + self.size.height]
 
-    def room(self) -> int:
+    def available_width(self) -> int:
         """Return the width available to the table's columns."""
         return self.size.width
 
@@ -156,7 +156,7 @@ class Table(Lines):
         if not self.is_moved and self.cursor >= max(1, self.size.height):
             self.cursor = 0
         self._measure()
-        self.say_when_empty("no rows match the filter" if rows else self.empty)
+        self.set_placeholder("no rows match the filter" if rows else self.empty)
         self.update_lines()
         self.show_cursor()
 
@@ -191,7 +191,7 @@ class Table(Lines):
     def _sort(self, title: str, is_descending: bool) -> None:
         self._sort_column, self._is_descending = title, is_descending
         self.cursor, self._lines = 0, ()  # select the first row of the new order
-        self.draw_again()
+        self.redraw()
         self.show(self.rows)
         self.post_message(self.Sorted())
 
@@ -206,7 +206,7 @@ class Table(Lines):
                 if width > self._content_widths.get(column.title, -1):
                     self._content_widths[column.title] = width
                     self._arranged = (-1, [])
-                    self.draw_again()
+                    self.redraw()
 
     def _restore_selection(self, key: object) -> None:
         if self.row is not None and self._key(self.row) == key:
@@ -217,14 +217,14 @@ class Table(Lines):
     def forget(self) -> None:
         """Clear the table while new rows are loading."""
         self.rows = self._lines = ()
-        self.draw_again()
+        self.redraw()
 
     def filter(self, words: str) -> None:
         """Show only the rows that contain all of `words`. If this hides the selected row, select the first row."""
         self.words = words
         if self.row is not None and not self._matches(self.row):
             self.cursor, self._lines = 0, ()
-        self.draw_again()
+        self.redraw()
         self.show(self.rows)
 
     def _matches(self, row: Any) -> bool:
@@ -240,7 +240,7 @@ class Table(Lines):
 
     def arranged(self) -> list[tuple[Column, int]]:
         """Return the columns that currently fit, with their widths."""
-        room = self.room()
+        room = self.available_width()
         if self._arranged[0] != room:
             self._arranged = (room, arrange(self.columns, room, self._content_widths))
         return self._arranged[1]
@@ -255,10 +255,10 @@ class Table(Lines):
         for column, width in self.arranged():
             text = terminal.cell(column.text(row, now_ms))
             if column.is_state:
-                symbol = state_styles.SIGNS.get(text, " ")
-                segments.append(Segment(f"{symbol} {placed(text, width - 2, False)}  ", state_styles.style(text)))
+                symbol = state_styles.SYMBOLS.get(text, " ")
+                segments.append(Segment(f"{symbol} {pad_to_width(text, width - 2, False)}  ", state_styles.style(text)))
             else:
-                segments.append(Segment(placed(text, width, column.is_right) + " " * GAP))
+                segments.append(Segment(pad_to_width(text, width, column.is_right) + " " * GAP))
         return segments
 
     def titles(self) -> str:
@@ -267,10 +267,10 @@ class Table(Lines):
 
     def _title(self, column: Column, width: int) -> str:
         if not self._sort_column or column.title != self._sort_column:
-            return placed(column.title, width, column.is_right) + " " * GAP
-        return placed(f"{column.title}{'↓' if self._is_descending else '↑'}", width + 1, column.is_right) + " " * (
-            GAP - 1
-        )
+            return pad_to_width(column.title, width, column.is_right) + " " * GAP
+        return pad_to_width(
+            f"{column.title}{'↓' if self._is_descending else '↑'}", width + 1, column.is_right
+        ) + " " * (GAP - 1)
 
 
 def _natural_key(text: str) -> list[tuple[float, str]]:
@@ -282,7 +282,7 @@ def _natural_key(text: str) -> list[tuple[float, str]]:
     return [(float(part), "") if index % 2 else (math.inf, part) for index, part in enumerate(parts)]
 
 
-def placed(text: str, width: int, is_right: bool) -> str:
+def pad_to_width(text: str, width: int, is_right: bool) -> str:
     """Pad or truncate `text` to exactly `width` columns."""
     text = terminal.fit(text, width)
     gap = " " * (width - terminal.width(text))

@@ -36,7 +36,7 @@ class Timeline(Table):
         super().__init__(*more)
         self._begin_ms = self._end_ms = 0
 
-    def room(self) -> int:
+    def available_width(self) -> int:
         return self.size.width // 3 if self.size.width >= NARROW else 30
 
     def arrange_rows(self, rows: Sequence[TaskPage]) -> Sequence[TaskPage]:
@@ -47,7 +47,7 @@ class Timeline(Table):
 
     def _scale(self) -> tuple[int, float]:
         """Return the chart's width in columns and the number of milliseconds per column."""
-        columns = max(1, self.size.width - self.room() - 2)
+        columns = max(1, self.size.width - self.available_width() - 2)
         return columns, max(1, (self._end_ms or self._now_ms()) - self._begin_ms) / columns
 
     def titles(self) -> str:
@@ -56,11 +56,13 @@ class Timeline(Table):
             terminal.clock(round(self._begin_ms + offset * column_ms)) if self._begin_ms else ""
             for offset in range(0, columns - TITLE_COLUMNS // 2, TITLE_COLUMNS)
         ]
-        return terminal.fit(super().titles(), self.room() + 2) + "".join(f"{text:<{TITLE_COLUMNS}}" for text in times)
+        return terminal.fit(super().titles(), self.available_width() + 2) + "".join(
+            f"{text:<{TITLE_COLUMNS}}" for text in times
+        )
 
     def draw(self, y: int) -> Strip:
         page: TaskPage = self._lines[y]
-        cells = Strip(self.cells(page)).adjust_cell_length(self.room() + 2)
+        cells = Strip(self.cells(page)).adjust_cell_length(self.available_width() + 2)
         return Strip([*cells, *self._bar(page)])
 
     def _bar(self, page: TaskPage) -> list[Segment]:

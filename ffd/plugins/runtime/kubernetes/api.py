@@ -19,15 +19,15 @@ from ffd.plugins.runtime.kubernetes.kubeconfig import Access
 
 T = TypeVar("T")
 
-CALL_S = 30.0
+REQUEST_TIMEOUT_S = 30.0
 CONNECT_S = 10.0
 # Keep-alive time. Connecting costs more than a request, and the server closes idle connections after 90 seconds.
 IDLE_S = 75.0
-CALLS_COUNT = 32  # Maximum number of concurrent requests. Further requests wait.
+MAX_CONCURRENT_REQUESTS = 32  # Maximum number of concurrent requests. Further requests wait.
 TRIES_COUNT = 4  # Maximum number of attempts when the server throttles a request.
-RETRY_AFTER_S, RETRY_AFTER_MOST_S = 1.0, 30.0
-SAID_CHARS = 1_000
-AHEAD_BYTES = 1 << 20  # Read buffer per stream, so that a briefly slow reader does not block the server.
+RETRY_AFTER_S, MAX_RETRY_AFTER_S = 1.0, 30.0
+MAX_ERROR_CHARS = 1_000
+READ_BUFFER_BYTES = 1 << 20  # Read buffer per stream, so that a briefly slow reader does not block the server.
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -58,9 +58,9 @@ class Api:
 
     def __init__(self, access: Access) -> None:
         self._access = access
-        self._request_slots = asyncio.Semaphore(CALLS_COUNT)
+        self._request_slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
         connector = aiohttp.TCPConnector(ssl=access.tls or True, limit=0, keepalive_timeout=IDLE_S)
-        timeout = aiohttp.ClientTimeout(total=CALL_S, sock_connect=CONNECT_S)
+        timeout = aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S, sock_connect=CONNECT_S)
         self._http = aiohttp.ClientSession(access.server, connector=connector, timeout=timeout)
 
     async def close(self) -> None:
@@ -116,7 +116,7 @@ class Api:
                 headers=await self._headers(),
                 timeout=timeout,
                 proxy=self._access.proxy or None,
-                read_bufsize=AHEAD_BYTES,
+                read_bufsize=READ_BUFFER_BYTES,
             ) as response:
                 if response.status == 401:  # Assume that the token expired. `call` reports persistent failures.
                     await self._access.renew()
@@ -133,7 +133,7 @@ def _connection_error(error: Exception) -> Unavailable:
 
 
 def _retry_after_s(text: str) -> float:
-    return min(float(text), RETRY_AFTER_MOST_S) if text.isdecimal() else RETRY_AFTER_S
+    return min(float(text), MAX_RETRY_AFTER_S) if text.isdecimal() else RETRY_AFTER_S
 
 
 def _response_error(status: int, body: bytes) -> Exception:
@@ -142,7 +142,7 @@ def _response_error(status: int, body: bytes) -> Exception:
         details = msgspec.json.decode(body, type=Status)
     except msgspec.DecodeError:
         details = Status(body.decode(errors="replace").strip())
-    message = details.message[:SAID_CHARS]
+    message = details.message[:MAX_ERROR_CHARS]
     if status == 401:
         return PluginError(
             "authentication to the Kubernetes API server failed",

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
-from ffd.plugins.runtime.kubernetes.api_errors import no_right
+from ffd.plugins.runtime.kubernetes.api_errors import permission_error
 
 
 class Served(msgspec.Struct, frozen=True):
@@ -24,7 +24,7 @@ async def served_version(api: Api, group: str, known: tuple[str, ...]) -> str:
         served = {entry.version for entry in (await api.call("GET", f"/apis/{group}", ApiGroup)).versions}
     except Refused as error:
         if error.status != 404:
-            raise no_right(error) from None
+            raise permission_error(error) from None
         return ""
     return next((version for version in known if version in served), "")
 
@@ -35,4 +35,4 @@ async def delete_object(api: Api, path: str) -> None:
         await api.call("DELETE", path, Any)
     except Refused as error:
         if error.status != 404:
-            raise no_right(error) from None
+            raise permission_error(error) from None

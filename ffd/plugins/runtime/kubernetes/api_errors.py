@@ -8,7 +8,7 @@ from ffd.errors import PluginError, Unavailable
 from ffd.plugins.runtime.kubernetes.api import Refused
 from ffd.plugins.runtime.kubernetes.nodes import quantity
 
-RIGHTS = "apply the manifests in config/kubernetes to grant ffd the required permissions"
+PERMISSIONS_HINT = "apply the manifests in config/kubernetes to grant ffd the required permissions"
 QUOTA = re.compile(r"exceeded quota: (?P<name>[^,]+), requested: (?P<asked>.+), used: .+, limited: (?P<most>.+)")
 
 
@@ -16,7 +16,7 @@ class NoQuota(Unavailable):
     """Raised when a namespace's resource quota is temporarily exhausted."""
 
 
-def meaning_of(error: Refused) -> Exception:
+def classify_error(error: Refused) -> Exception:
     """Return the exception to raise when the API server rejects a new pod.
 
     The result is NoQuota if a later retry may succeed, Refused if this pod will never be accepted, or PluginError if
@@ -25,7 +25,7 @@ def meaning_of(error: Refused) -> Exception:
     quota = QUOTA.search(error.message)
     if quota is not None:
         return _over_quota_error(quota) or NoQuota(f"the namespace's resource quota is exhausted: {error.message}")
-    return no_right(error) if "cannot create resource" in error.message or error.status == 404 else error
+    return permission_error(error) if "cannot create resource" in error.message or error.status == 404 else error
 
 
 def _over_quota_error(quota: re.Match[str]) -> Refused | None:
@@ -45,5 +45,5 @@ def _parse_resources(text: str) -> dict[str, str]:
     return dict(part.split("=", 1) for part in text.split(",") if "=" in part)
 
 
-def no_right(error: Refused) -> PluginError:
-    return PluginError(f"Kubernetes denied a request from ffd: {error.message}", hint=RIGHTS)
+def permission_error(error: Refused) -> PluginError:
+    return PluginError(f"Kubernetes denied a request from ffd: {error.message}", hint=PERMISSIONS_HINT)

@@ -8,30 +8,30 @@ from ffd.core.model import NOTHING_USED, AttemptId
 from ffd.errors import FfdError, PluginError
 from ffd.plugins.ports import Finding
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
-from ffd.plugins.runtime.kubernetes.api_errors import meaning_of
+from ffd.plugins.runtime.kubernetes.api_errors import classify_error
 from ffd.plugins.runtime.kubernetes.gang import BACKENDS
 from ffd.plugins.runtime.kubernetes.kubeconfig import find_access
 from ffd.plugins.runtime.kubernetes.nodes import LEVELS, node_of
 from ffd.plugins.runtime.kubernetes.objects import KubeNode, Pod
 from ffd.plugins.runtime.kubernetes.pod_client import API, Pods, collection
-from ffd.plugins.runtime.kubernetes.pod_spec import barred
+from ffd.plugins.runtime.kubernetes.pod_spec import tombstone_pod
 from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins.tenant_policy import TENANT, filled
+from ffd.plugins.tenant_policy import TENANT, expand_tenant
 
 REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 NAMESPACE = "ffd"  # The namespace that config/kubernetes creates.
 HINT = "kubectl apply -k config/kubernetes"
 # The (verb, resource) pairs required in the pods' namespace. A resource may include its API group, as in
 # `workloads.kueue.x-k8s.io`.
-RIGHTS = (
+NAMESPACE_PERMISSIONS = (
     *[(verb, "pods") for verb in ("create", "get", "list", "watch", "patch", "delete")],
     ("get", "pods/log"), ("create", "services"),
 )  # fmt: skip
-CLUSTER_RIGHTS = (("list", "nodes"), ("watch", "nodes"))
+CLUSTER_PERMISSIONS = (("list", "nodes"), ("watch", "nodes"))
 # These cluster-wide permissions are optional if all of ffd's pods run in a single namespace.
-WISHES = (("list", "pods"), ("watch", "pods"))
-TENANTS_COUNT = 200  # Maximum number of tenant namespaces to check.
+OPTIONAL_PERMISSIONS = (("list", "pods"), ("watch", "pods"))
+MAX_TENANTS = 200  # Maximum number of tenant namespaces to check.
 
 
 class Version(msgspec.Struct, rename="camel"):
@@ -91,8 +91,8 @@ async def check_cluster(settings: KubernetesSettings, projects: tuple[str, ...] 
 
 async def _check_permissions(api: Api, settings: KubernetesSettings, namespace: str) -> Finding:
     backend = BACKENDS[settings.gang_backend]
-    missing = [permission for permission in RIGHTS if not await _is_allowed(api, *permission, namespace)]
-    missing += [permission for permission in CLUSTER_RIGHTS if not await _is_allowed(api, *permission, "")]
+    missing = [permission for permission in NAMESPACE_PERMISSIONS if not await _is_allowed(api, *permission, namespace)]
+    missing += [permission for permission in CLUSTER_PERMISSIONS if not await _is_allowed(api, *permission, "")]
     if missing:
         namespace_hint = (
             f" (first set the namespace to {namespace} in kustomization.yaml)" if namespace != NAMESPACE else ""
@@ -109,7 +109,9 @@ async def _check_permissions(api: Api, settings: KubernetesSettings, namespace: 
             f"ffd lacks permission to {_format_permissions(missing)}",
             f"kubectl apply -k {backend.component}",
         )
-    missing_optional = [permission for permission in WISHES if not await _is_allowed(api, *permission, "")]
+    missing_optional = [
+        permission for permission in OPTIONAL_PERMISSIONS if not await _is_allowed(api, *permission, "")
+    ]
     if missing_optional:
         detail = (
             f"ffd lacks permission to {_format_permissions(missing_optional)} in all namespaces, "
@@ -122,17 +124,17 @@ async def _check_permissions(api: Api, settings: KubernetesSettings, namespace: 
 def _tenant_namespaces(pods: Pods, projects: tuple[str, ...]) -> tuple[str, ...]:
     """Return the namespaces of the leaf projects. Parent projects are skipped because they rarely have workflows."""
     parents = {project.rpartition("/")[0] for project in projects}
-    return tuple(pods.namespace_of(project) for project in projects if project not in parents)[:TENANTS_COUNT]
+    return tuple(pods.namespace_of(project) for project in projects if project not in parents)[:MAX_TENANTS]
 
 
 async def _check_tenant_permissions(api: Api, settings: KubernetesSettings, namespaces: tuple[str, ...]) -> Finding:
     """Check ffd's permissions when each tenant has its own namespace. Warn about missing or inaccessible namespaces."""
     backend = BACKENDS[settings.gang_backend]
-    cluster_wide = (*CLUSTER_RIGHTS, *WISHES, *backend.cluster_rights)
+    cluster_wide = (*CLUSTER_PERMISSIONS, *OPTIONAL_PERMISSIONS, *backend.cluster_rights)
     missing = [permission for permission in cluster_wide if not await _is_allowed(api, *permission, "")]
     if missing:
         return Finding("rights", "fail", f"ffd lacks permission to {_format_permissions(missing)}", HINT)
-    namespaced = (*RIGHTS, *backend.rights)
+    namespaced = (*NAMESPACE_PERMISSIONS, *backend.rights)
     unusable = [
         namespace
         for namespace in namespaces
@@ -155,18 +157,18 @@ async def _check_pod_admission(
 
     This finds problems that permission checks miss, such as a missing service account or a policy that forbids root.
     """
-    targets = {(pods.namespace_of(project), filled(settings.service_account, project)) for project in projects}
+    targets = {(pods.namespace_of(project), expand_tenant(settings.service_account, project)) for project in projects}
     if pods.namespace and TENANT not in settings.service_account:
         targets = {(pods.namespace, settings.service_account)}
     findings = []
-    for namespace, account in sorted(targets)[:TENANTS_COUNT]:
-        pod = barred(settings, (AttemptId(0, "doctor", 0, 1), 0), "stopped")
+    for namespace, account in sorted(targets)[:MAX_TENANTS]:
+        pod = tombstone_pod(settings, (AttemptId(0, "doctor", 0, 1), 0), "stopped")
         pod["spec"]["serviceAccountName"] = account
         try:
             await api.call("POST", f"{collection(API, namespace, 'pods')}?dryRun=All", Pod, pod)
         except Refused as error:
             # Skip exhausted quotas, which are temporary, and permission errors, which have their own check.
-            if isinstance(meaning_of(error), Refused):
+            if isinstance(classify_error(error), Refused):
                 findings.append(Finding("pods", "warn", f"tasks cannot start in {namespace}: {error.message}"))
     return findings
 

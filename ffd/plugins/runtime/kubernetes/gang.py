@@ -18,7 +18,7 @@ from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.plugins.ports import Finding
 from ffd.plugins.runtime.kubernetes.api import Api
-from ffd.plugins.runtime.kubernetes.gang_ffd import Cluster, OwnGangs
+from ffd.plugins.runtime.kubernetes.gang_ffd import Cluster, FfdGangs
 from ffd.plugins.runtime.kubernetes.gang_kueue import KueueGangs
 from ffd.plugins.runtime.kubernetes.gang_podgroup import PodGroups
 from ffd.plugins.runtime.kubernetes.objects import Pod
@@ -77,4 +77,4 @@ class Gangs(Protocol):
         ...
 
 
-BACKENDS: dict[str, type[Gangs]] = {"ffd": OwnGangs, "kueue": KueueGangs, "podgroup": PodGroups}
+BACKENDS: dict[str, type[Gangs]] = {"ffd": FfdGangs, "kueue": KueueGangs, "podgroup": PodGroups}

@@ -19,7 +19,7 @@ from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 
 Json = dict[str, Any]
 GATES = [{"name": GATE}]
-OPEN = {"schedulingGates": [{"name": GATE, "$patch": "delete"}]}  # This patch removes only ffd's own gate.
+REMOVE_GATE = {"schedulingGates": [{"name": GATE, "$patch": "delete"}]}  # This patch removes only ffd's own gate.
 
 
 class Cluster(NamedTuple):
@@ -38,7 +38,7 @@ class Cluster(NamedTuple):
     refuse: Callable[[str, str], None]
 
 
-def bound(node: str) -> Json:
+def node_affinity(node: str) -> Json:
     """Return the node affinity that pins a pod to `node`."""
     field = {"key": "metadata.name", "operator": "In", "values": [node]}
     terms = {"nodeSelectorTerms": [{"matchFields": [field]}]}
@@ -54,14 +54,14 @@ def is_gated(pod: Pod) -> bool:
     return any(gate.name == GATE for gate in pod.spec.scheduling_gates)
 
 
-class OwnGangs:
+class FfdGangs:
     rights: tuple[tuple[str, str], ...] = ()
     cluster_rights: tuple[tuple[str, str], ...] = ()
     component = ""
     reflectors: tuple[Reflector[Any], ...] = ()
 
     @classmethod
-    async def open(cls, cluster: Cluster) -> OwnGangs:
+    async def open(cls, cluster: Cluster) -> FfdGangs:
         return cls()
 
     @staticmethod
@@ -69,7 +69,7 @@ class OwnGangs:
         return []
 
     def prepare(self, pod: Json, order: Launch, rank: int) -> None:
-        pod["spec"]["affinity"] = bound(order.places[rank].node)
+        pod["spec"]["affinity"] = node_affinity(order.places[rank].node)
         if len(order.places) > 1:
             pod["spec"]["schedulingGates"] = GATES
 
@@ -77,7 +77,7 @@ class OwnGangs:
         """Do nothing, because this backend needs no objects other than the pods."""
 
     def release(self, pod: Pod, node: str) -> Json | None:
-        return {"spec": OPEN} if is_gated(pod) else None
+        return {"spec": REMOVE_GATE} if is_gated(pod) else None
 
     def obstacle(self, pod: Pod, node: str) -> str:
         return ""

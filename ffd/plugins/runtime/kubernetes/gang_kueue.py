@@ -17,18 +17,27 @@ from ffd.errors import PluginError
 from ffd.plugins.ports import Finding
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.api_discovery import delete_object, served_version
-from ffd.plugins.runtime.kubernetes.gang_ffd import GATES, OPEN, Cluster, Json, OwnGangs, bound, gang_name, is_gated
+from ffd.plugins.runtime.kubernetes.gang_ffd import (
+    GATES,
+    REMOVE_GATE,
+    Cluster,
+    FfdGangs,
+    Json,
+    gang_name,
+    is_gated,
+    node_affinity,
+)
 from ffd.plugins.runtime.kubernetes.objects import Conditioned, Flavor, Pod
 from ffd.plugins.runtime.kubernetes.pod_client import collection
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins.tenant_policy import TENANT, filled
+from ffd.plugins.tenant_policy import TENANT, expand_tenant
 
 GROUP, VERSIONS = "kueue.x-k8s.io", ("v1beta2", "v1beta1")
 QUEUE, NAME, COUNT = f"{GROUP}/queue-name", f"{GROUP}/pod-group-name", f"{GROUP}/pod-group-total-count"
 MANAGED = f"{GROUP}/managed"  # Kueue sets this label on the pods that it manages.
 HOSTNAME = "kubernetes.io/hostname"
-NOT_THERE = PluginError(
+NOT_INSTALLED = PluginError(
     "kubernetes.gang_backend is kueue, but Kueue is not installed in the cluster",
     hint='install Kueue (docs/how-to/kueue.md), or set gang_backend = "ffd"',
 )
@@ -41,7 +50,7 @@ NOT_MANAGED = (
 NEVER, LATER = "> maximum capacity", "insufficient unused quota"
 # Patterns in a pending Workload's status message, each with the text that ffd shows instead. One message can mention
 # several flavors and resources.
-SAYS = (
+MESSAGE_REWRITES = (
     (r"insufficient unused quota for (\S+) in flavor (\S+), (\S+) more needed", r"\3 more \1 needed"),
     (r"insufficient quota for (\S+) in flavor \S+, .*?current podset request \((\S+)\) > maximum capacity \((\S+)\)",
      r"the task requests \2 \1, but the queue allows at most \3"),
@@ -55,7 +64,7 @@ SAYS = (
 )  # fmt: skip
 
 
-class KueueGangs(OwnGangs):
+class KueueGangs(FfdGangs):
     rights = (("delete", f"workloads.{GROUP}"), ("get", f"localqueues.{GROUP}"))
     cluster_rights = tuple(
         (verb, f"{kind}.{GROUP}") for kind in ("workloads", "resourceflavors") for verb in ("list", "watch")
@@ -79,7 +88,7 @@ class KueueGangs(OwnGangs):
     async def open(cls, cluster: Cluster) -> KueueGangs:
         version = await served_version(cluster.api, GROUP, VERSIONS)
         if not version:
-            raise NOT_THERE
+            raise NOT_INSTALLED
         return cls(cluster, version)
 
     def _on_workload(self, workload: Conditioned, exists: bool) -> None:
@@ -92,7 +101,9 @@ class KueueGangs(OwnGangs):
                 (condition for condition in workload.status.conditions if condition.type == "QuotaReserved"), None
             )
             if quota is not None and quota.status != "True" and NEVER in quota.message and LATER not in quota.message:
-                self._reject_gang(metadata.name, f"the Kueue queue can never admit the task: {in_words(quota.message)}")
+                self._reject_gang(
+                    metadata.name, f"the Kueue queue can never admit the task: {summarize_status(quota.message)}"
+                )
 
     def _on_flavor(self, flavor: Flavor, exists: bool) -> None:
         if exists:
@@ -109,7 +120,7 @@ class KueueGangs(OwnGangs):
         """
         metadata = pod["metadata"]
         metadata["labels"] |= {
-            QUEUE: filled(self._settings.queue, order.project),
+            QUEUE: expand_tenant(self._settings.queue, order.project),
             NAME: gang_name(self._settings, order.attempt),
         }
         metadata["annotations"][COUNT] = str(len(order.places))
@@ -130,8 +141,8 @@ class KueueGangs(OwnGangs):
         if not is_gated(pod) or len(pod.spec.scheduling_gates) > 1 or MANAGED not in pod.metadata.labels:
             return None
         if HOSTNAME in pod.spec.node_selector:
-            return {"spec": OPEN}
-        return {"spec": {**OPEN, "affinity": bound(node)}}
+            return {"spec": REMOVE_GATE}
+        return {"spec": {**REMOVE_GATE, "affinity": node_affinity(node)}}
 
     def obstacle(self, pod: Pod, node: str) -> str:
         if QUEUE not in pod.metadata.labels:
@@ -147,7 +158,7 @@ class KueueGangs(OwnGangs):
         )
         quota = conditions.get("QuotaReserved")
         if quota is not None and quota.status != "True":
-            return f"waiting for quota in {queue}: {in_words(quota.message)}"
+            return f"waiting for quota in {queue}: {summarize_status(quota.message)}"
         if quota is not None and "Admitted" not in conditions:
             return f"quota is reserved in {queue}; waiting for the queue's admission checks"
         return f"waiting for admission in {queue}"
@@ -177,7 +188,7 @@ class KueueGangs(OwnGangs):
         """Check that Kueue is installed and that the namespace has an active LocalQueue with the configured name."""
         version = await served_version(api, GROUP, VERSIONS)
         if not version:
-            return [Finding("kueue", "fail", NOT_THERE.message, NOT_THERE.hint)]
+            return [Finding("kueue", "fail", NOT_INSTALLED.message, NOT_INSTALLED.hint)]
         if TENANT in settings.queue:
             return [Finding("kueue", "ok", "Kueue is installed; `ffd why` reports any missing tenant queue")]
         path = f"/apis/{GROUP}/{version}/namespaces/{namespace}/localqueues/{settings.queue}"
@@ -198,9 +209,9 @@ class KueueGangs(OwnGangs):
         return [Finding("kueue", "ok", f"the queue {settings.queue} in namespace {namespace} is active")]
 
 
-def in_words(message: str) -> str:
+def summarize_status(message: str) -> str:
     """Summarize a Kueue status message, listing each problem once. Return an unrecognized message unchanged."""
     problems: list[tuple[int, str]] = []
-    for pattern, replacement in SAYS:
+    for pattern, replacement in MESSAGE_REWRITES:
         problems += [(match.start(), match.expand(replacement)) for match in re.finditer(pattern, message)]
     return ", ".join(dict.fromkeys(text for _, text in sorted(problems))) or message

@@ -19,8 +19,8 @@ from ffd.errors import PluginError
 from ffd.plugins.ports import Finding
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.api_discovery import delete_object, served_version
-from ffd.plugins.runtime.kubernetes.api_errors import no_right
-from ffd.plugins.runtime.kubernetes.gang_ffd import Cluster, Json, OwnGangs, gang_name
+from ffd.plugins.runtime.kubernetes.api_errors import permission_error
+from ffd.plugins.runtime.kubernetes.gang_ffd import Cluster, FfdGangs, Json, gang_name
 from ffd.plugins.runtime.kubernetes.objects import Conditioned, Pod
 from ffd.plugins.runtime.kubernetes.pod_client import collection
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
@@ -35,14 +35,16 @@ HINT = (
     "use Kubernetes 1.36 or newer and enable the scheduling.k8s.io API and the GenericWorkload feature gate "
     '(on 1.36, also GangScheduling), or set gang_backend = "ffd"'
 )
-NOT_THERE = PluginError("kubernetes.gang_backend is podgroup, but the cluster does not support PodGroups", hint=HINT)
+NOT_SUPPORTED = PluginError(
+    "kubernetes.gang_backend is podgroup, but the cluster does not support PodGroups", hint=HINT
+)
 DROPPED = PluginError(
     "the API server ignored the pod's schedulingGroup field, so gangs could start with only some of their pods",
     hint=HINT,
 )
 
 
-class PodGroups(OwnGangs):
+class PodGroups(FfdGangs):
     rights = tuple((verb, f"podgroups.{GROUP}") for verb in ("create", "delete"))
     cluster_rights = tuple((verb, f"podgroups.{GROUP}") for verb in ("list", "watch"))
     component = "config/kubernetes/podgroup"
@@ -58,14 +60,14 @@ class PodGroups(OwnGangs):
     async def open(cls, cluster: Cluster) -> PodGroups:
         version = await served_version(cluster.api, GROUP, tuple(VERSIONS))
         if not version:
-            raise NOT_THERE
+            raise NOT_SUPPORTED
         return cls(cluster, version)
 
     @staticmethod
     async def check(api: Api, settings: KubernetesSettings, namespace: str) -> list[Finding]:
         version = await served_version(api, GROUP, tuple(VERSIONS))
         if not version:
-            return [Finding("podgroup", "fail", NOT_THERE.message, NOT_THERE.hint)]
+            return [Finding("podgroup", "fail", NOT_SUPPORTED.message, NOT_SUPPORTED.hint)]
         return [Finding("podgroup", "ok", f"the cluster supports PodGroups ({version})")]
 
     def _path(self, namespace: str) -> str:
@@ -101,7 +103,7 @@ class PodGroups(OwnGangs):
             await self._api.call("POST", self._path(pod.metadata.namespace), Conditioned, group)
         except Refused as error:
             if error.status != 409:
-                raise no_right(error) from None
+                raise permission_error(error) from None
 
     def obstacle(self, pod: Pod, node: str) -> str:
         """Return the reason why a pod's PodGroup is unschedulable, which is more complete than the pod's own status."""

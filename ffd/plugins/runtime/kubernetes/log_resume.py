@@ -24,19 +24,19 @@ from functools import lru_cache
 import msgspec
 
 PART_BYTES = 64 << 10  # Longer lines are emitted in parts, because a progress bar can stay on one line for hours.
-FILE_BYTES = 1 << 20  # A log file is not rotated before it reaches this size, including timestamps.
+MIN_ROTATION_BYTES = 1 << 20  # A log file is not rotated before it reaches this size, including timestamps.
 ONE_FILE_BYTES = 48 << 10  # A log of this size fits in one file, even if timestamps are added to very short lines.
 SLOW_BYTES = 100 << 10  # Even a busy node sends more bytes per second than this when it has a backlog.
 # Minimum time between rotations. The kubelet checks every 10 seconds (`containerLogMonitorInterval`).
-FILE_NS = 9_000_000_000
+MIN_ROTATION_INTERVAL_NS = 9_000_000_000
 DISORDER_NS = 100_000_000  # Lines from stdout and stderr can be stored out of timestamp order by this much.
-SURE_BYTES = 20  # An overlap of this many bytes is assumed not to be a coincidence.
+MIN_OVERLAP_BYTES = 20  # An overlap of this many bytes is assumed not to be a coincidence.
 SECOND_NS = 1_000_000_000
 # Do not change this marker. Its length affects the byte offsets at which an upgraded daemon resumes a log.
 GAP = b"\n[ffd] lines may be missing here: nobody read this log in time\n"
 LINE = re.compile(rb"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d) ")
 # Error messages with which the kubelet ends a log stream. They can start in the middle of a line.
-KUBELET_SAYS = re.compile(
+KUBELET_ERROR = re.compile(
     rb"(unable to retrieve container logs for |rpc error: code = \w+ desc = |context cancelled|container status is nil"
     rb"|failed to (try resolving symlinks|(open|read|tail \S+ lines of|seek \S+ in|reset seek in) log file"
     rb"|watch directory|create fsnotify watcher|get parse function)).*",
@@ -83,12 +83,12 @@ class LineReader:
         self, position: Position, size_bytes: int, read_up_ns: int = 0, opened_ns: int = 0, is_tail: bool = False
     ) -> None:
         self.position = msgspec.structs.replace(position)
-        self.is_refused = False
+        self.has_kubelet_error = False
         self.has_new = False
-        self.is_cut = False  # Set if the requested tail does not reach back to the stored lines.
+        self.needs_full_read = False  # Set if the requested tail does not reach back to the stored lines.
         self._burst_bytes = 0  # Bytes received since the last second with low throughput.
         # The kubelet may have to scan past the lines that are already stored, and can miss a rotation meanwhile.
-        self._scanned_bytes = FILE_BYTES if position.count and not is_tail else 0
+        self._scanned_bytes = MIN_ROTATION_BYTES if position.count and not is_tail else 0
         self._is_tail = is_tail
         self._tick_bytes = 0
         self._opened_ns = opened_ns
@@ -102,14 +102,14 @@ class LineReader:
         self._keep_line = False
 
     @property
-    def is_level(self) -> bool:
+    def is_caught_up(self) -> bool:
         """Whether the reader has caught up with the stored log and is at the end of a line."""
         return self._skip_bytes == 0 and not self._is_mid_line
 
     @property
-    def is_unsure(self) -> bool:
+    def may_have_rotated(self) -> bool:
         """Whether the stream may have fallen far enough behind to miss a log rotation."""
-        return self._burst_bytes >= FILE_BYTES
+        return self._burst_bytes >= MIN_ROTATION_BYTES
 
     @property
     def is_lost(self) -> bool:
@@ -148,15 +148,15 @@ class LineReader:
         return new
 
     def _strip_kubelet_error(self, rest: bytes) -> bytes:
-        text = KUBELET_SAYS.sub(b"", rest)
-        self.is_refused |= text != rest
+        text = KUBELET_ERROR.sub(b"", rest)
+        self.has_kubelet_error |= text != rest
         return text
 
     def _process_line(self, line: bytes, end: bytes) -> bytes:
         prefix = b""
         if not self._is_mid_line:
             match = LINE.match(line)
-            self.is_refused |= match is None and line != b""
+            self.has_kubelet_error |= match is None and line != b""
             marker = self._advance(match) if match else None
             self._keep_line, prefix = marker is not None, marker or b""
             line = line[match.end() :] if match else line
@@ -170,12 +170,12 @@ class LineReader:
         """
         at_ns = _second_ns(match[1], match[3]) + int((match[2] or b"").ljust(9, b"0"))
         position, prefix = self.position, b""
-        if self.is_unsure and not self._duplicate_count:
+        if self.may_have_rotated and not self._duplicate_count:
             if at_ns < position.at_ns - DISORDER_NS:  # The stream is repeating a file.
                 self._resume_ns = self._eof_ns = position.at_ns
                 self._duplicate_count, self._found_resume_line = position.count, False
             # A file may have been skipped.
-            elif at_ns - position.at_ns >= FILE_NS and position.at_ns > self._opened_ns:
+            elif at_ns - position.at_ns >= MIN_ROTATION_INTERVAL_NS and position.at_ns > self._opened_ns:
                 prefix = GAP
         if self._duplicate_count:
             if self._found_resume_line or at_ns <= self._resume_ns:
@@ -183,9 +183,9 @@ class LineReader:
                 self._duplicate_count -= self._found_resume_line
                 return None
             if self._is_tail and not self._found_resume_line:
-                self.is_cut = True
+                self.needs_full_read = True
                 return None
-            prefix = GAP if min(at_ns, self._opened_ns) - self._eof_ns >= FILE_NS else b""
+            prefix = GAP if min(at_ns, self._opened_ns) - self._eof_ns >= MIN_ROTATION_INTERVAL_NS else b""
             position.size_bytes += self._skip_bytes
             self._duplicate_count = self._skip_bytes = 0
         position.count = 1 if at_ns > position.at_ns else position.count + 1
@@ -193,13 +193,13 @@ class LineReader:
         return prefix
 
 
-def end_of(log: bytes, last: bytes) -> bytes:
+def missing_tail(log: bytes, last: bytes) -> bytes:
     """Return the bytes to append to a log whose end could not be read.
 
     `last` is the log excerpt that Kubernetes keeps in a failed container's termination message. Any overlap with `log`
     is removed. If there is no overlap, a gap marker is inserted.
     """
     for size in range(len(last), 0, -1):
-        if log.endswith(last[:size]) and (size >= SURE_BYTES or size in (len(last), len(log))):
+        if log.endswith(last[:size]) and (size >= MIN_OVERLAP_BYTES or size in (len(last), len(log))):
             return last[size:]
     return GAP + last

@@ -29,20 +29,20 @@ from ffd.errors import Unavailable
 from ffd.plugins.file_io import Disk
 from ffd.plugins.ports import LogStore, LogWriter
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
-from ffd.plugins.runtime.kubernetes.log_resume import ONE_FILE_BYTES, SECOND_NS, LineReader, Position, end_of
+from ffd.plugins.runtime.kubernetes.log_resume import ONE_FILE_BYTES, SECOND_NS, LineReader, Position, missing_tail
 from ffd.plugins.runtime.kubernetes.pod_spec import Key
 from ffd.plugins.runtime.kubernetes.pod_status import CONTAINER
 from ffd.plugins.runtime.log_truncation import LogTruncator
 
 RETRY_S = 1.0
-NOTE_S = 1.0  # Interval between saves of the resume position.
+SAVE_INTERVAL_S = 1.0  # Interval between saves of the resume position.
 PAUSE_S = 1.0  # A stream counts as stalled after this long. Must be shorter than the time between log rotations.
 TAIL_COUNT = 1_000  # A number of lines that the kubelet can read almost instantly.
-LAST_S = 15.0  # After a replica exits, stop waiting for its log if the log does not grow for this long.
+FINISH_TIMEOUT_S = 15.0  # After a replica exits, stop waiting for its log if the log does not grow for this long.
 LAST_BYTES = 4096  # More than the size of the log excerpt in a termination message.
-READS_COUNT = 16  # Maximum number of exited replicas whose logs are read concurrently.
+MAX_CONCURRENT_READS = 16  # Maximum number of exited replicas whose logs are read concurrently.
 # Delay between opening streams. Opening hundreds at once after a restart would delay all other API requests.
-APART_S = 0.01
+STAGGER_S = 0.01
 
 _log = logging.getLogger(__name__)
 
@@ -58,7 +58,7 @@ ENDED = Position(is_end=1)
 Outcome = Literal["over", "in a while", "at once"]  # When to send the next log request; "over" means never.
 
 
-class Collected(msgspec.Struct, eq=False):
+class LogState(msgspec.Struct, eq=False):
     """The collection state of one pod's log.
 
     Attributes:
@@ -96,18 +96,18 @@ class LogCollector:
         self._root = root
         self._truncator = LogTruncator(log_bytes)
         self._streams = asyncio.Semaphore(streams_count)
-        self._reads = asyncio.Semaphore(READS_COUNT)
+        self._reads = asyncio.Semaphore(MAX_CONCURRENT_READS)
         self._disk = Disk(is_shared)
-        self._active: dict[Key, tuple[Collected, asyncio.Task[Outcome]]] = {}
+        self._active: dict[Key, tuple[LogState, asyncio.Task[Outcome]]] = {}
         self._last_start_s = 0.0  # The monotonic start time assigned to the most recent stream.
 
     def follow(self, key: Key, pod: str) -> None:
         """Start collecting the log of a running or exited replica. `pod` is the pod's API path."""
         if key not in self._active:
-            log = Collected(key, pod, asyncio.Event())
+            log = LogState(key, pod, asyncio.Event())
             self._active[key] = log, asyncio.get_running_loop().create_task(self._collect(log))
 
-    async def finish(self, key: Key, last: str = "", wait_s: float = LAST_S) -> None:
+    async def finish(self, key: Key, last: str = "", wait_s: float = FINISH_TIMEOUT_S) -> None:
         """Wait until an exited replica's log is complete or has stopped growing for `wait_s` seconds.
 
         `last` is the log excerpt from the termination message. It is used if the end of the log cannot be read.
@@ -119,14 +119,14 @@ class LogCollector:
         size = -1
         while not task.done() and (size < log.size_bytes or log.is_being_written):
             size = log.size_bytes  # Keep waiting while the log is growing or a write is blocked on the disk.
-            await asyncio.wait([task], timeout=LAST_S if log.is_being_written else wait_s)
+            await asyncio.wait([task], timeout=FINISH_TIMEOUT_S if log.is_being_written else wait_s)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
         try:
             if not (await self._load_position(log)).is_end:
                 if not log.is_whole:
                     stored_tail = (await self._store.read(*key, -LAST_BYTES, LAST_BYTES)).data
-                    await self._store.write(*key, end_of(stored_tail, last.encode()), time.time_ns() // 1_000_000)
+                    await self._store.write(*key, missing_tail(stored_tail, last.encode()), time.time_ns() // 1_000_000)
                 log.noted = ENDED
                 await self._save_position(log)
         except OSError as error:
@@ -146,7 +146,7 @@ class LogCollector:
 
     # ---------------------------------------------------------------------------------------------------- one log
 
-    async def _collect(self, log: Collected) -> Outcome:
+    async def _collect(self, log: LogState) -> Outcome:
         slot = await self._acquire_slot(log.has_ended)
         try:
             await self._stagger_start(log.has_ended)
@@ -159,7 +159,7 @@ class LogCollector:
         finally:
             slot.release()
 
-    async def _try_read(self, log: Collected) -> Outcome:
+    async def _try_read(self, log: LogState) -> Outcome:
         """Request and store a pod's log once. Ask for a retry if the disk is full or unavailable."""
         try:
             return await self._read(log)
@@ -185,11 +185,11 @@ class LogCollector:
         The wait ends early if the replica exits, because its exit is not reported until the log has been collected.
         """
         now_s = time.monotonic()
-        self._last_start_s = max(now_s, self._last_start_s + APART_S)
+        self._last_start_s = max(now_s, self._last_start_s + STAGGER_S)
         if self._last_start_s > now_s:
             await _wait(has_ended, self._last_start_s - now_s)
 
-    async def _read(self, log: Collected) -> Outcome:
+    async def _read(self, log: LogState) -> Outcome:
         """Send one log request, store the new lines, and return when to send the next request."""
         log.size_bytes = (await self._store.read(*log.key, -1, 1)).next_offset
         position = await self._load_position(log)
@@ -213,43 +213,43 @@ class LogCollector:
             return "over" if error.status != 400 or had_exited else "in a while"
         _update_position(log, reader)
         await self._write(log, reader, reader.take(b"", is_last=True))
-        if reader.is_cut:
+        if reader.needs_full_read:
             log.read_up_ns, log.is_cut, log.is_whole = eof_ns, True, False
             return "at once"
         # After a kubelet error, keep the previous value of `is_whole`, because the log may have been deleted since.
-        if not reader.is_refused:
+        if not reader.has_kubelet_error:
             log.read_up_ns = reader.position.at_ns
-            log.is_whole = not reader.is_lost and not (reader.has_new and reader.is_unsure)
-        if reader.has_new and (reader.is_unsure or reader.is_refused or position.count):
+            log.is_whole = not reader.is_lost and not (reader.has_new and reader.may_have_rotated)
+        if reader.has_new and (reader.may_have_rotated or reader.has_kubelet_error or position.count):
             return "at once"  # Confirm that there are no more lines.
         await _wait(log.has_ended, RETRY_S)  # The stream ends with the container, so the exit should arrive soon.
         if not log.has_ended.is_set():
             return "in a while"
-        is_complete = had_exited or reader.is_refused or log.size_bytes < ONE_FILE_BYTES
+        is_complete = had_exited or reader.has_kubelet_error or log.size_bytes < ONE_FILE_BYTES
         return "over" if is_complete else "at once"  # The log may have been rotated just before the exit.
 
-    async def _consume(self, log: Collected, reader: LineReader, chunks: AsyncIterator[bytes]) -> None:
+    async def _consume(self, log: LogState, reader: LineReader, chunks: AsyncIterator[bytes]) -> None:
         """Store a log stream until it ends, or until it stalls after a possible log rotation."""
         saved_at_s = 0.0
         while True:
             try:
-                async with asyncio.timeout(PAUSE_S if reader.is_unsure else None):
+                async with asyncio.timeout(PAUSE_S if reader.may_have_rotated else None):
                     chunk = await anext(chunks, b"")
             except TimeoutError:
                 return
             if not chunk:
                 return
             await self._write(log, reader, reader.take(chunk))
-            if reader.is_cut:
+            if reader.needs_full_read:
                 return
-            if time.monotonic() - saved_at_s > NOTE_S:
+            if time.monotonic() - saved_at_s > SAVE_INTERVAL_S:
                 if saved_at_s:
                     reader.tick()
                 _update_position(log, reader)
                 await self._save_position(log)  # Save the position, because earlier lines may soon be lost to rotation.
                 saved_at_s = time.monotonic()
 
-    async def _write(self, log: Collected, reader: LineReader, data: bytes) -> None:
+    async def _write(self, log: LogState, reader: LineReader, data: bytes) -> None:
         if data:
             log.is_being_written = True
             try:
@@ -259,13 +259,13 @@ class LogCollector:
             log.size_bytes += len(data)
             log.is_whole = False
 
-    async def _load_position(self, log: Collected) -> Position:
+    async def _load_position(self, log: LogState) -> Position:
         """Return the resume position. Start from the beginning if a crash left the log shorter than that position."""
         if log.noted is None:
             log.noted = await self._disk.run(_read_position, self._path(log.key, "position"))
         return log.noted if log.noted.size_bytes <= log.size_bytes else Position()
 
-    async def _save_position(self, log: Collected) -> None:
+    async def _save_position(self, log: LogState) -> None:
         if log.noted is not None:
             await self._disk.run(_write_position, self._path(log.key, "position"), log.noted)
 
@@ -276,8 +276,8 @@ async def _wait(event: asyncio.Event, timeout_s: float) -> None:
             await event.wait()
 
 
-def _update_position(log: Collected, reader: LineReader) -> None:
-    if reader.is_level:
+def _update_position(log: LogState, reader: LineReader) -> None:
+    if reader.is_caught_up:
         log.noted = msgspec.structs.replace(reader.position)
 
 

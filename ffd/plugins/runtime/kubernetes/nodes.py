@@ -24,7 +24,7 @@ from ffd.plugins.runtime.kubernetes.pod_spec import MIG, OWNER
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 
-REST_S = 0.2  # Changes within this interval are reported together.
+DEBOUNCE_S = 0.2  # Changes within this interval are reported together.
 NOT_READY = "node.kubernetes.io/not-ready"
 UNREACHABLE = "node.kubernetes.io/unreachable"
 # Descriptions of temporary taints. The core shows a node as lost if a description starts with "lost".
@@ -181,7 +181,7 @@ class Nodes:
         }
         self.others = Reflector(api, "/api/v1/pods", ForeignPod, self._on_foreign_pod, query)
 
-    async def follow_others(self) -> None:
+    async def watch_foreign_pods(self) -> None:
         """Watch the pods that ffd does not own, until cancelled.
 
         If ffd lacks permission, log a warning and return. Their usage then shows up only when a task pod does not fit.
@@ -237,7 +237,7 @@ class Nodes:
     def _mark_stale(self, name: str) -> None:
         self._stale.add(name)
         if self._debounce_timer is None:
-            self._debounce_timer = asyncio.get_running_loop().call_later(REST_S, self._flush_changes)
+            self._debounce_timer = asyncio.get_running_loop().call_later(DEBOUNCE_S, self._flush_changes)
 
     def _flush_changes(self) -> None:
         self._debounce_timer = None

@@ -10,11 +10,11 @@ from datetime import datetime
 import msgspec
 
 
-class Read(msgspec.Struct, frozen=True, rename="camel", gc=False):
+class KubeStruct(msgspec.Struct, frozen=True, rename="camel", gc=False):
     """The base class for decoded Kubernetes objects. Fields need defaults because the API server omits empty values."""
 
 
-class Meta(Read, frozen=True, gc=False):
+class Meta(KubeStruct, frozen=True, gc=False):
     name: str = ""
     namespace: str = ""
     uid: str = ""
@@ -26,23 +26,23 @@ class Meta(Read, frozen=True, gc=False):
     deletion_grace_period_seconds: int = -1
 
 
-class Condition(Read, frozen=True, gc=False):
+class Condition(KubeStruct, frozen=True, gc=False):
     type: str
     status: str = ""
     reason: str = ""
     message: str = ""
 
 
-class Waiting(Read, frozen=True, gc=False):
+class Waiting(KubeStruct, frozen=True, gc=False):
     reason: str = ""
     message: str = ""
 
 
-class Running(Read, frozen=True, gc=False):
+class Running(KubeStruct, frozen=True, gc=False):
     started_at: str | None = None
 
 
-class Terminated(Read, frozen=True, gc=False):
+class Terminated(KubeStruct, frozen=True, gc=False):
     exit_code: int = 0
     signal: int = 0
     reason: str = ""
@@ -51,18 +51,18 @@ class Terminated(Read, frozen=True, gc=False):
     finished_at: str | None = None
 
 
-class ContainerState(Read, frozen=True, gc=False):
+class ContainerState(KubeStruct, frozen=True, gc=False):
     waiting: Waiting | None = None
     running: Running | None = None
     terminated: Terminated | None = None
 
 
-class ContainerStatus(Read, frozen=True, gc=False):
+class ContainerStatus(KubeStruct, frozen=True, gc=False):
     name: str
     state: ContainerState = ContainerState()
 
 
-class PodStatus(Read, frozen=True, gc=False):
+class PodStatus(KubeStruct, frozen=True, gc=False):
     phase: str = ""
     reason: str = ""
     message: str = ""
@@ -70,22 +70,22 @@ class PodStatus(Read, frozen=True, gc=False):
     container_statuses: tuple[ContainerStatus, ...] = ()
 
 
-class Gate(Read, frozen=True, gc=False):
+class Gate(KubeStruct, frozen=True, gc=False):
     name: str
 
 
-class SchedulingGroup(Read, frozen=True, gc=False):
+class SchedulingGroup(KubeStruct, frozen=True, gc=False):
     pod_group_name: str = ""
 
 
-class PodSpec(Read, frozen=True, gc=False):
+class PodSpec(KubeStruct, frozen=True, gc=False):
     node_name: str = ""
     node_selector: dict[str, str] = {}
     scheduling_gates: tuple[Gate, ...] = ()
     scheduling_group: SchedulingGroup | None = None
 
 
-class Pod(Read, frozen=True, gc=False):
+class Pod(KubeStruct, frozen=True, gc=False):
     """A pod that ffd owns."""
 
     metadata: Meta
@@ -93,38 +93,38 @@ class Pod(Read, frozen=True, gc=False):
     status: PodStatus = PodStatus()
 
 
-class Conditions(Read, frozen=True, gc=False):
+class Conditions(KubeStruct, frozen=True, gc=False):
     conditions: tuple[Condition, ...] = ()
 
 
-class Conditioned(Read, frozen=True, gc=False):
+class Conditioned(KubeStruct, frozen=True, gc=False):
     """An object for which ffd needs only metadata and status conditions: a Kueue Workload, LocalQueue or a PodGroup."""
 
     metadata: Meta
     status: Conditions = Conditions()
 
 
-class FlavorSpec(Read, frozen=True, gc=False):
+class FlavorSpec(KubeStruct, frozen=True, gc=False):
     node_labels: dict[str, str] = {}
 
 
-class Flavor(Read, frozen=True, gc=False):
+class Flavor(KubeStruct, frozen=True, gc=False):
     """A Kueue ResourceFlavor, which describes a class of nodes."""
 
     metadata: Meta
     spec: FlavorSpec = FlavorSpec()
 
 
-class Requirements(Read, frozen=True, gc=False):
+class Requirements(KubeStruct, frozen=True, gc=False):
     requests: dict[str, str] = {}
 
 
-class Container(Read, frozen=True, gc=False):
+class Container(KubeStruct, frozen=True, gc=False):
     resources: Requirements = Requirements()
     restart_policy: str = ""  # "Always" marks an init container as a sidecar, which keeps running.
 
 
-class ForeignSpec(Read, frozen=True, gc=False):
+class ForeignSpec(KubeStruct, frozen=True, gc=False):
     node_name: str = ""
     containers: tuple[Container, ...] = ()
     init_containers: tuple[Container, ...] = ()
@@ -132,33 +132,33 @@ class ForeignSpec(Read, frozen=True, gc=False):
     overhead: dict[str, str] = {}
 
 
-class ForeignPod(Read, frozen=True, gc=False):
+class ForeignPod(KubeStruct, frozen=True, gc=False):
     """A pod that ffd does not own, with only the fields needed to compute its resource usage."""
 
     metadata: Meta
     spec: ForeignSpec = ForeignSpec()
 
 
-class Taint(Read, frozen=True, gc=False):
+class Taint(KubeStruct, frozen=True, gc=False):
     key: str
     effect: str = ""
 
 
-class NodeSpec(Read, frozen=True, gc=False):
+class NodeSpec(KubeStruct, frozen=True, gc=False):
     taints: tuple[Taint, ...] = ()
 
 
-class NodeStatus(Read, frozen=True, gc=False):
+class NodeStatus(KubeStruct, frozen=True, gc=False):
     allocatable: dict[str, str] = {}
     conditions: tuple[Condition, ...] = ()
 
 
-class KubeNode(Read, frozen=True, gc=False):
+class KubeNode(KubeStruct, frozen=True, gc=False):
     metadata: Meta
     spec: NodeSpec = NodeSpec()
     status: NodeStatus = NodeStatus()
 
 
-def instant_ms(text: str | None) -> int:
+def timestamp_ms(text: str | None) -> int:
     """Convert a timestamp such as `2026-01-02T03:04:05Z` to Unix milliseconds. Return 0 if it is empty or None."""
     return int(datetime.fromisoformat(text).timestamp() * 1000) if text else 0

@@ -9,12 +9,12 @@ from typing import Any
 
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
-from ffd.plugins.runtime.kubernetes.api_errors import meaning_of, no_right
+from ffd.plugins.runtime.kubernetes.api_errors import classify_error, permission_error
 from ffd.plugins.runtime.kubernetes.objects import Pod
 from ffd.plugins.runtime.kubernetes.pod_spec import FINALIZER, Key, key_of, name_of, service_of
 from ffd.plugins.runtime.kubernetes.sdk_volume import sdk_map
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins.tenant_policy import TENANT, filled
+from ffd.plugins.tenant_policy import TENANT, expand_tenant
 
 API = "/api/v1"
 STRATEGIC_PATCH = "application/strategic-merge-patch+json"  # This patch type can remove a single list element.
@@ -60,7 +60,7 @@ class Pods:
         self.path = collection(API, self.namespace, "pods")
 
     def namespace_of(self, project: str) -> str:
-        return self.namespace or (filled(self.rule, project) if project else self._default_namespace)
+        return self.namespace or (expand_tenant(self.rule, project) if project else self._default_namespace)
 
     async def make(self, key: Key, pod: dict[str, Any]) -> Pod:
         """Create a pod, or return it if another daemon or an earlier request has already created it."""
@@ -78,7 +78,7 @@ class Pods:
         try:
             existing = await self._api.call("GET", f"{path}/{name_of(self._settings, key)}", Pod)
         except Refused:
-            raise self._as_tenant_error(path, meaning_of(error)) from None
+            raise self._as_tenant_error(path, classify_error(error)) from None
         if key_of(existing.metadata.annotations) != key:
             raise Refused(
                 409, error.reason, f"an unrelated pod named {existing.metadata.name} already exists"
@@ -115,9 +115,9 @@ class Pods:
                 raise self._permission_error(error) from None
 
     def _permission_error(self, error: Refused) -> Exception:
-        return self.spared(no_right(error))
+        return self.isolate_error(permission_error(error))
 
-    def spared(self, error: PluginError) -> PluginError | Unavailable:
+    def isolate_error(self, error: PluginError) -> PluginError | Unavailable:
         """Convert a fatal error to a retryable error if each tenant has its own namespace.
 
         A problem in one namespace then delays only that tenant instead of stopping the daemon.
@@ -127,7 +127,7 @@ class Pods:
         _log.warning("%s (%s)", error.message, error.hint)
         return Unavailable(error.message)
 
-    async def name_replicas(self, namespace: str) -> None:
+    async def ensure_service(self, namespace: str) -> None:
         """Create the headless Service that gives gang replicas their DNS names."""
         path = collection(API, namespace, "services")
         await self._ensure_shared(

@@ -33,8 +33,8 @@ from ffd.core.spec import WHOLE_MILLIS
 from ffd.errors import Refusal
 from ffd.plugins import tenant_policy
 from ffd.plugins.ports import TASK_AUDIENCE
-from ffd.plugins.runtime.artifacts import registering
-from ffd.plugins.runtime.kubernetes.pod_status import BARRED, CONTAINER
+from ffd.plugins.runtime.artifacts import wrap_with_artifacts
+from ffd.plugins.runtime.kubernetes.pod_status import CONTAINER, TOMBSTONE
 from ffd.plugins.runtime.kubernetes.sdk_volume import SDK_DIR, sdk_map
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PodTemplate
 from ffd.plugins.runtime.launch import SHELL_WAITS, Unstartable, grace_env
@@ -51,7 +51,7 @@ RUN_DIR, IDENTITY = "/ffd/run", "/ffd/identity"
 TOKEN, TOKEN_S = "token", 3_600  # The token's file name and lifetime. The kubelet renews the token before it expires.
 OUTPUT_BYTES = 4096  # The kubelet's size limit for a termination message.
 ARTIFACT_BYTES = 100  # Bytes of $FFD_OUTPUT reserved for each artifact's size, checksum and delimiters.
-FILE_BYTES = 128 << 10  # Linux's size limit for one environment variable or argument.
+MAX_ARG_BYTES = 128 << 10  # Linux's size limit for one environment variable or argument.
 MIG = "nvidia.com/mig-"
 SHELL = 'if command -v bash >/dev/null; then exec bash -euo pipefail -c "$1"; else exec sh -eu -c "$1"; fi'
 # The image's PYTHONPATH is known only inside the container, so a wrapper extends it there. Python commands use a Python
@@ -89,16 +89,16 @@ def key_of(annotations: dict[str, str]) -> Key | None:
     return AttemptId(int(workflow), task, int(item), int(attempt)), int(rank)
 
 
-def barred(settings: KubernetesSettings, key: Key, why: str) -> dict[str, Any]:
+def tombstone_pod(settings: KubernetesSettings, key: Key, why: str) -> dict[str, Any]:
     """Build a tombstone pod, which never runs and takes a replica's pod name so that the replica cannot start.
 
     `why` is a key of `pod_status.TOMBSTONE_REASONS`.
     """
     pod = _base_manifest(settings, key)
-    pod["metadata"]["annotations"][BARRED] = why
+    pod["metadata"]["annotations"][TOMBSTONE] = why
     pod["spec"] = {
         "restartPolicy": "Never",
-        "schedulingGates": [{"name": BARRED}],
+        "schedulingGates": [{"name": TOMBSTONE}],
         "automountServiceAccountToken": False,
         "containers": [
             {"name": CONTAINER, "image": "none", "securityContext": _container_security_context(settings.user_id)}
@@ -152,7 +152,8 @@ def pod_of(settings: KubernetesSettings, order: Launch, rank: int, credentials: 
         "imagePullSecrets": [{"name": name} for name in settings.pull_secrets],
     }
     optional_fields = {
-        "serviceAccountName": template.service_account or tenant_policy.filled(settings.service_account, order.project),
+        "serviceAccountName": template.service_account
+        or tenant_policy.expand_tenant(settings.service_account, order.project),
         "runtimeClassName": template.runtime_class,
         "priorityClassName": template.priority_class,
         "hostNetwork": template.host_network,
@@ -250,7 +251,7 @@ def _command(settings: KubernetesSettings, launch: Launch) -> list[str]:
         raise Unstartable(
             "the task has too many artifacts for a pod's 4 KiB output limit; combine files into one directory artifact"
         )
-    argv = registering(argv, artifacts, launch.idle_ms, _persistent_dirs(settings, launch))
+    argv = wrap_with_artifacts(argv, artifacts, launch.idle_ms, _persistent_dirs(settings, launch))
     setup = _setup_script(launch)
     if setup or argv[0] in SHELLS:
         argv = ("/bin/sh", "-euc", f'{setup}{SDK_BY_SHELL}exec "$@"', "sh", *argv)
@@ -258,7 +259,7 @@ def _command(settings: KubernetesSettings, launch: Launch) -> list[str]:
         argv = ("python3", "-Sc", SDK_BY_PYTHON, *argv)
     elif PYTHON.fullmatch(argv[0]):
         argv = (argv[0], "-Sc", SDK_BY_PYTHON, *argv)
-    if max(map(len, argv)) > FILE_BYTES:
+    if max(map(len, argv)) > MAX_ARG_BYTES:
         raise Unstartable("the script exceeds Linux's 128 KiB limit for an argument; put the script in the image")
     return [_escape(arg) for arg in argv]
 
@@ -331,7 +332,7 @@ def _env(settings: KubernetesSettings, launch: Launch, rank: int, credentials: d
     env["FFD_OUTPUT_BYTES"] = str(_output_bytes(launch))
     if launch.function:
         arguments = msgspec.json.encode(launch.with_)
-        if len(b"FFD_WITH=" + arguments) >= FILE_BYTES:
+        if len(b"FFD_WITH=" + arguments) >= MAX_ARG_BYTES:
             raise Unstartable("`with` exceeds the 128 KiB limit on Kubernetes; read large values with ffd.get_input")
         env |= {"FFD_WITH": arguments.decode(), "FFD_WITH_FILE": f"{HOME}/.with.json"}
         env["FFD_OUTPUT_NAMES"] = ",".join(launch.outputs)
@@ -341,7 +342,7 @@ def _env(settings: KubernetesSettings, launch: Launch, rank: int, credentials: d
     if len(launch.places) > 1 or launch.launcher != "none":
         env |= _rendezvous(settings, launch, rank)
     for name, value in env.items():
-        if "\0" in value or len(value) > FILE_BYTES:
+        if "\0" in value or len(value) > MAX_ARG_BYTES:
             raise Unstartable(f"the environment variable {name!r} must not contain a NUL character or exceed 128 KiB")
     return [{"name": name, "value": _escape(value)} for name, value in env.items()] + _secrets(launch)
 

@@ -11,17 +11,17 @@ from typing import Literal
 
 import msgspec
 
-from ffd.plugins.runtime.kubernetes.objects import ContainerState, Pod, Terminated, instant_ms
+from ffd.plugins.runtime.kubernetes.objects import ContainerState, Pod, Terminated, timestamp_ms
 
 CONTAINER = "task"
 # The annotation of a tombstone pod, which prevents a replica from starting. Its value is a key of TOMBSTONE_REASONS.
-BARRED = "ffd/barred"
+TOMBSTONE = "ffd/barred"
 KILLED = 128  # The exit code 128 + N means that signal N killed the process.
 SIGNALS_COUNT = 64
 CLEANUP_MS = 30_000  # Time that a slow kubelet needs to finish deleting a pod after its program exits.
 
 Stage = Literal["waiting", "running", "ended"]
-Reading = tuple[str, str]  # A failure category and a message.
+FailureReason = tuple[str, str]  # A failure category and a message.
 
 
 class PodOutcome(msgspec.Struct, frozen=True):
@@ -49,12 +49,12 @@ class PodOutcome(msgspec.Struct, frozen=True):
     ended_at_ms: int = 0
 
 
-BARS: dict[str, Reading] = {
+TOMBSTONE_REASONS: dict[str, FailureReason] = {
     "stopped": ("", "the replica was stopped before it started"),
     "lost": ("node-lost", "the replica's pod was not found in the cluster"),
 }
 # Reasons of the DisruptionTarget and TerminationTarget conditions, which are set when the cluster removes a pod.
-DISRUPTIONS: dict[str, Reading] = {
+DISRUPTIONS: dict[str, FailureReason] = {
     "PreemptionByScheduler": ("preempted", "Kubernetes preempted the pod for a higher-priority pod"),
     "DeletionByTaintManager": ("node-lost", "the node is unreachable or has a taint that the pod does not tolerate"),
     "DeletionByPodGC": ("node-lost", "the pod's node no longer exists"),
@@ -69,7 +69,7 @@ DISRUPTIONS: dict[str, Reading] = {
     "WorkloadDeleted": ("evicted", "the task's Kueue Workload was deleted"),
 }
 # Values of `status.reason` for a failed pod. Any other value means that the node rejected the pod.
-POD_REASONS: dict[str, Reading] = {
+POD_REASONS: dict[str, FailureReason] = {
     "Evicted": ("evicted", "the pod's node ran low on resources"),
     "DeadlineExceeded": ("timeout", "the pod exceeded its active deadline"),
     "NodeLost": ("node-lost", "the pod's node is not responding"),
@@ -97,7 +97,7 @@ NO_CLAIM = re.compile(r"persistentvolumeclaim .* not found")
 
 # Patterns in the Kubernetes scheduler's message, each with the text that ffd shows instead. The message also covers the
 # nodes that the pod's affinity excludes. OTHER_NODES matches those parts, which are omitted.
-SCHEDULER_SAYS = (
+SCHEDULER_MESSAGES = (
     (re.compile(r"Insufficient (\S+)"), r"the node does not have enough free \1"),
     (re.compile(r"node\(s\) were unschedulable"), "the node is cordoned"),
     (re.compile(r"node\(s\) had untolerated taint.*"), "the node has a taint that the task does not tolerate"),
@@ -114,8 +114,8 @@ OTHER_NODES = re.compile(r"NodeAffinity|node affinity", re.IGNORECASE)
 
 def classify_pod(pod: Pod, is_asked: bool) -> PodOutcome:
     """Determine a replica's state from its pod. `is_asked` is True if ffd requested the pod's deletion."""
-    if BARRED in pod.metadata.annotations:
-        kind, summary = BARS[pod.metadata.annotations[BARRED]]
+    if TOMBSTONE in pod.metadata.annotations:
+        kind, summary = TOMBSTONE_REASONS[pod.metadata.annotations[TOMBSTONE]]
         return PodOutcome("ended", kind=kind, message=summary)
     state = _state(pod)
     terminated, phase = state.terminated, pod.status.phase
@@ -130,13 +130,13 @@ def classify_pod(pod: Pod, is_asked: bool) -> PodOutcome:
     if phase == "Succeeded":
         return PodOutcome("ended", has_run=True, exit_code=0)
     if state.running is not None:
-        return PodOutcome("running", has_run=True, started_at_ms=instant_ms(state.running.started_at))
+        return PodOutcome("running", has_run=True, started_at_ms=timestamp_ms(state.running.started_at))
     if pod.metadata.deletion_timestamp and (not pod.spec.node_name or pod.metadata.deletion_grace_period_seconds == 0):
         return _unstarted(is_asked, _disruption(pod))
     return _classify_waiting(pod, state)
 
 
-def gone(last: PodOutcome, is_asked: bool) -> PodOutcome:
+def classify_removed_pod(last: PodOutcome, is_asked: bool) -> PodOutcome:
     """Determine the outcome of a pod that has disappeared from the API server, given its last known state.
 
     If its exit was never observed, the pod was force-deleted. `is_asked` is True if ffd requested the deletion.
@@ -149,9 +149,9 @@ def gone(last: PodOutcome, is_asked: bool) -> PodOutcome:
     return PodOutcome("ended", has_run=True, kind="evicted", message=summary)
 
 
-def _unstarted(deleted_by_ffd: bool, disruption: Reading | None = None) -> PodOutcome:
+def _unstarted(deleted_by_ffd: bool, disruption: FailureReason | None = None) -> PodOutcome:
     if deleted_by_ffd:
-        return PodOutcome("ended", message=BARS["stopped"][1])
+        return PodOutcome("ended", message=TOMBSTONE_REASONS["stopped"][1])
     if disruption is not None:
         return PodOutcome("ended", kind=disruption[0], message=disruption[1])
     return PodOutcome("ended", kind="evicted", message="the pod was deleted outside of ffd before it started")
@@ -164,7 +164,7 @@ def _state(pod: Pod) -> ContainerState:
 
 
 def _classify_terminated(pod: Pod, terminated: Terminated, deleted_by_ffd: bool) -> PodOutcome:
-    at_ms = instant_ms(terminated.finished_at)
+    at_ms = timestamp_ms(terminated.finished_at)
     if terminated.reason in NEVER_STARTED:
         message = f"the command cannot be started: {_strip_boilerplate(terminated.message)}"
         return PodOutcome("ended", has_failed=True, kind="error", message=message, ended_at_ms=at_ms)
@@ -183,7 +183,7 @@ def _classify_terminated(pod: Pod, terminated: Terminated, deleted_by_ffd: bool)
         kind=kind,
         message=message,
         output=terminated.message,
-        started_at_ms=instant_ms(terminated.started_at),
+        started_at_ms=timestamp_ms(terminated.started_at),
         ended_at_ms=at_ms,
     )
 
@@ -201,7 +201,7 @@ def _was_interrupted(pod: Pod, ended_at_ms: int) -> bool:
     metadata = pod.metadata
     if pod.status.phase == "Failed" and (_disruption(pod) or pod.status.reason in POD_REASONS):
         return True
-    deleted_at_ms = instant_ms(metadata.deletion_timestamp)
+    deleted_at_ms = timestamp_ms(metadata.deletion_timestamp)
     return metadata.deletion_grace_period_seconds > 0 or 0 < deleted_at_ms <= ended_at_ms + CLEANUP_MS
 
 
@@ -217,7 +217,7 @@ def _classify_unknown(pod: Pod, terminated: Terminated, deleted_by_ffd: bool) ->
     return _unstarted(deleted_by_ffd, _disruption(pod))
 
 
-def _cause(pod: Pod, terminated: Terminated, deleted_by_ffd: bool) -> Reading:
+def _cause(pod: Pod, terminated: Terminated, deleted_by_ffd: bool) -> FailureReason:
     """Return the failure category and message for a terminated container, or empty strings for an ordinary exit."""
     if terminated.reason == "OOMKilled":
         return "oom", "the container used more memory than the task requested"
@@ -229,7 +229,7 @@ def _cause(pod: Pod, terminated: Terminated, deleted_by_ffd: bool) -> Reading:
     return "", ""
 
 
-def _disruption(pod: Pod) -> Reading | None:
+def _disruption(pod: Pod) -> FailureReason | None:
     for condition in pod.status.conditions:
         if condition.type in ("DisruptionTarget", "TerminationTarget") and condition.status == "True":
             kind, summary = DISRUPTIONS.get(condition.reason, ("preempted", "the cluster preempted the pod"))
@@ -278,7 +278,11 @@ def _unschedulable_reason(message: str) -> str:
             text = part.lstrip("0123456789 ").rstrip(".")
             reasons.append(
                 next(
-                    (pattern.sub(replacement, text) for pattern, replacement in SCHEDULER_SAYS if pattern.match(text)),
+                    (
+                        pattern.sub(replacement, text)
+                        for pattern, replacement in SCHEDULER_MESSAGES
+                        if pattern.match(text)
+                    ),
                     text,
                 )
             )

@@ -25,7 +25,7 @@ from ffd.plugins.runtime.kubernetes.api import Api, Refused
 ISSUER, KEYS = "/.well-known/openid-configuration", "/openid/v1/jwks"
 ALGORITHMS = ("RS256", "RS384", "RS512", "ES256", "ES384", "ES512")
 LEEWAY_S = 10.0
-REST_S = 10.0  # Minimum interval between key fetches, because any caller can send an unknown key ID.
+MIN_FETCH_INTERVAL_S = 10.0  # Minimum interval between key fetches, because any caller can send an unknown key ID.
 HINT = "bind the ClusterRole system:service-account-issuer-discovery to ffd, or set kubernetes.pod_tokens = false"
 
 
@@ -45,7 +45,7 @@ class PodTokens:
         self._issuer = ""
         self._keys: dict[str, jwt.PyJWK] = {}
         self._fetch_lock = asyncio.Lock()
-        self._last_fetch_s = -REST_S
+        self._last_fetch_s = -MIN_FETCH_INTERVAL_S
 
     async def load(self) -> None:
         """Fetch the cluster's token issuer and current signing keys.
@@ -81,11 +81,11 @@ class PodTokens:
             )
             return str(claims["kubernetes.io"]["pod"]["uid"])
         except (jwt.PyJWTError, KeyError, TypeError) as error:
-            raise not_valid(str(error)) from None
+            raise invalid_token_error(str(error)) from None
 
     async def _key(self, key_id: str) -> jwt.PyJWK:
         async with self._fetch_lock:
-            if key_id not in self._keys and time.monotonic() - self._last_fetch_s >= REST_S:
+            if key_id not in self._keys and time.monotonic() - self._last_fetch_s >= MIN_FETCH_INTERVAL_S:
                 self._last_fetch_s = time.monotonic()
                 await self.load()
         if key_id not in self._keys:
@@ -93,7 +93,7 @@ class PodTokens:
         return self._keys[key_id]
 
 
-def not_valid(why: str) -> Refusal:
+def invalid_token_error(why: str) -> Refusal:
     return Refusal(
         f"the pod token is not valid: {why}", code="unauthenticated", hint="read the current token from $FFD_TOKEN_FILE"
     )

@@ -24,12 +24,12 @@ from ffd.errors import PluginError
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.objects import Pod
 from ffd.plugins.runtime.kubernetes.pod_client import API, Pods, collection
-from ffd.plugins.runtime.kubernetes.reflector import PAGE_COUNT, Page, Reflector
+from ffd.plugins.runtime.kubernetes.reflector import PAGE_SIZE, Page, Reflector
 from ffd.plugins.tenant_policy import TENANT
 
 FILE = "namespaces"
-RIGHTS_S = 60.0  # Delay before retrying after a permission error.
-Tell = Callable[[Pod, bool], None]
+PERMISSION_RETRY_S = 60.0  # Delay before retrying after a permission error.
+PodCallback = Callable[[Pod, bool], None]
 
 _log = logging.getLogger(__name__)
 
@@ -49,10 +49,10 @@ class EarlierPods(Reflector[Pod]):
                     _log.warning("cannot watch pods in a previously used namespace: %s; %s", error.message, hint)
                 has_warned = True
             self.is_synced.set()
-            await asyncio.sleep(RIGHTS_S)
+            await asyncio.sleep(PERMISSION_RETRY_S)
 
 
-async def earlier_pods(api: Api, pods: Pods, root: str, query: dict[str, str], tell: Tell) -> list[EarlierPods]:
+async def earlier_pods(api: Api, pods: Pods, root: str, query: dict[str, str], tell: PodCallback) -> list[EarlierPods]:
     """Update the list of previously used namespaces, and return watches for those that still contain ffd's pods.
 
     The result is empty if the runtime already watches all namespaces. `root` is the log directory, `query` selects
@@ -79,7 +79,7 @@ def _matches_rule(pods: Pods, rule: str, namespace: str) -> bool:
     return matches and namespace != pods.namespace
 
 
-def _forward_event(pods: Pods, rule: str, callback: Tell, pod: Pod, exists: bool) -> None:
+def _forward_event(pods: Pods, rule: str, callback: PodCallback, pod: Pod, exists: bool) -> None:
     if _matches_rule(pods, rule, pod.metadata.namespace):
         callback(pod, exists)
 
@@ -89,7 +89,7 @@ async def _has_pods(api: Api, pods: Pods, rule: str, query: dict[str, str]) -> b
 
     Assume that they do if ffd lacks permission to list the pods or the list has more than one page.
     """
-    query_string = urlencode({**query, "limit": str(PAGE_COUNT)})
+    query_string = urlencode({**query, "limit": str(PAGE_SIZE)})
     try:
         page = await api.call("GET", f"{_path(rule)}?{query_string}", Page)
     except Refused:

@@ -23,10 +23,10 @@ from ffd.errors import PluginError, Unavailable
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.objects import Meta
 
-PAGE_COUNT = 500  # Maximum number of objects in one list response.
+PAGE_SIZE = 500  # Maximum number of objects in one list response.
 WATCH_S = 60  # Server-side watch timeout. Up to 25% jitter is added so that watches do not all end at once.
 SILENCE_S = 10.0  # A connection is considered dead if it stays silent for this long beyond the watch timeout.
-RETRY_FIRST_S, RETRY_MOST_S = 0.1, 10.0
+INITIAL_BACKOFF_S, MAX_BACKOFF_S = 0.1, 10.0
 EXPIRED = 410
 
 _log = logging.getLogger(__name__)
@@ -55,7 +55,7 @@ class Event(msgspec.Struct):
     object: msgspec.Raw
 
 
-class Fault(msgspec.Struct):
+class WatchError(msgspec.Struct):
     """The payload of a watch event of type ERROR."""
 
     code: int = 0
@@ -91,13 +91,13 @@ class Reflector(Generic[T]):
 
     async def run(self) -> None:
         """List and watch the objects until cancelled. Raises PluginError if ffd lacks permission to read them."""
-        wait_s = RETRY_FIRST_S
+        wait_s = INITIAL_BACKOFF_S
         while True:
             try:
                 if not self._version:
                     await self._list()
                 if await self._watch():
-                    wait_s = RETRY_FIRST_S
+                    wait_s = INITIAL_BACKOFF_S
                     continue
             except Expired:
                 self._version = ""
@@ -109,7 +109,7 @@ class Reflector(Generic[T]):
             except Unavailable as error:
                 _log.info("restarting the Kubernetes watch on %s: %s", self._path, error.message)
             await asyncio.sleep(wait_s * random.uniform(0.5, 1))
-            wait_s = min(wait_s * 2, RETRY_MOST_S)
+            wait_s = min(wait_s * 2, MAX_BACKOFF_S)
 
     # ------------------------------------------------------------------------------------------------------- list
 
@@ -130,7 +130,7 @@ class Reflector(Generic[T]):
         self.is_synced.set()
 
     async def _page(self, continue_token: str) -> Page:
-        query = {**self._query, "limit": str(PAGE_COUNT), **({"continue": continue_token} if continue_token else {})}
+        query = {**self._query, "limit": str(PAGE_SIZE), **({"continue": continue_token} if continue_token else {})}
         try:
             return await self._api.call("GET", f"{self._path}?{urlencode(query)}", Page)
         except Refused as error:
@@ -178,7 +178,7 @@ class Reflector(Generic[T]):
 
     def _handle_event(self, event: Event) -> None:
         if event.type == "ERROR":
-            error = msgspec.json.decode(event.object, type=Fault)
+            error = msgspec.json.decode(event.object, type=WatchError)
             if error.code == EXPIRED:
                 raise Expired
             raise Unavailable(f"the Kubernetes watch failed: {error.message}")

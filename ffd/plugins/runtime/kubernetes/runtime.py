@@ -39,17 +39,17 @@ from ffd.plugins.runtime.kubernetes.logs import LogCollector, Logs
 from ffd.plugins.runtime.kubernetes.nodes import Nodes
 from ffd.plugins.runtime.kubernetes.objects import Pod
 from ffd.plugins.runtime.kubernetes.pod_client import NO_FINALIZERS, Pods, path_of
-from ffd.plugins.runtime.kubernetes.pod_spec import FINALIZER, OUTPUT_BYTES, OWNER, Key, barred, key_of, pod_of
-from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, classify_pod, gone
-from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens, not_valid
+from ffd.plugins.runtime.kubernetes.pod_spec import FINALIZER, OUTPUT_BYTES, OWNER, Key, key_of, pod_of, tombstone_pod
+from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, classify_pod, classify_removed_pod
+from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens, invalid_token_error
 from ffd.plugins.runtime.kubernetes.previous_namespaces import earlier_pods
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins.runtime.launch import Unstartable
 
-ANSWER_S = 20.0
+SYNC_TIMEOUT_S = 20.0
 # The first inventory waits this long for the list of other workloads' pods, whose GPUs would otherwise appear free.
-OTHERS_S = 5.0
+FOREIGN_PODS_TIMEOUT_S = 5.0
 RETRY_S = 1.0
 TOO_LARGE = "$FFD_OUTPUT must be smaller than 4 KiB on Kubernetes; set large outputs with the SDK"
 
@@ -182,13 +182,13 @@ class KubernetesRuntime:
                 )
                 for reflector in self._reflectors:
                     self._spawn(reflector.run())
-                self._spawn(self._nodes.follow_others())
+                self._spawn(self._nodes.watch_foreign_pods())
             await self._wait_for_sync()
 
     async def _wait_for_sync(self) -> None:
         """Wait until every watch has completed its initial list. Raise an error if a watch fails or times out."""
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(SYNC_TIMEOUT_S):
                 for reflector in self._reflectors:
                     await reflector.is_synced.wait()
         except TimeoutError:
@@ -197,7 +197,7 @@ class KubernetesRuntime:
             raise self._failure
         if self._is_adopting:
             with contextlib.suppress(TimeoutError):  # In a large cluster, the other workloads' pods may arrive later.
-                await asyncio.wait_for(self._nodes.others.is_synced.wait(), OTHERS_S)
+                await asyncio.wait_for(self._nodes.others.is_synced.wait(), FOREIGN_PODS_TIMEOUT_S)
             self._nodes.all()  # Build the initial inventory now, so that it is not reported as a change.
             self._is_adopting = False
 
@@ -234,7 +234,9 @@ class KubernetesRuntime:
             return
         replica.pod = pod
         self._attempts_by_pod_uid[pod.metadata.uid] = key[0]
-        replica.fate = classify_pod(pod, replica.is_asked) if exists else gone(replica.fate, replica.is_asked)
+        replica.fate = (
+            classify_pod(pod, replica.is_asked) if exists else classify_removed_pod(replica.fate, replica.is_asked)
+        )
         self._advance(replica)
 
     def _drop(self, replica: Replica) -> None:
@@ -430,7 +432,7 @@ class KubernetesRuntime:
         ):
             return
         if len(launch.places) > 1:
-            await self._pods.name_replicas(ranks[0].pod.metadata.namespace)
+            await self._pods.ensure_service(ranks[0].pod.metadata.namespace)
         await self._call_backend(self._gangs.assemble(launch, ranks[0].pod))
         for rank, replica in ranks.items():
             replica.node = launch.places[rank].node
@@ -440,7 +442,7 @@ class KubernetesRuntime:
         try:
             await call
         except PluginError as error:
-            raise self._pods.spared(error) from None
+            raise self._pods.isolate_error(error) from None
 
     async def _release(self, replica: Replica) -> None:
         """Remove a pod's scheduling gate if the gang backend allows it. Otherwise the next pod update tries again."""
@@ -501,7 +503,7 @@ class KubernetesRuntime:
 
         If the namespace rejects the pod, keep the tombstone only in memory.
         """
-        pod = barred(self._settings, key, reason)
+        pod = tombstone_pod(self._settings, key, reason)
         try:
             await self._create_pod(key, pod, project)
         except (Refused, NoQuota) as error:
@@ -546,7 +548,7 @@ class KubernetesRuntime:
         await self._open()
         attempt = self._attempts_by_pod_uid.get(await self._tokens.pod_uid(token))
         if attempt is None:
-            raise not_valid("the token belongs to a pod that this daemon does not manage")
+            raise invalid_token_error("the token belongs to a pod that this daemon does not manage")
         return attempt
 
     async def inventory(self) -> tuple[Node, ...]:

@@ -12,13 +12,13 @@ from ffd.plugins.tenant_policy import TENANT, TENANT_CHARS
 
 # `{tenant}` must end the pattern or be followed by a dot. With `{tenant}-*`, project `a` could access the claims and
 # secrets of project `a-b`.
-NAMES = re.compile(r"[a-z0-9.-]*(\{tenant\}(\.[a-z0-9.-]*\*?)?|\*)?")
+ALLOWLIST_PATTERN = re.compile(r"[a-z0-9.-]*(\{tenant\}(\.[a-z0-9.-]*\*?)?|\*)?")
 
 
-NAMED = re.compile(r"(?!-)[a-z0-9-]*\{tenant\}[a-z0-9-]*(?<!-)")
+TENANT_NAME_PATTERN = re.compile(r"(?!-)[a-z0-9-]*\{tenant\}[a-z0-9-]*(?<!-)")
 NAMED_CHARS = 63 - TENANT_CHARS  # Maximum length of a name pattern, excluding `{tenant}`.
-LINUX_RIGHT = re.compile(r"(?!ALL$|SYS_ADMIN$)[A-Z_]+")  # ALL and SYS_ADMIN would give a task control of its node.
-OWN = "ffd/"  # Labels and annotations with this prefix are reserved for ffd.
+LINUX_CAPABILITY = re.compile(r"(?!ALL$|SYS_ADMIN$)[A-Z_]+")  # ALL and SYS_ADMIN would give a task control of its node.
+RESERVED_PREFIX = "ffd/"  # Labels and annotations with this prefix are reserved for ffd.
 
 
 class PodTemplate(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,10 +42,10 @@ class PodTemplate(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         errors = []
         for setting, names in (("labels", self.labels), ("annotations", self.annotations)):
-            if any(name.startswith(OWN) for name in names):
-                errors.append(f"{setting}: names that start with {OWN} are reserved for ffd")
+            if any(name.startswith(RESERVED_PREFIX) for name in names):
+                errors.append(f"{setting}: names that start with {RESERVED_PREFIX} are reserved for ffd")
         for name in self.capabilities:
-            if not LINUX_RIGHT.fullmatch(name):
+            if not LINUX_CAPABILITY.fullmatch(name):
                 expected = "expected a Linux capability such as IPC_LOCK (ALL and SYS_ADMIN are not allowed)"
                 errors.append(f"capabilities: {expected}, got {name!r}")
         _raise_errors(errors)
@@ -84,7 +84,7 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True):
         errors = []
         for name in ("namespace", "service_account", "queue"):
             rule = getattr(self, name)
-            if "{" in rule and (not NAMED.fullmatch(rule) or len(rule.replace(TENANT, "")) > NAMED_CHARS):
+            if "{" in rule and (not TENANT_NAME_PATTERN.fullmatch(rule) or len(rule.replace(TENANT, "")) > NAMED_CHARS):
                 expected = f"expected a name such as ml or ml-{{tenant}}, with at most {NAMED_CHARS} fixed characters"
                 errors.append(f"{name}: {expected}, got {rule!r}")
         if self.namespace == TENANT:
@@ -94,7 +94,7 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True):
             )
         for setting in ("claims", "secrets"):
             for rule in getattr(self, setting):
-                if not rule or not NAMES.fullmatch(rule):
+                if not rule or not ALLOWLIST_PATTERN.fullmatch(rule):
                     expected = "expected names such as datasets, scratch-* or {tenant}.*"
                     errors.append(f"{setting}: {expected}, got {rule!r}")
         _raise_errors(errors)

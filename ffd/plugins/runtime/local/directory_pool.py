@@ -19,11 +19,11 @@ import anyio.to_thread
 from ffd.plugins.runtime.local import supervisor
 from ffd.plugins.runtime.local.supervisor import Demand
 
-FEW_COUNT = 8  # The pool is refilled immediately when it falls below this size.
-LEAST_COUNT, MOST_COUNT = 16, 1024  # Bounds of the target pool size.
+REFILL_THRESHOLD = 8  # The pool is refilled immediately when it falls below this size.
+MIN_POOL_SIZE, MAX_POOL_SIZE = 16, 1024  # Bounds of the target pool size.
 
 
-class Folders:
+class DirectoryPool:
     """A pool of empty directories that can be renamed to any path under `root`."""
 
     def __init__(self, root: str) -> None:
@@ -32,7 +32,7 @@ class Folders:
         self._available: deque[str] = deque()
         self._created_count = 0
         self._parent = ""  # The last parent directory created. It belongs to an active workflow, so it still exists.
-        self._demand = Demand(LEAST_COUNT, MOST_COUNT)
+        self._demand = Demand(MIN_POOL_SIZE, MAX_POOL_SIZE)
         self._fill_task: asyncio.Task[None] | None = None
         self._idle_timer: asyncio.TimerHandle | None = None
         self._is_closed = False
@@ -40,7 +40,7 @@ class Folders:
     def open(self) -> None:
         """Create the pool's directory and load any spares that are already in it. May raise OSError."""
         os.makedirs(self._spare_dir, mode=0o700, exist_ok=True)
-        self._available.extend(f"{self._spare_dir}/{name}" for name in os.listdir(self._spare_dir)[:MOST_COUNT])
+        self._available.extend(f"{self._spare_dir}/{name}" for name in os.listdir(self._spare_dir)[:MAX_POOL_SIZE])
 
     def make(self, path: str) -> None:
         """Create a directory and its parents if needed, accessible only to this user. May raise OSError."""
@@ -50,7 +50,7 @@ class Folders:
         if parent not in (self._parent, self.root):
             self.make(parent)
             self._parent = parent
-        self._demand.ask()
+        self._demand.record_request()
         while self._available:
             try:
                 os.rename(self._available.popleft(), path)
@@ -65,16 +65,16 @@ class Folders:
 
         Must be called from a running event loop.
         """
-        if len(self._available) < FEW_COUNT:
+        if len(self._available) < REFILL_THRESHOLD:
             self._start_filling()
         if self._idle_timer is None and len(self._available) < self._demand.wanted_count:
             self._start_idle_timer()
 
     def _start_idle_timer(self) -> None:
-        self._idle_timer = asyncio.get_running_loop().call_later(supervisor.REST_MS / 1000, self._on_idle_timer)
+        self._idle_timer = asyncio.get_running_loop().call_later(supervisor.IDLE_MS / 1000, self._on_idle_timer)
 
     def _on_idle_timer(self) -> None:
-        if self._is_filling() or not self._demand.is_resting():
+        if self._is_filling() or not self._demand.is_idle():
             self._start_idle_timer()
         else:
             self._idle_timer = None
@@ -93,9 +93,9 @@ class Folders:
 
     def _make_spares(self) -> None:
         """Create spare directories. Stop at the minimum pool size if a launch begins, to avoid slowing it."""
-        last_request_s = self._demand.asked_s
+        last_request_s = self._demand.last_request_s
         while len(self._available) < (
-            self._demand.wanted_count if self._demand.asked_s == last_request_s else LEAST_COUNT
+            self._demand.wanted_count if self._demand.last_request_s == last_request_s else MIN_POOL_SIZE
         ):
             if self._is_closed:
                 return

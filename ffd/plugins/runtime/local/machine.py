@@ -23,10 +23,10 @@ from ffd.plugins.runtime.local import cgroup
 SMI_TIMEOUT_S = 120.0  # Without the NVIDIA persistence daemon, each GPU takes several seconds to initialize.
 SMI = ("--query-gpu=name,memory.total,index,pci.bus_id,mig.mode.current,uuid", "--format=csv,noheader,nounits")
 PCI_DEVICES = Path("/sys/bus/pci/devices")
-SLOTS_PER_CPU, SLOTS_LEAST = 4, 16
+SLOTS_PER_CPU, MIN_SLOTS = 4, 16
 
 
-SAID_CHARS = 300
+MAX_ERROR_CHARS = 300
 
 _log = logging.getLogger(__name__)
 # Matches a GPU line in the output of `nvidia-smi -L` or `nvidia-smi --query-gpu`.
@@ -92,7 +92,7 @@ def this_machine(root: Path, slot_count: int = 0) -> tuple[Node, Devices]:
         cpu_millis=cpu_millis,
         memory_bytes=memory_bytes,
         disk_bytes=shutil.disk_usage(root).total,
-        slot_count=slot_count or max(SLOTS_LEAST, SLOTS_PER_CPU * cpus),
+        slot_count=slot_count or max(MIN_SLOTS, SLOTS_PER_CPU * cpus),
         mig={profile: len(ids) for profile, ids in slices.items()},
         numa=numa if min(numa, default=-1) >= 0 else (),
     )
@@ -155,7 +155,7 @@ def _run_nvidia_smi(*options: str) -> list[str]:
     text = result.stdout.decode(errors="replace")
     if result.returncode:
         detail = result.stderr.decode(errors="replace").strip() or text.strip()
-        error_message = f"nvidia-smi exited with code {result.returncode}: {detail[:SAID_CHARS]}"
+        error_message = f"nvidia-smi exited with code {result.returncode}: {detail[:MAX_ERROR_CHARS]}"
         if not _GPU.search(text):
             raise Unavailable(error_message)
         _log.warning(error_message)

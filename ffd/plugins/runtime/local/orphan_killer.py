@@ -18,7 +18,7 @@ import anyio.to_thread
 
 from ffd.plugins.runtime.local.processes import signal_marked
 
-PAUSE_FIRST_S, PAUSE_MOST_S = 0.002, 2.0  # Backoff between scans while killed processes are still running.
+INITIAL_BACKOFF_S, MAX_BACKOFF_S = 0.002, 2.0  # Backoff between scans while killed processes are still running.
 
 
 class OrphanKiller:
@@ -28,7 +28,7 @@ class OrphanKiller:
         self._targets: dict[str, Callable[[], None]] = {}  # Completion callbacks by replica marker.
         self._task: asyncio.Task[None] | None = None
 
-    def hunt(self, mark: str, gone: Callable[[], None]) -> None:
+    def kill_marked(self, mark: str, gone: Callable[[], None]) -> None:
         """Send SIGKILL to all processes that have the marker `mark` in their environment.
 
         The event loop calls `gone` once, when a scan that started after this call finds no such process.
@@ -45,12 +45,12 @@ class OrphanKiller:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _run(self) -> None:
-        pause_s = PAUSE_FIRST_S
+        pause_s = INITIAL_BACKOFF_S
         while self._targets:
             scanned = dict(self._targets)
             seen = await _scan_and_kill(scanned.keys())
             has_more = self._complete_exited(scanned, seen)
-            pause_s = PAUSE_FIRST_S if has_more else min(pause_s * 2, PAUSE_MOST_S)
+            pause_s = INITIAL_BACKOFF_S if has_more else min(pause_s * 2, MAX_BACKOFF_S)
             if self._targets and not has_more:
                 await asyncio.sleep(pause_s)
 

@@ -29,10 +29,10 @@ from ffd.contexts import user_path
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.spec import WHOLE_MILLIS
-from ffd.plugins.runtime.artifacts import registering
+from ffd.plugins.runtime.artifacts import wrap_with_artifacts
 from ffd.plugins.runtime.launch import SHELL_WAITS, Unstartable, grace_env
 from ffd.plugins.runtime.local import gang_env
-from ffd.plugins.runtime.local.directory_pool import Folders
+from ffd.plugins.runtime.local.directory_pool import DirectoryPool
 from ffd.plugins.runtime.local.machine import Devices
 from ffd.plugins.runtime.local.processes import MARK
 from ffd.plugins.runtime.local.sdk_copy import SdkCopy
@@ -84,7 +84,7 @@ class HostContext(msgspec.Struct):
         sdk: The SDK copy that `call` tasks import.
     """
 
-    folders: Folders
+    folders: DirectoryPool
     inherited: dict[str, str] = {}
     devices: Devices = Devices()
     secrets_dir: Path | None = None
@@ -130,7 +130,7 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
         _find_program("torchrun", cwd, variables)
     artifacts = order.artifacts()
     if artifacts:
-        command = registering((program, *command[1:]), artifacts, order.idle_ms)
+        command = wrap_with_artifacts((program, *command[1:]), artifacts, order.idle_ms)
         program = command[0]
     return Prepared(program, command, cwd, variables, f"{prefix}.log", order.resources.has_gpus)
 
@@ -151,7 +151,7 @@ def _expand_self_references(env: dict[str, str], inherited: dict[str, str]) -> d
     return expanded
 
 
-def _working_directory(pool: Folders, launch: Launch, prefix: str) -> str:
+def _working_directory(pool: DirectoryPool, launch: Launch, prefix: str) -> str:
     """Return the replica's working directory.
 
     A relative or empty `workdir` is resolved against the directory from which the workflow was submitted. If there is
@@ -326,7 +326,7 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
             raise Unstartable(f"the environment variable {name!r} must not contain a NUL character")
 
 
-def _checkpoint_dir(pool: Folders, launch: Launch) -> str:
+def _checkpoint_dir(pool: DirectoryPool, launch: Launch) -> str:
     """Return the checkpoint directory that an item's attempts share until a retry discards its checkpoints.
 
     The directory is created only if the task declares `checkpoint`.

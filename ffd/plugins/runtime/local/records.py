@@ -25,10 +25,10 @@ from ffd.plugins.runtime.exit_report import Exit
 
 Key = tuple[AttemptId, int]  # Identifies a replica by attempt and rank.
 
-MOST_BYTES = 4096  # A typical record has about 100 bytes.
+MAX_RECORD_BYTES = 4096  # A typical record has about 100 bytes.
 
 
-class Facts(msgspec.Struct, frozen=True):
+class RecordContents(msgspec.Struct, frozen=True):
     """The parsed contents of a replica's record file. At most one of `exit_code` and `signal` is set.
 
     Attributes:
@@ -59,7 +59,7 @@ class Facts(msgspec.Struct, frozen=True):
 class RecordSnapshot(msgspec.Struct, frozen=True):
     """The contents and lock state of a replica's record file."""
 
-    facts: Facts
+    facts: RecordContents
     is_held: bool  # Whether a running process still holds the file's lock.
 
 
@@ -87,12 +87,12 @@ class Records:
             return
         fd = os.open(self.path(key), os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
         try:
-            if _try_lock(fd, fcntl.LOCK_EX) and not parse(os.read(fd, MOST_BYTES)).is_spent:
+            if _try_lock(fd, fcntl.LOCK_EX) and not parse(os.read(fd, MAX_RECORD_BYTES)).is_spent:
                 os.write(fd, b"barred\n")
         finally:
             os.close(fd)
 
-    def look(self, key: Key) -> RecordSnapshot | None:
+    def read_record(self, key: Key) -> RecordSnapshot | None:
         """Read a replica's active or archived record. Return None if the replica has no record."""
         return _read_snapshot(self.path(key)) or _read_snapshot(self._archive_path(key))
 
@@ -102,7 +102,7 @@ class Records:
         snapshots = ((key, _read_snapshot(self.path(key))) for key in sorted(keys))
         return [(key, snapshot) for key, snapshot in snapshots if snapshot is not None]
 
-    def settle(self, key: Key) -> None:
+    def archive(self, key: Key) -> None:
         """Archive the record of a replica whose exit has been committed. Do nothing if there is no active record."""
         archive_path = self._archive_path(key)
         try:
@@ -120,7 +120,7 @@ def _read_snapshot(path: str) -> RecordSnapshot | None:
         return None
     try:
         is_held = not _try_lock(fd, fcntl.LOCK_SH)
-        return RecordSnapshot(parse(os.read(fd, MOST_BYTES)), is_held)
+        return RecordSnapshot(parse(os.read(fd, MAX_RECORD_BYTES)), is_held)
     finally:
         os.close(fd)
 
@@ -134,13 +134,13 @@ def _try_lock(fd: int, kind: int) -> bool:
     return True
 
 
-def parse(data: bytes) -> Facts:
+def parse(data: bytes) -> RecordContents:
     """Parse a record file, ignoring incomplete and unrecognized lines."""
     fields: dict[bytes, bytes] = {}
     for line in data.split(b"\n")[:-1]:
         word, _, value = line.partition(b" ")
         fields[word] = value
-    return Facts(
+    return RecordContents(
         fields.get(b"boot", b"").decode(errors="replace"),
         b"start" in fields,
         _number(fields.get(b"pid"), 0),
@@ -168,7 +168,7 @@ def key_of(name: str) -> Key | None:
     return AttemptId(int(parts[0]), parts[1], int(parts[2]), int(parts[3])), int(parts[4])
 
 
-def exit_of(facts: Facts, boot_id: str) -> Exit:
+def exit_of(facts: RecordContents, boot_id: str) -> Exit:
     """Determine a replica's exit status from its record. `boot_id` is the machine's current boot ID."""
     if facts.has_ended:
         return Exit(facts.exit_code, facts.signal)

@@ -15,7 +15,7 @@ import msgspec
 
 from ffd.plugins.runtime.local.prepare import STOP
 from ffd.plugins.runtime.local.records import Key
-from ffd.plugins.runtime.local.supervisor_client import WardenLink
+from ffd.plugins.runtime.local.supervisor_client import SupervisorClient
 
 
 class Replica(msgspec.Struct, eq=False):
@@ -39,7 +39,7 @@ class Replica(msgspec.Struct, eq=False):
     kill_timer: asyncio.TimerHandle | None = None
     retry_timer: asyncio.TimerHandle | None = None
 
-    def stop(self, warden: WardenLink, grace_ms: int, reason: str) -> None:
+    def stop(self, supervisor: SupervisorClient, grace_ms: int, reason: str) -> None:
         """Send SIGTERM, followed by SIGKILL after the grace period. The earliest requested deadline applies.
 
         Once the main process exits, the runtime searches for leftover processes.
@@ -53,13 +53,13 @@ class Replica(msgspec.Struct, eq=False):
             self.kill_timer.cancel()
         if is_first:
             self._write_stop_file(reason)
-        kill = partial(warden.signal, self.name, signal.SIGKILL)
+        kill = partial(supervisor.signal, self.name, signal.SIGKILL)
         if grace_ms <= 0:
             kill()
             return
         self.kill_timer = loop.call_at(kill_at_s, kill)
         if is_first:
-            warden.signal(self.name, signal.SIGTERM)
+            supervisor.signal(self.name, signal.SIGTERM)
 
     def _write_stop_file(self, reason: str) -> None:
         """Write the reason to the replica's stop file. Ignore errors, so that a full disk cannot prevent the stop."""

@@ -41,19 +41,19 @@ from ffd.plugins.pretend import parse_pretend
 from ffd.plugins.runtime import exit_report
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.local import processes
-from ffd.plugins.runtime.local.directory_pool import Folders
+from ffd.plugins.runtime.local.directory_pool import DirectoryPool
 from ffd.plugins.runtime.local.machine import this_machine
 from ffd.plugins.runtime.local.orphan_killer import OrphanKiller
 from ffd.plugins.runtime.local.prepare import STOP, HostContext, inherited, link_sdk, prepare, replica_path
-from ffd.plugins.runtime.local.records import Facts, Key, Records, exit_of, name_of
+from ffd.plugins.runtime.local.records import Key, RecordContents, Records, exit_of, name_of
 from ffd.plugins.runtime.local.replica import Replica
-from ffd.plugins.runtime.local.supervisor_client import SupervisorMessage, WardenLink, start_request
+from ffd.plugins.runtime.local.supervisor_client import SupervisorClient, SupervisorMessage, start_request
 from ffd.plugins.runtime.log_truncation import LogTruncator
 
-LOOK_AGAIN_S = 60.0  # Interval between attempts to detect GPUs while nvidia-smi is failing.
+GPU_RETRY_INTERVAL_S = 60.0  # Interval between attempts to detect GPUs while nvidia-smi is failing.
 RETRY_S = 0.25  # Delay before retrying after a temporary system error.
-ANSWER_S = 60.0  # Time limit for the supervisor to list the running replicas.
-TURN_COUNT = 64  # Number of entries to process before yielding to the event loop.
+SUPERVISOR_TIMEOUT_S = 60.0  # Time limit for the supervisor to list the running replicas.
+BATCH_SIZE = 64  # Number of entries to process before yielding to the event loop.
 FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 SPACE_BYTES = 1 << 16  # Slightly more than the disk space needed to start a replica.
 
@@ -97,7 +97,7 @@ class LocalRuntime:
     ) -> None:
         self._root = os.path.abspath(f"{state_dir}/runs")
         self._records = Records(self._root)
-        self._directories = Folders(self._root)
+        self._directories = DirectoryPool(self._root)
         self._pretend = parse_pretend(pretend) if pretend else ()
         self._host = HostContext(self._directories, inherited(), secrets_dir=secrets_dir)
         self._slot_count = slot_count
@@ -107,7 +107,7 @@ class LocalRuntime:
         self._oom_kill_count = processes.oom_kill_count()  # Out-of-memory kills already accounted for.
         self._replicas: dict[str, Replica] = {}  # Keyed by record name.
         self._ended: dict[AttemptId, set[int]] = {}  # Ranks with a reported exit and an unarchived record.
-        self._supervisor = WardenLink(self._root, self._on_message, self._on_disconnect)
+        self._supervisor = SupervisorClient(self._root, self._on_message, self._on_disconnect)
         self._recovery_task: asyncio.Task[None] | None = None
         self._gpu_retry_task: asyncio.Task[None] | None = None  # Retries GPU detection while nvidia-smi is failing.
         self._is_disk_full = False  # Whether the last launch failed because the disk was full.
@@ -132,7 +132,7 @@ class LocalRuntime:
         try:
             for rank in range(len(order.places)):
                 self._launch(order, rank, credentials)
-                if rank % TURN_COUNT == TURN_COUNT - 1:
+                if rank % BATCH_SIZE == BATCH_SIZE - 1:
                     await anyio.lowlevel.checkpoint()
         except OSError as error:
             raise _unavailable(error) from None
@@ -147,7 +147,7 @@ class LocalRuntime:
         """
         key = (launch.attempt, rank)
         replica = self._replicas.get(name_of(key))
-        snapshot = None if replica else self._records.look(key)
+        snapshot = None if replica else self._records.read_record(key)
         if replica is not None:
             self._report_started(replica)
         elif snapshot is not None and snapshot.facts.is_spent:
@@ -223,7 +223,7 @@ class LocalRuntime:
 
         The supervisor declines to start a replica that ran before, or whose record is briefly locked by a reader.
         """
-        snapshot = self._records.look(replica.key)
+        snapshot = self._records.read_record(replica.key)
         if snapshot is not None and snapshot.facts.is_spent:
             self._drop(replica)
             self._reconcile([replica.key], self._report_started)
@@ -293,7 +293,7 @@ class LocalRuntime:
         if replica.kill_at_s:
             self._kill_orphans(replica)
         elif message.is_free:
-            self._finalize(replica, Facts(exit_code=message.exit, signal=message.signal))
+            self._finalize(replica, RecordContents(exit_code=message.exit, signal=message.signal))
         else:
             self._finalize_from_record(replica)
 
@@ -302,7 +302,7 @@ class LocalRuntime:
 
         If the record is still locked or has no final status, kill the replica's leftover processes first.
         """
-        snapshot = self._records.look(replica.key)
+        snapshot = self._records.read_record(replica.key)
         if snapshot is not None and not snapshot.is_held and (snapshot.facts.has_ended or snapshot.facts.is_barred):
             self._finalize(replica, snapshot.facts)
         else:
@@ -311,15 +311,15 @@ class LocalRuntime:
     def _kill_orphans(self, replica: Replica) -> None:
         """Kill all of a replica's remaining processes, and then report its exit."""
         replica.is_over = True
-        self._orphan_killer.hunt(
+        self._orphan_killer.kill_marked(
             f"{replica.own}{STOP}", lambda: self._call_with_retry(self._on_orphans_killed, replica)
         )
 
     def _on_orphans_killed(self, replica: Replica) -> None:
-        snapshot = self._records.look(replica.key)
-        self._finalize(replica, snapshot.facts if snapshot else Facts())
+        snapshot = self._records.read_record(replica.key)
+        self._finalize(replica, snapshot.facts if snapshot else RecordContents())
 
-    def _finalize(self, replica: Replica, record: Facts) -> None:
+    def _finalize(self, replica: Replica, record: RecordContents) -> None:
         exited = self._exit_report(replica.key, replica.own, record)
         self._drop(replica)
         self._truncator.unwatch(f"{replica.own}.log")
@@ -329,7 +329,7 @@ class LocalRuntime:
         replica.close()
         del self._replicas[replica.name]
 
-    def _exit_report(self, key: Key, prefix: str, record: Facts) -> ReplicaExited:
+    def _exit_report(self, key: Key, prefix: str, record: RecordContents) -> ReplicaExited:
         status = exit_of(record, self._boot_id)
         if signal.SIGKILL in (status.signal, status.code - 128) and self._claim_oom_kill():
             status = msgspec.structs.replace(status, kind="oom")
@@ -363,14 +363,14 @@ class LocalRuntime:
 
     def _stop_replica(self, key: Key, grace_ms: int, reason: str) -> None:
         replica = self._replicas.get(name_of(key))
-        snapshot = None if replica else self._records.look(key)
+        snapshot = None if replica else self._records.read_record(key)
         if replica is not None:
             replica.stop(self._supervisor, grace_ms, reason)
         elif snapshot is not None and snapshot.facts.is_spent:
             self._reconcile([key], lambda replica: replica.stop(self._supervisor, grace_ms, reason))
         else:  # The replica never started, so prevent it from starting later.
             self._prevent_start(key)
-            self._report_exit(self._exit_report(key, replica_path(self._root, *key), Facts(is_barred=True)))
+            self._report_exit(self._exit_report(key, replica_path(self._root, *key), RecordContents(is_barred=True)))
 
     def _prevent_start(self, key: Key) -> None:
         with contextlib.suppress(OSError):  # If the disk is full, the replica cannot start either.
@@ -391,7 +391,7 @@ class LocalRuntime:
             started, lambda replica: running.append(Found(*replica.key, str(replica.pid or "")))
         )
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(SUPERVISOR_TIMEOUT_S):
                 await reconciled
         except TimeoutError:
             raise Unavailable("the process supervisor is not responding") from None
@@ -428,7 +428,7 @@ class LocalRuntime:
         """Retry GPU detection until nvidia-smi succeeds. The driver can take minutes to load after a reboot."""
         node = None
         while node is None or self._host.devices.fault:
-            await asyncio.sleep(LOOK_AGAIN_S)
+            await asyncio.sleep(GPU_RETRY_INTERVAL_S)
             node = await self._detect_hardware()
         _log.warning("nvidia-smi is working now and reports %d GPUs", node.gpu_count)
         self._report(InventoryReported((node,)))
@@ -439,8 +439,8 @@ class LocalRuntime:
             for rank in self._ended.pop(attempt, ()):
                 # The disk may be full, or the workflow may have been deleted. At worst the exit is reported again.
                 with contextlib.suppress(OSError):
-                    self._records.settle((attempt, rank))
-            if number % TURN_COUNT == TURN_COUNT - 1:
+                    self._records.archive((attempt, rank))
+            if number % BATCH_SIZE == BATCH_SIZE - 1:
                 await anyio.lowlevel.checkpoint()
 
     async def close(self) -> None:

@@ -47,12 +47,14 @@ LOCK, SOCKET, LOG = f"warden-{PROTOCOL}.lock", f"warden-{PROTOCOL}.sock", f"ward
 RECORD_FD = 9  # A replica inherits its locked record file as this descriptor. The lock shows that it is running.
 READ_BYTES = 1 << 16
 BACKLOG_COUNT = 16
-NEW_MS = 10_000  # Time that a new supervisor waits for its first connection.
-HOLD_MS = 3  # Start notifications are delayed this long, so that a very short task's start and exit share one commit.
-BLANKS = f"blank-{PROTOCOL}"  # The directory of pre-created empty files.
-FEW_COUNT, MOST_COUNT = 16, 2048  # Bounds of the file pool's target size. Each start uses two files.
-REST_MS = 50  # The pool is not refilled for this long after a start or exit, to keep launches fast.
-FEW_REST_MS = 5  # The delay after a start when the pool is low. After an exit, a low pool is refilled immediately.
+FIRST_CONNECTION_TIMEOUT_MS = 10_000  # Time that a new supervisor waits for its first connection.
+START_REPORT_DELAY_MS = (
+    3  # Start notifications are delayed this long, so that a very short task's start and exit share one commit.
+)
+POOL_DIR = f"blank-{PROTOCOL}"  # The directory of pre-created empty files.
+MIN_POOL_SIZE, MAX_POOL_SIZE = 16, 2048  # Bounds of the file pool's target size. Each start uses two files.
+IDLE_MS = 50  # The pool is not refilled for this long after a start or exit, to keep launches fast.
+LOW_POOL_IDLE_MS = 5  # The delay after a start when the pool is low. After an exit, a low pool is refilled immediately.
 IN_USE = 3  # The exit code when another supervisor already holds the lock for ROOT.
 
 SPENT = (b"start\n", b"barred\n")  # A record that contains one of these lines must not be started.
@@ -66,33 +68,33 @@ class Connection:
     def __init__(self, link: socket.socket) -> None:
         link.setblocking(False)
         self.link = link
-        self.asked = b""  # The incomplete last line received.
-        self.told = bytearray()
+        self.receive_buffer = b""  # The incomplete last line received.
+        self.send_buffer = bytearray()
         self.due_s = 0.0  # The monotonic time by which the buffered messages must be sent.
         self.is_full = False  # Whether the last send left data in the buffer.
 
-    def tell(self, within_ms: int = 0, **message: Any) -> None:
+    def queue_message(self, within_ms: int = 0, **message: Any) -> None:
         """Queue a message to be sent within `within_ms`. All queued messages are sent at the earliest deadline."""
         due_s = time.monotonic() + within_ms / 1000
-        self.due_s = min(self.due_s, due_s) if self.told else due_s
-        self.told += json.dumps(message).encode() + b"\n"
+        self.due_s = min(self.due_s, due_s) if self.send_buffer else due_s
+        self.send_buffer += json.dumps(message).encode() + b"\n"
 
     def is_due(self) -> bool:
-        return bool(self.told) and (self.is_full or self.due_s <= time.monotonic())
+        return bool(self.send_buffer) and (self.is_full or self.due_s <= time.monotonic())
 
     def send(self) -> None:
         """Send as much buffered data as possible without blocking. Raises OSError if the daemon has disconnected."""
         with contextlib.suppress(BlockingIOError):
-            while self.told:
-                del self.told[: self.link.send(self.told)]
-        self.is_full = bool(self.told)
+            while self.send_buffer:
+                del self.send_buffer[: self.link.send(self.send_buffer)]
+        self.is_full = bool(self.send_buffer)
 
     def receive(self) -> list[dict[str, Any]]:
         """Return the complete requests received. Raises EOFError or OSError if the daemon has disconnected."""
         data = self.link.recv(READ_BYTES)
         if not data:
             raise EOFError
-        *lines, self.asked = (self.asked + data).split(b"\n")
+        *lines, self.receive_buffer = (self.receive_buffer + data).split(b"\n")
         return [json.loads(line) for line in lines]
 
 
@@ -110,8 +112,8 @@ class Supervisor:
         self.names: dict[int, str] = {}
         self.marks: dict[str, bytes] = {}  # Markers of the replicas that are not subreapers, by record name.
         self.ending: dict[str, Ending] = {}  # Exited replicas that may still have leftover processes.
-        self.blanks = FilePool()
-        self.rest_s = 0.0  # The monotonic time after which the file pool may be refilled.
+        self.file_pool = FilePool()
+        self.refill_at_s = 0.0  # The monotonic time after which the file pool may be refilled.
         self.poll = select.poll()
         self.wakeup, write_end = os.pipe()
         for fd in (self.wakeup, write_end):
@@ -129,17 +131,17 @@ class Supervisor:
         """Serve requests until no connections or replicas remain. Also return if no daemon connects after startup."""
         is_new = True
         while is_new or self.connections or self.pids or self.ending:
-            events = self.poll.poll(NEW_MS if is_new else self.patience_ms())
+            events = self.poll.poll(FIRST_CONNECTION_TIMEOUT_MS if is_new else self.poll_timeout_ms())
             if is_new and not events:
                 return
-            if not events and self.blanks.are_lacking() and self.rest_s <= time.monotonic():
-                self.blanks.make()
+            if not events and self.file_pool.needs_refill() and self.refill_at_s <= time.monotonic():
+                self.file_pool.make()
             for fd, _ in events:
                 if fd == self.listener.fileno():
                     is_new = False
                     self.accept()
                 elif fd == self.wakeup:
-                    self.woken()
+                    self.reap_children()
                 elif fd in self.connections:
                     self.serve(self.connections[fd])
             self.send_all()
@@ -159,20 +161,22 @@ class Supervisor:
         except BlockingIOError:
             return
         except (OSError, EOFError, ValueError, LookupError, TypeError, AttributeError):
-            self.part(connection)
+            self.disconnect(connection)
 
-    def patience_ms(self) -> int | None:
+    def poll_timeout_ms(self) -> int | None:
         """Return the time until the next send or file pool refill is due, or None if neither is scheduled."""
         due_s = [
-            connection.due_s for connection in self.connections.values() if connection.told and not connection.is_full
+            connection.due_s
+            for connection in self.connections.values()
+            if connection.send_buffer and not connection.is_full
         ]
-        if self.blanks.are_lacking():
-            due_s.append(self.rest_s)
+        if self.file_pool.needs_refill():
+            due_s.append(self.refill_at_s)
         return max(0, math.ceil((min(due_s) - time.monotonic()) * 1000)) if due_s else None
 
-    def rest(self, few_ms: int) -> None:
+    def delay_refill(self, few_ms: int) -> None:
         """Postpone refilling the file pool. If the pool is low, use the shorter delay `few_ms`."""
-        self.rest_s = time.monotonic() + (few_ms if self.blanks.are_few() else REST_MS) / 1000
+        self.refill_at_s = time.monotonic() + (few_ms if self.file_pool.is_low() else IDLE_MS) / 1000
 
     def send_all(self) -> None:
         """Send the buffered messages of every connection whose deadline has passed."""
@@ -182,11 +186,11 @@ class Supervisor:
             try:
                 connection.send()
             except OSError:
-                self.part(connection)
+                self.disconnect(connection)
             else:
                 self.poll.modify(fd, select.POLLIN | (select.POLLOUT if connection.is_full else 0))
 
-    def part(self, connection: Connection) -> None:
+    def disconnect(self, connection: Connection) -> None:
         fd = connection.link.fileno()
         self.poll.unregister(fd)
         del self.connections[fd]
@@ -203,13 +207,13 @@ class Supervisor:
         """
         name = request["name"]
         path = f"live/{name}"
-        is_from_pool, record = self.blanks.give(path), -1
+        is_from_pool, record = self.file_pool.link_to(path), -1
         try:
             record = claim(path, request["boot_id"])
             if record < 0:
-                connection.tell(name=name, told="known")
+                connection.queue_message(name=name, told="known")
                 return
-            self.blanks.give(request["log"])
+            self.file_pool.link_to(request["log"])
             is_subreaper = self.adopts and request.get("adopts", False)
             try:
                 pid = self.fork(record, request, adopts=True) if is_subreaper else self.spawn(record, request)
@@ -219,20 +223,20 @@ class Supervisor:
             if record >= 0 or is_from_pool:
                 with contextlib.suppress(FileNotFoundError):
                     os.unlink(path)
-            connection.tell(name=name, told="failed", errno=getattr(error, "errno", errno.EINVAL))
+            connection.queue_message(name=name, told="failed", errno=getattr(error, "errno", errno.EINVAL))
         else:
             self.pids[name], self.names[pid] = pid, name
             if not is_subreaper:
                 self.marks[name] = MARK + os.fsencode(request["env"].get(MARK[:-1].decode(), ""))
-            self.rest(FEW_REST_MS)
+            self.delay_refill(LOW_POOL_IDLE_MS)
             # The recorded PID is only a debugging aid. The response also contains it.
             with contextlib.suppress(OSError):
                 os.write(record, b"pid %d\n" % pid)
-            connection.tell(HOLD_MS, name=name, told="started", pid=pid)
+            connection.queue_message(START_REPORT_DELAY_MS, name=name, told="started", pid=pid)
         finally:
             if record >= 0:
                 os.close(record)
-            self.blanks.forget_given()
+            self.file_pool.unlink_used()
 
     def spawn(self, record: int, request: dict[str, Any]) -> int:
         """Start a replica in a new session with posix_spawn, and return its PID.
@@ -312,11 +316,11 @@ class Supervisor:
     def do_ask(self, connection: Connection, request: dict[str, Any]) -> None:
         """Respond with the PIDs of the requested replicas that are running. An `ended` message follows each exit."""
         pids = {name: self.pids[name] for name in request["names"] if name in self.pids}
-        connection.tell(told="asked", id=request["id"], pids=pids)
+        connection.queue_message(told="asked", id=request["id"], pids=pids)
 
     # ------------------------------------------------------------------------------------------------------ exits
 
-    def woken(self) -> None:
+    def reap_children(self) -> None:
         with contextlib.suppress(BlockingIOError):
             os.read(self.wakeup, READ_BYTES)
         with contextlib.suppress(ChildProcessError):  # Raised when no children remain.
@@ -325,7 +329,7 @@ class Supervisor:
                     self.ended(ended)
                 else:
                     os.waitpid(ended.si_pid, 0)  # Reap an adopted orphan.
-        self.end_rest()
+        self.kill_orphans()
 
     def ended(self, ended: os.waitid_result) -> None:
         """Kill an exited replica's process group, record its exit status, and reap it.
@@ -334,16 +338,16 @@ class Supervisor:
         """
         with contextlib.suppress(OSError):
             os.killpg(ended.si_pid, signal.SIGKILL)
-        self.rest(0)
+        self.delay_refill(0)
         name = self.names.pop(ended.si_pid)
         word = "exit" if ended.si_code == os.CLD_EXITED else "signal"
-        is_free = note(f"live/{name}", f"{word} {ended.si_status}\n".encode())
+        is_free = append_to_record(f"live/{name}", f"{word} {ended.si_status}\n".encode())
         os.waitpid(ended.si_pid, 0)
         del self.pids[name]
         self.marks.pop(name, None)
         self.ending[name] = Ending(word, ended.si_status, is_free)
 
-    def end_rest(self) -> None:
+    def kill_orphans(self) -> None:
         """Kill the leftover processes of exited replicas, and report the exit of each replica that has none left."""
         if not self.ending:
             return
@@ -360,7 +364,7 @@ class Supervisor:
                 del self.ending[name]
                 is_free = ending.is_free or is_unlocked(f"live/{name}")
                 for connection in self.connections.values():
-                    connection.tell(name=name, told="ended", is_free=is_free, **{ending.word: ending.status})
+                    connection.queue_message(name=name, told="ended", is_free=is_free, **{ending.word: ending.status})
 
     def is_left_behind(self, pid: int) -> bool:
         """Return whether an orphan belongs to an exited replica. Return False if it may belong to a running replica."""
@@ -399,19 +403,19 @@ class Demand:
 
     def __init__(self, least_count: int, most_count: int) -> None:
         self.wanted_count = least_count
-        self.most_count = most_count
+        self.max_count = most_count
         self.burst_count = 0  # The number of requests since the last idle period.
-        self.asked_s = -math.inf  # The monotonic time of the last request.
+        self.last_request_s = -math.inf  # The monotonic time of the last request.
 
-    def ask(self) -> None:
+    def record_request(self) -> None:
         """Count one request and update the target pool size."""
-        self.burst_count = 1 if self.is_resting() else self.burst_count + 1
-        self.asked_s = time.monotonic()
-        self.wanted_count = min(max(self.wanted_count, self.burst_count), self.most_count)
+        self.burst_count = 1 if self.is_idle() else self.burst_count + 1
+        self.last_request_s = time.monotonic()
+        self.wanted_count = min(max(self.wanted_count, self.burst_count), self.max_count)
 
-    def is_resting(self) -> bool:
+    def is_idle(self) -> bool:
         """Return whether there were no requests in the last `IDLE_MS` milliseconds."""
-        return time.monotonic() - self.asked_s >= REST_MS / 1000
+        return time.monotonic() - self.last_request_s >= IDLE_MS / 1000
 
 
 class FilePool:
@@ -422,31 +426,31 @@ class FilePool:
     """
 
     def __init__(self) -> None:
-        os.makedirs(BLANKS, mode=0o700, exist_ok=True)
+        os.makedirs(POOL_DIR, mode=0o700, exist_ok=True)
         self.stock: list[str] = []
-        self.given: list[str] = []  # Pool entries that are now linked to their final paths.
-        self.demand = Demand(FEW_COUNT, MOST_COUNT)
+        self.used: list[str] = []  # Pool entries that are now linked to their final paths.
+        self.demand = Demand(MIN_POOL_SIZE, MAX_POOL_SIZE)
         self.made_count = 0
         self.is_stuck = False  # Set when file creation fails. Refilling resumes after the next request.
-        for name in os.listdir(BLANKS):
-            file_stat = os.stat(f"{BLANKS}/{name}")
+        for name in os.listdir(POOL_DIR):
+            file_stat = os.stat(f"{POOL_DIR}/{name}")
             if name.isdecimal() and file_stat.st_nlink == 1 and not file_stat.st_size:
-                self.stock.append(f"{BLANKS}/{name}")
+                self.stock.append(f"{POOL_DIR}/{name}")
                 self.made_count = max(self.made_count, int(name))
             else:
-                self.given.append(f"{BLANKS}/{name}")
-        self.forget_given()
+                self.used.append(f"{POOL_DIR}/{name}")
+        self.unlink_used()
 
-    def are_lacking(self) -> bool:
+    def needs_refill(self) -> bool:
         return len(self.stock) < self.demand.wanted_count and not self.is_stuck
 
-    def are_few(self) -> bool:
-        return len(self.stock) < FEW_COUNT
+    def is_low(self) -> bool:
+        return len(self.stock) < MIN_POOL_SIZE
 
     def make(self) -> None:
         """Add one empty file to the pool."""
         self.made_count += 1
-        path = f"{BLANKS}/{self.made_count}"
+        path = f"{POOL_DIR}/{self.made_count}"
         try:
             os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
         except OSError:
@@ -454,28 +458,28 @@ class FilePool:
         else:
             self.stock.append(path)
 
-    def give(self, path: str) -> bool:
+    def link_to(self, path: str) -> bool:
         """Create `path` as a hard link to an empty file from the pool.
 
         Return False if the pool is empty, the path exists, its directory is missing, or the file system has no hard
         links. A missing file is then created when the caller opens it.
         """
         self.is_stuck = False
-        self.demand.ask()
+        self.demand.record_request()
         if not self.stock:
             return False
         try:
             os.link(self.stock[-1], path)
         except OSError:
             return False
-        self.given.append(self.stock.pop())
+        self.used.append(self.stock.pop())
         return True
 
-    def forget_given(self) -> None:
+    def unlink_used(self) -> None:
         """Remove the pool's own links to the files that are now in use."""
-        while self.given:
+        while self.used:
             with contextlib.suppress(OSError):  # If this fails, the next supervisor removes the link.
-                os.unlink(self.given.pop())
+                os.unlink(self.used.pop())
 
 
 def claim(path: str, boot_id: str) -> int:
@@ -501,7 +505,7 @@ def claim(path: str, boot_id: str) -> int:
     return record
 
 
-def note(path: str, line: bytes) -> bool:
+def append_to_record(path: str, line: bytes) -> bool:
     """Append a line to a record file, and return whether the file's lock has been released.
 
     Also return False if the record was deleted with its workflow or the disk is full. The exit status is then not

@@ -20,7 +20,7 @@ _PROGRAM = str(Path(__file__).with_name("supervisor.py"))
 ADDRESS_BYTES = 100  # A Unix socket path length that all systems support.
 TRIES_COUNT = 5  # Connecting is retried because the supervisor may be exiting at that moment.
 
-Asked = Callable[[dict[str, int]], None]
+QueryCallback = Callable[[dict[str, int]], None]
 _encode = msgspec.json.Encoder().encode
 
 
@@ -54,7 +54,7 @@ class SupervisorMessage(msgspec.Struct, frozen=True):
 _decode = msgspec.json.Decoder(SupervisorMessage).decode
 
 
-class WardenLink(asyncio.Protocol):
+class SupervisorClient(asyncio.Protocol):
     """A connection to the process supervisor. Both callbacks run in the event loop.
 
     Args:
@@ -72,7 +72,7 @@ class WardenLink(asyncio.Protocol):
         self._closed: asyncio.Future[None] | None = None  # Completes when `close` has closed the transport.
         self._writable = asyncio.Event()
         self._partial_line = b""  # The incomplete last line received.
-        self._queries: dict[int, tuple[dict[str, object], Asked]] = {}  # Unanswered queries by ID.
+        self._queries: dict[int, tuple[dict[str, object], QueryCallback]] = {}  # Unanswered queries by ID.
         self._query_count = 0
 
     async def open(self) -> None:
@@ -109,7 +109,7 @@ class WardenLink(asyncio.Protocol):
         """Send a signal to a replica's process group if its main process is still running."""
         self._send({"do": "signal", "name": name, "number": number})
 
-    def ask(self, names: Sequence[str], answered: Asked) -> None:
+    def ask(self, names: Sequence[str], answered: QueryCallback) -> None:
         """Query which of the named replicas are running, and call `answered` with their PIDs.
 
         An `ended` message follows when each of those replicas exits. Unanswered queries are re-sent after a reconnect,
@@ -159,7 +159,7 @@ class WardenLink(asyncio.Protocol):
             with contextlib.suppress(ConnectionError, FileNotFoundError):
                 await self._connect_once()
                 return
-            await anyio.to_thread.run_sync(start_warden, self._root)
+            await anyio.to_thread.run_sync(start_supervisor, self._root)
         await self._connect_once()
 
     async def _connect_once(self) -> None:
@@ -190,7 +190,7 @@ def start_request(name: str, prepared: Prepared, boot_id: str) -> bytes:
     return _encode({"do": "start", "name": name, "boot_id": boot_id, **msgspec.structs.asdict(prepared)}) + b"\n"
 
 
-def start_warden(root: str) -> None:
+def start_supervisor(root: str) -> None:
     """Start the process supervisor unless it is already running, and wait until it accepts connections.
 
     The supervisor detaches, so it is not a child of this process. Raises OSError if it cannot be spawned, and

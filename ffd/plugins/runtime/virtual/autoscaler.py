@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from ffd.core.cluster.node_capacity import NodeSpace, could_host
+from ffd.core.cluster.node_capacity import NodeCapacity, could_host
 from ffd.core.effects import Waiting
 from ffd.core.model import Node
 from ffd.plugins.pretend import parse_pretend
@@ -39,7 +39,7 @@ class SpareNodes:
         self._idle = [replace(node, name=f"spare-{node.name}") for node in nodes]
         self._starting: list[Node] = []
 
-    def lend(self, waiting: tuple[Waiting, ...]) -> None:
+    def scale_up(self, waiting: tuple[Waiting, ...]) -> None:
         """Start enough spare nodes for the pending tasks, counting the nodes that are already starting.
 
         Tasks that are expected to run longer than a spare node's lifetime are ignored.
@@ -50,7 +50,7 @@ class SpareNodes:
             for node in [node for node in (*starting, *self._idle) if could_host(node, group.resources)]:
                 if unplaced <= 0:
                     break
-                unplaced -= NodeSpace(node).room(group.resources)
+                unplaced -= NodeCapacity(node).fit_count(group.resources)
                 if node in starting:
                     starting.remove(node)
                 else:

@@ -24,7 +24,7 @@ from ffd.plugins.ports import Capabilities, Credentials, Found, LogWriter, Repor
 from ffd.plugins.pretend import parse_pretend
 from ffd.plugins.runtime.virtual.autoscaler import SpareNodes
 from ffd.plugins.runtime.virtual.settings import VirtualSettings
-from ffd.plugins.simulated_task import Behaviour, told_by_environment
+from ffd.plugins.simulated_task import Behaviour, behavior_from_env
 
 TERM, KILL = 15, 9
 Behave = Callable[[Launch, int], Behaviour]
@@ -80,7 +80,7 @@ class VirtualCluster:
     def __init__(
         self,
         nodes: tuple[Node, ...],
-        behave: Behave = told_by_environment,
+        behave: Behave = behavior_from_env,
         clock: Clock | None = None,
         places_itself: bool = False,
     ) -> None:
@@ -298,7 +298,7 @@ class VirtualRuntime:
         return self.cluster.inventory()
 
     async def demand(self, waiting: tuple[Waiting, ...]) -> None:
-        self._spare.lend(waiting)
+        self._spare.scale_up(waiting)
 
     async def forget(self, attempts: Sequence[AttemptId]) -> None:
         self.cluster.forget(attempts)

@@ -27,7 +27,7 @@ from ffd.plugins.store.postgres.settings import PostgresSettings
 
 CONNECT_S = 10.0
 CLOSE_S = 2.0
-SURE_S = 0.2  # A connection that has been idle for longer than this is pinged before use.
+PING_AFTER_IDLE_S = 0.2  # A connection that has been idle for longer than this is pinged before use.
 STATEMENTS_COUNT = 256  # Size of each connection's prepared statement cache.
 # Limits how long a process that hangs inside a transaction can block other processes.
 IDLE = "SET LOCAL idle_in_transaction_session_timeout = '5s'"
@@ -36,7 +36,7 @@ FILES = ("sslrootcert", "sslcert", "sslkey", "sslcrl")  # DSN options whose valu
 EXPECTED = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE; encode special characters in the password as %XX"
 # Maps the prefix of a driver error to a (message, hint) pair. The driver's own text is never shown, because it may
 # contain part of the password.
-OPTION_FAULTS = {
+DSN_OPTION_ERRORS = {
     "root certificate file": (
         "the sslmode in the Postgres DSN requires a CA certificate, but none was found",
         "add &sslrootcert=FILE to the DSN, where FILE is the server's CA certificate",
@@ -143,7 +143,7 @@ class Server:
             is_in_file = self._settings.dsn_file != ""
             raise errors.translate(error, self.name, is_in_file) from None
 
-    async def look(self, db: Connection) -> None:
+    async def inspect_server(self, db: Connection) -> None:
         """Detect a connection pooler, and raise WrongSettings if the server could lose acknowledged commits.
 
         A pooler is recognized because the PID in its handshake differs from that of the actual server process.
@@ -184,13 +184,13 @@ def _check_files(dsn: str) -> None:
 
 
 def _invalid_dsn_error(driver_message: str = "") -> PluginError:
-    for prefix, (message, hint) in OPTION_FAULTS.items():
+    for prefix, (message, hint) in DSN_OPTION_ERRORS.items():
         if driver_message.startswith(prefix):
             return WrongSettings(message, hint=hint, field="postgres.dsn")
     return WrongSettings("the Postgres DSN is not a valid connection URL", hint=EXPECTED, field="postgres.dsn")
 
 
-class Link:
+class ManagedConnection:
     """A database connection that opens on first use and reconnects after a failure."""
 
     def __init__(self, server: Server) -> None:
@@ -222,7 +222,7 @@ class Link:
             except BROKEN as error:
                 if timer.when() <= asyncio.get_running_loop().time():
                     raise Unavailable(f"{self._server.name} did not respond within {timeout_s:.1f} s") from error
-                is_usable = errors.leaves_connection(error)
+                is_usable = errors.is_connection_usable(error)
                 raise errors.translate(error, self._server.name) from error
             finally:
                 timer.cancel()
@@ -233,7 +233,7 @@ class Link:
     async def _is_alive(self, db: Connection) -> bool:
         if db.is_closed():
             return False
-        if time.monotonic() - self._last_used_s > SURE_S:
+        if time.monotonic() - self._last_used_s > PING_AFTER_IDLE_S:
             try:
                 await db.execute("SELECT")
             except BROKEN:
@@ -268,17 +268,17 @@ class Link:
             self._drop()
 
 
-class Links:
+class ConnectionPool:
     """A fixed-size connection pool for readers, which hands out the most recently used connection first."""
 
     def __init__(self, server: Server, count: int) -> None:
-        self._all = [Link(server) for _ in range(count)]
-        self._free: asyncio.LifoQueue[Link] = asyncio.LifoQueue()
+        self._all = [ManagedConnection(server) for _ in range(count)]
+        self._free: asyncio.LifoQueue[ManagedConnection] = asyncio.LifoQueue()
         for link in self._all:
             self._free.put_nowait(link)
 
     @asynccontextmanager
-    async def one(self) -> AsyncIterator[Link]:
+    async def acquire(self) -> AsyncIterator[ManagedConnection]:
         link = await self._free.get()
         try:
             yield link

@@ -12,13 +12,13 @@ from ffd.plugins.store.copying import TABLES
 from ffd.plugins.store.postgres import schema
 from ffd.plugins.store.postgres.connections import Connection
 
-PATIENT = "SET LOCAL idle_in_transaction_session_timeout = '10min'"  # Allows for a slow peer store.
+SET_LONG_IDLE_TIMEOUT = "SET LOCAL idle_in_transaction_session_timeout = '10min'"  # Allows for a slow peer store.
 AT_MS = {name: TABLES[name].columns.index("at_ms") for name in schema.HISTORY}
 
 
 async def pages(db: Connection) -> AsyncIterator[Page]:
     """Yield the format version and the contents of all tables from one snapshot."""
-    await db.execute(PATIENT)
+    await db.execute(SET_LONG_IDLE_TIMEOUT)
     yield Page("format", [(await db.fetchval(schema.FORMAT),)])
     for table in TABLES.values():
         cursor = f"all_{table.name}"
@@ -30,7 +30,7 @@ async def pages(db: Connection) -> AsyncIterator[Page]:
 
 async def fill(db: Connection, given: AsyncIterator[Page], epoch: int) -> None:
     """Replace all data with the given pages, release the lease and raise the stored epoch to at least `epoch`."""
-    await db.execute(PATIENT)
+    await db.execute(SET_LONG_IDLE_TIMEOUT)
     for table in schema.HISTORY:
         for (week,) in await db.fetch(schema.WEEKS, f"ffd.{table}"):
             await db.execute(schema.DROP_WEEK.format(table=table, week=week))

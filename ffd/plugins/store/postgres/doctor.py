@@ -12,8 +12,8 @@ from ffd.errors import FfdError
 from ffd.plugins.ports import Finding
 from ffd.plugins.store import event_log
 from ffd.plugins.store.postgres import schema
-from ffd.plugins.store.postgres.connections import CONNECT_S, Link, Server
-from ffd.plugins.store.postgres.errors import replica
+from ffd.plugins.store.postgres.connections import CONNECT_S, ManagedConnection, Server
+from ffd.plugins.store.postgres.errors import read_only_replica_error
 from ffd.plugins.store.postgres.settings import PostgresSettings
 
 COMMIT_S = 5.0  # A test commit that takes longer than this is considered blocked.
@@ -24,7 +24,7 @@ FOR_OTHERS, FOR_ALL = 0o077, 0o007  # File mode masks for "group and others" and
 async def check_database(settings: PostgresSettings) -> list[Finding]:
     try:
         server = Server(settings)
-        link = Link(server)
+        link = ManagedConnection(server)
         try:
             findings = [await _check_server(server, link)]
         finally:
@@ -34,17 +34,17 @@ async def check_database(settings: PostgresSettings) -> list[Finding]:
     return findings + _check_dsn_file(settings.dsn_file)
 
 
-async def _check_server(server: Server, link: Link) -> Finding:
+async def _check_server(server: Server, link: ManagedConnection) -> Finding:
     async with link.use(CONNECT_S) as db:
-        await server.look(db)
+        await server.inspect_server(db)
         version = await db.fetchval("SELECT current_setting('server_version')")
         if await db.fetchval("SELECT current_setting('transaction_read_only')") == "on":
-            raise replica(server.name)
-        if await db.fetchval(schema.ARE_THERE):
+            raise read_only_replica_error(server.name)
+        if await db.fetchval(schema.TABLES_EXIST):
             number = await db.fetchval(schema.FORMAT)
             if number > FORMAT:
                 raise event_log.newer_format(server.name, number)
-        elif not await db.fetchval(schema.MAY_MAKE):
+        elif not await db.fetchval(schema.HAS_CREATE_PRIVILEGE):
             return Finding(
                 "database",
                 "fail",

@@ -21,16 +21,16 @@ REFUSED = (
 FULL = (pg.DiskFullError,)
 DAMAGED = (pg.DataCorruptedError, pg.IndexCorruptedError)
 REPLICA = (pg.ReadOnlySQLTransactionError,)
-LATER = (
+TRANSIENT = (
     pg.OperatorInterventionError, pg.PostgresConnectionError, pg.InsufficientResourcesError,
     pg.TransactionRollbackError, pg.LockNotAvailableError, pg.IdleInTransactionSessionTimeoutError,
     asyncpg.InterfaceError, asyncpg.InternalClientError, OSError, TimeoutError, EOFError,
 )  # fmt: skip
 
 
-def leaves_connection(error: Exception) -> bool:
+def is_connection_usable(error: Exception) -> bool:
     """Return whether the connection is still usable after `error`."""
-    return isinstance(error, asyncpg.PostgresError) and not isinstance(error, LATER[:2])
+    return isinstance(error, asyncpg.PostgresError) and not isinstance(error, TRANSIENT[:2])
 
 
 def translate(error: Exception, where: str, is_in_file: bool = False) -> Exception:
@@ -55,7 +55,7 @@ def translate(error: Exception, where: str, is_in_file: bool = False) -> Excepti
             hint="free disk space on the database server and the daemon will resume; nothing was written",
         )
     if isinstance(error, REPLICA):
-        return replica(where)
+        return read_only_replica_error(where)
     if isinstance(error, REFUSED):
         return WrongSettings(
             f"{where} denied access: {detail}",
@@ -65,12 +65,12 @@ def translate(error: Exception, where: str, is_in_file: bool = False) -> Excepti
         )
     if isinstance(error, DAMAGED):
         return PluginError(f"{where} is damaged: {detail}", code="damaged", hint="restore a backup")
-    if isinstance(error, LATER):
+    if isinstance(error, TRANSIENT):
         return Unavailable(f"{where} is unavailable: {detail}", hint="check that the server is running and reachable")
     return error
 
 
-def replica(where: str) -> Unavailable:
+def read_only_replica_error(where: str) -> Unavailable:
     """Build the error for a connection to a read-only replica."""
     return Unavailable(
         f"{where} is a read-only replica",

@@ -14,7 +14,7 @@ from ffd.errors import PluginError
 from ffd.plugins.ports import Head
 from ffd.plugins.store.statedir import HighWater
 
-NOTE_S = 1.0  # Delay between seeing a commit and saving it to the file.
+FLUSH_DELAY_S = 1.0  # Delay between seeing a commit and saving it to the file.
 
 
 class HighWaterTracker:
@@ -31,12 +31,12 @@ class HighWaterTracker:
         """The highest commit number that this process has seen, or 0 if it has seen no commits."""
         return self._head.number
 
-    def see(self, head: Head) -> None:
+    def observe(self, head: Head) -> None:
         if head.number <= self._head.number:
             return
         self._head = head
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(NOTE_S, self._flush_in_thread)
+            self._timer = asyncio.get_running_loop().call_later(FLUSH_DELAY_S, self._flush_in_thread)
 
     def _flush_in_thread(self) -> None:
         self._timer = None

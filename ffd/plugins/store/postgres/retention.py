@@ -34,11 +34,11 @@ class Policy(msgspec.Struct, frozen=True):
 async def unlist(db: Connection, policy: Policy) -> list[int]:
     """Mark up to `policy.limit` expired workflows for deletion, earliest expiry first, and return their IDs."""
     await db.execute(schema.FENCE)
-    expired = list(await db.fetch(schema.DUE_BY_ITSELF, policy.now_ms, policy.limit))
+    expired = list(await db.fetch(schema.EXPIRED_BY_TTL, policy.now_ms, policy.limit))
     periods = (("succeeded", policy.success_ms), ("failed", policy.failure_ms), ("cancelled", policy.failure_ms))
     for state, keep_ms in periods:
         if keep_ms > 0:
-            expired += await db.fetch(schema.DUE_BY_POLICY, keep_ms, state, policy.now_ms, policy.limit)
+            expired += await db.fetch(schema.EXPIRED_BY_POLICY, keep_ms, state, policy.now_ms, policy.limit)
     workflows = [workflow for _, workflow in sorted(map(tuple, expired))[: policy.limit]]
     if workflows:
         await db.execute(schema.UNLIST, workflows)
@@ -57,7 +57,7 @@ async def remove_slice(db: Connection) -> bool:
         for statement in schema.REMOVE_ROWS:
             budget -= _row_count(await db.execute(statement, workflow, max(0, budget)))
         if budget > 0:  # Leftover budget means that all of this workflow's rows are deleted.
-            await db.execute(schema.GONE, workflow)
+            await db.execute(schema.FINISH_DELETION, workflow)
             if not await db.fetchval(schema.SPEC_IS_USED, spec):
                 for statement in schema.REMOVE_SPEC:
                     await db.execute(statement, spec)
@@ -74,7 +74,7 @@ async def trim_slice(db: Connection) -> bool:
     floor = await db.fetchval(schema.FLOOR)
     removed = 0
     for kind, superseded_by in event_log.OUTDATED:
-        removed += _row_count(await db.execute(schema.TRIM_STORY, floor, SLICE_ROW_COUNT, kind, superseded_by))
+        removed += _row_count(await db.execute(schema.TRIM_EVENT_LOG, floor, SLICE_ROW_COUNT, kind, superseded_by))
     return removed + _row_count(await db.execute(schema.TRIM_COMMITS, floor, SLICE_ROW_COUNT)) > 0
 
 

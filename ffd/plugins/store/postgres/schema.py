@@ -60,8 +60,8 @@ CREATE TABLE ffd.format(number integer NOT NULL);
 INSERT INTO ffd.lease VALUES(0, '', '', 0, false);
 INSERT INTO ffd.fence VALUES(0);
 """
-ARE_THERE = "SELECT to_regclass('ffd.format') IS NOT NULL"
-MAY_MAKE = "SELECT has_database_privilege(current_database(), 'CREATE')"
+TABLES_EXIST = "SELECT to_regclass('ffd.format') IS NOT NULL"
+HAS_CREATE_PRIVILEGE = "SELECT has_database_privilege(current_database(), 'CREATE')"
 IS_REPLICA = "SELECT pg_is_in_recovery()"
 FORMAT = "SELECT number FROM ffd.format"
 PUT_FORMAT = "INSERT INTO ffd.format VALUES($1)"
@@ -174,10 +174,10 @@ LISTING = "SELECT id, project, name, number, state, by, live, accepted_at_ms, en
 _ENTRY = """SELECT e.number, e.idx, e.workflow, e.at_ms, e.count, e.spec, e.digest, e.events, s.row
     FROM ffd.story e LEFT JOIN ffd.specs s ON s.digest = e.spec AND e.spec <> ''"""
 # Starts at the entry that contains the given position, or at the next entry.
-STORY = f"""{_ENTRY} WHERE (e.number, e.idx) >= ($1::bigint, coalesce(
+EVENT_LOG = f"""{_ENTRY} WHERE (e.number, e.idx) >= ($1::bigint, coalesce(
         (SELECT max(idx) FROM ffd.story WHERE number = $1 AND idx <= $2::bigint), $2::bigint))
     ORDER BY e.number, e.idx LIMIT $3"""
-WORKFLOW_STORY = f"""{_ENTRY} WHERE e.workflow = $4 AND (e.number, e.idx) >= ($1::bigint, coalesce(
+WORKFLOW_EVENT_LOG = f"""{_ENTRY} WHERE e.workflow = $4 AND (e.number, e.idx) >= ($1::bigint, coalesce(
         (SELECT max(idx) FROM ffd.story WHERE workflow = $4 AND number = $1 AND idx <= $2::bigint), $2::bigint))
     ORDER BY e.number, e.idx LIMIT $3"""
 
@@ -192,9 +192,10 @@ COMMIT_DIGEST = "SELECT digest FROM ffd.commits WHERE number = $1"
 # ----------------------------------------------------------------------------------------------------------- retention
 
 # Select expired workflows in order of expiry, using either the default retention period or the workflow's own.
-DUE_BY_POLICY = """SELECT ended_at_ms + $1::bigint, id FROM ffd.workflows WHERE NOT live AND keep_ms = 0 AND state = $2
+EXPIRED_BY_POLICY = """SELECT ended_at_ms + $1::bigint, id FROM ffd.workflows
+    WHERE NOT live AND keep_ms = 0 AND state = $2
     AND ended_at_ms <= $3::bigint - $1::bigint ORDER BY ended_at_ms, id LIMIT $4"""
-DUE_BY_ITSELF = """SELECT ended_at_ms + keep_ms, id FROM ffd.workflows WHERE NOT live AND keep_ms > 0
+EXPIRED_BY_TTL = """SELECT ended_at_ms + keep_ms, id FROM ffd.workflows WHERE NOT live AND keep_ms > 0
     AND ended_at_ms + keep_ms <= $1 ORDER BY ended_at_ms + keep_ms, id LIMIT $2"""
 UNLIST = """WITH gone AS (DELETE FROM ffd.workflows WHERE id = ANY($1::bigint[]) RETURNING id, spec)
     INSERT INTO ffd.leaving SELECT id, spec FROM gone ON CONFLICT DO NOTHING"""
@@ -207,7 +208,7 @@ REMOVE_ROWS = (
     """DELETE FROM ffd.story WHERE workflow = $1 AND (number, idx) IN (
         SELECT number, idx FROM ffd.story WHERE workflow = $1 ORDER BY number DESC, idx DESC LIMIT $2)""",
 )
-GONE = "DELETE FROM ffd.leaving WHERE workflow = $1"
+FINISH_DELETION = "DELETE FROM ffd.leaving WHERE workflow = $1"
 SPEC_IS_USED = """SELECT EXISTS(SELECT FROM ffd.workflows WHERE spec = $1)
     OR EXISTS(SELECT FROM ffd.leaving WHERE spec = $1)"""
 REMOVE_SPEC = ("DELETE FROM ffd.specs WHERE digest = $1", "DELETE FROM ffd.story WHERE spec = $1 AND spec <> ''")
@@ -215,7 +216,7 @@ REMOVE_SPEC = ("DELETE FROM ffd.specs WHERE digest = $1", "DELETE FROM ffd.story
 # entries with prefix $3, if a later entry with prefix $4 supersedes them and is also before the floor.
 FLOOR = """SELECT coalesce((SELECT number FROM ffd.story WHERE workflow > 0 ORDER BY number, idx LIMIT 1),
     (SELECT max(number) FROM ffd.commits), 0)"""
-TRIM_STORY = """DELETE FROM ffd.story WHERE workflow = 0 AND (number, idx) IN (SELECT number, idx FROM ffd.story
+TRIM_EVENT_LOG = """DELETE FROM ffd.story WHERE workflow = 0 AND (number, idx) IN (SELECT number, idx FROM ffd.story
     WHERE workflow = 0 AND number < $1 AND count = 1 AND substring(events FROM 1 FOR length($3::bytea)) = $3
     AND (number, idx) < (SELECT number, idx FROM ffd.story
         WHERE workflow = 0 AND number < $1 AND count = 1 AND substring(events FROM 1 FOR length($4::bytea)) = $4

@@ -38,9 +38,9 @@ from ffd.plugins.store.event_log import Audit, Commit, Entry
 from ffd.plugins.store.lease import Candidate, Claim, LeaseRow
 from ffd.plugins.store.listings import listing_sql, workflow_rows
 from ffd.plugins.store.postgres import copy, retention, schema
-from ffd.plugins.store.postgres.connections import Connection, Link, Links, Server
+from ffd.plugins.store.postgres.connections import Connection, ConnectionPool, ManagedConnection, Server
 from ffd.plugins.store.postgres.doctor import check_database
-from ffd.plugins.store.postgres.errors import replica
+from ffd.plugins.store.postgres.errors import read_only_replica_error
 from ffd.plugins.store.postgres.high_water import HighWaterTracker
 from ffd.plugins.store.postgres.settings import PostgresSettings
 from ffd.plugins.store.statedir import HighWater
@@ -59,7 +59,7 @@ TRIES_COUNT = 3  # Tries per commit before Unavailable is raised.
 
 
 # The errors raised when another daemon creates the tables concurrently.
-MADE_MEANWHILE = (
+CONCURRENT_CREATE_ERRORS = (
     asyncpg.DuplicateObjectError, asyncpg.DuplicateSchemaError, asyncpg.DuplicateTableError,
     asyncpg.UniqueViolationError,
 )  # fmt: skip
@@ -75,7 +75,7 @@ class NoLock:
         pass
 
 
-class Last(msgspec.Struct, frozen=True):
+class LastCommit(msgspec.Struct, frozen=True):
     """The latest commit and the weekly partition that contains it."""
 
     week: int
@@ -95,14 +95,18 @@ class PostgresStore:
 
     def __init__(self, settings: PostgresSettings, state_dir: Path | str, *, accept_loss: bool = False) -> None:
         self._server = server = Server(settings)
-        self._writer, self._lease_connection, self._readers = Link(server), Link(server), Links(server, READERS_COUNT)
+        self._writer, self._lease_connection, self._readers = (
+            ManagedConnection(server),
+            ManagedConnection(server),
+            ConnectionPool(server, READERS_COUNT),
+        )
         self._mark = HighWater(Path(state_dir).absolute() / "high-water-postgres")
         self._high_water = HighWaterTracker(self._mark)
         self._accept_loss = accept_loss
         self._candidate = Candidate(NoLock())
         self._format = 0  # The database's last known format version.
         self._weeks: set[int] = set()  # Weeks whose partitions are known to exist.
-        self._last: Last | None = None  # The cached latest commit. It is read again after a leader change.
+        self._last: LastCommit | None = None  # The cached latest commit. It is read again after a leader change.
         self._pending_writes: set[asyncio.Task[Any]] = set()
         self._is_open = False
 
@@ -114,7 +118,7 @@ class PostgresStore:
         if not self._is_open:
             try:
                 async with self._lease_connection.use(WRITE_S) as db:
-                    await self._server.look(db)
+                    await self._server.inspect_server(db)
                 await self._create()
             except BaseException:
                 await self._disconnect()
@@ -143,9 +147,9 @@ class PostgresStore:
     async def _create(self) -> None:
         """Create the tables if they do not exist. Raise WrongSettings if a newer ffd wrote the database."""
         async with self._writer.use(WRITE_S) as db:
-            if not await db.fetchval(schema.ARE_THERE):
+            if not await db.fetchval(schema.TABLES_EXIST):
                 # If two daemons create the tables at once, one transaction fails and is rolled back.
-                with contextlib.suppress(*MADE_MEANWHILE):
+                with contextlib.suppress(*CONCURRENT_CREATE_ERRORS):
                     async with db.transaction():
                         await db.execute(schema.TABLES)
                         await db.execute(schema.PUT_FORMAT, FORMAT)
@@ -196,16 +200,16 @@ class PostgresStore:
                 if stored_number is not None:
                     return claim.lease(claim.epoch)
             row = _lease_row(await db.fetchrow(schema.LEASE))
-            if self._candidate.judge(row, claim) is None:
+            if self._candidate.evaluate_claim(row, claim) is None:
                 if not self._high_water.number:  # A new standby should report lost commits now, not during a failover.
                     await self._check_lost_commits(db)
                 if row.commit_number > self._high_water.number:  # Track the leader's progress.
-                    self._high_water.see(head_of(await last_commit(db)))
+                    self._high_water.observe(head_of(await last_commit(db)))
                 return row.info()
         async with self._lease_connection.transaction(WRITE_S) as db:
             await db.execute(schema.FENCE)  # Wait for any commit in flight, which shows that the leader is alive.
             row = _lease_row(await db.fetchrow(f"{schema.LEASE} FOR UPDATE"))
-            new_row = self._candidate.judge(row, claim)
+            new_row = self._candidate.evaluate_claim(row, claim)
             if new_row is None:
                 return row.info()
             await db.execute(schema.PUT_LEASE, new_row.epoch, new_row.owner, new_row.address, new_row.renewals)
@@ -258,20 +262,20 @@ class PostgresStore:
             known = {row[0] for row in await db.fetch(schema.EXISTING, event_log.reopened(batch))}
             for workflow in event_log.reopened(batch):
                 if workflow not in known:
-                    raise event_log.vanished(workflow)
+                    raise event_log.workflow_deleted_error(workflow)
             last = await last_commit(db)
-            if last is not None and event_log.is_same(last.commit, batch, entries):
+            if last is not None and event_log.is_already_committed(last.commit, batch, entries):
                 self._last = last
                 return last.commit.head
-            event_log.follow(last.commit if last else None, batch)
+            event_log.previous_digest(last.commit if last else None, batch)
             if not await self._write(db, batch, entries, last):
                 raise Unavailable(f"{self._server.name} did not accept commit {batch.number}")
         assert self._last is not None
         return self._last.commit.head
 
-    async def _write(self, db: Connection, batch: Batch, entries: list[Entry], last: Last | None) -> bool:
+    async def _write(self, db: Connection, batch: Batch, entries: list[Entry], last: LastCommit | None) -> bool:
         """Write the commit and return True, or return False if the epoch or `last` is out of date."""
-        previous = last or Last(0, Commit(0, 0, 0, 0, b"", event_log.GENESIS.digest))
+        previous = last or LastCommit(0, Commit(0, 0, 0, 0, b"", event_log.GENESIS.digest))
         commit = event_log.commit_of(batch, entries, previous.commit.digest)
         week = max(previous.week, batch.at_ms // schema.WEEK_MS)
         await self._ensure_partitions(db, week)
@@ -296,8 +300,8 @@ class PostgresStore:
             return False  # An earlier try of this commit was still in flight.
         if status != "INSERT 0 1":
             return False
-        self._last, self._format = Last(week, commit), max(self._format, batch.format)
-        self._high_water.see(commit.head)
+        self._last, self._format = LastCommit(week, commit), max(self._format, batch.format)
+        self._high_water.observe(commit.head)
         return True
 
     async def _ensure_partitions(self, db: Connection, week: int) -> None:
@@ -317,7 +321,7 @@ class PostgresStore:
 
     async def _sweep(self, policy: retention.Policy) -> list[int]:
         """Delete expired workflows in small transactions, so that commits can run in between."""
-        async with self._readers.one() as link:
+        async with self._readers.acquire() as link:
             async with link.transaction(WRITE_S) as db:
                 workflows = await retention.unlist(db, policy)
             async with link.use(WRITE_S) as db:
@@ -333,7 +337,7 @@ class PostgresStore:
 
     async def _read(self, sql: str, *parameters: Any) -> list[Any]:
         self._check_open()
-        async with self._readers.one() as link, link.use(READ_S) as db:
+        async with self._readers.acquire() as link, link.use(READ_S) as db:
             return list(await db.fetch(sql, *parameters))
 
     async def load(self, lease: Lease | None) -> Loaded:
@@ -343,7 +347,7 @@ class PostgresStore:
         suppresses only the first such check.
         """
         self._check_open()
-        async with self._readers.one() as link, link.transaction(LOAD_S, reads=True) as db:
+        async with self._readers.acquire() as link, link.transaction(LOAD_S, reads=True) as db:
             if lease is not None:
                 epoch = await db.fetchval(schema.EPOCH)
                 if epoch != lease.epoch:
@@ -365,7 +369,7 @@ class PostgresStore:
             self._accept_loss = False
         elif loss := await lost_commits(db, self._high_water, self._server.name):
             if await db.fetchval(schema.IS_REPLICA):
-                raise replica(self._server.name)  # A replica may just be lagging.
+                raise read_only_replica_error(self._server.name)  # A replica may just be lagging.
             raise WrongSettings(
                 loss,
                 code="lost_commits",
@@ -396,9 +400,9 @@ class PostgresStore:
         limit = max(0, limit)
         parameters = (*after, limit + 1)  # The first entry may have no events after the position.
         if workflow:
-            rows = await self._read(schema.WORKFLOW_STORY, *parameters, workflow)
+            rows = await self._read(schema.WORKFLOW_EVENT_LOG, *parameters, workflow)
         else:
-            rows = await self._read(schema.STORY, *parameters)
+            rows = await self._read(schema.EVENT_LOG, *parameters)
         try:  # Decode in a thread, because an entry can hold thousands of events or a very large spec.
             return (await asyncio.to_thread(_decoded, rows, after))[:limit]
         except msgspec.DecodeError as error:
@@ -408,7 +412,7 @@ class PostgresStore:
 
     async def pages(self) -> AsyncGenerator[Page]:
         self._check_open()
-        async with self._readers.one() as link, link.transaction(COPY_S, reads=True) as db:
+        async with self._readers.acquire() as link, link.transaction(COPY_S, reads=True) as db:
             async for page in copy.pages(db):
                 yield page
 
@@ -432,22 +436,22 @@ class PostgresStore:
         self._check_open()
         specs: dict[str, bytes] = {}  # The specs of the current page.
         audit = Audit(specs.get)
-        async with self._readers.one() as link, link.transaction(LOAD_S, reads=True) as db:
+        async with self._readers.acquire() as link, link.transaction(LOAD_S, reads=True) as db:
             first = await db.fetchval(schema.FIRST_COMMIT)
             for entry in await _entries(db, 0, first - 1, specs):
-                audit.early(entry)
+                audit.check_early_entry(entry)
             while page := [Commit(*row) for row in await db.fetch(schema.COMMITS, first, AUDIT_PAGE_COUNT)]:
                 entries = await _entries(db, first, page[-1].number, specs)
                 await asyncio.to_thread(_audit, audit, page, entries)
                 first = page[-1].number + 1
             for entry in await _entries(db, first, schema.LAST_NUMBER, specs):
-                audit.stray(entry)
+                audit.report_orphan_entry(entry)
             try:
                 loss = await lost_commits(db, self._high_water, self._server.name)
             except PluginError as error:  # The high-water mark file is malformed.
                 loss = error.message
             if loss:
-                audit.fault(loss)
+                audit.add_problem(loss)
         return audit.verdict()
 
 
@@ -490,7 +494,7 @@ def _lease_row(row: Any) -> LeaseRow:
 
 
 def _decoded(rows: list[Any], after: tuple[int, int]) -> list[StoryEntry]:
-    entries = (event_log.story_entry(Entry(*row), spec_row, after) for *row, spec_row in rows)
+    entries = (event_log.decode_entry(Entry(*row), spec_row, after) for *row, spec_row in rows)
     return [entry for entry in entries if entry is not None]
 
 
@@ -499,12 +503,12 @@ async def weeks_of(db: Connection, table: str) -> list[int]:
     return [week for (week,) in await db.fetch(schema.WEEKS, f"ffd.{table}")]
 
 
-async def last_commit(db: Connection) -> Last | None:
+async def last_commit(db: Connection) -> LastCommit | None:
     row = await db.fetchrow(schema.LAST_COMMIT)
-    return Last(row[0], Commit(*row[1:])) if row else None
+    return LastCommit(row[0], Commit(*row[1:])) if row else None
 
 
-def head_of(last: Last | None) -> Head:
+def head_of(last: LastCommit | None) -> Head:
     return last.commit.head if last else event_log.GENESIS
 
 

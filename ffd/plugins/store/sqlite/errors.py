@@ -17,7 +17,7 @@ def _code(error: sqlite3.Error) -> int:
     return int(getattr(error, "sqlite_errorcode", -1)) & PRIMARY_MASK
 
 
-def is_unclear(error: sqlite3.Error) -> bool:
+def is_io_error(error: sqlite3.Error) -> bool:
     """Return whether `error` is an I/O error, after which the transaction may or may not have committed.
 
     The caller can find out by reading the data back. SQLite makes a commit visible only after syncing the write-ahead
@@ -33,7 +33,7 @@ def is_busy(error: sqlite3.Error) -> bool:
 
 def is_full(error: sqlite3.Error, database: Path) -> bool:
     """Return whether the disk is full. SQLite reports this as an I/O error if it affects the shared memory file."""
-    return _code(error) == sqlite3.SQLITE_FULL or (is_unclear(error) and _free_bytes(database) < LITTLE_SPACE_BYTES)
+    return _code(error) == sqlite3.SQLITE_FULL or (is_io_error(error) and _free_bytes(database) < LITTLE_SPACE_BYTES)
 
 
 def _free_bytes(database: Path) -> int:

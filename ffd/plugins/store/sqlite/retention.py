@@ -41,11 +41,11 @@ def unlist(writer: Writer, policy: Policy) -> list[int]:
 
 def _find_expired(db: sqlite3.Connection, policy: Policy) -> list[tuple[int, int]]:
     limit = max(0, policy.limit)
-    expired: list[tuple[int, int]] = db.execute(schema.DUE_BY_ITSELF, (policy.now_ms, limit)).fetchall()
+    expired: list[tuple[int, int]] = db.execute(schema.EXPIRED_BY_TTL, (policy.now_ms, limit)).fetchall()
     periods = (("succeeded", policy.success_ms), ("failed", policy.failure_ms), ("cancelled", policy.failure_ms))
     for state, keep_ms in periods:
         if keep_ms > 0:
-            expired += db.execute(schema.DUE_BY_POLICY, (keep_ms, state, policy.now_ms, limit)).fetchall()
+            expired += db.execute(schema.EXPIRED_BY_POLICY, (keep_ms, state, policy.now_ms, limit)).fetchall()
     return expired
 
 
@@ -61,7 +61,7 @@ def remove_slice(writer: Writer) -> bool:
             for statement in schema.REMOVE_ROWS:
                 budget -= db.execute(statement, (workflow, budget)).rowcount
             if budget > 0:  # Leftover budget means that all of this workflow's rows are deleted.
-                db.execute(schema.GONE, (workflow,))
+                db.execute(schema.FINISH_DELETION, (workflow,))
                 _remove_spec(db, spec)
                 budget -= 1
     return True
@@ -81,5 +81,5 @@ def trim_slice(writer: Writer) -> bool:
     with writer.transaction() as db:
         (floor,) = db.execute(schema.FLOOR).fetchone()
         parameters = (floor, SLICE_ROW_COUNT)
-        entries = sum(db.execute(schema.TRIM_STORY, (*parameters, *kinds)).rowcount for kinds in event_log.OUTDATED)
+        entries = sum(db.execute(schema.TRIM_EVENT_LOG, (*parameters, *kinds)).rowcount for kinds in event_log.OUTDATED)
         return entries + db.execute(schema.TRIM_COMMITS, parameters).rowcount > 0

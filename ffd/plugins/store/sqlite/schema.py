@@ -72,7 +72,7 @@ PUT_WORKFLOWS = Put(
 PUT_TASKS = Put("REPLACE INTO tasks", 3)
 PUT_ITEMS = Put("REPLACE INTO items", 4)
 PUT_META = Put("REPLACE INTO meta", 2)
-PUT_STORY = Put("INSERT INTO story", 8)
+PUT_EVENT_LOG = Put("INSERT INTO story", 8)
 
 LAST_COMMIT = "SELECT number, epoch, at_ms, entries, payload, digest FROM commits ORDER BY number DESC LIMIT 1"
 PUT_COMMIT = "INSERT INTO commits VALUES(?, ?, ?, ?, ?, ?)"
@@ -104,18 +104,18 @@ LISTING = "SELECT id, project, name, number, state, by, live, accepted_at_ms, en
 
 ENTRY = "SELECT e.number, e.idx, e.workflow, e.at_ms, e.count, e.spec, e.digest, e.events, s.row FROM story e"
 # Starts at the entry that contains the given position, or at the next entry.
-STORY = f"""{ENTRY} LEFT JOIN specs s ON s.digest = e.spec
+EVENT_LOG = f"""{ENTRY} LEFT JOIN specs s ON s.digest = e.spec
     WHERE (e.number, e.idx) >= (?1, coalesce((SELECT max(idx) FROM story WHERE number = ?1 AND idx <= ?2), ?2))
     ORDER BY e.number, e.idx LIMIT ?3"""
-WORKFLOW_STORY = f"""{ENTRY} INDEXED BY story_workflow LEFT JOIN specs s ON s.digest = e.spec
+WORKFLOW_EVENT_LOG = f"""{ENTRY} INDEXED BY story_workflow LEFT JOIN specs s ON s.digest = e.spec
     WHERE e.workflow = ?4 AND (e.number, e.idx) >= (?1, coalesce(
         (SELECT max(idx) FROM story WHERE workflow = ?4 AND number = ?1 AND idx <= ?2), ?2))
     ORDER BY e.number, e.idx LIMIT ?3"""
 
 # Select expired workflows in order of expiry, using either the default retention period or the workflow's own.
-DUE_BY_POLICY = """SELECT ended_at_ms + ?1, id FROM workflows WHERE live = 0 AND keep_ms = 0 AND state = ?2
+EXPIRED_BY_POLICY = """SELECT ended_at_ms + ?1, id FROM workflows WHERE live = 0 AND keep_ms = 0 AND state = ?2
     AND ended_at_ms <= ?3 - ?1 ORDER BY ended_at_ms, id LIMIT ?4"""
-DUE_BY_ITSELF = """SELECT ended_at_ms + keep_ms, id FROM workflows WHERE live = 0 AND keep_ms > 0
+EXPIRED_BY_TTL = """SELECT ended_at_ms + keep_ms, id FROM workflows WHERE live = 0 AND keep_ms > 0
     AND ended_at_ms + keep_ms <= ?1 ORDER BY ended_at_ms + keep_ms, id LIMIT ?2"""
 UNLIST = (
     "INSERT OR IGNORE INTO leaving SELECT id, spec FROM workflows WHERE id IN (SELECT value FROM json_each(?1))",
@@ -130,14 +130,14 @@ REMOVE_ROWS = (
     """DELETE FROM story WHERE (number, idx) IN (SELECT number, idx FROM story INDEXED BY story_workflow
         WHERE workflow = ?1 ORDER BY number DESC, idx DESC LIMIT ?2)""",
 )
-GONE = "DELETE FROM leaving WHERE workflow = ?1"
+FINISH_DELETION = "DELETE FROM leaving WHERE workflow = ?1"
 SPEC_IS_USED = "SELECT EXISTS(SELECT 1 FROM workflows WHERE spec = ?1) OR EXISTS(SELECT 1 FROM leaving WHERE spec = ?1)"
 REMOVE_SPEC = ("DELETE FROM specs WHERE digest = ?1", "DELETE FROM story WHERE spec = ?1 AND spec <> ''")
 # The floor is the oldest commit that has a workflow event. Commits before the floor can be deleted. So can single-event
 # entries with prefix ?3, if a later entry with prefix ?4 supersedes them and is also before the floor.
 FLOOR = """SELECT coalesce((SELECT number FROM story WHERE workflow <> 0 ORDER BY number, idx LIMIT 1),
     (SELECT max(number) FROM commits), 0)"""
-TRIM_STORY = """DELETE FROM story WHERE (number, idx) IN (SELECT number, idx FROM story INDEXED BY story_workflow
+TRIM_EVENT_LOG = """DELETE FROM story WHERE (number, idx) IN (SELECT number, idx FROM story INDEXED BY story_workflow
     WHERE workflow = 0 AND number < ?1 AND count = 1 AND substr(events, 1, length(?3)) = ?3 AND (number, idx) < (
         SELECT number, idx FROM story INDEXED BY story_workflow
         WHERE workflow = 0 AND number < ?1 AND count = 1 AND substr(events, 1, length(?4)) = ?4

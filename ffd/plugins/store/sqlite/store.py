@@ -28,14 +28,14 @@ import msgspec
 
 from ffd.core.model import Listing, Rows
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins.file_io import Pace
+from ffd.plugins.file_io import LatencyTracker
 from ffd.plugins.ports import Batch, Head, Lease, LeaseInfo, ListQuery, Loaded, Page, StoryEntry, Verdict
 from ffd.plugins.store import event_log
 from ffd.plugins.store.event_log import Audit, Commit, Entry
 from ffd.plugins.store.lease import Claim
 from ffd.plugins.store.listings import listing_sql, workflow_rows
 from ffd.plugins.store.sqlite import copy, errors, retention, schema
-from ffd.plugins.store.sqlite.writer import Probe, Writer, loaded_of, lost_commits
+from ffd.plugins.store.sqlite.writer import Probe, Writer, load_live_state, lost_commits
 from ffd.plugins.store.statedir import HighWater
 
 T = TypeVar("T")
@@ -43,7 +43,7 @@ T = TypeVar("T")
 JOBS_COUNT = 256  # Maximum number of queued and running writer jobs. Further writes raise Unavailable.
 SMALL_COUNT = 64  # Maximum number of events in a commit that runs in the event loop.
 BUSY_MS = 2_000  # How long to wait if another process has locked the database.
-TIDY_MS = 1_000  # Interval between high-water mark updates and WAL checkpoints while there are commits.
+CHECKPOINT_INTERVAL_MS = 1_000  # Interval between high-water mark updates and WAL checkpoints while there are commits.
 LOOP_ROWS_COUNT = 10_000  # If a workflow has more rows than this, they are grouped in a thread.
 AUDIT_PAGE_COUNT = 500  # Number of commits that `verify` reads at a time.
 
@@ -67,7 +67,7 @@ class SqliteStore:
         accept_loss: bool = False,
         probe: Probe | None = None,
         busy_ms: int = BUSY_MS,
-        tidy_ms: int = TIDY_MS,
+        tidy_ms: int = CHECKPOINT_INTERVAL_MS,
     ) -> None:
         self._database = Path(state_dir).absolute() / "ffd.db"
         self._accept_loss = accept_loss
@@ -75,13 +75,18 @@ class SqliteStore:
         self._writer = Writer(self._database, busy_ms, probe)
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="ffd-store")
         self._jobs_count = 0  # Writer jobs whose result has not reached the event loop yet.
-        self._commit_latency = Pace(1.0)
+        self._commit_latency = LatencyTracker(1.0)
         self._reader: aiosqlite.Connection | None = None  # None unless the store is open.
         self._checkpoint_timer: asyncio.TimerHandle | None = None
 
     @classmethod
     async def open(
-        cls, state_dir: Path | str, *, accept_loss: bool = False, probe: Probe | None = None, tidy_ms: int = TIDY_MS
+        cls,
+        state_dir: Path | str,
+        *,
+        accept_loss: bool = False,
+        probe: Probe | None = None,
+        tidy_ms: int = CHECKPOINT_INTERVAL_MS,
     ) -> Self:
         """Create and open a store. Raise PluginError with the path if the directory or database is unusable."""
         return await cls(state_dir, accept_loss=accept_loss, probe=probe, tidy_ms=tidy_ms).__aenter__()
@@ -162,7 +167,7 @@ class SqliteStore:
 
     def _checkpoint(self) -> None:
         self._checkpoint_timer = None
-        future = self._submit(self._writer.tidy)
+        future = self._submit(self._writer.checkpoint)
         future.add_done_callback(lambda done: done.result())  # Pass bugs to the event loop's exception handler.
 
     # ------------------------------------------------------------------------------------------------------ writing
@@ -242,9 +247,9 @@ class SqliteStore:
         limit = max(0, limit)
         parameters = (*after, limit + 1)  # The first entry may have no events after the position.
         if workflow:
-            rows = await self._read(schema.WORKFLOW_STORY, (*parameters, workflow))
+            rows = await self._read(schema.WORKFLOW_EVENT_LOG, (*parameters, workflow))
         else:
-            rows = await self._read(schema.STORY, parameters)
+            rows = await self._read(schema.EVENT_LOG, parameters)
         try:  # Decode in a thread, because an entry can hold thousands of events or a very large spec.
             return (await asyncio.to_thread(_decoded, rows, after))[:limit]
         except msgspec.DecodeError as error:
@@ -281,7 +286,7 @@ class SqliteStore:
 def _load_read_only(database: Path) -> Loaded:
     with closing(sqlite3.connect(_read_only(database), uri=True, isolation_level=None)) as db:
         db.execute("BEGIN")
-        return loaded_of(db)
+        return load_live_state(db)
 
 
 def _copy_result(waiter: asyncio.Future[T], outcome: Future[T]) -> None:
@@ -299,7 +304,7 @@ def _read_only(database: Path) -> str:
 
 
 def _decoded(rows: list[Any], after: tuple[int, int]) -> list[StoryEntry]:
-    entries = (event_log.story_entry(Entry(*row), spec_row, after) for *row, spec_row in rows)
+    entries = (event_log.decode_entry(Entry(*row), spec_row, after) for *row, spec_row in rows)
     return [entry for entry in entries if entry is not None]
 
 
@@ -310,22 +315,22 @@ def _verify(database: Path, mark: HighWater) -> Verdict:
             db.execute("BEGIN")
             for (text,) in db.execute("PRAGMA quick_check"):
                 if text != "ok":
-                    audit.fault(text)
+                    audit.add_problem(text)
             _audit_event_log(db, audit)
             loss = lost_commits(db, mark)
             if loss:
-                audit.fault(loss)
+                audit.add_problem(loss)
         except sqlite3.DatabaseError as error:
-            audit.fault(f"cannot read the rest of the database: {error}")
+            audit.add_problem(f"cannot read the rest of the database: {error}")
         except PluginError as error:  # The high-water mark file is malformed.
-            audit.fault(error.message)
+            audit.add_problem(error.message)
         return audit.verdict()
 
 
 def _audit_event_log(db: sqlite3.Connection, audit: Audit) -> None:
     first: int = db.execute(schema.FIRST_COMMIT).fetchone()[0]
     for row in db.execute(schema.ENTRIES, (0, first - 1)):
-        audit.early(Entry(*row))
+        audit.check_early_entry(Entry(*row))
     while page := [Commit(*row) for row in db.execute(schema.COMMITS, (first, AUDIT_PAGE_COUNT))]:
         entries = (Entry(*row) for row in db.execute(schema.ENTRIES, (first, page[-1].number)))
         by_number = {number: list(group) for number, group in groupby(entries, attrgetter("number"))}
@@ -333,7 +338,7 @@ def _audit_event_log(db: sqlite3.Connection, audit: Audit) -> None:
             audit.commit(commit, by_number.get(commit.number, ()))
         first = page[-1].number + 1
     for row in db.execute(schema.ENTRIES, (first, schema.LAST_NUMBER)):
-        audit.stray(Entry(*row))
+        audit.report_orphan_entry(Entry(*row))
 
 
 if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces

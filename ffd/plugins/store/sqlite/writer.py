@@ -28,7 +28,7 @@ from ffd.plugins.store import event_log
 from ffd.plugins.store.lease import Candidate, Claim, LeaseRow
 from ffd.plugins.store.sqlite import errors, schema
 from ffd.plugins.store.sqlite.schema import Put
-from ffd.plugins.store.statedir import FileLock, HighWater, lengthen, prepare
+from ffd.plugins.store.statedir import FileLock, HighWater, preallocate, prepare
 
 Probe = Callable[[str], None]
 T = TypeVar("T")
@@ -38,7 +38,7 @@ CACHED_STATEMENTS_COUNT = 256
 CHECKPOINT_PAGE_COUNT = 4_000  # A commit triggers a checkpoint once the WAL has this many 4 KiB pages.
 SWITCH_RETRY_S = 0.002  # Delay between tries to enable WAL mode, which takes one disk sync.
 LOG_LIMIT_BYTES = 64 << 20  # A larger WAL file is truncated after a checkpoint.
-LOG_FIRST_BYTES = 8 << 20  # The preallocated size of the WAL file.
+WAL_INITIAL_BYTES = 8 << 20  # The preallocated size of the WAL file.
 PRAGMAS = (
     "synchronous = FULL",  # Acknowledged commits must survive a power failure.
     "fullfsync = ON",  # Needed on macOS, where fsync does not flush the drive's cache. No effect elsewhere.
@@ -124,9 +124,9 @@ class Writer:
         The transaction keeps other writers out, and SQLite ignores trailing zeros in the WAL.
         """
         log = self.database.with_name(f"{self.database.name}-wal")
-        if log.stat().st_size < LOG_FIRST_BYTES:
+        if log.stat().st_size < WAL_INITIAL_BYTES:
             with self.transaction():
-                lengthen(log, LOG_FIRST_BYTES)
+                preallocate(log, WAL_INITIAL_BYTES)
 
     def _create(self, connection: sqlite3.Connection) -> None:
         """Create the tables if the database is empty. Raise WrongSettings if a newer ffd wrote the database."""
@@ -162,14 +162,14 @@ class Writer:
     def close(self) -> None:
         """Save the high-water mark, close the database and release the file lock. The lease row is not changed."""
         try:
-            self.tidy()
+            self.checkpoint()
         finally:
             if self._connection is not None:
                 self._connection.close()
             self._connection = None
             self._lock.close()
 
-    def tidy(self) -> None:
+    def checkpoint(self) -> None:
         """Save the high-water mark and checkpoint the WAL.
 
         Errors such as a full disk are ignored, because the old mark is still a lower bound and the WAL keeps its data.
@@ -193,11 +193,11 @@ class Writer:
         """Acquire or renew the lease. A waiting standby only reads, so it never delays the leader's commits."""
         try:
             row = self._lease_row()
-            if self._candidate.judge(row, claim) is None:
+            if self._candidate.evaluate_claim(row, claim) is None:
                 return row.info()
             with self.transaction() as db:
                 row = self._lease_row()
-                new_row = self._candidate.judge(row, claim)
+                new_row = self._candidate.evaluate_claim(row, claim)
                 if new_row is None:
                     return row.info()
                 db.execute(
@@ -227,7 +227,7 @@ class Writer:
             if current != lease.epoch:
                 raise event_log.fenced(lease.epoch, current)
             self._check_lost_commits(db, self.head(), accept_loss)
-            return loaded_of(db)
+            return load_live_state(db)
 
     def _check_lost_commits(self, db: sqlite3.Connection, head: Head, accept_loss: bool) -> None:
         """Raise WrongSettings if the database has lost commits. With `accept_loss`, reset the mark instead."""
@@ -257,11 +257,11 @@ class Writer:
     def _write(self, batch: Batch, entries: list[event_log.Entry]) -> Head:
         with self.transaction() as db:
             last = self._fence(db, batch)
-            if last is not None and event_log.is_same(last, batch, entries):
+            if last is not None and event_log.is_already_committed(last, batch, entries):
                 return last.head
-            commit = event_log.commit_of(batch, entries, event_log.follow(last, batch))
+            commit = event_log.commit_of(batch, entries, event_log.previous_digest(last, batch))
             self._put_rows(batch)
-            self._put(schema.PUT_STORY, [astuple(entry) for entry in entries])
+            self._put(schema.PUT_EVENT_LOG, [astuple(entry) for entry in entries])
             db.execute(schema.PUT_COMMIT, astuple(commit))
             if batch.format > self._format:
                 db.execute(f"PRAGMA user_version = {batch.format:d}")
@@ -272,9 +272,9 @@ class Writer:
 
     def _recover_commit(self, error: sqlite3.Error, batch: Batch, entries: list[event_log.Entry]) -> Head:
         """Return the new head if the batch was committed despite `error`. Otherwise, raise `error`."""
-        if errors.is_unclear(error):
+        if errors.is_io_error(error):
             last = last_commit(self.db)
-            if last is not None and event_log.is_same(last, batch, entries):
+            if last is not None and event_log.is_already_committed(last, batch, entries):
                 return last.head
         raise error
 
@@ -288,7 +288,7 @@ class Writer:
             raise event_log.fenced(batch.epoch, epoch)
         for workflow in event_log.reopened(batch):
             if db.execute(schema.WORKFLOW_EXISTS, (workflow,)).fetchone() is None:
-                raise event_log.vanished(workflow)
+                raise event_log.workflow_deleted_error(workflow)
         return self._last if self._last is not None and self._last.number == number else last_commit(db)
 
     def _put_rows(self, batch: Batch) -> None:
@@ -332,7 +332,7 @@ def last_commit(db: sqlite3.Connection) -> event_log.Commit | None:
     return event_log.Commit(*row) if row else None
 
 
-def loaded_of(db: sqlite3.Connection) -> Loaded:
+def load_live_state(db: sqlite3.Connection) -> Loaded:
     """Read the head, the live workflows and the meta rows. Call this in a transaction to get a consistent snapshot."""
     rows = Rows(
         workflows=dict(db.execute(schema.LIVE_WORKFLOWS)),
