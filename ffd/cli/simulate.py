@@ -218,7 +218,7 @@ def _snapshot(session: Session) -> Snapshot:
 
 
 def _submit_command(path: str, pairs: tuple[str, ...], session: Session) -> Submit:
-    """Compile a workflow file into a `Submit` command. If the file is invalid, raise `InputFaults` with all errors."""
+    """Compile a workflow file into a `Submit` command. If the file is invalid, raise `InvalidInput` with all errors."""
     from hashlib import sha256
 
     import msgspec

@@ -57,8 +57,9 @@ class _Finder:
             current = self._moved.get(name) or f"{self._moved[package]}.{submodule}"
             return ModuleSpec(name, _AliasLoader(current, self.patch)) if find_spec(current) else None
         if name in self._patch_on_import:
-            for finder in sys.meta_path:
-                if finder is not self and (spec := finder.find_spec(name, path, target)):
+            # Earlier finders have already been asked, and one that delegates like this would call us again.
+            for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
+                if hasattr(finder, "find_spec") and (spec := finder.find_spec(name, path, target)):
                     spec.loader = _PatchingLoader(spec, self.patch)
                     return spec
         return None

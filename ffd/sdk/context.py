@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from typing import NamedTuple
+from functools import wraps
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from ffd.errors import Refusal
@@ -118,3 +119,17 @@ def _check_address(text: str) -> str:
         hint="use unix:PATH, grpc://HOST:PORT or grpcs://HOST:PORT",
         field="FFD_ADDRESS",
     )
+
+
+def _new_task_env(cls: type[TaskEnv], *args: Any, _new: Any = TaskEnv.__new__, **kwargs: Any) -> Any:
+    """Also accept the fields of release 2f07827, which lacked `restart` and `run_dir`.
+
+    This adapter is not in `ffd.compat`, because the standalone SDK does not include that package.
+    """
+    old_fields = [name for name in cls._fields if name not in ("restart", "run_dir", *cls._field_defaults)]
+    if len(args) + len(kwargs) == len(old_fields):
+        return _new(cls, **dict(zip(old_fields, args)), **kwargs, restart=0, run_dir="")
+    return _new(cls, *args, **kwargs)
+
+
+TaskEnv.__new__ = wraps(TaskEnv.__new__)(_new_task_env)  # type: ignore[method-assign, assignment]

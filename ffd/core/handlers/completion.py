@@ -314,7 +314,7 @@ def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs: Sequ
 def _is_blocked(live: LiveWorkflow, name: str) -> bool:
     """Return whether the task is being skipped because of a direct or indirect upstream failure.
 
-    This is computed only for tasks where the distinction matters (`Vertex.hears_all`).
+    This is computed only for tasks where the distinction matters (`Vertex.awaits_all_needs`).
     """
     vertex = live.tasks[name].vertex
     return vertex.awaits_all_needs and any(
