@@ -1,4 +1,4 @@
-"""What the API tests share."""
+"""Shared fixtures for the API tests."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ def certificate(new_certificate: Callable[[], Tls]) -> Tls:
 
 @pytest.fixture(scope="session")
 def new_certificate(tmp_path_factory: pytest.TempPathFactory) -> Callable[[], Tls]:
-    """Makes another one at each call."""
-    return lambda: _make(tmp_path_factory.mktemp("tls"))
+    """Return a function that creates a new certificate on each call."""
+    return lambda: _create_certificate(tmp_path_factory.mktemp("tls"))
 
 
-def _make(directory: Path) -> Tls:
-    """A self-signed certificate for localhost and 127.0.0.1, made for this run."""
+def _create_certificate(directory: Path) -> Tls:
+    """Create a self-signed certificate for localhost and 127.0.0.1."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "localhost")])
     names = [x509.DNSName("localhost"), x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]

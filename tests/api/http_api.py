@@ -1,4 +1,4 @@
-"""A client of a served HTTP API, for the tests of its routes and of its streams."""
+"""An HTTP client for the route and stream tests."""
 
 from __future__ import annotations
 
@@ -16,28 +16,29 @@ YAML = {"Content-Type": "application/yaml"}
 
 
 class Http:
-    """A client of one served API."""
+    """An HTTP client bound to one test server."""
 
-    def __init__(self, found: Served, session: aiohttp.ClientSession) -> None:
-        self.found = found
+    def __init__(self, daemon: Served, session: aiohttp.ClientSession) -> None:
+        self.daemon = daemon
         self.session = session
 
-    async def ask(self, method: str, path: str, status: int = 200, **more: Any) -> Any:
-        """The decoded body of a reply that must have this status."""
-        async with self.session.request(method, self.found.http + path, **more) as reply:
+    async def request(self, method: str, path: str, status: int = 200, **kwargs: Any) -> Any:
+        """Send a request, check the response status and return the decoded body."""
+        async with self.session.request(method, self.daemon.http + path, **kwargs) as reply:
             body = await reply.read()
             assert reply.status == status, body
             self.headers = reply.headers
             return json.loads(body or b"null") if "json" in reply.content_type else body
 
-    async def refused(self, status: int, method: str, path: str, **more: Any) -> Any:
-        problem = await self.ask(method, path, status, **more)
+    async def expect_error(self, status: int, method: str, path: str, **kwargs: Any) -> Any:
+        """Send a request that must fail, and return the problem details from the response."""
+        problem = await self.request(method, path, status, **kwargs)
         assert self.headers["Content-Type"] == "application/problem+json"
         assert problem["status"] == status and problem["title"] and problem["detail"] and problem["type"]
         return problem
 
 
 @asynccontextmanager
-async def http(tmp_path: Path, **more: Any) -> AsyncIterator[Http]:
-    async with served(tmp_path, **more) as found, aiohttp.ClientSession() as session:
-        yield Http(found, session)
+async def http(tmp_path: Path, **kwargs: Any) -> AsyncIterator[Http]:
+    async with served(tmp_path, **kwargs) as daemon, aiohttp.ClientSession() as session:
+        yield Http(daemon, session)

@@ -1,7 +1,8 @@
-"""What the API tests stand on: a small engine that a test scripts, over the real log store, and a served API.
+"""A fake engine backed by the real log store, and helpers that serve the API on top of it.
 
-The engine keeps the promises of `ffd.api.engine` that the API relies on: commits are ordered and atomic, tokens resume,
-an idempotency key has one effect. It decides nothing: tests put pages and events into it.
+The fake provides the guarantees of `ffd.api.engine` that the API relies on: commits are ordered and atomic, streams
+resume from a token, and commands are deduplicated by idempotency key. It schedules nothing. Tests add pages and events
+directly.
 """
 
 from __future__ import annotations
@@ -68,37 +69,37 @@ from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, TaskInpu
 
 KEY = bytes(range(32))
 HELLO = b"name: hello\ntasks: {hi: {run: echo hi}}\n"
-ENDS = ("succeeded", "failed", "cancelled")
+TERMINAL_STATES = ("succeeded", "failed", "cancelled")
 
 
 def as_public(event: EventPage) -> PublicEvent:
-    """Enough of one for the way it takes."""
+    """Convert an event to a `PublicEvent` with only the fields that the API needs."""
     return PublicEvent(
         version=1, id=f"{event.number}.{event.index}", at_ms=event.at_ms, type=event.kind, workflow_id=event.workflow
     )
 
 
-class GrownLogs(FileLogs):
-    """The real log store. `grow` appends as a replica would; `reads_count` counts."""
+class WritableLogs(FileLogs):
+    """The real log store, extended with a read counter and with methods that write logs."""
 
     def __init__(self, state_dir: Path) -> None:
         super().__init__(state_dir)
         self._directory = state_dir / "runs"
         self.reads_count = 0
 
-    def grow(self, attempt: AttemptId, rank: int, data: bytes) -> None:
+    def append(self, attempt: AttemptId, rank: int, data: bytes) -> None:
         path = self._directory / f"{attempt.replica_path(rank)}.log"
         path.parent.mkdir(parents=True, exist_ok=True)
         with path.open("ab") as file:
             file.write(data)
 
-    def note(self, attempt: AttemptId, rank: int, at_ms: int) -> None:
-        """As the keeper does: all that is there was written before `at_ms`."""
+    def add_timestamp(self, attempt: AttemptId, rank: int, at_ms: int) -> None:
+        """Record that the log's current content was written before `at_ms`, as the log truncator does."""
         path = self._directory / f"{attempt.replica_path(rank)}.log"
         assert record_timestamp(str(path), at_ms, path.stat().st_size)
 
-    def age(self, attempt: AttemptId, rank: int, at_ms: int) -> None:
-        """Nothing was written since `at_ms`."""
+    def set_mtime(self, attempt: AttemptId, rank: int, at_ms: int) -> None:
+        """Set the log file's modification time."""
         os.utime(self._directory / f"{attempt.replica_path(rank)}.log", ns=(at_ms * 1_000_000,) * 2)
 
     def drop(self, attempt: AttemptId, rank: int, start: int, end: int) -> None:
@@ -110,7 +111,7 @@ class GrownLogs(FileLogs):
 
 
 class ScriptedChanges:
-    """Of an engine, whatever is committed."""
+    """A change subscription that reports every commit, regardless of workflow."""
 
     def __init__(self, engine: ScriptedEngine) -> None:
         self._engine = engine
@@ -130,19 +131,25 @@ class ScriptedChanges:
 
 
 class ScriptedEngine:
-    """`fail` makes every call raise it. `asked` and `told` remember what came."""
+    """An in-memory engine whose state is set by the test.
+
+    Attributes:
+        fail: An error that calls raise while it is set.
+        commands: The commands accepted so far.
+        reports: The task reports accepted so far.
+    """
 
     async def identify(self, token: str) -> AttemptId:
-        raise Refusal("no runtime, no tokens of it", code="unauthenticated")
+        raise Refusal("this engine does not accept runtime tokens", code="unauthenticated")
 
     def __init__(self, directory: Path) -> None:
-        self.logs = GrownLogs(directory)
+        self.logs = WritableLogs(directory)
         self.page = DaemonPage(version="0", role="leader", leader_address="unix:/run/ffd.sock", epoch=3)
         self.pages: dict[int, WorkflowPage] = {}
         self.task_pages: dict[int, list[TaskPage]] = {}
         self.item_pages: dict[tuple[int, str], list[ItemPage]] = {}
         self.commits: list[tuple[EventPage, ...]] = []
-        self.gap_before: int = 0  # a live watcher gets a gap instead of commits up to this one, once
+        self.gap_before: int = 0  # the next watcher gets a gap in place of the commits up to this number
         self.nodes_count = 1
         self.tenant_pages = [
             TenantPage(tenant="/"),
@@ -153,35 +160,35 @@ class ScriptedEngine:
             TenantPage(tenant="team/yours", parent="team"),
         ]
         self.rows = Rows()
-        self.asked: list[AnyCommand] = []
-        self.told: list[Any] = []
+        self.commands: list[AnyCommand] = []
+        self.reports: list[Any] = []
         self.superseded: set[AttemptId] = set()
         self.fail: FfdError | None = None
-        self.hold: anyio.Event | None = None  # `ask` waits for it,
-        self.holding = anyio.Event()  # and says so
+        self.hold: anyio.Event | None = None  # `ask` blocks until this event is set
+        self.holding = anyio.Event()  # set when `ask` starts to block
         self.watchers_count = 0
         self.watching = anyio.Event()
         self._keys: dict[tuple[str, str, str], tuple[str, Answer]] = {}
         self._committed = anyio.Event()
 
-    # -------------------------------------------------------------------------------------------------- for tests
+    # ---------------------------------------------------------------------------------------------------- test controls
 
-    def add(self, name: str = "hello", project: str = "default", state: str = "running", **more: Any) -> WorkflowPage:
+    def add(self, name: str = "hello", project: str = "default", state: str = "running", **kwargs: Any) -> WorkflowPage:
         number = len(self.pages) + 1
-        page = WorkflowPage(id=number, handle=f"{name}.{number}", name=name, project=project, state=state, **more)
+        page = WorkflowPage(id=number, handle=f"{name}.{number}", name=name, project=project, state=state, **kwargs)
         self.pages[number] = page
         self.task_pages[number] = []
         return page
 
-    def add_task(self, workflow: int, name: str, items: int = 1, **more: Any) -> None:
+    def add_task(self, workflow: int, name: str, items: int = 1, **kwargs: Any) -> None:
         handle = self.pages[workflow].handle
-        self.task_pages[workflow].append(TaskPage(workflow=handle, name=name, state="running", **more))
+        self.task_pages[workflow].append(TaskPage(workflow=handle, name=name, state="running", **kwargs))
         self.item_pages[(workflow, name)] = [
             ItemPage(workflow=handle, task=name, item=item, state="running") for item in range(items)
         ]
 
     def commit(self, *events: dict[str, Any]) -> int:
-        """One commit of these events; its number. WorkflowEnded ends its workflow."""
+        """Commit the events and return the commit number. `WorkflowEnded` also marks the workflow as succeeded."""
         number = len(self.commits) + 1
         for event in events:
             if event["kind"] == "WorkflowEnded":
@@ -203,7 +210,7 @@ class ScriptedEngine:
         if self.fail is not None:
             raise type(self.fail)(self.fail.message, code=self.fail.code, hint=self.fail.hint, field=self.fail.field)
 
-    # ------------------------------------------------------------------------------------------------- the protocol
+    # -------------------------------------------------------------------------------------------------- Engine protocol
 
     async def ask(self, command: AnyCommand) -> Answer:
         self._check()
@@ -213,10 +220,10 @@ class ScriptedEngine:
         scope = (command.project, type(command).__name__, command.key)
         known = self._keys.get(scope) if command.key else None
         if known is not None and known[0] != command.payload_digest:
-            raise Refusal("this idempotency key was used for something else", code="conflict", field="key")
+            raise Refusal("this idempotency key was used for a different request", code="conflict", field="key")
         if known is not None:
             return _duplicate(known[1])
-        self.asked.append(command)
+        self.commands.append(command)
         if isinstance(command, Submit):
             page = self.add(command.spec.name, command.project)
             answer: Answer = Accepted(page.id, page.handle, page.project)
@@ -232,10 +239,10 @@ class ScriptedEngine:
 
     async def tell(self, report: OutputsReported | CheckpointReported) -> None:
         await self.check(report.attempt)
-        self.told.append(report)
+        self.reports.append(report)
 
     async def file_digests(self, folder: str, paths: Sequence[str]) -> dict[str, str]:
-        return {path: f"what is in {folder}/{path}" for path in paths}
+        return {path: f"digest of {folder}/{path}" for path in paths}
 
     async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
         return {}
@@ -244,13 +251,13 @@ class ScriptedEngine:
         self._check()
         scopes = projects or ("",)
         pages = reversed(self.pages.values())
-        there = [page for page in pages if any(is_within(page.project, scope) for scope in scopes)]
-        fitting = [page for page in there if text in (str(page.id), page.handle, page.name)]
-        if to_change and len({page.project for page in fitting}) > 1:
+        visible = [page for page in pages if any(is_within(page.project, scope) for scope in scopes)]
+        matches = [page for page in visible if text in (str(page.id), page.handle, page.name)]
+        if to_change and len({page.project for page in matches}) > 1:
             raise Refusal(f"{text} is in several projects", code="conflict", field="ref")
-        if fitting:
-            return fitting[0].id
-        near = " ".join(page.project for page in there)
+        if matches:
+            return matches[0].id
+        near = " ".join(page.project for page in visible)
         raise Refusal(f"there is no workflow {text}", code="not_found", field="ref", hint=f"near: {near}")
 
     async def shared_handles(self, pages: Sequence[WorkflowPage], *projects: str) -> frozenset[int]:
@@ -266,7 +273,7 @@ class ScriptedEngine:
 
     async def workflows(self, query: ListQuery) -> list[WorkflowPage]:
         self._check()
-        found = [
+        pages = [
             page
             for page in reversed(self.pages.values())
             if is_within(page.project, query.project)
@@ -274,14 +281,16 @@ class ScriptedEngine:
             and (not query.states or page.state in query.states)
             and (not query.before or page.id < query.before)
         ]
-        return found[: query.limit]
+        return pages[: query.limit]
 
     async def live_workflows(
         self, query: ListQuery, projects: tuple[str, ...], order: str, skip: int
     ) -> list[WorkflowPage]:
-        found = [page for page in self.pages.values() if page.state not in ENDS]
-        kept = [page for page in found if not projects or any(is_within(page.project, one) for one in projects)]
-        return sorted(kept, key=lambda page: getattr(page, order))[skip : skip + query.limit]
+        active = [page for page in self.pages.values() if page.state not in TERMINAL_STATES]
+        visible = [
+            page for page in active if not projects or any(is_within(page.project, project) for project in projects)
+        ]
+        return sorted(visible, key=lambda page: getattr(page, order))[skip : skip + query.limit]
 
     def changes(self, workflow: int = 0) -> ScriptedChanges:
         self.watchers_count += 1
@@ -352,8 +361,8 @@ class ScriptedEngine:
 
     async def queue(self, project: str = "") -> list[QueuePage]:
         pages = [
-            QueuePage(position=1, project="default", gang="1 x", waiting_count=1, head="a.1/t", reason="no room"),
-            QueuePage(position=2, project="other", gang="1 x", waiting_count=1, head="b.1/t", reason="no room"),
+            QueuePage(position=1, project="default", gang="1 x", waiting_count=1, head="a.1/t", reason="no capacity"),
+            QueuePage(position=2, project="other", gang="1 x", waiting_count=1, head="b.1/t", reason="no capacity"),
         ]
         return [page for page in pages if project in ("", page.project)]
 
@@ -406,12 +415,12 @@ class ScriptedEngine:
                     self._check()
                     events = tuple(event for event in self.commits[after - 1] if workflow in (0, event.workflow))
                     if projects:
-                        events = tuple(event for event in events if self._is_of(projects, event))
+                        events = tuple(event for event in events if self._is_in_projects(projects, event))
                     if events:
                         yield WatchPage(f"{after}.9", events)
                     if workflow and any(event.kind == "WorkflowEnded" for event in events):
                         return
-                if workflow and self.pages[workflow].state in ENDS:
+                if workflow and self.pages[workflow].state in TERMINAL_STATES:
                     return
                 if not follow:
                     yield WatchPage(str(after))
@@ -421,7 +430,7 @@ class ScriptedEngine:
         finally:
             self.watchers_count -= 1
 
-    def _is_of(self, projects: tuple[str, ...], event: EventPage) -> bool:
+    def _is_in_projects(self, projects: tuple[str, ...], event: EventPage) -> bool:
         page = self.pages.get(event.workflow)
         return page is not None and any(is_within(page.project, project) for project in projects)
 
@@ -452,7 +461,7 @@ class ScriptedEngine:
 
     async def progress(self, attempt: AttemptId, rank: int, values: dict[str, Any]) -> None:
         await self.check(attempt)
-        self.told.append((attempt, rank, values))
+        self.reports.append((attempt, rank, values))
 
     async def heartbeat(self, attempt: AttemptId, rank: int) -> str:
         await self.check(attempt)
@@ -472,7 +481,7 @@ class ScriptedEngine:
 def _number(token: str) -> int:
     head = token.partition(".")[0]
     if token and not head.isdecimal():
-        raise Refusal("not a token of this API", field="token")
+        raise Refusal("invalid resume token", field="token")
     return int(head or 0)
 
 
@@ -481,7 +490,7 @@ def _duplicate(answer: Answer) -> Answer:
 
 
 class Served:
-    """A served engine. `stops` counts how often it was asked to stop."""
+    """A running API server and its engine. `stops` has one entry per shutdown request."""
 
     def __init__(self, engine: ScriptedEngine, server: ApiServer, tokens: TokenMinter) -> None:
         self.engine = engine
@@ -501,34 +510,34 @@ class Served:
         return self.tokens.mint(attempt, time.time() + 60)
 
     @asynccontextmanager
-    async def client(self, **more: Any) -> AsyncIterator[Client]:
-        async with await Client.connect(self.unix, **more) as client:
+    async def client(self, **kwargs: Any) -> AsyncIterator[Client]:
+        async with await Client.connect(self.unix, **kwargs) as client:
             yield client
 
 
 @asynccontextmanager
 async def served(
     directory: Path, *, engine: ScriptedEngine | None = None, limits: ApiLimits | None = None,
-    http: tuple[str, ...] = ("http://127.0.0.1:0",), **more: Any,
+    http: tuple[str, ...] = ("http://127.0.0.1:0",), **kwargs: Any,
 ) -> AsyncIterator[Served]:  # fmt: skip
-    """An API over a scripted engine, on a unix socket and on HTTP; stopped at the end."""
+    """Serve the API for a scripted engine on a Unix socket and over HTTP until the context exits."""
     engine = engine or ScriptedEngine(directory / "logs")
     tokens = TokenMinter(KEY, time.time)
     stops: list[str] = []
-    options = {"auth": LocalAuth(), "listen": (f"unix:{directory}/ffd.sock",), **more}
+    options = {"auth": LocalAuth(), "listen": (f"unix:{directory}/ffd.sock",), **kwargs}
     server = ApiServer(engine, tokens=tokens, http=http, limits=limits, stop=lambda: stops.append("stop"), **options)
     await server.start()
-    found = Served(engine, server, tokens)
-    found.stops = stops
+    daemon = Served(engine, server, tokens)
+    daemon.stops = stops
     try:
-        yield found
+        yield daemon
     finally:
         await server.aclose(grace_ms=1_000)
         await engine.logs.close()
 
 
-class Fixed:
-    """Everybody is this principal; nobody is let in while there is none."""
+class FixedAuth:
+    """An auth plugin that identifies every caller as `principal`, or rejects all callers if `principal` is None."""
 
     def __init__(self, principal: Principal) -> None:
         self.principal: Principal | None = principal
@@ -539,5 +548,5 @@ class Fixed:
         return self.principal
 
 
-def channel(found: Served) -> Channel:
-    return Channel(path=parse_address(found.unix).path, status_details_codec=DetailsCodec())
+def channel(daemon: Served) -> Channel:
+    return Channel(path=parse_address(daemon.unix).path, status_details_codec=DetailsCodec())

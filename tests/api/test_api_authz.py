@@ -1,4 +1,4 @@
-"""Who gets in, and who may do what."""
+"""Tests for authentication and authorization."""
 
 from __future__ import annotations
 
@@ -29,48 +29,48 @@ USER = Principal(name="u", projects=("a",))
 ADMIN = Principal(name="root", admin=True)
 READER = Principal(name="r", projects=("a",), permissions=("read",))
 OPERATOR = Principal(name="o", permissions=("operate",))
-NOBODY = Principal(name="n", permissions=())
+NO_PERMISSIONS = Principal(name="n", permissions=())
 TASK = Principal(name="task", kind="task", projects=(), attempt=ATTEMPT)
 
 
-def refused(code: str, action: Any, *arguments: Any) -> Refusal:
-    with pytest.raises(Refusal) as refusal:
+def assert_rejected(code: str, action: Any, *arguments: Any) -> Refusal:
+    with pytest.raises(Refusal) as raised:
         result = action(*arguments)
         if asyncio.iscoroutine(result):
             asyncio.run(result)
-    assert refusal.value.code == code
-    return refusal.value
+    assert raised.value.code == code
+    return raised.value
 
 
 # ------------------------------------------------------------------------------------------------------- permissions
 
 
-@pytest.mark.parametrize("verb", sorted(REQUIRED_PERMISSIONS))
-def test_each_verb_admits_exactly_whom_its_permission_names(verb: str) -> None:
-    users = {USER, ADMIN, READER, OPERATOR, NOBODY}
+@pytest.mark.parametrize("method", sorted(REQUIRED_PERMISSIONS))
+def test_each_method_allows_only_principals_with_its_permission(method: str) -> None:
+    users = {USER, ADMIN, READER, OPERATOR, NO_PERMISSIONS}
     admitted = {
-        "public": {*users, TASK}, "known": users, "read": users - {NOBODY}, "write": {USER, ADMIN},
+        "public": {*users, TASK}, "known": users, "read": users - {NO_PERMISSIONS}, "write": {USER, ADMIN},
         "operate": {OPERATOR, ADMIN}, "admin": {ADMIN}, "task": {TASK},
     }  # fmt: skip
     for principal in users:
-        assert (verb in permitted(principal)) == (principal in admitted[REQUIRED_PERMISSIONS[verb]])
+        assert (method in permitted(principal)) == (principal in admitted[REQUIRED_PERMISSIONS[method]])
     for principal in (*users, TASK):
-        if principal in admitted[REQUIRED_PERMISSIONS[verb]]:
-            permit(principal, verb)
+        if principal in admitted[REQUIRED_PERMISSIONS[method]]:
+            permit(principal, method)
         else:
             with pytest.raises(Refusal):
-                permit(principal, verb)
+                permit(principal, method)
 
 
-def test_a_principal_of_an_older_plugin_means_what_it_did() -> None:
+def test_principal_without_explicit_permissions_gets_the_defaults() -> None:
     assert USER.granted == ("read", "write")
     assert ADMIN.granted == ("read", "write", "operate", "admin")
     assert TASK.granted == ()
-    refusal = refused("forbidden", permit, READER, "cancel")
-    assert refusal.message == "cancel requires the permission write, r has read"
+    refusal = assert_rejected("forbidden", permit, READER, "cancel")
+    assert refusal.message == "cancel requires the write permission, but r has read"
 
 
-def test_who_only_reads_metrics_need_hold_nothing_else() -> None:
+def test_reading_metrics_requires_no_project() -> None:
     prometheus = Principal(name="prometheus", projects=())
     permit(prometheus, "metrics")
     with pytest.raises(Refusal):
@@ -88,11 +88,11 @@ def claims(**changes: Any) -> dict[str, Any]:
     return {name: value for name, value in {**good, **changes}.items() if value is not None}
 
 
-def test_a_token_names_its_attempt_until_it_expires() -> None:
+def test_token_identifies_its_attempt_until_it_expires() -> None:
     token = MINTER.mint(ATTEMPT, NOW_S + 60)
     assert MINTER.verify(token) == ATTEMPT
     later = TokenMinter(KEY, lambda: NOW_S + 60)
-    assert "expired" in refused("unauthenticated", later.verify, token).message
+    assert "expired" in assert_rejected("unauthenticated", later.verify, token).message
 
 
 @pytest.mark.parametrize(
@@ -103,32 +103,32 @@ def test_a_token_names_its_attempt_until_it_expires() -> None:
     ],
     ids=str,
 )  # fmt: skip
-def test_a_token_with_other_claims_is_refused(changes: dict[str, Any]) -> None:
-    MINTER.verify(jwt.encode(claims(), KEY, algorithm="HS256"))  # the unchanged claims are good
-    refused("unauthenticated", MINTER.verify, jwt.encode(claims(**changes), KEY, algorithm="HS256"))
+def test_token_with_invalid_claims_is_rejected(changes: dict[str, Any]) -> None:
+    MINTER.verify(jwt.encode(claims(), KEY, algorithm="HS256"))  # the unmodified claims are valid
+    assert_rejected("unauthenticated", MINTER.verify, jwt.encode(claims(**changes), KEY, algorithm="HS256"))
 
 
-def test_a_token_signed_otherwise_is_refused() -> None:
-    refused("unauthenticated", MINTER.verify, jwt.encode(claims(), bytes(32), algorithm="HS256"))
-    refused("unauthenticated", MINTER.verify, jwt.encode(claims(), KEY * 2, algorithm="HS512"))
+def test_token_with_wrong_signature_is_rejected() -> None:
+    assert_rejected("unauthenticated", MINTER.verify, jwt.encode(claims(), bytes(32), algorithm="HS256"))
+    assert_rejected("unauthenticated", MINTER.verify, jwt.encode(claims(), KEY * 2, algorithm="HS512"))
     unsigned = jwt.encode(claims(), None, algorithm="none")
-    refused("unauthenticated", MINTER.verify, unsigned)
+    assert_rejected("unauthenticated", MINTER.verify, unsigned)
     header, payload, _ = MINTER.mint(ATTEMPT, NOW_S + 60).split(".")
     forged = base64.urlsafe_b64encode(json.dumps(claims(attempt=3)).encode()).rstrip(b"=").decode()
-    refused("unauthenticated", MINTER.verify, f"{header}.{forged}.{payload}")
+    assert_rejected("unauthenticated", MINTER.verify, f"{header}.{forged}.{payload}")
 
 
-def test_keys_can_be_changed_while_tasks_run() -> None:
+def test_key_rotation_keeps_existing_tokens_valid() -> None:
     old, new = TokenMinter(KEY, lambda: NOW_S), TokenMinter(b"n" * 32, lambda: NOW_S, [KEY])
     token = old.mint(ATTEMPT, NOW_S + 60)
-    without_id = jwt.encode(claims(), KEY, algorithm="HS256")  # as earlier versions made them
+    without_id = jwt.encode(claims(), KEY, algorithm="HS256")  # earlier versions did not set a key ID
     assert new.verify(token) == new.verify(without_id) == ATTEMPT
     assert jwt.get_unverified_header(token)["kid"].startswith("ffd-")
-    refused("unauthenticated", old.verify, new.mint(ATTEMPT, NOW_S + 60))
-    refused("unauthenticated", TokenMinter(b"n" * 32, lambda: NOW_S).verify, without_id)
+    assert_rejected("unauthenticated", old.verify, new.mint(ATTEMPT, NOW_S + 60))
+    assert_rejected("unauthenticated", TokenMinter(b"n" * 32, lambda: NOW_S).verify, without_id)
 
 
-def test_signed_claims_of_others_go_to_who_knows_them() -> None:
+def test_jwt_with_foreign_key_id_is_passed_to_the_auth_plugin() -> None:
     class Issuer:
         async def authenticate(self, token: str, peer: str) -> Principal:
             return Principal(name=jwt.decode(token, options={"verify_signature": False})["sub"])
@@ -138,48 +138,50 @@ def test_signed_claims_of_others_go_to_who_knows_them() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "..", "a.b.c", "x" * 5000, "é.é.é"])
-def test_what_is_no_token_is_refused(text: str) -> None:
-    refused("unauthenticated", MINTER.verify, text)
+def test_malformed_token_is_rejected(text: str) -> None:
+    assert_rejected("unauthenticated", MINTER.verify, text)
 
 
-def test_a_short_key_is_our_bug() -> None:
+def test_short_signing_key_raises_value_error() -> None:
     with pytest.raises(ValueError, match="32 bytes"):
         TokenMinter(b"abc", lambda: NOW_S)
 
 
-# ----------------------------------------------------------------------------------------------------- who gets in
+# ------------------------------------------------------------------------------------------------------- authentication
 
 
-def test_the_gate_tells_tasks_from_users(tmp_path: Path) -> None:
-    gate = Authenticator(LocalAuth(7), MINTER)
+def test_authenticator_distinguishes_tasks_from_users(tmp_path: Path) -> None:
+    authenticator = Authenticator(LocalAuth(7), MINTER)
     token = MINTER.mint(ATTEMPT, NOW_S + 60)
-    assert asyncio.run(gate.principal(f"Bearer {token}", "remote")).attempt == ATTEMPT
-    assert asyncio.run(gate.principal("", "unix:uid=7")).admin
-    refused("unauthenticated", gate.principal, "", "remote")
-    refused("unauthenticated", gate.principal, "Basic abc", "unix:uid=7")
-    refused("unauthenticated", gate.principal, "Bearer ", "unix:uid=7")
-    # a task's expired token never falls back to the owner of the connection
-    refused("unauthenticated", gate.principal, f"Bearer {MINTER.mint(ATTEMPT, NOW_S - 1)}", "unix:uid=7")
+    assert asyncio.run(authenticator.principal(f"Bearer {token}", "remote")).attempt == ATTEMPT
+    assert asyncio.run(authenticator.principal("", "unix:uid=7")).admin
+    assert_rejected("unauthenticated", authenticator.principal, "", "remote")
+    assert_rejected("unauthenticated", authenticator.principal, "Basic abc", "unix:uid=7")
+    assert_rejected("unauthenticated", authenticator.principal, "Bearer ", "unix:uid=7")
+    # An expired task token must not fall back to the connection's peer credentials.
+    assert_rejected(
+        "unauthenticated", authenticator.principal, f"Bearer {MINTER.mint(ATTEMPT, NOW_S - 1)}", "unix:uid=7"
+    )
 
 
-class Anybody:
-    """An Auth that takes any token."""
+class AcceptAllAuth:
+    """An auth plugin that accepts any token."""
 
     async def authenticate(self, token: str, peer: str) -> Principal:
         return Principal(name=token[:3])
 
 
-def test_signed_claims_of_others_are_for_the_auth_plugin() -> None:
-    """Tokens of OIDC have three dotted parts, too."""
-    gate = Authenticator(Anybody(), MINTER)
+def test_non_task_tokens_are_passed_to_the_auth_plugin() -> None:
+    """OIDC tokens have three dot-separated parts, just like task tokens."""
+    authenticator = Authenticator(AcceptAllAuth(), MINTER)
     for token in (
         jwt.encode({"iss": "https://id.example.org", "aud": "ffd", "sub": "ann"}, bytes(32), algorithm="HS256"),
         jwt.encode({"iss": "ffd", "aud": ["ffd.task", "x"]}, bytes(32), algorithm="HS256"),
         "a.b.c", "..", "e30.e30.e30", "é.é.é", "x.W10.y", f"a.{'W' * 1_000}.c",
     ):  # fmt: skip
-        assert asyncio.run(gate.principal(f"Bearer {token}", "remote")).name == token[:3]
+        assert asyncio.run(authenticator.principal(f"Bearer {token}", "remote")).name == token[:3]
     forged = jwt.encode(claims(), bytes(32), algorithm="HS256")
-    refused("unauthenticated", gate.principal, f"Bearer {forged}", "remote")
+    assert_rejected("unauthenticated", authenticator.principal, f"Bearer {forged}", "remote")
 
 
 @pytest.mark.parametrize(
@@ -189,12 +191,12 @@ def test_signed_claims_of_others_are_for_the_auth_plugin() -> None:
         ("unix:uid=8", False), ("loopback:uid=8", False), ("remote", False), ("", False), ("unix:uid=7x", False),
     ],
 )  # fmt: skip
-def test_a_personal_daemon_serves_its_owner_alone(peer: str, admitted: bool) -> None:
+def test_local_auth_accepts_only_the_owner_and_root(peer: str, admitted: bool) -> None:
     if admitted:
         assert asyncio.run(LocalAuth(7).authenticate("", peer)).admin
     else:
-        refused("unauthenticated", LocalAuth(7).authenticate, "", peer)
-    refused("unauthenticated", LocalAuth(7).authenticate, "some-token", peer)
+        assert_rejected("unauthenticated", LocalAuth(7).authenticate, "", peer)
+    assert_rejected("unauthenticated", LocalAuth(7).authenticate, "some-token", peer)
 
 
 def write_tokens(path: Path, *entries: tuple[str, str, list[str], bool]) -> None:
@@ -207,7 +209,7 @@ def write_tokens(path: Path, *entries: tuple[str, str, list[str], bool]) -> None
     )
 
 
-def test_tokens_come_from_a_file_of_hashes(tmp_path: Path) -> None:
+def test_tokens_file_stores_only_hashes(tmp_path: Path) -> None:
     token, sha = new_token()
     path = tmp_path / "tokens.toml"
     write_tokens(path, ("ci", sha, ["research/llm"], False))
@@ -215,10 +217,10 @@ def test_tokens_come_from_a_file_of_hashes(tmp_path: Path) -> None:
     principal = asyncio.run(auth.authenticate(token, "remote"))
     assert principal == Principal(name="ci", admin=False, projects=("research/llm",))
     assert token not in path.read_text()
-    refused("unauthenticated", auth.authenticate, sha, "remote")  # the hash is not the token
-    refused("unauthenticated", auth.authenticate, "", "remote")
+    assert_rejected("unauthenticated", auth.authenticate, sha, "remote")  # the hash is not the token
+    assert_rejected("unauthenticated", auth.authenticate, "", "remote")
     assert asyncio.run(auth.authenticate("", "unix:uid=7")).admin
-    refused("unauthenticated", TokenAuth(path).authenticate, "", "unix:uid=7")
+    assert_rejected("unauthenticated", TokenAuth(path).authenticate, "", "unix:uid=7")
 
 
 def test_a_token_is_revoked_by_editing_the_file(tmp_path: Path) -> None:
@@ -228,14 +230,14 @@ def test_a_token_is_revoked_by_editing_the_file(tmp_path: Path) -> None:
     auth = TokenAuth(path)
     asyncio.run(auth.authenticate(token, "remote"))
     write_tokens(path)
-    refused("unauthenticated", auth.authenticate, token, "remote")
+    assert_rejected("unauthenticated", auth.authenticate, token, "remote")
 
 
 @pytest.mark.parametrize(
     "content",
     ["[[token]]\nname='x'\n", "nonsense", "[[token]]\nname='x'\nsha256='ABC'\nprojects=[]\n", "[[tokens]]\n", "\xff"],
 )
-def test_a_wrong_tokens_file_is_named_to_the_operator(tmp_path: Path, content: str) -> None:
+def test_invalid_tokens_file_error_names_the_file(tmp_path: Path, content: str) -> None:
     path = tmp_path / "tokens.toml"
     path.touch(mode=0o600)
     path.write_bytes(content.encode("latin-1"))
@@ -243,7 +245,7 @@ def test_a_wrong_tokens_file_is_named_to_the_operator(tmp_path: Path, content: s
         TokenAuth(path)
 
 
-def test_a_file_that_becomes_wrong_lets_nobody_in_and_tells_the_operator_alone(
+def test_corrupted_tokens_file_rejects_callers_without_revealing_its_path(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = tmp_path / "tokens.toml"
@@ -273,40 +275,40 @@ def test_tokens_are_added_to_the_file(tmp_path: Path) -> None:
     assert path.read_text() == "[[tok"
 
 
-def test_a_token_for_a_project_and_all_below_is_for_the_project(tmp_path: Path) -> None:
-    """`ffd ls --project research/` teaches that spelling. An editor may begin the file with a byte-order mark."""
+def test_project_names_in_tokens_file_are_normalized(tmp_path: Path) -> None:
+    """Users learn the trailing slash from `ffd ls --project research/`, and editors may add a byte-order mark."""
     path = tmp_path / "tokens.toml"
-    made = add_token(path, "ci", ["research/", " teaching"], False)
+    token = add_token(path, "ci", ["research/", " teaching"], False)
     assert '["research", "teaching"]' in path.read_text()
-    with pytest.raises(Refusal, match="no project is named"):
+    with pytest.raises(Refusal, match="the project name is empty"):
         add_token(path, "ci", ["/"], False)
     text = path.read_text().replace('"research"', '"/research/ "').replace('"teaching"', '" "')
     path.write_text("\ufeff" + text)
-    assert asyncio.run(TokenAuth(path).authenticate(made, "remote")).projects == ("research",)
+    assert asyncio.run(TokenAuth(path).authenticate(token, "remote")).projects == ("research",)
 
 
-def test_a_tokens_file_that_others_can_read_is_refused(tmp_path: Path) -> None:
+def test_tokens_file_readable_by_other_users_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "tokens.toml"
     write_tokens(path, ("ci", digest("x"), ["*"], False))
     path.chmod(0o640)
-    with pytest.raises(PluginError, match="read by others"):
+    with pytest.raises(PluginError, match="accessible to other users"):
         TokenAuth(path)
     with pytest.raises(PluginError, match="cannot read"):
         TokenAuth(tmp_path / "none.toml")
 
 
-def test_a_group_may_read_a_tokens_file_that_root_gave_to_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As secrets are in a pod."""
+def test_root_owned_tokens_file_may_be_group_readable(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Kubernetes mounts secrets in a pod with these permissions."""
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     assert not 0o440 & forbidden_mode_bits(0) and 0o444 & forbidden_mode_bits(0) and 0o460 & forbidden_mode_bits(0)
     assert 0o440 & forbidden_mode_bits(1000)
 
 
-# ------------------------------------------------------------------------------------------------- kernel's testimony
+# ----------------------------------------------------------------------------------------------------- peer credentials
 
 
 async def connect_and_identify(listener: socket.socket, host: str = "") -> str:
-    """Connect to our own listener, and ask who the peer is. With a `host` through an IPv6 socket, to that."""
+    """Connect to `listener` and return the peer identity. If `host` is set, connect to it from an IPv6 socket."""
     accepted: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -326,14 +328,14 @@ async def connect_and_identify(listener: socket.socket, host: str = "") -> str:
         await server.wait_closed()
 
 
-def test_the_kernel_names_the_peer_of_a_unix_socket(tmp_path: Path) -> None:
+def test_unix_socket_peer_is_identified(tmp_path: Path) -> None:
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(str(tmp_path / "s"))
     assert asyncio.run(connect_and_identify(listener)) == f"unix:uid={os.getuid()}"
 
 
 @pytest.mark.parametrize(("family", "host"), [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")])
-def test_the_kernel_names_the_peer_of_a_loopback_connection(family: socket.AddressFamily, host: str) -> None:
+def test_loopback_peer_is_identified(family: socket.AddressFamily, host: str) -> None:
     listener = socket.socket(family)
     try:
         listener.bind((host, 0))
@@ -343,8 +345,8 @@ def test_the_kernel_names_the_peer_of_a_loopback_connection(family: socket.Addre
     assert asyncio.run(connect_and_identify(listener)) == f"loopback:uid={os.getuid()}"
 
 
-def test_the_kernel_names_a_peer_that_comes_to_ipv4_through_an_ipv6_socket() -> None:
-    """As Java's clients do, and those of gRPC's C library."""
+def test_ipv4_mapped_ipv6_peer_is_identified() -> None:
+    """Java clients and gRPC's C library connect this way."""
     if not socket.has_ipv6:
         pytest.skip("this machine has no IPv6")
     listener = socket.socket(socket.AF_INET)
@@ -352,6 +354,6 @@ def test_the_kernel_names_a_peer_that_comes_to_ipv4_through_an_ipv6_socket() -> 
     assert asyncio.run(connect_and_identify(listener, "::ffff:127.0.0.1")) == f"loopback:uid={os.getuid()}"
 
 
-def test_another_machine_is_remote_and_an_unknown_row_too() -> None:
+def test_other_hosts_and_unknown_connections_are_treated_as_remote() -> None:
     assert asyncio.run(peers._loopback_peer(("192.0.2.7", 4000), ("192.0.2.1", 80))) == "remote"
     assert asyncio.run(peers._loopback_peer(("127.0.0.1", 1), ("127.0.0.1", 1))) == "remote"

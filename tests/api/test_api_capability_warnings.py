@@ -1,4 +1,4 @@
-"""What a document asks for that a runtime cannot do is told when it is submitted, once for each ability."""
+"""Tests that submitting a workflow warns once about each feature that the runtime does not support."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ EVERYTHING = Capabilities(runs_images=True, claims=(), secrets=(), templates={})
 
 
 @pytest.mark.parametrize(
-    ("fields", "capabilities", "said"),
+    ("fields", "capabilities", "expected"),
     [
         ({"image": "torch"}, Capabilities(), "`image` is ignored"),
         ({"workdir": "src"}, Capabilities(runs_images=True, has_files=False), "a relative `workdir`"),
         (
             {"cache": {"files": ["x"]}},
             Capabilities(runs_images=True, has_files=False),
-            "tasks with `cache.files` always",
+            "tasks with `cache.files` are never cached",
         ),
         (
             {"cache": True, "artifacts": {"m": {"path": "m"}, "u": {"uri": "s3://b/u"}}},
             Capabilities(runs_images=True, has_files=False),
-            "tasks with `cache` and an artifact that has a `path`",
+            "tasks with a `path` artifact are never cached",
         ),
         ({"secrets": {"KEY": "wandb"}}, Capabilities(runs_images=True), "`secrets` are not set"),
         ({"template": "rdma"}, Capabilities(runs_images=True), "`template` is ignored"),
@@ -32,25 +32,27 @@ EVERYTHING = Capabilities(runs_images=True, claims=(), secrets=(), templates={})
         (
             {"gang": {"replicas": 2, "topology": "same-rack"}},
             Capabilities(runs_images=True, places_itself=True),
-            "`topology` is a wish",
+            "`topology` is not guaranteed",
         ),
         ({}, Capabilities(needs_image=True), "tasks without an `image` will fail"),
         ({"run": None, "call": "a:b"}, Capabilities(runs_functions=False), "tasks with `call` will fail"),
-        ({"resources": {"gpus": 0.5}}, Capabilities(shares_gpus=False), "tasks that ask for a part of a GPU"),
+        ({"resources": {"gpus": 0.5}}, Capabilities(shares_gpus=False), "tasks that request a fraction of a GPU"),
         ({"gang": {"replicas": 2, "launcher": "mpi"}}, Capabilities(spans_mpi=False), "gangs with `launcher: mpi`"),
     ],
 )
-def test_what_the_runtime_cannot_do_is_told(fields: dict[str, object], capabilities: Capabilities, said: str) -> None:
+def test_unsupported_feature_produces_one_warning(
+    fields: dict[str, object], capabilities: Capabilities, expected: str
+) -> None:
     task = {key: value for key, value in {"run": "true", **fields}.items() if value is not None}
     document = {"tasks": dict.fromkeys(("a", "b"), task)}
     spec = compile_document(document).spec
     assert spec is not None
     (warning,) = capability_warnings(spec, capabilities)
-    assert warning.startswith(said)
+    assert warning.startswith(expected)
     assert capability_warnings(spec, EVERYTHING) == ()
 
 
-def test_a_plain_document_asks_for_nothing_special() -> None:
+def test_plain_workflow_produces_no_warnings() -> None:
     tasks = {"a": {"run": "true", "workdir": "/data"}, "b": {"run": "true", "gang": 2}}
     spec = compile_document({"tasks": tasks}).spec
     assert spec is not None

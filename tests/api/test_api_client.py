@@ -1,10 +1,11 @@
-"""The client against daemons that come and go: nothing lost, nothing twice, errors that say who must act."""
+"""Tests for the gRPC client: submission, reconnection, failover and server shutdown."""
 
 from __future__ import annotations
 
 import asyncio
 import math
 import shutil
+import socket
 import ssl
 from collections.abc import Callable
 from contextlib import aclosing
@@ -33,78 +34,78 @@ from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 pytestmark = pytest.mark.anyio
 
 
-# ------------------------------------------------------------------------------------------------------- the document
+# ----------------------------------------------------------------------------------------------------------- submission
 
 
-async def test_a_refused_document_lists_all_its_faults(tmp_path: Path) -> None:
+async def test_rejected_workflow_file_lists_all_errors(tmp_path: Path) -> None:
     source = b"name: x\ntasks:\n  a: {runn: echo}\n  b: {run: echo, needs: [zzz]}\n"
-    async with served(tmp_path) as found, found.client() as client:
-        with pytest.raises(DocumentRefusal) as refusal:
+    async with served(tmp_path) as daemon, daemon.client() as client:
+        with pytest.raises(DocumentRefusal) as raised:
             await client.submit(source, filename="x.yaml")
-        lines = [fault.line for fault in refusal.value.faults]
+        lines = [error.line for error in raised.value.faults]
         assert lines == sorted(lines) and {3, 4} <= set(lines)
-        assert all(fault.message and fault.path for fault in refusal.value.faults)
-        assert refusal.value.message.startswith("x.yaml:3:")
-        assert found.engine.asked == []
+        assert all(error.message and error.path for error in raised.value.faults)
+        assert raised.value.message.startswith("x.yaml:3:")
+        assert daemon.engine.commands == []
 
 
-async def test_more_faults_than_trailers_carry_are_counted(tmp_path: Path) -> None:
+async def test_errors_that_exceed_the_trailer_size_are_counted(tmp_path: Path) -> None:
     tasks = "".join(f"  t{n}: {{run: echo, {'x' * 40}{n}: 1}}\n" for n in range(150))
-    async with served(tmp_path) as found, found.client() as client:
-        with pytest.raises(DocumentRefusal) as refusal:
+    async with served(tmp_path) as daemon, daemon.client() as client:
+        with pytest.raises(DocumentRefusal) as raised:
             await client.submit(f"tasks:\n{tasks}".encode())
-        assert len(refusal.value.faults) > 10
-        assert "more faults" in refusal.value.faults[-1].message
+        assert len(raised.value.faults) > 10
+        assert "more errors" in raised.value.faults[-1].message
 
 
-async def test_params_typed_and_as_text(tmp_path: Path) -> None:
+async def test_params_accept_typed_values_and_strings(tmp_path: Path) -> None:
     source = b"params: {n: 1, lr: 0.5, name: {type: string, required: true}, l: [1]}\ntasks: {a: {run: echo}}\n"
-    async with served(tmp_path) as found, found.client() as client:
+    async with served(tmp_path) as daemon, daemon.client() as client:
         await client.submit(source, params={"l": [2]}, params_text={"n": "7", "name": "7"})
-        assert found.engine.asked[0].params == {"n": 7, "lr": 0.5, "name": "7", "l": [2]}  # type: ignore[union-attr]
+        assert daemon.engine.commands[0].params == {"n": 7, "lr": 0.5, "name": "7", "l": [2]}  # type: ignore[union-attr]
         for params, text in (({"nn": 1}, {"name": "x"}), ({}, {"n": "seven", "name": "x"}), ({}, {})):
-            with pytest.raises(Refusal) as refusal:
+            with pytest.raises(Refusal) as raised:
                 await client.submit(source, params=params, params_text=text)
-            assert refusal.value.field.startswith("params")
-        with pytest.raises(Refusal, match="twice"):
+            assert raised.value.field.startswith("params")
+        with pytest.raises(Refusal, match="set in both params and params_text"):
             await client.submit(source, params={"name": "a"}, params_text={"name": "b"})
-        with pytest.raises(Refusal) as refusal:
+        with pytest.raises(Refusal) as raised:
             await client.submit(source, params={"name": "x" * 300_000})
-        assert refusal.value.field == "limits.params_bytes"
+        assert raised.value.field == "limits.params_bytes"
 
 
 async def test_a_dry_run_checks_everything_and_starts_nothing(tmp_path: Path) -> None:
-    async with served(tmp_path) as found, found.client() as client:
+    async with served(tmp_path) as daemon, daemon.client() as client:
         assert await client.submit(HELLO, dry_run=True) == SubmitResult(0, "", "default")
         with pytest.raises(DocumentRefusal):
             await client.submit(b"tasks: {}", dry_run=True)
-        assert found.engine.asked == []
+        assert daemon.engine.commands == []
 
 
-async def test_the_project_is_the_callers_the_documents_the_contexts(tmp_path: Path) -> None:
+async def test_project_precedence_is_argument_then_file_then_context(tmp_path: Path) -> None:
     owned = b"project: team/doc\n" + HELLO
-    async with served(tmp_path) as found, found.client(project="team/context") as client:
+    async with served(tmp_path) as daemon, daemon.client(project="team/context") as client:
         assert (await client.submit(owned, project="team/flag")).project == "team/flag"
         assert (await client.submit(owned)).project == "team/doc"
         assert (await client.submit(HELLO)).project == "team/context"
-        with pytest.raises(Refusal) as refusal:
+        with pytest.raises(Refusal) as raised:
             await client.submit(HELLO, project="../etc")
-        assert refusal.value.field == "project"
+        assert raised.value.field == "project"
 
 
-async def test_one_key_one_effect(tmp_path: Path) -> None:
-    async with served(tmp_path) as found, found.client() as client:
+async def test_idempotency_key_deduplicates_submissions(tmp_path: Path) -> None:
+    async with served(tmp_path) as daemon, daemon.client() as client:
         first = await client.submit(HELLO, key="k")
         again = await client.submit(HELLO, key="k")
         assert (again.workflow, again.duplicate) == (first.workflow, True)
-        with pytest.raises(Refusal) as refusal:
+        with pytest.raises(Refusal) as raised:
             await client.submit(HELLO, key="k", params_text={}, labels={"a": "b"})
-        assert (refusal.value.code, refusal.value.field) == ("conflict", "key")
-        assert len(found.engine.asked) == 1
+        assert (raised.value.code, raised.value.field) == ("conflict", "key")
+        assert len(daemon.engine.commands) == 1
 
 
-async def test_many_documents_in_one_call(tmp_path: Path) -> None:
-    async with served(tmp_path) as found, found.client() as client:
+async def test_submit_many_returns_one_result_per_file(tmp_path: Path) -> None:
+    async with served(tmp_path) as daemon, daemon.client() as client:
         documents = [b"name: w%d\ntasks: {a: {run: echo}}" % number for number in range(1_200)]
         results = await client.submit_many([*documents, b"tasks: 3", Submission(source=HELLO, project="a/b")])
         handles = [result.handle for result in results if isinstance(result, SubmitResult)]
@@ -113,9 +114,9 @@ async def test_many_documents_in_one_call(tmp_path: Path) -> None:
         assert await client.submit_many([]) == []
 
 
-async def test_more_streams_than_usual_fit_one_connection(tmp_path: Path) -> None:
-    async with served(tmp_path) as found, found.client() as client:
-        found.engine.commit({"kind": "X", "workflow": 1})
+async def test_one_connection_supports_over_100_streams(tmp_path: Path) -> None:
+    async with served(tmp_path) as daemon, daemon.client() as client:
+        daemon.engine.commit({"kind": "X", "workflow": 1})
         watchers = [client.watch(token="0.0") for _ in range(150)]  # HTTP/2's usual limit is 100
         assert all([(await anext(pages)).events for pages in watchers])
         assert (await client.status()).role == "leader"
@@ -123,38 +124,41 @@ async def test_more_streams_than_usual_fit_one_connection(tmp_path: Path) -> Non
             await pages.aclose()
 
 
-async def test_a_repeated_document_is_compiled_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_repeated_workflow_file_is_compiled_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     compiled: list[int] = []
     real = submission.compile_source
 
-    def count(data: bytes, filename: str, format: str, **given: Any) -> object:
+    def count(data: bytes, filename: str, format: str, **options: Any) -> object:
         compiled.append(len(data))
-        return real(data, filename, format, **given)
+        return real(data, filename, format, **options)
 
     monkeypatch.setattr(submission, "compile_source", count)
-    small, large, huge = (HELLO + b"#" * size for size in (0, 20_000, 90_000))  # large and huge: in a thread
+    # The large and huge files are compiled in a thread.
+    small, large, huge = (HELLO + b"#" * size for size in (0, 20_000, 90_000))
     limits = ApiLimits(compile_cache_bytes=50_000, compile_threads_count=1)
-    async with served(tmp_path, limits=limits) as found, found.client() as client:
+    async with served(tmp_path, limits=limits) as daemon, daemon.client() as client:
         async with anyio.create_task_group() as group:
             for source in (small, large) * 5:
                 group.start_soon(client.submit, source)
         assert sorted(compiled) == [len(small), len(large)]
-        await client.submit(small, filename="other.yaml")  # a filename may name the workflow
+        await client.submit(small, filename="other.yaml")  # the filename can determine the workflow name
         for _ in range(2):
-            await client.submit(huge)  # never kept
+            await client.submit(huge)  # too large to cache
         assert compiled[2:] == [len(small), len(huge), len(huge)]
         for number in range(3):
-            await client.submit(large + b"%d" % number)  # the oldest make room
+            await client.submit(large + b"%d" % number)  # evicts the oldest entries
         await client.submit(small)
         assert len(compiled) == 9
 
 
-async def test_a_short_document_with_many_tasks_counts_by_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_compile_cache_size_accounts_for_expanded_tasks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     compiled: list[int] = []
     real = submission.compile_source
-    monkeypatch.setattr(submission, "compile_source", lambda *all, **more: compiled.append(1) or real(*all, **more))
+    monkeypatch.setattr(
+        submission, "compile_source", lambda *args, **kwargs: compiled.append(1) or real(*args, **kwargs)
+    )
     source = b"tasks: {a: {use: {tasks: {b: {run: echo}}}, foreach: 'range(%d)'}}"
-    async with served(tmp_path, limits=ApiLimits(compile_cache_bytes=10_000)) as found, found.client() as client:
+    async with served(tmp_path, limits=ApiLimits(compile_cache_bytes=10_000)) as daemon, daemon.client() as client:
         for count in (3, 3, 300, 300):
             await client.submit(source % count)
         assert len(compiled) == 3
@@ -163,20 +167,25 @@ async def test_a_short_document_with_many_tasks_counts_by_them(tmp_path: Path, m
 # ------------------------------------------------------------------------------------------------------- connections
 
 
-async def test_a_daemon_that_was_never_there_fails_at_once(tmp_path: Path) -> None:
-    addresses = {f"unix:{tmp_path}/none.sock": "ffd daemon run", "grpc://127.0.0.1:1": "who chose that address"}
-    for address, hint in addresses.items():
-        async with await Client.connect(address, timeout_ms=600_000) as client:
-            with pytest.raises(Unavailable, match="cannot reach") as error:
-                await client.status()
-            assert hint in error.value.hint
-            with pytest.raises(Unavailable):
-                await anext(client.watch())
-    with pytest.raises(Refusal, match="not an address"):
+async def test_call_fails_immediately_if_the_daemon_was_never_reached(tmp_path: Path) -> None:
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))  # reserves a port without listening on it
+        addresses = {
+            f"unix:{tmp_path}/none.sock": "ffd daemon run",
+            f"grpc://127.0.0.1:{unused.getsockname()[1]}": "where this address is configured",
+        }
+        for address, hint in addresses.items():
+            async with await Client.connect(address, timeout_ms=600_000) as client:
+                with pytest.raises(Unavailable, match="cannot reach") as error:
+                    await client.status()
+                assert hint in error.value.hint
+                with pytest.raises(Unavailable):
+                    await anext(client.watch())
+    with pytest.raises(Refusal, match="invalid address"):
         await Client.connect("nowhere")
 
 
-async def test_what_is_not_a_daemon_is_said_so(tmp_path: Path) -> None:
+async def test_non_grpc_server_produces_a_wrong_port_hint(tmp_path: Path) -> None:
     async def other(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
         writer.close()
@@ -185,16 +194,16 @@ async def test_what_is_not_a_daemon_is_said_so(tmp_path: Path) -> None:
     async with await Client.connect(f"unix:{tmp_path}/s") as client:
         with pytest.raises(Unavailable, match="cannot reach a daemon") as error:
             await client.status()
-        assert "a wrong port" in error.value.hint
+        assert "check the port" in error.value.hint
     server.close()
     await server.wait_closed()
 
 
-async def test_calls_outlive_a_restart(tmp_path: Path) -> None:
+async def test_calls_survive_a_daemon_restart(tmp_path: Path) -> None:
     engine = ScriptedEngine(tmp_path)
     async with anyio.create_task_group() as group:
-        async with served(tmp_path, engine=engine) as found:
-            client = await Client.connect(found.unix)
+        async with served(tmp_path, engine=engine) as daemon:
+            client = await Client.connect(daemon.unix)
             await client.submit(HELLO, key="k")
 
         waiting = anyio.Event()
@@ -211,23 +220,23 @@ async def test_calls_outlive_a_restart(tmp_path: Path) -> None:
     await client.aclose()
 
 
-async def test_a_watcher_resumes_behind_its_last_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also when nothing had come for an hour before the daemon went away."""
+async def test_watcher_resumes_after_its_last_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The watcher reconnects even if the stream was idle for an hour before the daemon stopped."""
     engine, now_s, silent_s = ScriptedEngine(tmp_path), anyio.current_time, 0
     monkeypatch.setattr(anyio, "current_time", lambda: now_s() + silent_s)
     engine.add()
     seen: list[int] = []
-    received, over = anyio.Event(), anyio.Event()
+    received, finished = anyio.Event(), anyio.Event()
 
     async def watch(client: Client) -> None:
         async with aclosing(client.watch("hello", token="0.0")) as pages:
             async for page in pages:
                 seen.extend(event.number for event in page.events)
                 received.set()
-        over.set()
+        finished.set()
 
-    async with served(tmp_path, engine=engine) as found:
-        client = await Client.connect(found.unix)
+    async with served(tmp_path, engine=engine) as daemon:
+        client = await Client.connect(daemon.unix)
     async with anyio.create_task_group() as group:
         async with served(tmp_path, engine=engine):
             await client.status()
@@ -238,25 +247,25 @@ async def test_a_watcher_resumes_behind_its_last_token(tmp_path: Path, monkeypat
                 received = anyio.Event()
                 await received.wait()
             silent_s = 3_600
-        engine.commit({"kind": "TaskEnded", "workflow": 1, "task": "a"})  # while the daemon is away
+        engine.commit({"kind": "TaskEnded", "workflow": 1, "task": "a"})  # while the daemon is down
         async with served(tmp_path, engine=engine):
             engine.commit({"kind": "WorkflowEnded", "workflow": 1})
-            await over.wait()
+            await finished.wait()
     assert seen == [1, 2, 3, 4, 5]
     assert engine.watchers_count == 0
     await client.aclose()
 
 
-async def test_a_watcher_without_a_token_is_told_of_the_gap(tmp_path: Path) -> None:
+async def test_watcher_without_a_token_gets_a_gap_after_a_disconnect(tmp_path: Path) -> None:
     engine = ScriptedEngine(tmp_path)
-    async with served(tmp_path, engine=engine) as found:
-        client = await Client.connect(found.unix)
+    async with served(tmp_path, engine=engine) as daemon:
+        client = await Client.connect(daemon.unix)
         pages = client.watch()
         async with anyio.create_task_group() as group:
 
             async def stop() -> None:
                 await engine.watching.wait()
-                await found.server.aclose(0)
+                await daemon.server.aclose(0)
 
             group.start_soon(stop)
             page = await anext(pages)
@@ -265,54 +274,52 @@ async def test_a_watcher_without_a_token_is_told_of_the_gap(tmp_path: Path) -> N
         await client.aclose()
 
 
-async def test_a_slow_reader_is_told_of_the_gap(tmp_path: Path) -> None:
-    async with served(tmp_path) as found, found.client() as client:
-        found.engine.add()
+async def test_slow_reader_gets_a_gap(tmp_path: Path) -> None:
+    async with served(tmp_path) as daemon, daemon.client() as client:
+        daemon.engine.add()
         for _ in range(3):
-            found.engine.commit({"kind": "X", "workflow": 1})
-        found.engine.gap_before = 2
+            daemon.engine.commit({"kind": "X", "workflow": 1})
+        daemon.engine.gap_before = 2
         async with aclosing(client.watch("hello", token="0.0")) as pages:
             first, second = await anext(pages), await anext(pages)
         assert (first.gap, first.events, first.token) == (True, (), "2.9")
         assert [event.number for event in second.events] == [3]
 
 
-async def test_the_leader_is_followed(tmp_path: Path) -> None:
+async def test_client_follows_a_redirect_to_the_leader(tmp_path: Path) -> None:
     leader, standby = ScriptedEngine(tmp_path), ScriptedEngine(tmp_path)
     for name in ("leader", "standby"):
         (tmp_path / name).mkdir()
     async with (
-        served(tmp_path / "leader", engine=leader) as leading,
-        served(tmp_path / "standby", engine=standby) as standing,
-        standing.client() as client,
+        served(tmp_path / "leader", engine=leader) as leader_api,
+        served(tmp_path / "standby", engine=standby) as standby_api,
+        standby_api.client() as client,
     ):
-        standby.fail = Unavailable("standing by", hint=leading.unix)
+        standby.fail = Unavailable("standing by", hint=leader_api.unix)
         assert (await client.submit(HELLO)).handle == "hello.1"
-        assert (len(leader.asked), len(standby.asked)) == (1, 0)
+        assert (len(leader.commands), len(standby.commands)) == (1, 0)
 
 
-async def test_a_standby_sends_each_client_the_way_it_came(
+async def test_standby_redirects_each_client_to_a_matching_scheme(
     tmp_path: Path, certificate: Tls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SSL_CERT_FILE", certificate.cert_file)
     leader, standby = ScriptedEngine(tmp_path), ScriptedEngine(tmp_path)
     options = {"listen": ("grpcs://127.0.0.1:0",), "tls": certificate}
     async with (
-        served(tmp_path, engine=leader, **options) as leading,  # type: ignore[arg-type]
-        served(tmp_path, engine=standby, **options) as standing,  # type: ignore[arg-type]
+        served(tmp_path, engine=leader, **options) as leader_api,  # type: ignore[arg-type]
+        served(tmp_path, engine=standby, **options) as standby_api,  # type: ignore[arg-type]
     ):
-        told = [f"unix:{tmp_path}/nobody.sock", *leading.server.addresses]
-        standby.fail = Unavailable("standing by", hint="\n".join(told).replace("127.0.0.1", "0.0.0.0"))
-        async with standing.client() as client:
+        advertised = [f"unix:{tmp_path}/nobody.sock", *leader_api.server.addresses]
+        standby.fail = Unavailable("standing by", hint="\n".join(advertised).replace("127.0.0.1", "0.0.0.0"))
+        async with standby_api.client() as client:
             assert (await client.submit(HELLO)).handle == "hello.1"
-        async with aiohttp.ClientSession(standing.http) as session, session.get("/api/v1/workflows") as reply:
+        async with aiohttp.ClientSession(standby_api.http) as session, session.get("/api/v1/workflows") as reply:
             assert (await reply.json(content_type=None))["hint"].startswith("http://")
-    assert len(leader.asked) == 1
+    assert len(leader.commands) == 1
 
 
-async def test_a_leader_that_hangs_is_left_for_the_one_that_took_over(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_client_fails_over_from_a_hung_leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "KEEPALIVE_INTERVAL_S", 0.01)
     monkeypatch.setattr(connection, "KEEPALIVE_TIMEOUT_S", 0.01)
     frozen = f"unix:{tmp_path}/frozen.sock"
@@ -323,15 +330,15 @@ async def test_a_leader_that_hangs_is_left_for_the_one_that_took_over(
     async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         nonlocal reached
         reached += 1
-        standby.fail = None  # it leads from now on; this one says nothing any more
+        standby.fail = None  # the standby takes over, and this server never responds
         while await reader.read(1 << 16):
             pass
         writer.close()
 
     async with (
         await asyncio.start_unix_server(accept, frozen.removeprefix("unix:")),
-        served(tmp_path, engine=standby) as found,
-        found.client() as client,
+        served(tmp_path, engine=standby) as daemon,
+        daemon.client() as client,
     ):
         assert (await client.submit(HELLO)).handle == "hello.1"
         assert reached == 1
@@ -342,10 +349,10 @@ async def test_a_leader_that_hangs_is_left_for_the_one_that_took_over(
         assert reached == 2
 
 
-async def test_a_submit_that_was_never_answered_may_have_succeeded(
+async def test_unanswered_submit_warns_that_it_may_have_succeeded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also when the last thing that was heard is that a daemon is starting."""
+    """The warning is kept even if the most recent error only says that the daemon is starting."""
     monkeypatch.setattr(connection, "KEEPALIVE_INTERVAL_S", 0.01)
     monkeypatch.setattr(connection, "KEEPALIVE_TIMEOUT_S", 0.01)
     frozen = f"unix:{tmp_path}/frozen.sock"
@@ -360,64 +367,64 @@ async def test_a_submit_that_was_never_answered_may_have_succeeded(
 
     async with (
         await asyncio.start_unix_server(accept, frozen.removeprefix("unix:")),
-        served(tmp_path, engine=standby) as found,
-        found.client(timeout_ms=1_000) as client,
+        served(tmp_path, engine=standby) as daemon,
+        daemon.client(timeout_ms=1_000) as client,
     ):
         with pytest.raises(Unanswered, match="the daemon is starting") as unanswered:
             await client.submit(HELLO)
-        assert unanswered.value.hint == "it may have succeeded: check before retrying"
+        assert unanswered.value.hint == "the request may have succeeded, so check before retrying"
 
 
-async def test_an_encrypted_connection_never_follows_to_a_plain_one() -> None:
+async def test_tls_connection_ignores_redirects_to_plaintext() -> None:
     from ffd.protocol.address import parse_address
 
-    found = Connection(parse_address("grpcs://a.example:1"), "secret", 1_000)
-    found._follow("grpc://b.example:1")
-    assert str(found._address) == "grpcs://a.example:1"
-    found._follow("grpcs://b.example:1")
-    assert str(found._address) == "grpcs://b.example:1"
-    found._follow("try again when it is back")
-    assert str(found._address) == "grpcs://b.example:1"
-    found._follow("try again when it is back", is_long=True)
-    assert str(found._address) == "grpcs://a.example:1", "it may be cut off, and who leads is known where we began"
+    link = Connection(parse_address("grpcs://a.example:1"), "secret", 1_000)
+    link._follow_redirect("grpc://b.example:1")
+    assert str(link._address) == "grpcs://a.example:1"
+    link._follow_redirect("grpcs://b.example:1")
+    assert str(link._address) == "grpcs://b.example:1"
+    link._follow_redirect("try again when it is back")
+    assert str(link._address) == "grpcs://b.example:1"
+    link._follow_redirect("try again when it is back", is_long=True)
+    assert str(link._address) == "grpcs://a.example:1", "after a long outage, ask the original address for the leader"
 
 
-async def test_a_renewed_certificate_counts_from_the_next_connection_on(
+async def test_renewed_certificate_applies_to_new_connections(
     tmp_path: Path, new_certificate: Callable[[], Tls], caplog: pytest.LogCaptureFixture
 ) -> None:
     old, new, used = new_certificate(), new_certificate(), Tls(str(tmp_path / "cert"), str(tmp_path / "key"))
     shutil.copy(old.cert_file, used.cert_file)
     shutil.copy(old.key_file, used.key_file)
-    async with served(tmp_path, listen=("grpcs://127.0.0.1:0",), tls=used, http=()) as found:
-        port = int(found.server.addresses[0].rpartition(":")[2])
+    async with served(tmp_path, listen=("grpcs://127.0.0.1:0",), tls=used, http=()) as daemon:
+        port = int(daemon.server.addresses[0].rpartition(":")[2])
 
-        async def shown(name: str | None = None) -> str:
+        async def served_certificate(name: str | None = None) -> str:
             context = ssl.create_default_context()
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
             _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context, server_hostname=name)
             writer.close()
             return ssl.DER_cert_to_PEM_cert(writer.get_extra_info("ssl_object").getpeercert(True))
 
-        assert await shown() == Path(old.cert_file).read_text()
+        assert await served_certificate() == Path(old.cert_file).read_text()
         shutil.copy(new.cert_file, used.cert_file)
-        assert await shown() == Path(old.cert_file).read_text()  # half renewed
-        assert "the one before it is used" in caplog.text
+        assert await served_certificate() == Path(old.cert_file).read_text()  # the key has not been replaced yet
+        assert "continuing with the previous certificate" in caplog.text
         shutil.copy(new.key_file, used.key_file)
         for name in (None, "localhost"):
-            assert await shown(name) == Path(new.cert_file).read_text()
+            assert await served_certificate(name) == Path(new.cert_file).read_text()
 
 
-def test_tasks_that_start_later_get_a_renewed_authority(new_certificate: Callable[[], Tls], tmp_path: Path) -> None:
+def test_ca_bundle_is_reloaded_when_it_changes(new_certificate: Callable[[], Tls], tmp_path: Path) -> None:
     path, log = tmp_path / "ca.pem", structlog.testing.CapturingLogger()
     first, second = (Path(new_certificate().cert_file).read_text() for _ in range(2))
     path.write_text(first)
-    authority = CaBundle(str(path), log)
-    assert authority.text() == first
+    bundle = CaBundle(str(path), log)
+    assert bundle.text() == first
     path.write_text("half a cert")
-    assert [authority.text(), authority.text()] == [first, first]
-    assert len(log.calls) == 1, "what cannot be used is logged once"
+    assert [bundle.text(), bundle.text()] == [first, first]
+    assert len(log.calls) == 1, "an invalid bundle is logged only once"
     path.write_text(second)
-    assert authority.text() == second
+    assert bundle.text() == second
 
 
 async def test_tls_and_tokens(tmp_path: Path, certificate: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -426,77 +433,79 @@ async def test_tls_and_tokens(tmp_path: Path, certificate: Tls, monkeypatch: pyt
     tokens.touch(mode=0o600)
     tokens.write_text(f"[[token]]\nname = 'ci'\nsha256 = '{sha}'\nprojects = ['a/b']\n")
     options = {"auth": TokenAuth(tokens), "listen": ("grpcs://127.0.0.1:0",), "tls": certificate, "http": ()}
-    async with served(tmp_path, **options) as found:  # type: ignore[arg-type]
-        async with found.client(token=token) as client:
+    async with served(tmp_path, **options) as daemon:  # type: ignore[arg-type]
+        async with daemon.client(token=token) as client:
             with pytest.raises(Unavailable, match="not trusted") as error:
                 await client.status()
             assert "SSL_CERT_FILE" in error.value.hint
         monkeypatch.setenv("SSL_CERT_FILE", certificate.cert_file)
-        async with found.client(token=token) as client:
+        async with daemon.client(token=token) as client:
             assert (await client.submit(HELLO, project="a/b")).handle == "hello.1"
-            assert found.engine.asked[0].by == "ci"
+            assert daemon.engine.commands[0].by == "ci"
         for wrong in ("", "ffd_wrong"):
-            async with found.client(token=wrong) as client:
-                with pytest.raises(Refusal) as refusal:
+            async with daemon.client(token=wrong) as client:
+                with pytest.raises(Refusal) as raised:
                     await client.status()
-                assert refusal.value.code == "unauthenticated"
+                assert raised.value.code == "unauthenticated"
 
 
-async def test_a_daemon_that_went_away_may_be_given_up_soon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not one that is there, and does not lead yet."""
-    async with served(tmp_path) as found, found.client(timeout_ms=600_000) as client:
+async def test_short_reconnect_timeout_applies_only_to_an_unreachable_daemon(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The client keeps waiting for a daemon that responds but is not yet the leader."""
+    async with served(tmp_path) as daemon, daemon.client(timeout_ms=600_000) as client:
         await client.status()
         client.look_for(1)
-        answers = [Unavailable("not leading yet")]
+        errors = [Unavailable("not leading yet")]
 
-        def answer() -> None:
-            if answers:
-                raise answers.pop()
+        def check_available() -> None:
+            if errors:
+                raise errors.pop()
 
-        monkeypatch.setattr(found.engine, "_check", answer)
+        monkeypatch.setattr(daemon.engine, "_check", check_available)
         assert (await client.submit(HELLO)).handle == "hello.1"
-        assert not answers
-        await found.server.aclose()
+        assert not errors
+        await daemon.server.aclose()
         with pytest.raises(Unavailable), anyio.fail_after(60):
             await client.status()
 
 
-async def test_a_long_wait_for_a_leader_is_told_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """In the words of whoever should lead, not of the standby that names it."""
+async def test_long_wait_for_a_leader_is_reported_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The notification carries the leader's error, not the standby's redirect."""
     monkeypatch.setattr("ffd.client.connection.NOTIFY_AFTER_S", 0.1)
-    told: list[tuple[str, float]] = []
-    async with served(tmp_path) as found, found.client(timeout_ms=600_000) as client:
+    notifications: list[tuple[str, float]] = []
+    async with served(tmp_path) as daemon, daemon.client(timeout_ms=600_000) as client:
         await client.status()
-        client.tell_waits(lambda error, left_s: told.append((error.message, left_s)))
-        answers = [Unavailable("not leading yet"), *[Unavailable("a standby", hint=found.unix)] * 5]
+        client.tell_waits(lambda error, left_s: notifications.append((error.message, left_s)))
+        errors = [Unavailable("not leading yet"), *[Unavailable("a standby", hint=daemon.unix)] * 5]
 
-        def answer() -> None:
-            if answers:
-                raise answers.pop()
+        def check_available() -> None:
+            if errors:
+                raise errors.pop()
 
-        monkeypatch.setattr(found.engine, "_check", answer)
+        monkeypatch.setattr(daemon.engine, "_check", check_available)
         assert (await client.submit(HELLO)).handle == "hello.1"
-    ((why, left_s),) = told
-    assert why == "not leading yet" and 0 < left_s < 600
+    ((message, left_s),) = notifications
+    assert message == "not leading yet" and 0 < left_s < 600
 
 
-async def test_who_follows_something_may_outlast_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of a daemon that is there and cannot work; calls give up in their time all the same."""
+async def test_streams_can_wait_out_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """While the daemon is reachable but unavailable, streams retry indefinitely and unary calls still time out."""
     monkeypatch.setattr("ffd.client.connection.NOTIFY_AFTER_S", 0.0)
-    is_told = anyio.Event()
-    async with served(tmp_path) as found, found.client(timeout_ms=400) as client:
+    notified = anyio.Event()
+    async with served(tmp_path) as daemon, daemon.client(timeout_ms=400) as client:
         await client.status()
         client.outlast_outages()
-        is_away = True
+        is_down = True
 
-        def answer() -> None:
-            if is_away:
+        def check_available() -> None:
+            if is_down:
                 raise Unavailable("no database")
 
-        monkeypatch.setattr(found.engine, "_check", answer)
+        monkeypatch.setattr(daemon.engine, "_check", check_available)
         with pytest.raises(Unavailable, match="no database"):
             await client.submit(HELLO)
-        client.tell_waits(lambda error, left_s: is_told.set() if left_s == math.inf else None)
+        client.tell_waits(lambda error, left_s: notified.set() if left_s == math.inf else None)
 
         async def follow() -> None:
             await anext(client.events(token="0.0"))
@@ -504,16 +513,16 @@ async def test_who_follows_something_may_outlast_an_outage(tmp_path: Path, monke
         async with anyio.create_task_group() as group:
             group.start_soon(follow)
             with anyio.fail_after(30):
-                await is_told.wait()
-                is_away = False
-                await found.engine.watching.wait()
+                await notified.wait()
+                is_down = False
+                await daemon.engine.watching.wait()
             group.cancel_scope.cancel()
 
 
-async def test_a_swallowed_cancellation_leaves_no_trace(tmp_path: Path) -> None:
-    """grpclib wakes callers by cancelling their task; a timeout of the caller's must still work afterwards."""
-    async with served(tmp_path) as found, found.client(timeout_ms=20) as client:
-        found.engine.hold = anyio.Event()
+async def test_internal_cancellation_does_not_leak_to_the_caller(tmp_path: Path) -> None:
+    """grpclib wakes a caller by cancelling its task. The caller's own timeouts must still work afterwards."""
+    async with served(tmp_path) as daemon, daemon.client(timeout_ms=20) as client:
+        daemon.engine.hold = anyio.Event()
         with pytest.raises(Unavailable):
             await client.submit(HELLO)
         task = asyncio.current_task()
@@ -523,7 +532,7 @@ async def test_a_swallowed_cancellation_leaves_no_trace(tmp_path: Path) -> None:
                 await anyio.sleep_forever()
 
 
-# ------------------------------------------------------------------------------------------------------------ stopping
+# ------------------------------------------------------------------------------------------------------------- shutdown
 
 
 async def test_a_stopping_server_lets_calls_finish_and_ends_streams(tmp_path: Path) -> None:
@@ -532,9 +541,9 @@ async def test_a_stopping_server_lets_calls_finish_and_ends_streams(tmp_path: Pa
     results: list[object] = []
 
     async with (
-        served(tmp_path, engine=engine) as found,
-        found.client(timeout_ms=1) as patient,
-        found.client() as client,
+        served(tmp_path, engine=engine) as daemon,
+        daemon.client(timeout_ms=1) as watcher,
+        daemon.client() as client,
     ):
 
         async def submit() -> None:
@@ -542,27 +551,27 @@ async def test_a_stopping_server_lets_calls_finish_and_ends_streams(tmp_path: Pa
 
         async def watch() -> None:
             try:
-                await anext(patient.watch())
+                await anext(watcher.watch())
             except Unavailable as error:
                 results.append(error.message)
                 assert engine.hold is not None
-                engine.hold.set()  # the call is still under way
+                engine.hold.set()  # the submit call is still in flight
 
         async with anyio.create_task_group() as group:
             group.start_soon(submit)
             group.start_soon(watch)
             await engine.watching.wait()
-            group.start_soon(found.server.aclose)
+            group.start_soon(daemon.server.aclose)
         assert results == ["the daemon is stopping", "hello.1"]
         assert engine.watchers_count == 0
         with pytest.raises(Unavailable):
-            await patient.status()
+            await watcher.status()
 
 
-async def test_a_call_that_never_ends_does_not_stop_the_stop(tmp_path: Path) -> None:
+async def test_hung_call_does_not_block_shutdown(tmp_path: Path) -> None:
     engine = ScriptedEngine(tmp_path)
     engine.hold = anyio.Event()
-    async with served(tmp_path, engine=engine) as found, found.client() as client:
+    async with served(tmp_path, engine=engine) as daemon, daemon.client() as client:
         errors: list[Exception] = []
 
         async def submit() -> None:
@@ -574,17 +583,17 @@ async def test_a_call_that_never_ends_does_not_stop_the_stop(tmp_path: Path) -> 
         async with anyio.create_task_group() as group:
             group.start_soon(submit)
             await engine.holding.wait()
-            client._link._reached = False  # so that it does not wait for another daemon
-            await found.server.aclose(grace_ms=0)
+            client._link._reached = False  # disables reconnection
+            await daemon.server.aclose(grace_ms=0)
         assert "at unix:" in str(errors[0])
 
 
 async def test_a_cancelled_stop_still_closes_everything(tmp_path: Path) -> None:
-    async with served(tmp_path) as found:
+    async with served(tmp_path) as daemon:
         with anyio.CancelScope() as scope:
             scope.cancel()
-            await found.server.aclose()
-        assert found.server.addresses == []
+            await daemon.server.aclose()
+        assert daemon.server.addresses == []
         assert not (tmp_path / "ffd.sock").exists()
 
 

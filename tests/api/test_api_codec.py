@@ -1,4 +1,4 @@
-"""Every page survives the wire unchanged, and both definitions of it agree."""
+"""Tests that structs round-trip through protobuf and have the same fields as their messages."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ st.register_type_strategy(float, st.floats(allow_nan=False))
 
 
 def values_of(hint: Any) -> st.SearchStrategy[Any]:
-    """Values for one field. msgspec types every free-form value as Any."""
+    """Return a strategy for a field's type hint. Free-form JSON values are annotated as `Any`."""
     if hint == dict[str, Any]:
         return st.dictionaries(TEXT, JSON, max_size=3)
     if hint == dict[str, Any] | None:
@@ -38,11 +38,13 @@ def values_of(hint: Any) -> st.SearchStrategy[Any]:
     if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
         return structs(hint)
     arguments = getattr(hint, "__args__", ())
-    structs_in = [one for one in arguments if isinstance(one, type) and issubclass(one, msgspec.Struct)]
-    if structs_in and getattr(hint, "__origin__", None) is tuple:
-        return st.lists(structs(structs_in[0]), max_size=2).map(tuple)
-    if structs_in:
-        return st.none() | structs(structs_in[0])
+    struct_types = [
+        argument for argument in arguments if isinstance(argument, type) and issubclass(argument, msgspec.Struct)
+    ]
+    if struct_types and getattr(hint, "__origin__", None) is tuple:
+        return st.lists(structs(struct_types[0]), max_size=2).map(tuple)
+    if struct_types:
+        return st.none() | structs(struct_types[0])
     return st.from_type(hint)
 
 
@@ -51,7 +53,7 @@ def structs(kind: type[msgspec.Struct]) -> st.SearchStrategy[Any]:
 
 
 @given(st.sampled_from(sorted(MESSAGES, key=lambda kind: kind.__name__)).flatmap(structs))
-def test_every_struct_survives_the_wire(value: msgspec.Struct) -> None:
+def test_every_struct_round_trips(value: msgspec.Struct) -> None:
     message = to_proto(value)
     over_the_wire = type(message).FromString(message.SerializeToString())
     assert from_proto(type(value), over_the_wire) == value
@@ -59,11 +61,11 @@ def test_every_struct_survives_the_wire(value: msgspec.Struct) -> None:
 
 @pytest.mark.parametrize("kind", MESSAGES, ids=lambda kind: kind.__name__)
 def test_struct_and_message_have_the_same_fields(kind: type[msgspec.Struct]) -> None:
-    """Building the plan raises TypeError for a field that only one side has: change ffd/proto/ffd/v1/pages.proto."""
+    """A TypeError here means that the struct and the message differ. Update ffd/proto/ffd/v1/pages.proto."""
     assert len(codec._plan(kind)) == len(msgspec.structs.fields(kind)) > 0
 
 
-def test_a_field_that_one_side_lacks_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mismatched_field_raises_type_error(monkeypatch: pytest.MonkeyPatch) -> None:
     class Other(msgspec.Struct):
         handle: str
         shoe_size: int
@@ -73,24 +75,24 @@ def test_a_field_that_one_side_lacks_is_an_error(monkeypatch: pytest.MonkeyPatch
         to_proto(Other(handle="a.1", shoe_size=44))
 
 
-def test_defaults_of_the_two_sides_need_not_agree() -> None:
+def test_struct_and_message_defaults_may_differ() -> None:
     assert from_proto(EventPage, to_proto(EventPage(number=1, index=0, at_ms=0, kind="x"))).item == -1
     assert from_proto(TaskPage, to_proto(TaskPage(workflow="a.1", name="t", state="ready", replicas=0))).replicas == 0
 
 
-def test_bad_json_bytes_are_refused_by_field() -> None:
+def test_invalid_json_error_names_the_field() -> None:
     message = to_proto(TaskPage(workflow="a.1", name="t", state="ready"))
     message.outputs_json = b"[1, 2"
-    with pytest.raises(Refusal) as refusal:
+    with pytest.raises(Refusal) as raised:
         from_proto(TaskPage, message)
-    assert (refusal.value.code, refusal.value.field) == ("invalid", "outputs")
+    assert (raised.value.code, raised.value.field) == ("invalid", "outputs")
 
 
-def test_deeply_nested_json_is_refused_not_a_crash() -> None:
+def test_deeply_nested_json_is_rejected() -> None:
     with pytest.raises(Refusal):
         codec.decode_object(b'{"a":' + b"[" * 100_000 + b"]" * 100_000 + b"}", "params")
 
 
-def test_attempt_ids_travel_whole() -> None:
+def test_attempt_ids_round_trip() -> None:
     attempt = AttemptId(7, "train", 3, 2)
     assert from_proto(AttemptId, to_proto(attempt)) == attempt

@@ -1,4 +1,4 @@
-"""Event streams over a real socket: resumed, bounded, ended with the server."""
+"""Tests for Server-Sent Events over a real socket: resumption, limits and shutdown."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.anyio
 
 
 class Events:
-    """Reads Server-Sent Events; comments are counted."""
+    """A reader of Server-Sent Events that also collects comment lines."""
 
     def __init__(self, reply: aiohttp.ClientResponse) -> None:
         self._lines = reply.content
@@ -44,14 +44,14 @@ class Events:
 @asynccontextmanager
 async def stream(api: Http, path: str, last: str = "") -> AsyncIterator[Events]:
     headers = {"Accept": "text/event-stream", **({"Last-Event-ID": last} if last else {})}
-    async with api.session.get(api.found.http + path, headers=headers) as reply:
+    async with api.session.get(api.daemon.http + path, headers=headers) as reply:
         assert (reply.status, reply.content_type) == (200, "text/event-stream")
         yield Events(reply)
 
 
 async def test_events_are_streamed_and_resumed(tmp_path: Path) -> None:
     async with http(tmp_path) as api:
-        engine = api.found.engine
+        engine = api.daemon.engine
         engine.add()
         engine.commit({"kind": "A", "workflow": 1}, {"kind": "B", "workflow": 1})
         async with stream(api, W + "/hello/events?token=0.0") as events:
@@ -65,32 +65,32 @@ async def test_events_are_streamed_and_resumed(tmp_path: Path) -> None:
             assert kinds == ["C", "WorkflowEnded"]
             last = await events.next()
             assert last["event"] == "end"
-        again = {"Accept": "text/event-stream", "Last-Event-ID": last["id"]}  # as a browser does by itself
-        await api.ask("GET", W + "/hello/events", 204, headers=again)
-        page = await api.ask("GET", W + "/hello/events?token=0.0")
+        again = {"Accept": "text/event-stream", "Last-Event-ID": last["id"]}  # browsers reconnect automatically
+        await api.request("GET", W + "/hello/events", 204, headers=again)
+        page = await api.request("GET", W + "/hello/events?token=0.0")
         assert (page["token"], len(page["events"])) == ("1.9", 2)
 
 
 async def test_a_gap_is_an_event(tmp_path: Path) -> None:
     async with http(tmp_path) as api:
-        api.found.engine.add()
+        api.daemon.engine.add()
         for _ in range(3):
-            api.found.engine.commit({"kind": "X", "workflow": 1})
-        api.found.engine.gap_before = 2
+            api.daemon.engine.commit({"kind": "X", "workflow": 1})
+        api.daemon.engine.gap_before = 2
         async with stream(api, "/api/v1/events?token=0.0") as events:
             assert (await events.next())["event"] == "gap"
             assert (await events.next())["id"] == "3.9"
 
 
-async def test_a_readers_departure_is_noticed(tmp_path: Path) -> None:
+async def test_client_disconnect_releases_the_watcher(tmp_path: Path) -> None:
     async with http(tmp_path) as api:
         async with stream(api, "/api/v1/events"):
-            await api.found.engine.watching.wait()
-        while api.found.engine.watchers_count:
+            await api.daemon.engine.watching.wait()
+        while api.daemon.engine.watchers_count:
             await anyio.lowlevel.checkpoint()
 
 
-async def test_an_idle_stream_shows_that_it_lives(tmp_path: Path) -> None:
+async def test_idle_stream_sends_heartbeats(tmp_path: Path) -> None:
     async with http(tmp_path, limits=ApiLimits(heartbeat_ms=1)) as api, stream(api, "/api/v1/events") as events:
         reading = asyncio.ensure_future(events.next())
         while events.comments.count(": alive") < 2:
@@ -99,18 +99,18 @@ async def test_an_idle_stream_shows_that_it_lives(tmp_path: Path) -> None:
         assert events.comments[0] == ": open"
 
 
-async def test_streams_refuse_before_they_begin_and_end_with_the_server(tmp_path: Path) -> None:
+async def test_streams_are_validated_up_front_and_end_on_shutdown(tmp_path: Path) -> None:
     accept = {"Accept": "text/event-stream"}
     async with http(tmp_path, limits=ApiLimits(watchers_count=1)) as api:
-        api.found.engine.add()
-        await api.refused(404, "GET", W + "/nope/events", headers=accept)
-        await api.refused(400, "GET", W + "/hello/logs?cursor=x", headers=accept)
+        api.daemon.engine.add()
+        await api.expect_error(404, "GET", W + "/nope/events", headers=accept)
+        await api.expect_error(400, "GET", W + "/hello/logs?cursor=x", headers=accept)
         async with stream(api, "/api/v1/events") as events:
-            problem = await api.refused(429, "GET", "/api/v1/events", headers=accept)
+            problem = await api.expect_error(429, "GET", "/api/v1/events", headers=accept)
             assert problem["field"] == "limits.watchers_count"
             assert api.headers["Retry-After"] == "1"
             async with anyio.create_task_group() as group:
-                group.start_soon(api.found.server.aclose)
+                group.start_soon(api.daemon.server.aclose)
                 last = await events.next()
         assert (last["event"], last["data"]["code"]) == ("error", "unavailable")
 
@@ -121,13 +121,13 @@ async def test_logs_are_read_and_streamed(tmp_path: Path) -> None:
     engine.add_task(1, "train", replicas=2)
     attempt = AttemptId(1, "train", 0, 1)
     engine.attempt_event("ItemAdmitted", attempt)
-    engine.logs.grow(attempt, 0, b"one\n\x1b[31m\xff\n")
-    engine.logs.grow(attempt, 1, b"other\n")
+    engine.logs.append(attempt, 0, b"one\n\x1b[31m\xff\n")
+    engine.logs.append(attempt, 1, b"other\n")
     async with http(tmp_path, engine=engine) as api:
-        piece = await api.ask("GET", W + "/hello/logs?task=train&offset=4")
+        piece = await api.request("GET", W + "/hello/logs?task=train&offset=4")
         assert (piece["text"], piece["offset"], piece["eof"]) == ("\x1b[31m\ufffd\n", 4, True)
-        assert (await api.refused(400, "GET", W + "/hello/logs"))["field"] == "task"
-        assert (await api.refused(400, "GET", W + "/hello/logs?task=train&limit_bytes=99999999"))["field"] == (
+        assert (await api.expect_error(400, "GET", W + "/hello/logs"))["field"] == "task"
+        assert (await api.expect_error(400, "GET", W + "/hello/logs?task=train&limit_bytes=99999999"))["field"] == (
             "limits.log_read_bytes"
         )
         seen: dict[int, str] = {0: "", 1: ""}
@@ -137,23 +137,23 @@ async def test_logs_are_read_and_streamed(tmp_path: Path) -> None:
                 for lines in event["data"]["lines"]:
                     seen[lines["rank"]] += lines["text"]
         assert seen == {0: "one\n\x1b[31m\ufffd\n", 1: "other\n"}
-        engine.logs.grow(attempt, 1, b"more\n")
+        engine.logs.append(attempt, 1, b"more\n")
         engine.attempt_event("AttemptEnded", attempt)
         engine.commit({"kind": "WorkflowEnded", "workflow": 1})
         async with stream(api, W + "/hello/logs", last=event["id"]) as events:
             event = await events.next()
             assert [lines["text"] for lines in event["data"]["lines"]] == ["more\n"]
             assert (await events.next())["event"] == "end"
-        await api.refused(400, "GET", "/api/v1/tasks/hello/logs/stream")
+        await api.expect_error(400, "GET", "/api/v1/tasks/hello/logs/stream")
 
 
-async def test_a_position_that_fits_no_header_is_refused_by_name(tmp_path: Path) -> None:
+async def test_oversized_event_id_error_names_the_limit(tmp_path: Path) -> None:
     engine = ScriptedEngine(tmp_path)
     engine.add()
     engine.add_task(1, "a", replicas=9)
     engine.attempt_event("ItemAdmitted", AttemptId(1, "a", 0, 1))
     for rank in range(9):
-        engine.logs.grow(AttemptId(1, "a", 0, 1), rank, b"x\n")
+        engine.logs.append(AttemptId(1, "a", 0, 1), rank, b"x\n")
     async with (
         http(tmp_path, engine=engine, limits=ApiLimits(log_event_id_chars=30)) as api,
         stream(api, W + "/hello/logs") as events,

@@ -1,4 +1,4 @@
-"""Addresses, and where the API refuses to listen."""
+"""Tests for address parsing and for the safety checks on listening sockets."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def listen(text: str, tls: Tls | None = None, remote_auth: bool = False) -> Boun
     "text",
     ["unix:/run/ffd.sock", "grpc://127.0.0.1:7070", "grpcs://ffd.example:443", "grpc://[::1]:1", "grpc://localhost:0"],
 )
-def test_addresses_read_back_as_written(text: str) -> None:
+def test_addresses_round_trip(text: str) -> None:
     assert str(parse_address(text)) == text
 
 
@@ -38,14 +38,14 @@ def test_bare_host_and_port_take_the_first_scheme() -> None:
     "text",
     ["", "unix:", "7070", "ftp://a:1", "http://a:1", "grpc://a:99999", "grpc://a", "grpc://u@a:1", "unix:" + "x" * 200],
 )
-def test_what_is_not_an_address_is_refused_with_the_forms(text: str) -> None:
-    with pytest.raises(Refusal) as refusal:
+def test_invalid_address_error_lists_the_valid_forms(text: str) -> None:
+    with pytest.raises(Refusal) as raised:
         parse_address(text)
-    assert "unix:PATH" in refusal.value.hint
+    assert "unix:PATH" in raised.value.hint
 
 
 @given(st.text(max_size=40))
-def test_any_text_parses_or_is_refused(text: str) -> None:
+def test_any_string_is_parsed_or_rejected(text: str) -> None:
     try:
         address = parse_address(text)
     except Refusal:
@@ -53,17 +53,17 @@ def test_any_text_parses_or_is_refused(text: str) -> None:
     assert parse_address(str(address)) == address
 
 
-def test_a_daemon_is_found_where_its_socket_is_whatever_the_environment(tmp_path: Path) -> None:
+def test_socket_is_found_in_the_runtime_or_state_directory(tmp_path: Path) -> None:
     runtime, state = tmp_path / "run", tmp_path / "state"
-    client = {"XDG_RUNTIME_DIR": str(runtime), "XDG_STATE_HOME": str(state)}
-    for folder in (runtime / "ffd", state / "ffd"):
-        folder.mkdir(parents=True)
-    assert found_address(client) == f"unix:{runtime}/ffd/ffd.sock"  # nowhere: the default is named
-    (state / "ffd/ffd.sock").touch()  # of a daemon that was started without XDG_RUNTIME_DIR
-    assert found_address(client) == f"unix:{state}/ffd/ffd.sock"
+    env = {"XDG_RUNTIME_DIR": str(runtime), "XDG_STATE_HOME": str(state)}
+    for directory in (runtime / "ffd", state / "ffd"):
+        directory.mkdir(parents=True)
+    assert found_address(env) == f"unix:{runtime}/ffd/ffd.sock"  # no socket exists, so the default is used
+    (state / "ffd/ffd.sock").touch()  # created by a daemon started without XDG_RUNTIME_DIR
+    assert found_address(env) == f"unix:{state}/ffd/ffd.sock"
     (runtime / "ffd/ffd.sock").touch()
-    assert found_address(client) == f"unix:{runtime}/ffd/ffd.sock"
-    assert found_address({**client, "FFD_ADDRESS": "grpc://h:1"}) == "grpc://h:1"
+    assert found_address(env) == f"unix:{runtime}/ffd/ffd.sock"
+    assert found_address({**env, "FFD_ADDRESS": "grpc://h:1"}) == "grpc://h:1"
 
 
 def test_the_default_address_follows_the_environment(tmp_path: Path) -> None:
@@ -74,20 +74,20 @@ def test_the_default_address_follows_the_environment(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["grpc://0.0.0.0:0", "grpc://[::]:0", "grpc://192.0.2.1:0", "grpc://some.example:0"])
-def test_listening_wide_without_tls_is_refused(text: str) -> None:
-    with pytest.raises(PluginError, match="refused to listen"):
+def test_non_loopback_address_requires_tls(text: str) -> None:
+    with pytest.raises(PluginError, match="refusing to listen"):
         listen(text, remote_auth=True)
 
 
-def test_listening_wide_without_tokens_is_refused(certificate: Tls) -> None:
-    with pytest.raises(PluginError, match="no tokens"):
+def test_non_loopback_address_requires_token_auth(certificate: Tls) -> None:
+    with pytest.raises(PluginError, match="token authentication is not configured"):
         listen("grpcs://0.0.0.0:0", certificate)
     bound = listen("grpcs://0.0.0.0:0", certificate, remote_auth=True)
     bound.close()
     assert bound.address.port > 0
 
 
-def test_tls_needs_a_certificate_that_works(tmp_path: Path) -> None:
+def test_tls_requires_a_valid_certificate(tmp_path: Path) -> None:
     with pytest.raises(PluginError, match="needs a certificate"):
         listen("grpcs://127.0.0.1:0")
     (tmp_path / "bad.pem").write_text("not a certificate")
@@ -98,15 +98,15 @@ def test_tls_needs_a_certificate_that_works(tmp_path: Path) -> None:
         listen("grpcs://127.0.0.1:0", Tls(str(tmp_path / "none.pem"), bad))
 
 
-def test_a_busy_port_is_named() -> None:
+def test_port_in_use_error_names_the_address() -> None:
     first = listen("grpc://127.0.0.1:0")
     with pytest.raises(PluginError, match=f"cannot listen on grpc://127.0.0.1:{first.address.port}"):
         listen(str(first.address))
     first.close()
 
 
-def test_a_unix_socket_is_its_owners_alone(tmp_path: Path) -> None:
-    before = os.umask(0)  # the mode must not depend on it
+def test_unix_socket_is_accessible_only_to_its_owner(tmp_path: Path) -> None:
+    before = os.umask(0)  # the mode must not depend on the umask
     try:
         bound = listen(f"unix:{tmp_path}/run/ffd.sock")
     finally:
@@ -130,7 +130,7 @@ def test_a_stale_socket_is_taken_over_and_a_live_one_is_not(tmp_path: Path) -> N
     bound.close()
 
 
-def test_what_is_not_a_socket_is_never_removed(tmp_path: Path) -> None:
+def test_regular_file_at_the_socket_path_is_not_removed(tmp_path: Path) -> None:
     path = tmp_path / "precious"
     path.write_text("data")
     with pytest.raises(PluginError, match="not a socket"):

@@ -1,4 +1,4 @@
-"""Pages that keep themselves up to date: whole at first, then what changed; made once for all; bounded."""
+"""Tests for live pages, which stream a full page followed by its changes and are shared between watchers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 import anyio
 import msgspec
 import pytest
-from scripted import Fixed, ScriptedEngine, served
+from scripted import FixedAuth, ScriptedEngine, served
 
 from ffd.api import live_pages
 from ffd.api.access import Access
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.anyio
 
 
 @pytest.fixture(autouse=True)
-def at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def disable_throttling(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live_pages, "MAX_REFRESHES_PER_S", 1_000)
     monkeypatch.setattr(live_pages, "CPU_SHARE", 1.0)
 
@@ -35,16 +35,16 @@ def names(page: LivePage[Any]) -> list[str]:
     return [row.name for row in page.rows]
 
 
-async def test_a_page_is_given_whole_then_what_changes(tmp_path: Path) -> None:
-    async with served(tmp_path) as found, found.client() as client:
-        engine = found.engine
+async def test_live_page_sends_all_rows_then_only_changes(tmp_path: Path) -> None:
+    async with served(tmp_path) as daemon, daemon.client() as client:
+        engine = daemon.engine
         for name in ("a", "b", "c"):
             engine.add(name)
         async with aclosing(client.live(WorkflowPage, limit=2)) as pages:  # type: ignore[type-var]
             page = await anext(pages)
             assert (names(page), page.changed, page.gap) == (["c", "b"], (0, 1), False)
             engine.pages[2] = msgspec.structs.replace(engine.pages[2], state="failed", number=7)
-            engine.pages[3] = msgspec.structs.replace(engine.pages[3], number=8)  # says nothing of the workflow
+            engine.pages[3] = msgspec.structs.replace(engine.pages[3], number=8)  # a new commit number is not a change
             engine.commit({"kind": "X"})
             page = await anext(pages)
             assert ([row.state for row in page.rows], page.changed, page.number) == (["running", "failed"], (1,), 1)
@@ -57,16 +57,16 @@ async def test_a_page_is_given_whole_then_what_changes(tmp_path: Path) -> None:
             assert (await anext(pages)).rows == ()
 
 
-async def test_each_list_has_its_rows(tmp_path: Path) -> None:
-    async with served(tmp_path) as found, found.client() as client:
-        found.engine.nodes_count = 3
-        workflow = found.engine.add("z", state="running", priority=9)
-        found.engine.add("y", state="running", priority=3)
-        found.engine.add("x", state="failed")
-        found.engine.add_task(workflow.id, "t", items=5)
+async def test_each_list_type_returns_its_rows(tmp_path: Path) -> None:
+    async with served(tmp_path) as daemon, daemon.client() as client:
+        daemon.engine.nodes_count = 3
+        workflow = daemon.engine.add("z", state="running", priority=9)
+        daemon.engine.add("y", state="running", priority=3)
+        daemon.engine.add("x", state="failed")
+        daemon.engine.add_task(workflow.id, "t", items=5)
 
-        async def first(*asked: Any, **more: Any) -> list[Any]:
-            async with aclosing(client.live(*asked, **more)) as pages:
+        async def first(*args: Any, **kwargs: Any) -> list[Any]:
+            async with aclosing(client.live(*args, **kwargs)) as pages:
                 return list((await anext(pages)).rows)
 
         assert [row.name for row in await first(WorkflowPage, order="priority")] == ["y", "z"]
@@ -78,13 +78,13 @@ async def test_each_list_has_its_rows(tmp_path: Path) -> None:
         assert [row.position for row in await first(QueuePage, skip=1)] == [2]
         assert [row.model for row in await first(GpuPage)] == ["H100"]
         assert "team" in [row.tenant for row in await first(SharePage)]
-        for asked, field in (({"order": "size"}, "order"), ({"after": "x"}, "after"), ({"states": ["odd"]}, "state")):
-            with pytest.raises(Refusal) as refusal:
-                await first(WorkflowPage, **asked)
-            assert refusal.value.field == field
+        for query, field in (({"order": "size"}, "order"), ({"after": "x"}, "after"), ({"states": ["odd"]}, "state")):
+            with pytest.raises(Refusal) as raised:
+                await first(WorkflowPage, **query)
+            assert raised.value.field == field
 
 
-async def test_who_may_see_less_has_pages_of_their_own(tmp_path: Path) -> None:
+async def test_pages_are_not_shared_across_different_project_access(tmp_path: Path) -> None:
     engine = ScriptedEngine(tmp_path)
     engine.add("a", "mine")
     engine.add("b", "secret")
@@ -104,7 +104,7 @@ async def test_who_may_see_less_has_pages_of_their_own(tmp_path: Path) -> None:
         assert await seen() == b"[]"
 
 
-async def test_a_page_is_made_once_for_all_and_forgotten_with_the_last(tmp_path: Path) -> None:
+async def test_page_is_shared_by_watchers_and_released_after_the_last(tmp_path: Path) -> None:
     engine, reads = ScriptedEngine(tmp_path), 0
     engine.add("a")
     access = Access(engine, Principal("u"), ApiLimits())  # type: ignore[arg-type]
@@ -123,22 +123,22 @@ async def test_a_page_is_made_once_for_all_and_forgotten_with_the_last(tmp_path:
     assert (reads, engine.watchers_count) == (1, 1)
     engine.add("b")
     engine.commit({"kind": "X"})
-    found: list[Any] = []
+    received: list[Any] = []
 
     async def take(update: AsyncIterator[Any]) -> None:
-        found.append(await anext(update))
+        received.append(await anext(update))
 
     async with anyio.create_task_group() as group:
         for update in updates:
             group.start_soon(take, update)
     assert reads == 2
-    assert len(found) == 50 and all(update is found[0] for update in found)
+    assert len(received) == 50 and all(update is received[0] for update in received)
     for update in updates:
         await update.aclose()  # type: ignore[attr-defined]
     assert engine.watchers_count == 0
 
 
-async def test_a_slow_reader_gets_the_whole_page_and_is_told_of_the_gap(tmp_path: Path) -> None:
+async def test_slow_reader_gets_the_full_page_and_a_gap(tmp_path: Path) -> None:
     engine = ScriptedEngine(tmp_path)
     access = Access(engine, Principal("u"), ApiLimits())  # type: ignore[arg-type]
     pages = LivePages()
@@ -156,17 +156,17 @@ async def test_a_slow_reader_gets_the_whole_page_and_is_told_of_the_gap(tmp_path
     await quick.aclose()  # type: ignore[attr-defined]
 
 
-async def test_a_page_begins_again_after_a_restart(tmp_path: Path) -> None:
-    async with served(tmp_path) as found, found.client() as client:
-        found.engine.add("a")
+async def test_page_is_sent_again_after_a_restart(tmp_path: Path) -> None:
+    async with served(tmp_path) as daemon, daemon.client() as client:
+        daemon.engine.add("a")
         async with aclosing(client.live(WorkflowPage)) as pages:  # type: ignore[type-var]
             assert not (await anext(pages)).gap
-            found.engine.fail = Unavailable("no leader")
-            found.engine.commit({"kind": "X"})
+            daemon.engine.fail = Unavailable("no leader")
+            daemon.engine.commit({"kind": "X"})
             async with anyio.create_task_group() as group:
                 group.start_soon(_expect_gap, pages)
                 await anyio.wait_all_tasks_blocked()
-                found.engine.fail = None
+                daemon.engine.fail = None
 
 
 async def _expect_gap(pages: AsyncIterator[LivePage[Any]]) -> None:
@@ -174,10 +174,10 @@ async def _expect_gap(pages: AsyncIterator[LivePage[Any]]) -> None:
     assert (names(page), page.changed, page.gap) == (["a"], (), True)
 
 
-async def test_a_removed_token_ends_live_pages_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_revoking_a_token_ends_its_live_pages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ffd.api.server_context.REAUTH_INTERVAL_S", 0.01)
-    auth = Fixed(Principal("u"))
-    async with served(tmp_path, auth=auth) as found, found.client() as client:
+    auth = FixedAuth(Principal("u"))
+    async with served(tmp_path, auth=auth) as daemon, daemon.client() as client:
         pages = client.live(WorkflowPage)
         await anext(pages)
         auth.principal = None
@@ -185,7 +185,7 @@ async def test_a_removed_token_ends_live_pages_too(tmp_path: Path, monkeypatch: 
             await anext(pages)
 
 
-async def test_only_the_time_that_a_coroutine_runs_is_metered() -> None:
+async def test_metering_excludes_time_spent_in_other_coroutines() -> None:
     spent: list[float] = []
     event = anyio.Event()
 

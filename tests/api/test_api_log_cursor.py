@@ -1,4 +1,4 @@
-"""A cursor resumes exactly where it was, and fits a header while little is open."""
+"""Tests that log cursors round-trip exactly, and fit in an HTTP header while few attempts are running."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ STEPS = st.lists(
 
 def apply(steps: list[tuple[str, AttemptId, int, int]]) -> Cursor:
     cursor = Cursor()
-    for what, attempt, rank, offset in steps:
-        if what == "advance":
+    for action, attempt, rank, offset in steps:
+        if action == "advance":
             cursor.advance(attempt, rank, offset)
         elif not cursor.is_finished(attempt):
             cursor.finish(attempt)
@@ -29,16 +29,16 @@ def apply(steps: list[tuple[str, AttemptId, int, int]]) -> Cursor:
 
 
 @given(STEPS)
-def test_a_cursor_reads_back_as_it_was(steps: list[tuple[str, AttemptId, int, int]]) -> None:
+def test_cursor_round_trips(steps: list[tuple[str, AttemptId, int, int]]) -> None:
     cursor = apply(steps)
-    again = Cursor.decode(cursor.encode())
-    assert again.encode() == cursor.encode()
+    decoded = Cursor.decode(cursor.encode())
+    assert decoded.encode() == cursor.encode()
     for _, attempt, rank, _ in steps:
-        assert again.is_finished(attempt) == cursor.is_finished(attempt)
-        assert again.offset(attempt, rank) == cursor.offset(attempt, rank)
+        assert decoded.is_finished(attempt) == cursor.is_finished(attempt)
+        assert decoded.offset(attempt, rank) == cursor.offset(attempt, rank)
 
 
-def test_the_text_is_stable_and_small() -> None:
+def test_encoding_is_stable_and_compact() -> None:
     cursor = Cursor()
     for item in range(10_000):
         if item != 5_000:
@@ -47,7 +47,7 @@ def test_the_text_is_stable_and_small() -> None:
     assert cursor.encode() == "roll/1=0-4999,5001-9999;train/0/2/5@81920"
 
 
-def test_finishing_an_attempt_covers_those_before_it() -> None:
+def test_finishing_an_attempt_also_finishes_earlier_attempts() -> None:
     cursor = Cursor()
     cursor.advance(AttemptId(0, "a", 0, 2), 0, 7)
     cursor.finish(AttemptId(0, "a", 0, 2))
@@ -56,7 +56,7 @@ def test_finishing_an_attempt_covers_those_before_it() -> None:
 
 
 @given(st.text(max_size=40) | st.text("ab/=-,@;0123456789", max_size=40))
-def test_any_other_text_is_refused_not_a_crash(text: str) -> None:
+def test_any_string_is_decoded_or_rejected(text: str) -> None:
     try:
         cursor = Cursor.decode(text)
     except Refusal as refusal:
@@ -66,6 +66,6 @@ def test_any_other_text_is_refused_not_a_crash(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["a/1=0-999999999", "a/1=5-3", "a/1=", "a/1=1-2-3", "A/1=0", "a/0/1/0@-5"])
-def test_a_text_that_would_cost_much_is_refused(text: str) -> None:
+def test_malformed_or_oversized_cursor_is_rejected(text: str) -> None:
     with pytest.raises(Refusal):
         Cursor.decode(text)

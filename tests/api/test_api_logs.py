@@ -1,4 +1,4 @@
-"""Logs over replicas, attempts and items: each byte once, in order, whatever happens in between."""
+"""Tests that log streams deliver each byte exactly once and in order, across replicas, attempts and items."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ Key = tuple[str, int, int, int]
 
 
 def run(engine: ScriptedEngine, attempt: AttemptId, data: bytes = b"", *, ranks: int = 1, ended: bool = True) -> None:
-    """An attempt in the story, with the same log for each rank, and its end."""
+    """Add an attempt to the event log, write `data` to each rank's log, and optionally end the attempt."""
     engine.attempt_event("ItemAdmitted", attempt)
     for rank in range(ranks):
-        engine.logs.grow(attempt, rank, data)
+        engine.logs.append(attempt, rank, data)
     if ended:
         engine.attempt_event("AttemptEnded", attempt)
 
 
 class Reader:
-    """Checks order and gaps while it collects."""
+    """A log collector that fails on gaps, duplicates and reordering."""
 
     def __init__(self) -> None:
         self.data: dict[Key, bytes] = defaultdict(bytes)
@@ -73,25 +73,25 @@ async def engine(tmp_path: Path) -> AsyncIterator[ScriptedEngine]:
     await engine.logs.close()
 
 
-# ------------------------------------------------------------------------------------------------------- what is past
+# -------------------------------------------------------------------------------------------------------- existing logs
 
 
-async def test_all_replicas_attempts_and_items_from_the_beginning(engine: ScriptedEngine) -> None:
+async def test_reads_all_replicas_attempts_and_items(engine: ScriptedEngine) -> None:
     engine.add_task(1, "prep")
     engine.add_task(1, "train", items=2, replicas=3)
     run(engine, AttemptId(1, "prep", 0, 1), b"one\n")
     run(engine, AttemptId(1, "train", 0, 1), b"first\ntry\n", ranks=3)
     run(engine, AttemptId(1, "train", 1, 1), b"other\n", ranks=3)
     run(engine, AttemptId(1, "train", 0, 2), b"second\n", ranks=3)
-    found = await Reader().read(engine, LogQuery(workflow=1, follow=False))
-    assert found.data[("prep", 0, 1, 0)] == b"one\n"
-    assert {key[2:]: data for key, data in found.data.items() if key[:2] == ("train", 0)} == {
+    reader = await Reader().read(engine, LogQuery(workflow=1, follow=False))
+    assert reader.data[("prep", 0, 1, 0)] == b"one\n"
+    assert {key[2:]: data for key, data in reader.data.items() if key[:2] == ("train", 0)} == {
         **{(1, rank): b"first\ntry\n" for rank in range(3)},
         **{(2, rank): b"second\n" for rank in range(3)},
     }
-    assert found.data[("train", 1, 1, 2)] == b"other\n"
-    item_0 = [key[2] for key in found.order if key[:2] == ("train", 0)]
-    assert item_0 == sorted(item_0)  # attempts one after the other
+    assert reader.data[("train", 1, 1, 2)] == b"other\n"
+    item_0 = [key[2] for key in reader.order if key[:2] == ("train", 0)]
+    assert item_0 == sorted(item_0)  # attempts are not interleaved
 
 
 @pytest.mark.parametrize(
@@ -107,27 +107,29 @@ async def test_all_replicas_attempts_and_items_from_the_beginning(engine: Script
         ({"task": "a", "ranks": (1,)}, set()),
     ],
 )
-async def test_only_what_was_asked_for(engine: ScriptedEngine, query: dict[str, object], expected: set[Key]) -> None:
+async def test_query_filters_by_task_item_attempt_and_rank(
+    engine: ScriptedEngine, query: dict[str, object], expected: set[Key]
+) -> None:
     engine.add_task(1, "a")
     engine.add_task(1, "b", items=2, replicas=2)
     run(engine, AttemptId(1, "a", 0, 1), b"a\n")
     for item, attempt in ((0, 1), (1, 1), (0, 2)):
         run(engine, AttemptId(1, "b", item, attempt), b"b\n", ranks=2)
-    found = await Reader().read(engine, LogQuery(workflow=1, follow=False, **query))  # type: ignore[arg-type]
-    assert set(found.data) == expected
+    reader = await Reader().read(engine, LogQuery(workflow=1, follow=False, **query))  # type: ignore[arg-type]
+    assert set(reader.data) == expected
 
 
-async def test_what_does_not_exist_is_refused(engine: ScriptedEngine) -> None:
+async def test_invalid_query_is_rejected(engine: ScriptedEngine) -> None:
     engine.add_task(1, "a")
     for query, field in ((LogQuery(workflow=1, task="z"), "task"), (LogQuery(workflow=1, item=0), "item")):
-        with pytest.raises(Refusal) as refusal:
+        with pytest.raises(Refusal) as raised:
             await Reader().read(engine, query)
-        assert refusal.value.field == field
+        assert raised.value.field == field
     with pytest.raises(Refusal):
         await Reader().read(engine, LogQuery(workflow=1, cursor="nonsense"))
 
 
-async def test_the_end_of_each_log_alone(engine: ScriptedEngine) -> None:
+async def test_negative_offset_reads_the_tail_of_each_log(engine: ScriptedEngine) -> None:
     engine.add_task(1, "a", replicas=2)
     run(engine, AttemptId(1, "a", 0, 1), b"0123456789\n", ranks=2)
     async with logs.follow(engine, LogQuery(workflow=1, offset=-4, follow=False), LIMITS) as batches:
@@ -135,48 +137,48 @@ async def test_the_end_of_each_log_alone(engine: ScriptedEngine) -> None:
     assert [(line.offset, line.data) for line in lines] == [(7, b"789\n")] * 2
 
 
-async def test_what_was_written_since(engine: ScriptedEngine) -> None:
-    """Begins with the line that was being written then, however little of it followed; resumed, not again."""
+async def test_since_skips_older_lines(engine: ScriptedEngine) -> None:
+    """Output starts with the whole line that was in progress at the timestamp. Resuming does not repeat that line."""
     engine.add_task(1, "a", replicas=4)
     old, gang = AttemptId(1, "a", 0, 1), AttemptId(1, "a", 0, 2)
     run(engine, old, b"old\n", ranks=4)
     run(engine, gang, b"old\nhalf ", ranks=4)
     for attempt, ranks in ((old, range(4)), (gang, (3,))):
         for rank in ranks:
-            engine.logs.age(attempt, rank, 1_000_000)
+            engine.logs.set_mtime(attempt, rank, 1_000_000)
     for rank in range(3):
-        engine.logs.note(gang, rank, 2_000_000)
-    engine.logs.grow(gang, 0, b"a line\nnew\n")
-    engine.logs.grow(gang, 1, b"\n")
+        engine.logs.add_timestamp(gang, rank, 2_000_000)
+    engine.logs.append(gang, 0, b"a line\nnew\n")
+    engine.logs.append(gang, 1, b"\n")
     engine.logs.drop(gang, 2, 2, 9)
-    engine.logs.grow(gang, 2, b"behind a gap\n")
+    engine.logs.append(gang, 2, b"behind a gap\n")
     query = LogQuery(workflow=1, since_at_ms=2_000_000, follow=False)
     async with logs.follow(engine, query, LIMITS) as batches:
-        given = [batch async for batch in batches]
-    assert sorted((line.attempt, line.rank, line.offset, line.data) for batch in given for line in batch.lines) == [
+        received = [batch async for batch in batches]
+    assert sorted((line.attempt, line.rank, line.offset, line.data) for batch in received for line in batch.lines) == [
         (2, 0, 4, b"half a line\nnew\n"),
         (2, 1, 4, b"half \n"),
         (2, 2, 9, b"behind a gap\n"),
     ]
-    resumed = msgspec.structs.replace(query, cursor=given[-1].cursor)
+    resumed = msgspec.structs.replace(query, cursor=received[-1].cursor)
     async with logs.follow(engine, resumed, LIMITS) as batches:
         assert [batch async for batch in batches] == []
-    with pytest.raises(Refusal, match="instead of an offset"):
+    with pytest.raises(Refusal, match="cannot be combined with offset"):
         await Reader().read(engine, msgspec.structs.replace(query, offset=3))
 
 
-async def test_long_lines_and_missing_newlines_come_in_pieces(engine: ScriptedEngine) -> None:
+async def test_long_and_unterminated_lines_are_split_into_chunks(engine: ScriptedEngine) -> None:
     limits = ApiLimits(log_chunk_bytes=10)
     engine.add_task(1, "a")
     data = b"short\n" + b"x" * 35 + b"\n\n\xff\xfe\x00 no newline"
     run(engine, AttemptId(1, "a", 0, 1), data)
-    found = await Reader().read(engine, LogQuery(workflow=1, follow=False), limits)
-    assert found.data[("a", 0, 1, 0)] == data
-    assert found.sizes[0] == len(b"short\n")  # whole lines where there are any
-    assert max(found.sizes) <= 10
+    reader = await Reader().read(engine, LogQuery(workflow=1, follow=False), limits)
+    assert reader.data[("a", 0, 1, 0)] == data
+    assert reader.sizes[0] == len(b"short\n")  # chunks end at a line break where possible
+    assert max(reader.sizes) <= 10
 
 
-async def test_what_was_given_back_to_the_disk_is_said(engine: ScriptedEngine) -> None:
+async def test_truncated_bytes_are_reported(engine: ScriptedEngine) -> None:
     engine.add_task(1, "a")
     attempt = AttemptId(1, "a", 0, 1)
     run(engine, attempt, b"first\nhalf a lost\nrow\nlast\n")
@@ -193,8 +195,8 @@ async def test_what_was_given_back_to_the_disk_is_said(engine: ScriptedEngine) -
 async def test_a_task_that_never_started_has_no_lines(engine: ScriptedEngine) -> None:
     engine.add_task(1, "a")
     assert not (await Reader().read(engine, LogQuery(workflow=1, follow=False))).data
-    piece = await logs.read(engine, LogQuery(workflow=1, task="a", item=0), 0, 100, LIMITS)
-    assert (piece.attempt, piece.data, piece.eof) == (0, b"", True)
+    chunk = await logs.read(engine, LogQuery(workflow=1, task="a", item=0), 0, 100, LIMITS)
+    assert (chunk.attempt, chunk.data, chunk.eof) == (0, b"", True)
 
 
 # ----------------------------------------------------------------------------------------------------------- following
@@ -202,28 +204,28 @@ async def test_a_task_that_never_started_has_no_lines(engine: ScriptedEngine) ->
 
 async def test_follows_until_the_workflow_has_ended(engine: ScriptedEngine) -> None:
     engine.add_task(1, "a", replicas=2)
-    attempt, found = AttemptId(1, "a", 0, 1), Reader()
+    attempt, reader = AttemptId(1, "a", 0, 1), Reader()
     run(engine, attempt, b"1\n", ranks=2, ended=False)
     async with logs.follow(engine, LogQuery(workflow=1), LIMITS) as batches:
-        await found.until(batches, lambda: len(found.data) == 2)
-        engine.logs.grow(attempt, 1, b"2\n3")
-        await found.until(batches, lambda: found.data[("a", 0, 1, 1)].startswith(b"1\n2\n"))
-        engine.logs.grow(attempt, 1, b"3\nlast")
+        await reader.until(batches, lambda: len(reader.data) == 2)
+        engine.logs.append(attempt, 1, b"2\n3")
+        await reader.until(batches, lambda: reader.data[("a", 0, 1, 1)].startswith(b"1\n2\n"))
+        engine.logs.append(attempt, 1, b"3\nlast")
         engine.attempt_event("AttemptEnded", attempt)
         engine.commit({"kind": "WorkflowEnded", "workflow": 1})
         async for batch in batches:
-            found.take(batch)
-    assert found.data == {("a", 0, 1, 0): b"1\n", ("a", 0, 1, 1): b"1\n2\n33\nlast"}
+            reader.take(batch)
+    assert reader.data == {("a", 0, 1, 0): b"1\n", ("a", 0, 1, 1): b"1\n2\n33\nlast"}
     assert engine.watchers_count == 0
 
 
-async def test_an_unfinished_line_is_given_after_a_while(engine: ScriptedEngine) -> None:
+async def test_partial_line_is_sent_after_a_delay(engine: ScriptedEngine) -> None:
     engine.add_task(1, "a")
-    attempt, found = AttemptId(1, "a", 0, 1), Reader()
+    attempt, reader = AttemptId(1, "a", 0, 1), Reader()
     run(engine, attempt, b"50 %", ended=False)
     async with logs.follow(engine, LogQuery(workflow=1), ApiLimits(log_partial_ms=1)) as batches:
-        await found.until(batches, lambda: bool(found.data))
-    assert found.data[("a", 0, 1, 0)] == b"50 %"
+        await reader.until(batches, lambda: bool(reader.data))
+    assert reader.data[("a", 0, 1, 0)] == b"50 %"
 
 
 @pytest.mark.parametrize(
@@ -237,25 +239,25 @@ async def test_an_unfinished_line_is_given_after_a_while(engine: ScriptedEngine)
         (LogQuery(workflow=1, task="a", item=0, attempt=1), None),
     ],
 )
-async def test_ends_with_what_was_asked_for(
+async def test_stream_ends_when_the_selected_task_item_or_attempt_ends(
     engine: ScriptedEngine, query: LogQuery, last: dict[str, object] | None
 ) -> None:
     engine.add_task(1, "a")
-    attempt, found = AttemptId(1, "a", 0, 1), Reader()
+    attempt, reader = AttemptId(1, "a", 0, 1), Reader()
     run(engine, attempt, b"1\n", ended=False)
     async with logs.follow(engine, query, LIMITS) as batches:
-        await found.until(batches, lambda: bool(found.data))
+        await reader.until(batches, lambda: bool(reader.data))
         await engine.watching.wait()
         engine.attempt_event("AttemptEnded", attempt)
         if last is not None:
             engine.commit(last)
         async for batch in batches:
-            found.take(batch)
-    assert found.data == {("a", 0, 1, 0): b"1\n"}
+            reader.take(batch)
+    assert reader.data == {("a", 0, 1, 0): b"1\n"}
 
 
-async def test_what_had_ended_before_needs_no_event_to_end(engine: ScriptedEngine) -> None:
-    """The workflow goes on without a word: nothing would wake a reader that waited for one."""
+async def test_stream_of_finished_work_ends_without_a_new_event(engine: ScriptedEngine) -> None:
+    """The workflow keeps running but emits no events, so a reader that waited for an event would hang."""
     engine.add_task(1, "done", ended_at_ms=5)
     engine.add_task(1, "items", items=2)
     engine.item_pages[(1, "items")][1] = msgspec.structs.replace(engine.item_pages[(1, "items")][1], state="failed")
@@ -269,57 +271,57 @@ async def test_what_had_ended_before_needs_no_event_to_end(engine: ScriptedEngin
         assert len((await Reader().read(engine, query)).data) == 1
 
 
-async def test_a_progress_bar_is_given_while_it_is_drawn(engine: ScriptedEngine) -> None:
-    """Without waiting for the end of its line, or for a pause."""
+async def test_progress_bar_updates_are_sent_immediately(engine: ScriptedEngine) -> None:
+    """A carriage return flushes the output without waiting for a newline or a pause."""
     engine.add_task(1, "a")
-    found = Reader()
+    reader = Reader()
     run(engine, AttemptId(1, "a", 0, 1), b"\r10%\r20%\r30", ended=False)
     async with logs.follow(engine, LogQuery(workflow=1), ApiLimits(log_partial_ms=3_600_000)) as batches:
-        await found.until(batches, lambda: bool(found.data))
-    assert found.data["a", 0, 1, 0] == b"\r10%\r20%\r"
+        await reader.until(batches, lambda: bool(reader.data))
+    assert reader.data["a", 0, 1, 0] == b"\r10%\r20%\r"
 
 
 async def test_a_retry_is_followed_into_the_next_attempt(engine: ScriptedEngine) -> None:
     engine.add_task(1, "a")
-    found = Reader()
+    reader = Reader()
     run(engine, AttemptId(1, "a", 0, 1), b"bad\n", ended=False)
     async with logs.follow(engine, LogQuery(workflow=1, task="a"), LIMITS) as batches:
-        await found.until(batches, lambda: bool(found.data))
-        engine.logs.grow(AttemptId(1, "a", 0, 1), 0, b"its last words")  # comes before anything of the next
+        await reader.until(batches, lambda: bool(reader.data))
+        engine.logs.append(AttemptId(1, "a", 0, 1), 0, b"its last words")  # must precede the next attempt's output
         engine.attempt_event("AttemptEnded", AttemptId(1, "a", 0, 1))
         run(engine, AttemptId(1, "a", 0, 2), b"good\n", ended=False)
-        await found.until(batches, lambda: ("a", 0, 2, 0) in found.data)
-    assert found.order == [("a", 0, 1, 0), ("a", 0, 1, 0), ("a", 0, 2, 0)]
+        await reader.until(batches, lambda: ("a", 0, 2, 0) in reader.data)
+    assert reader.order == [("a", 0, 1, 0), ("a", 0, 1, 0), ("a", 0, 2, 0)]
 
 
 async def test_a_gap_in_the_events_loses_no_line(engine: ScriptedEngine) -> None:
     engine.add_task(1, "a", items=2)
-    found = Reader()
+    reader = Reader()
     run(engine, AttemptId(1, "a", 0, 1), b"0\n", ended=False)
     async with logs.follow(engine, LogQuery(workflow=1), LIMITS) as batches:
         await engine.watching.wait()
         engine.gap_before = len(engine.commits) + 2
         run(engine, AttemptId(1, "a", 1, 1), b"1\n")
-        await found.until(batches, lambda: len(found.data) == 2)
-    assert found.data[("a", 1, 1, 0)] == b"1\n"
+        await reader.until(batches, lambda: len(reader.data) == 2)
+    assert reader.data[("a", 1, 1, 0)] == b"1\n"
 
 
-async def test_few_readers_at_once_still_read_everything(engine: ScriptedEngine) -> None:
+async def test_low_concurrency_limit_still_reads_all_logs(engine: ScriptedEngine) -> None:
     limits = ApiLimits(log_streams_count=2, log_buffer_count=1, log_chunk_bytes=64)
     engine.add_task(1, "a", items=50, replicas=2)
     for item in range(50):
         for attempt in (1, 2):
             run(engine, AttemptId(1, "a", item, attempt), b"line\n" * 20, ranks=2)
-    found = await Reader().read(engine, LogQuery(workflow=1, follow=False), limits)
-    assert len(found.data) == 200
-    assert set(found.data.values()) == {b"line\n" * 20}
-    with pytest.raises(Refusal) as refusal:
+    reader = await Reader().read(engine, LogQuery(workflow=1, follow=False), limits)
+    assert len(reader.data) == 200
+    assert set(reader.data.values()) == {b"line\n" * 20}
+    with pytest.raises(Refusal) as raised:
         await Reader().read(engine, LogQuery(workflow=1, follow=False), ApiLimits(log_backlog_count=10))
-    assert refusal.value.field == "limits.log_backlog_count"
+    assert raised.value.field == "limits.log_backlog_count"
 
 
-async def test_a_reader_that_stops_reading_stops_the_reading(engine: ScriptedEngine) -> None:
-    """A follower buffers no more than its limit, however much there is."""
+async def test_stalled_reader_applies_backpressure(engine: ScriptedEngine) -> None:
+    """The server buffers no more than its limit, regardless of the log's size."""
     limits = ApiLimits(log_buffer_count=2, log_chunk_bytes=10)
     engine.add_task(1, "a")
     run(engine, AttemptId(1, "a", 0, 1), b"123456789\n" * 1_000, ended=False)
@@ -335,8 +337,8 @@ async def test_a_reader_that_stops_reading_stops_the_reading(engine: ScriptedEng
 
 
 @pytest.mark.parametrize("seed", range(20))
-async def test_resuming_anywhere_neither_loses_nor_repeats(engine: ScriptedEngine, seed: int) -> None:
-    """A reader that is cut off at random places, while logs grow and attempts come and go."""
+async def test_resuming_neither_loses_nor_repeats_output(engine: ScriptedEngine, seed: int) -> None:
+    """The reader disconnects at random points while logs grow and attempts start and end."""
     rng = random.Random(seed)
     limits = ApiLimits(
         log_chunk_bytes=16, log_buffer_count=rng.choice([1, 4]), log_streams_count=rng.choice([1, 3, 99])
@@ -344,7 +346,7 @@ async def test_resuming_anywhere_neither_loses_nor_repeats(engine: ScriptedEngin
     engine.add_task(1, "a", items=3, replicas=2)
     written: dict[Key, bytes] = {}
     live: dict[int, int] = {}
-    found = Reader()
+    reader = Reader()
 
     def act() -> None:
         item = rng.randrange(3)
@@ -352,10 +354,10 @@ async def test_resuming_anywhere_neither_loses_nor_repeats(engine: ScriptedEngin
             live[item] = max((key[2] for key in written if key[1] == item), default=0) + 1
             engine.attempt_event("ItemAdmitted", AttemptId(1, "a", item, live[item]))
         attempt, rank = AttemptId(1, "a", item, live[item]), rng.randrange(2)
-        for each in range(2):
-            written.setdefault(("a", item, live[item], each), b"")
+        for replica in range(2):
+            written.setdefault(("a", item, live[item], replica), b"")
         data = rng.choice([b"x\n", b"long line\n" * 4, b"half a line", b"y" * 40])
-        engine.logs.grow(attempt, rank, data)
+        engine.logs.append(attempt, rank, data)
         written[("a", item, live[item], rank)] += data
         if rng.random() < 0.3:
             engine.attempt_event("AttemptEnded", attempt)
@@ -364,18 +366,18 @@ async def test_resuming_anywhere_neither_loses_nor_repeats(engine: ScriptedEngin
     for _ in range(12):
         for _ in range(rng.randrange(6)):
             act()
-        query = LogQuery(workflow=1, follow=False, cursor=found.cursor)
+        query = LogQuery(workflow=1, follow=False, cursor=reader.cursor)
         async with logs.follow(engine, query, limits) as batches:
             for _ in range(rng.randrange(8)):
                 async for batch in batches:
-                    found.take(batch)
+                    reader.take(batch)
                     break
-    await found.read(engine, LogQuery(workflow=1, follow=False, cursor=found.cursor), limits)
-    assert dict(found.data) == {key: data for key, data in written.items() if data}
+    await reader.read(engine, LogQuery(workflow=1, follow=False, cursor=reader.cursor), limits)
+    assert dict(reader.data) == {key: data for key, data in written.items() if data}
 
 
-async def test_over_the_wire_with_reconnects(tmp_path: Path) -> None:
-    engine, found = ScriptedEngine(tmp_path), Reader()
+async def test_client_follows_logs_across_a_restart(tmp_path: Path) -> None:
+    engine, reader = ScriptedEngine(tmp_path), Reader()
     engine.add()
     engine.add_task(1, "a")
     attempt = AttemptId(1, "a", 0, 1)
@@ -383,16 +385,16 @@ async def test_over_the_wire_with_reconnects(tmp_path: Path) -> None:
     async with served(tmp_path, engine=engine) as server:
         client = await Client.connect(server.unix)
         batches = client.follow_log("hello", "a")
-        await found.until(batches, lambda: bool(found.data))
-    engine.logs.grow(attempt, 0, b"while away\n")
+        await reader.until(batches, lambda: bool(reader.data))
+    engine.logs.append(attempt, 0, b"while away\n")
     async with served(tmp_path, engine=engine), client, aclosing(batches):
-        await found.until(batches, lambda: len(found.data[("a", 0, 1, 0)]) > 3)
+        await reader.until(batches, lambda: len(reader.data[("a", 0, 1, 0)]) > 3)
         assert (await client.read_log("hello", "a", offset=2, limit_bytes=5)).data == b"while"
         assert (await client.read_log("hello", "a", offset=-5)).data == b"away\n"
-        with pytest.raises(Refusal) as refusal:
+        with pytest.raises(Refusal) as raised:
             await client.read_log("hello", "a", attempt=7)
-        assert refusal.value.code == "not_found"
-        with pytest.raises(Refusal) as refusal:
+        assert raised.value.code == "not_found"
+        with pytest.raises(Refusal) as raised:
             await client.read_log("hello", "a", limit_bytes=1 << 30)
-        assert refusal.value.field == "limits.log_read_bytes"
-    assert found.data == {("a", 0, 1, 0): b"1\nwhile away\n"}
+        assert raised.value.field == "limits.log_read_bytes"
+    assert reader.data == {("a", 0, 1, 0): b"1\nwhile away\n"}

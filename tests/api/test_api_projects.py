@@ -1,4 +1,4 @@
-"""What a project may use of the cluster is checked when a workflow is submitted, and when a mended one is."""
+"""Tests that a project's access to volumes, secrets and templates is checked on submit and on retry."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ PATHS = st.lists(LEVEL, min_size=1, max_size=3).map("/".join).filter(PROJECT.ful
         ("Team_1/x.y", "team-1-x-y---baf314102fe9cf43"),
     ],
 )
-def test_a_project_has_a_name_that_kubernetes_takes(project: str, name: str) -> None:
+def test_project_maps_to_a_valid_kubernetes_name(project: str, name: str) -> None:
     assert tenant_name(project) == name
 
 
 @given(st.lists(PATHS, min_size=2, max_size=30, unique=True))
-def test_no_two_projects_have_the_same_name(projects: list[str]) -> None:
+def test_distinct_projects_map_to_distinct_names(projects: list[str]) -> None:
     names = {tenant_name(project) for project in projects}
     assert len(names) == len(projects)
     for name in (*names, tenant_name("x" * 200)):
@@ -55,13 +55,13 @@ def test_claims_are_allowed_by_name(claim: str, is_allowed: bool) -> None:
     if is_allowed:
         check_claims([claim], "a/b", allowed)
         return
-    with pytest.raises(Refusal, match=r"the project a/b may not use .*: it may use datasets, a--b\.\*, tmp-\*"):
+    with pytest.raises(Refusal, match=r"project a/b may not use .* \(allowed: datasets, a--b\.\*, tmp-\*\)"):
         check_claims([claim], "a/b", allowed)
 
 
 @pytest.mark.anyio
-async def test_a_template_says_where_its_tasks_run(tmp_path: Path) -> None:
-    """The scheduler sees it as if the task had asked for that. Who may not use it is told which there are."""
+async def test_template_adds_placement_constraints(tmp_path: Path) -> None:
+    """The constraints are merged into the task's resources. Errors list only the templates open to the project."""
     offers = {"rdma": Offer(("research",), (("pool", "ib"),), ("ib",)), "plain": Offer(), "secret": Offer(("x",))}
     task = {
         "run": "true",
@@ -70,17 +70,19 @@ async def test_a_template_says_where_its_tasks_run(tmp_path: Path) -> None:
     }
     source = json.dumps({"params": {"how": "rdma"}, "tasks": {"a": task, "b": {"run": "true"}}}).encode()
     capabilities = Capabilities(templates=offers)
-    async with served(tmp_path, capabilities=capabilities) as found, found.client() as client:
+    async with served(tmp_path, capabilities=capabilities) as daemon, daemon.client() as client:
         await client.submit(source, project="research/llm")
-        command = found.engine.asked[-1]
+        command = daemon.engine.commands[-1]
         assert isinstance(command, Submit)
         first, second = command.spec.tasks
         assert first.resources == Resources(node_labels=(("pool", "ib"), ("zone", "a")), tolerate=("ib", "spot"))
         assert second.resources == Resources()
         assert command.spec_digest == sha256(msgspec.msgpack.encode(command.spec)).hexdigest()
-        with pytest.raises(Refusal, match="there is no template rdma for the project ops: there are plain"):
+        with pytest.raises(Refusal, match=r"template rdma not found for project ops \(available templates: plain\)"):
             await client.submit(source, project="ops")
-        with pytest.raises(Refusal, match="there is no template rmda for the project research: there are plain, rdma"):
+        with pytest.raises(
+            Refusal, match=r"template rmda not found for project research \(available templates: plain, rdma\)"
+        ):
             await client.submit(source, project="research", params={"how": "rmda"})
 
 
@@ -90,19 +92,19 @@ def document(claim: str = "mine.data", secret: str = "mine.key") -> bytes:
 
 
 @pytest.mark.anyio
-async def test_volumes_and_secrets_of_another_project_are_refused(tmp_path: Path) -> None:
+async def test_volumes_and_secrets_of_another_project_are_rejected(tmp_path: Path) -> None:
     capabilities = Capabilities(claims=("{tenant}.data",), secrets=("{tenant}.*",))
-    async with served(tmp_path, capabilities=capabilities) as found, found.client() as client:
+    async with served(tmp_path, capabilities=capabilities) as daemon, daemon.client() as client:
         await client.submit(document("mine.data"), project="mine")
-        found.engine.add("old", "mine")
+        daemon.engine.add("old", "mine")
         for call in (
             client.submit(document("yours.data"), project="mine"),
             client.submit(document("mine.data"), project="yours"),
             client.retry("old", document=Submission(source=document("yours.data"))),
             client.preview_retry("old", document=Submission(source=document("yours.data"))),
         ):
-            with pytest.raises(Refusal, match="may not use the volume claim") as refusal:
+            with pytest.raises(Refusal, match="may not use the volume claim") as raised:
                 await call
-            assert refusal.value.code == "forbidden"
-        with pytest.raises(Refusal, match="the project mine may not use the secret yours"):
+            assert raised.value.code == "forbidden"
+        with pytest.raises(Refusal, match="project mine may not use the secret yours"):
             await client.submit(document(secret="yours.key"), project="mine")

@@ -1,4 +1,4 @@
-"""The committed protobuf code is what its .proto files generate."""
+"""Tests that the committed protobuf code matches the .proto files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Text to mapping: YAML 1.2 scalars, JSON, positions, hostile texts."""
+"""Tests for parsing workflow files: YAML 1.2 scalars, JSON, error positions and malicious input."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def mapping(text: str) -> Any:
     return parsed.mapping
 
 
-def fault(data: str | bytes, filename: str = "a.yaml", **limits: int) -> str:
+def first_error(data: str | bytes, filename: str = "a.yaml", **limits: int) -> str:
     compiled = compile_source(
         data if isinstance(data, bytes) else data.encode(), filename, limits=DocumentLimits(**limits)
     )
@@ -75,71 +75,71 @@ def fault(data: str | bytes, filename: str = "a.yaml", **limits: int) -> str:
     ],
 )
 def test_scalars_follow_yaml_1_2(scalar: str, value: Any) -> None:
-    found = mapping(f"k: {scalar}\n")["k"]
-    assert (found, type(found)) == (value, type(value))
+    result = mapping(f"k: {scalar}\n")["k"]
+    assert (result, type(result)) == (value, type(value))
 
 
-def test_infinities_and_nan_are_numbers_that_the_validator_refuses() -> None:
+def test_infinity_and_nan_parse_but_fail_validation() -> None:
     assert mapping("k: -.inf")["k"] == float("-inf")
-    assert "finite" in fault("params: {p: .nan}\ntasks: {a: {run: x}}")
+    assert "finite" in first_error("params: {p: .nan}\ntasks: {a: {run: x}}")
 
 
-def test_keys_are_text() -> None:
+def test_keys_are_strings() -> None:
     assert mapping("no: 1\n5: 2\ntrue: 3\nnull: 4\n") == {"no": 1, "5": 2, "true": 3, "null": 4}
 
 
 def test_aliases_share_and_block_scalars_keep_their_lines() -> None:
-    found = mapping("a: &x [1, {b: &y 2}]\nc: *x\nd: *y\ne: |\n  one\n  two\nf: >-\n  one\n  two\n")
-    assert found["c"] is found["a"]
-    assert (found["d"], found["e"], found["f"]) == (2, "one\ntwo\n", "one two")
+    result = mapping("a: &x [1, {b: &y 2}]\nc: *x\nd: *y\ne: |\n  one\n  two\nf: >-\n  one\n  two\n")
+    assert result["c"] is result["a"]
+    assert (result["d"], result["e"], result["f"]) == (2, "one\ntwo\n", "one two")
 
 
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("a: [1", "1:6 not YAML"),
-        ("a: {b: 1", "1:9 not YAML"),
-        ("a: 'x", "not YAML: found unexpected end"),
-        ("a:\n\tb: 1", "2:1 not YAML: a tab"),
-        ("a: @x", "1:4 not YAML"),
+        ("a: [1", "1:6 invalid YAML"),
+        ("a: {b: 1", "1:9 invalid YAML"),
+        ("a: 'x", "invalid YAML: found unexpected end"),
+        ("a:\n\tb: 1", "2:1 invalid YAML: tabs"),
+        ("a: @x", "1:4 invalid YAML"),
         ("a: \x07", "the character \\x07 is not allowed"),
         ("é: [é, \x07", "1:8 the character"),
-        ("a: 1\n--- \nb: 2", "2:1 a file holds one document"),
-        ("? [x]\n: 1", "a key must be text"),
-        ("&a [*a]", "1:5 `*a` stands inside the value it names"),
-        ("a: *b", "1:4 no anchor `&b`"),
-        ("a: !!python/object:os.system x", "1:4 tags are not read"),
-        ("a: !x {b: 1}", "1:4 tags are not read"),
-        ("", "1:1 expected a map with `tasks`, got nothing"),
+        ("a: 1\n--- \nb: 2", "2:1 found a second YAML document"),
+        ("? [x]\n: 1", "a key must be a string"),
+        ("&a [*a]", "1:5 alias `*a` refers to a value that contains it"),
+        ("a: *b", "1:4 undefined anchor `&b`"),
+        ("a: !!python/object:os.system x", "1:4 this YAML tag is not supported"),
+        ("a: !x {b: 1}", "1:4 this YAML tag is not supported"),
+        ("", "1:1 expected a map with `tasks`, got no value"),
         ("- a", "1:1 expected a map with `tasks`, got a list"),
-        ("tasks: {a: {run: x}, a: {run: y}}", "1:22 the key `a` stands twice"),
+        ("tasks: {a: {run: x}, a: {run: y}}", "1:22 duplicate key `a`"),
     ],
 )
-def test_what_cannot_be_read_is_one_fault_at_its_place(text: str, expected: str) -> None:
-    assert expected in fault(text)
+def test_parse_errors_report_their_position(text: str, expected: str) -> None:
+    assert expected in first_error(text)
 
 
-def test_text_that_is_not_utf8() -> None:
-    assert fault(b"name: a\nx: \xff") == "2:4 the text is not UTF-8"
+def test_invalid_utf8_is_rejected() -> None:
+    assert first_error(b"name: a\nx: \xff") == "2:4 the file is not valid UTF-8"
 
 
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ('{"tasks": {"a": {"run": "x"}', "1:28 not JSON: the text ends too early"),
+        ('{"tasks": {"a": {"run": "x"}', "1:28 invalid JSON: unexpected end of file"),
         ('{"tasks": \n tru}', "2:"),
-        ('{"é": 1,}', "not JSON"),
-        ('{"tasks": {"a": {"run": "x"}, "a": {"run": "y"}}}', "1:31 the key `a` stands twice"),
+        ('{"é": 1,}', "invalid JSON"),
+        ('{"tasks": {"a": {"run": "x"}, "a": {"run": "y"}}}', "1:31 duplicate key `a`"),
         ('{"tasks": {"a": {"run": "x", "timeout": 5}}}', "1:41 expected a duration"),
-        ('{"tasks": {"a": {"run": "\\u0022 ${{ params.x }}"}}}', "1:37 unknown param `x`"),
-        ('{"tasks": {"a": {"run": "\\ud800"}}}', "not JSON"),
+        ('{"tasks": {"a": {"run": "\\u0022 ${{ params.x }}"}}}', "1:37 unknown parameter `x`"),
+        ('{"tasks": {"a": {"run": "\\ud800"}}}', "invalid JSON"),
     ],
 )
-def test_json_faults(text: str, expected: str) -> None:
-    assert expected in fault(text, "a.json")
+def test_json_errors(text: str, expected: str) -> None:
+    assert expected in first_error(text, "a.json")
 
 
-def test_the_format_is_found_out() -> None:
+def test_format_is_detected() -> None:
     as_json = b'\xef\xbb\xbf  {"tasks": {"a": {"run": "x"}}}'
     flow = b"{tasks: {a: {run: x}}}"
     block = b"tasks:\n  a: {run: x}\n"
@@ -150,7 +150,7 @@ def test_the_format_is_found_out() -> None:
     assert compile_source(as_json.removeprefix(b"\xef\xbb\xbf"), "a.yaml").spec is not None
 
 
-def test_a_document_is_named_after_its_file() -> None:
+def test_workflow_name_defaults_to_the_filename() -> None:
     names = {
         "": "workflow",
         "x/My Run.v2.yaml": "my-run-v2",
@@ -164,8 +164,8 @@ def test_a_document_is_named_after_its_file() -> None:
     assert spec is not None and spec.name == "train"
 
 
-def test_a_number_where_a_text_is_wanted_stays_as_it_is_written() -> None:
-    """A version is not shortened, an account keeps its zeros; also what comes from the defaults."""
+def test_number_in_a_string_field_keeps_its_spelling() -> None:
+    """Versions keep trailing zeros and account numbers keep leading zeros, including in `defaults`."""
     text = """
 defaults: {env: {PYTHON: 3.10}}
 tasks:
@@ -178,19 +178,19 @@ tasks:
     assert spec.tasks[0].env == env
 
 
-def test_a_script_of_a_web_form_loses_its_carriage_returns() -> None:
+def test_crlf_in_a_script_is_normalized() -> None:
     spec = compile_source(b'{"tasks": {"a": {"run": "if true; then\\r\\n  echo ${{ 1 }}\\r\\nfi\\r\\n"}}}').spec
     assert spec is not None and spec.tasks[0].script == "if true; then\n  echo ${FFD_EXPR_0}\nfi\n"
 
 
-def test_utf16_is_read_where_its_mark_says_so() -> None:
+def test_utf16_is_detected_by_its_byte_order_mark() -> None:
     text = "tasks:\n  a: {run: echo größer}\n  b: {rum: x}\n"
-    found = [compile_source(text.encode(encoding), "a.yaml") for encoding in ("utf-8", "utf-16")]
-    assert found[0] == found[1] and found[0].faults[0].line == 3
+    result = [compile_source(text.encode(encoding), "a.yaml") for encoding in ("utf-8", "utf-16")]
+    assert result[0] == result[1] and result[0].faults[0].line == 3
     assert source_lines(text.encode("utf-16")) == text.split("\n")
 
 
-def test_a_number_is_the_same_text_whatever_the_file_is_called() -> None:
+def test_numbers_keep_their_spelling_in_both_formats() -> None:
     text = b'{"labels": {"release": 1.10}, "tasks": {"a": {"command": ["x", 1e-05], '
     text += b'"env": {"A": 0.00001, "B": 1.50, "C": 2}, '
     text += b'"resources": {"labels": {"cuda": 12.10}}}}}'
@@ -206,8 +206,8 @@ def test_a_number_is_the_same_text_whatever_the_file_is_called() -> None:
     assert task.resources.node_labels == (("cuda", "12.10"),)
 
 
-def test_a_number_that_may_be_a_text_is_warned_of() -> None:
-    """Where YAML says number, it is one; but whoever writes 3.10 or 0755 may mean what stands there."""
+def test_ambiguous_number_produces_a_warning() -> None:
+    """YAML parses 3.10 and 0755 as numbers, but the author may have meant strings."""
     text = """
 params: {cuda: 12.10, mode: 0755, rate: {type: float, default: 0.10}, lr: 1e-3, share: 1.0}
 tasks:
@@ -215,13 +215,13 @@ tasks:
 """
     compiled = compile_source(text.encode(), "a.yaml")
     assert compiled.spec is not None
-    assert [(fault.path, fault.message.rpartition(" ")[2]) for fault in compiled.warnings] == [
+    assert [(warning.path, warning.message.rpartition(" ")[2]) for warning in compiled.warnings] == [
         ("params.cuda", "12.1"), ("params.mode", "755"), ("tasks.a.matrix.python[1]", "3.1"),
         ("tasks.a.foreach[0]", "1"), ("tasks.a.with.zone.id", "7"),
     ]  # fmt: skip
 
 
-def test_both_formats_say_the_same_about_the_same_document() -> None:
+def test_json_and_yaml_compile_to_the_same_spec() -> None:
     document = {
         "params": {"n": 1},
         "defaults": {"retry": 2},
@@ -240,32 +240,32 @@ def test_both_formats_say_the_same_about_the_same_document() -> None:
     )
 
 
-def test_aliases_cannot_explode() -> None:
+def test_alias_expansion_is_limited() -> None:
     lines = ["a: &a [x, x, x, x, x, x, x, x, x, x]"]
     lines += [f"{chr(98 + i)}: &{chr(98 + i)} [{', '.join(['*' + chr(97 + i)] * 10)}]" for i in range(12)]
-    assert "expanded_nodes_count" in fault("\n".join(lines))
+    assert "expanded_nodes_count" in first_error("\n".join(lines))
 
 
 @pytest.mark.parametrize("text", ["[" * 100_000, "{a: " * 100_000, "- " * 100_000, "? " * 100_000])
 def test_depth_is_bounded_before_anything_recurses(text: str) -> None:
-    assert "depth_count" in fault(text) or "key must be text" in fault(text)
+    assert "depth_count" in first_error(text) or "key must be a string" in first_error(text)
 
 
 def test_deep_json() -> None:
-    assert "depth_count" in fault("[" * 100_000, "a.json")
-    assert "depth_count" in fault('{"tasks": ' + "[" * 100 + "]" * 100 + "}", "a.json")
+    assert "depth_count" in first_error("[" * 100_000, "a.json")
+    assert "depth_count" in first_error('{"tasks": ' + "[" * 100 + "]" * 100 + "}", "a.json")
 
 
-def test_size_limits_are_named() -> None:
-    assert "yaml_bytes" in fault("a" * 101, yaml_bytes=100)
-    assert "source_bytes" in fault('{"a": "' + "a" * 101, "a.json", source_bytes=100)
+def test_size_errors_name_the_limit() -> None:
+    assert "yaml_bytes" in first_error("a" * 101, yaml_bytes=100)
+    assert "source_bytes" in first_error('{"a": "' + "a" * 101, "a.json", source_bytes=100)
 
 
 @pytest.mark.parametrize("filename", ["a.json", "a.yaml"])
 def test_the_number_of_tasks_is_bounded_in_both_formats(filename: str) -> None:
     text = '{"tasks": {"a": {"run": "x"}, "b": {"run": "x"}, "c": {"run": "x"}}}'
     assert compile_source(text.encode(), filename, limits=DocumentLimits(tasks_count=3)).spec is not None
-    assert "tasks_count" in fault(text, filename, tasks_count=2)
+    assert "tasks_count" in first_error(text, filename, tasks_count=2)
 
 
 def test_long_lines_are_cut_around_the_caret() -> None:
@@ -280,7 +280,7 @@ def test_long_lines_are_cut_around_the_caret() -> None:
     assert shown[1][shown[2].index("^") :].startswith('"t20000"')
 
 
-def test_windows_line_ends() -> None:
+def test_windows_line_endings() -> None:
     data = b"tasks:\r\n  a:\r\n    runn: x\r\n"
     compiled = compile_source(data, "a.yaml")
     assert render(compiled.faults[0], source_lines(data), "a.yaml").splitlines()[:2] == [
@@ -290,17 +290,17 @@ def test_windows_line_ends() -> None:
 
 
 @given(st.text(max_size=80) | st.text(alphabet="{}[]:,-&*?!|>'\"% \n\tab1#", max_size=40))
-def test_any_text_is_read_or_refused(text: str) -> None:
+def test_any_string_is_parsed_or_rejected(text: str) -> None:
     data = text.encode("utf-8", "surrogatepass")
     for filename in ("a.yaml", "a.json", ""):
         compiled = compile_source(data, filename)
         assert (compiled.spec is None) == bool(compiled.faults)
-        for one in compiled.faults:
-            assert render(one, source_lines(data), filename)
+        for error in compiled.faults:
+            assert render(error, source_lines(data), filename)
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_are_read_or_refused(data: bytes) -> None:
+def test_random_bytes_are_rejected(data: bytes) -> None:
     for filename in ("a.yaml", "a.json"):
         assert compile_source(data, filename).spec is None
 
@@ -319,33 +319,37 @@ VALUE = st.recursive(
 
 
 @given(st.dictionaries(st.text(st.characters(codec="utf-8")), VALUE, max_size=4))
-def test_json_is_read_with_positions_as_it_is_without(value: dict[str, Any]) -> None:
+def test_tracking_positions_does_not_change_parsed_json(value: dict[str, Any]) -> None:
     parsed = parse_source(msgspec.json.encode(value), "a.json")
     assert parsed.faults == ()
     assert parsed.mapping == value
     assert all(parsed.locate((key,), key=True)[0] == 1 for key in value)
 
 
-def test_a_document_compiled_apart_is_the_same() -> None:
-    """In pieces of many tasks, with what was wrong, and with the params that it depends on."""
+def test_worker_process_compiles_to_the_same_result() -> None:
+    """The worker returns tasks in chunks. Both the reassembled spec and the errors must match."""
     many = {f"t{number}": {"run": "true"} for number in range(3 * compile_worker.TASKS_PER_CHUNK + 1)}
     good = json.dumps({"name": "many", "tasks": many, "finally": {"last": {"run": "true"}}}).encode()
     for data in (good, b'{"tasks": {"a": {"runn": "true"}}}'):
-        found = subprocess.run(
+        result = subprocess.run(
             compile_worker.COMMAND,
             input=compile_worker.encode_request(data, "", "auto", Given()),
             capture_output=True,
             check=True,
         )
-        answer = msgspec.msgpack.decode(found.stdout, type=compile_worker.Answer)
+        answer = msgspec.msgpack.decode(result.stdout, type=compile_worker.Answer)
         compiled = compile_source(data)
         spec = answer.spec()
         assert (spec, answer.faults) == (compiled.spec, compiled.faults)
-        assert spec is None or len({id(task.env) for task in spec.tasks}) == 1  # equal parts take memory once
+        assert spec is None or len({id(task.env) for task in spec.tasks}) == 1  # equal values are shared
     assert answer.faults and not answer.row
 
 
-def test_too_many_tasks_are_said_at_their_place() -> None:
+def test_too_many_tasks_error_points_at_the_tasks_key() -> None:
     data = b'{"name": "tasks",\n "params": {"tasks": 1},\n "tasks": {"a": {"run": "x"}, "b": {"run": "x"}}}'
-    (fault,) = compile_source(data, limits=DocumentLimits(tasks_count=1)).faults
-    assert (fault.line, fault.column, fault.path) == (3, 2, "tasks") and "at most 1" in fault.message
+    (error,) = compile_source(data, limits=DocumentLimits(tasks_count=1)).faults
+    assert (error.line, error.column, error.path) == (
+        3,
+        2,
+        "tasks",
+    ) and "the maximum is 1" in error.message

@@ -1,4 +1,4 @@
-"""Tenants, quotas and shares over both transports: who sees what (S23), what is asked of the core."""
+"""Tests for tenants, quotas and shares over gRPC and HTTP, including their visibility (S23)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 import aiohttp
 import pytest
-from scripted import Fixed, served
+from scripted import FixedAuth, served
 
 from ffd.core.commands import RemoveTenant, SetQuota, SetTenant, TenantSet
 from ffd.core.resources import parse_amount
@@ -18,8 +18,8 @@ pytestmark = pytest.mark.anyio
 T = "/api/v1/tenants"
 
 
-async def test_the_tree_over_grpc(tmp_path: Path) -> None:
-    async with served(tmp_path) as found, found.client() as client:
+async def test_tenant_tree_over_grpc(tmp_path: Path) -> None:
+    async with served(tmp_path) as daemon, daemon.client() as client:
         assert [page.tenant for page in await client.tenants()] == [
             "/", "default", "other", "team", "team/mine", "team/yours",
         ]  # fmt: skip
@@ -30,39 +30,42 @@ async def test_the_tree_over_grpc(tmp_path: Path) -> None:
             await client.quotas("nobody")
 
 
-async def test_a_user_sees_what_its_projects_are_charged_to_and_no_other_name(tmp_path: Path) -> None:
-    auth = Fixed(Principal("u", projects=("team/mine", "other/never-used")))
-    async with served(tmp_path, auth=auth) as found, found.client() as client:
-        seen = ["/", "other", "team", "team/mine"]
-        assert [page.tenant for page in await client.tenants()] == seen
-        assert [page.tenant for page in await client.shares()] == seen
-        assert [page.tenant for page in await client.quotas()] == seen
+async def test_user_sees_only_the_tenants_charged_for_their_projects(tmp_path: Path) -> None:
+    auth = FixedAuth(Principal("u", projects=("team/mine", "other/never-used")))
+    async with served(tmp_path, auth=auth) as daemon, daemon.client() as client:
+        visible = ["/", "other", "team", "team/mine"]
+        assert [page.tenant for page in await client.tenants()] == visible
+        assert [page.tenant for page in await client.shares()] == visible
+        assert [page.tenant for page in await client.quotas()] == visible
         for name in ("team/yours", "default"):
-            with pytest.raises(Refusal) as refusal:
+            with pytest.raises(Refusal) as raised:
                 await client.quotas(name)
-            assert (refusal.value.code, refusal.value.hint) == ("not_found", "")
-        for act in (
+            assert (raised.value.code, raised.value.hint) == ("not_found", "")
+        for call in (
             client.set_tenant("team", weight=2.0),
             client.set_quota("team", {"gpus": 1}),
             client.remove_tenant("team"),
         ):
-            with pytest.raises(Refusal) as refusal:
-                await act
-            assert refusal.value.code == "forbidden"
-        assert not found.engine.asked
+            with pytest.raises(Refusal) as raised:
+                await call
+            assert raised.value.code == "forbidden"
+        assert not daemon.engine.commands
 
 
-async def test_a_user_sees_the_levels_below_its_projects(tmp_path: Path) -> None:
-    async with served(tmp_path, auth=Fixed(Principal("lead", projects=("team",)))) as found, found.client() as client:
+async def test_user_sees_descendants_of_their_projects(tmp_path: Path) -> None:
+    async with (
+        served(tmp_path, auth=FixedAuth(Principal("lead", projects=("team",)))) as daemon,
+        daemon.client() as client,
+    ):
         assert [page.tenant for page in await client.tenants()] == ["/", "team", "team/mine", "team/yours"]
 
 
-async def test_what_is_set_is_asked_of_the_core_in_its_units(tmp_path: Path) -> None:
-    async with served(tmp_path) as found, found.client() as client:
+async def test_tenant_and_quota_settings_are_converted_to_internal_units(tmp_path: Path) -> None:
+    async with served(tmp_path) as daemon, daemon.client() as client:
         assert await client.set_tenant("team", weight=0.5, enabled=False, parent="/", key="k") == TenantSet("team")
         changes = {"gpus": 1.5, "memory": {"nominal": "2Ti", "lend_max": None}, "pods": None}
         assert await client.set_quota("/", changes, replace=True) == TenantSet("/")
-        tenant, quota = found.engine.asked
+        tenant, quota = daemon.engine.commands
         assert isinstance(tenant, SetTenant) and isinstance(quota, SetQuota)
         assert (tenant.weight_millis, tenant.enabled, tenant.parent, tenant.key) == (500, False, "", "k")
         assert (tenant.project, tenant.tenant) == ("team", "team") and tenant.by
@@ -75,32 +78,32 @@ async def test_what_is_set_is_asked_of_the_core_in_its_units(tmp_path: Path) -> 
         again = await client.set_tenant("team", weight=0.5, enabled=False, parent="/", key="k")
         assert again.duplicate
         assert await client.remove_tenant("team", key="r") == TenantSet("team")
-        assert found.engine.asked[-1].tenant == "team"  # type: ignore[union-attr]
-        with pytest.raises(Refusal, match="used for something else"):
+        assert daemon.engine.commands[-1].tenant == "team"  # type: ignore[union-attr]
+        with pytest.raises(Refusal, match="used for a different request"):
             await client.set_tenant("team", weight=0.6, key="k")
 
 
-async def test_over_http(tmp_path: Path) -> None:
-    async with served(tmp_path) as found, aiohttp.ClientSession(found.http) as session:
+async def test_tenant_api_over_http(tmp_path: Path) -> None:
+    async with served(tmp_path) as daemon, aiohttp.ClientSession(daemon.http) as session:
 
-        async def ask(method: str, path: str, status: int = 200, **more: Any) -> Any:
-            async with session.request(method, path, **more) as reply:
+        async def request(method: str, path: str, status: int = 200, **kwargs: Any) -> Any:
+            async with session.request(method, path, **kwargs) as reply:
                 assert reply.status == status, await reply.read()
                 return await reply.json(content_type=None)
 
-        assert len((await ask("GET", T))["tenants"]) == 6
-        assert len((await ask("GET", "/api/v1/shares"))["shares"]) == 6
-        (page,) = (await ask("GET", f"{T}/team/mine/quota"))["quotas"]
+        assert len((await request("GET", T))["tenants"]) == 6
+        assert len((await request("GET", "/api/v1/shares"))["shares"]) == 6
+        (page,) = (await request("GET", f"{T}/team/mine/quota"))["quotas"]
         assert (page["tenant"], page["nominal"]) == ("team/mine", 4.0)
-        assert (await ask("GET", f"{T}/-/quota"))["quotas"][0]["tenant"] == "/"
-        await ask("GET", f"{T}/nobody/quota", 404)
-        await ask("PUT", f"{T}/team/mine/quota", json={"quotas": {"gpus": 2}})
-        await ask("PUT", f"{T}/team/mine/quota", 400, json={"quotas": {"gpus": "many"}})
-        await ask("PUT", f"{T}/team/mine/quota", 400, json={})
-        assert (await ask("PATCH", f"{T}/team/mine", json={"weight": 3}))["tenant"] == "team/mine"
-        await ask("PATCH", f"{T}/team", 400, json={"weight": 0})
-        await ask("DELETE", f"{T}/team/mine")
-        quota, tenant, removal = found.engine.asked
+        assert (await request("GET", f"{T}/-/quota"))["quotas"][0]["tenant"] == "/"
+        await request("GET", f"{T}/nobody/quota", 404)
+        await request("PUT", f"{T}/team/mine/quota", json={"quotas": {"gpus": 2}})
+        await request("PUT", f"{T}/team/mine/quota", 400, json={"quotas": {"gpus": "many"}})
+        await request("PUT", f"{T}/team/mine/quota", 400, json={})
+        assert (await request("PATCH", f"{T}/team/mine", json={"weight": 3}))["tenant"] == "team/mine"
+        await request("PATCH", f"{T}/team", 400, json={"weight": 0})
+        await request("DELETE", f"{T}/team/mine")
+        quota, tenant, removal = daemon.engine.commands
         assert isinstance(removal, RemoveTenant) and removal.tenant == "team/mine"
         assert isinstance(quota, SetQuota) and isinstance(tenant, SetTenant)
         assert (quota.tenant, quota.replace, tenant.weight_millis, tenant.enabled) == ("team/mine", True, 3_000, None)
@@ -113,7 +116,7 @@ async def test_over_http(tmp_path: Path) -> None:
         ("memory", "512Gi", 512 << 30), ("storage", 1_000.0, 1_000),
     ],
 )  # fmt: skip
-async def test_amounts_as_people_write_them(resource: str, value: Any, amount: int) -> None:
+async def test_human_readable_amounts_are_parsed(resource: str, value: Any, amount: int) -> None:
     assert parse_amount(resource, value) == amount
 
 
@@ -125,13 +128,13 @@ async def test_amounts_as_people_write_them(resource: str, value: Any, amount: i
         ("gpus", "+64"), ("memory", "+1Gi"),
     ],
 )  # fmt: skip
-async def test_other_amounts_are_refused_by_name(resource: str, value: Any) -> None:
-    with pytest.raises(Refusal) as refusal:
+async def test_invalid_amount_error_names_the_resource(resource: str, value: Any) -> None:
+    with pytest.raises(Refusal) as raised:
         parse_amount(resource, value)
-    assert refusal.value.field == f"quotas.{resource}" and resource in refusal.value.message
+    assert raised.value.field == f"quotas.{resource}" and resource in raised.value.message
 
 
-async def test_nobody_is_no_tenant(tmp_path: Path) -> None:
-    async with served(tmp_path) as found, found.client() as client:
-        with pytest.raises(Refusal, match="no tenant is named"):
+async def test_empty_tenant_name_is_rejected(tmp_path: Path) -> None:
+    async with served(tmp_path) as daemon, daemon.client() as client:
+        with pytest.raises(Refusal, match="a tenant name is required"):
             await client.set_tenant("", weight=1.0)

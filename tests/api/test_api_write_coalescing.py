@@ -1,4 +1,4 @@
-"""Writes of one turn leave as one, in order, and none is lost when the connection closes."""
+"""Tests that writes within one event loop iteration are merged in order, and are flushed on close."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from ffd.protocol.write_coalescing import FLUSH_THRESHOLD_BYTES, CoalescingTrans
 pytestmark = pytest.mark.anyio
 
 
-class Wire(asyncio.Transport):
-    """Remembers what reaches it."""
+class RecordingTransport(asyncio.Transport):
+    """A transport that records its writes."""
 
     def __init__(self) -> None:
         super().__init__({"socket": "s"})
@@ -32,35 +32,35 @@ class Wire(asyncio.Transport):
         return self.closed
 
 
-async def test_one_write_for_one_turn() -> None:
-    wire = Wire()
-    gathered = CoalescingTransport(wire)
-    for piece in (b"a", b"b", b"c"):
-        gathered.write(piece)
-    assert wire.written == []
+async def test_writes_in_one_loop_iteration_are_merged() -> None:
+    transport = RecordingTransport()
+    coalescing = CoalescingTransport(transport)
+    for chunk in (b"a", b"b", b"c"):
+        coalescing.write(chunk)
+    assert transport.written == []
     await anyio.lowlevel.checkpoint()
-    gathered.write(b"d")
+    coalescing.write(b"d")
     await anyio.lowlevel.checkpoint()
-    assert wire.written == [b"abc", b"d"]
+    assert transport.written == [b"abc", b"d"]
 
 
-async def test_much_leaves_at_once() -> None:
-    """So that the transport sees it, and asks the writer to pause."""
-    wire = Wire()
-    gathered = CoalescingTransport(wire)
-    gathered.write(b"x" * FLUSH_THRESHOLD_BYTES)
-    assert wire.written == []
-    gathered.write(b"y")
-    assert wire.written == [b"x" * FLUSH_THRESHOLD_BYTES + b"y"]
+async def test_buffer_over_the_threshold_is_flushed_immediately() -> None:
+    """The underlying transport must see the data to apply backpressure."""
+    transport = RecordingTransport()
+    coalescing = CoalescingTransport(transport)
+    coalescing.write(b"x" * FLUSH_THRESHOLD_BYTES)
+    assert transport.written == []
+    coalescing.write(b"y")
+    assert transport.written == [b"x" * FLUSH_THRESHOLD_BYTES + b"y"]
     await anyio.lowlevel.checkpoint()
-    assert len(wire.written) == 1
+    assert len(transport.written) == 1
 
 
-async def test_closing_sends_what_waits() -> None:
-    wire = Wire()
-    gathered = CoalescingTransport(wire)
-    gathered.write(b"last words")
-    gathered.close()
-    assert (wire.written, wire.closed, gathered.is_closing()) == ([b"last words"], True, True)
-    assert gathered.get_extra_info("socket") == "s"
+async def test_close_flushes_buffered_data() -> None:
+    transport = RecordingTransport()
+    coalescing = CoalescingTransport(transport)
+    coalescing.write(b"last words")
+    coalescing.close()
+    assert (transport.written, transport.closed, coalescing.is_closing()) == ([b"last words"], True, True)
+    assert coalescing.get_extra_info("socket") == "s"
     await anyio.lowlevel.checkpoint()

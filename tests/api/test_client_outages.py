@@ -84,7 +84,7 @@ async def daemon(tmp_path: Path) -> AsyncIterator[Served]:
 
 def write_count(engine: ScriptedEngine) -> int:
     """Count the commands and reports that the engine accepted."""
-    return len(engine.asked) + len(engine.told)
+    return len(engine.commands) + len(engine.reports)
 
 
 def intercept_writes(engine: ScriptedEngine, side_effect: object) -> AsyncMock:
@@ -147,7 +147,7 @@ async def test_a_retry_after_a_lost_reply_is_idempotent(connect: Connect, daemon
     if connect in (grpc_client, http_client):
         assert len(daemon.engine.pages) == 2  # the retry reused the idempotency key
     else:
-        _, original, retried = daemon.engine.told
+        _, original, retried = daemon.engine.reports
         assert retried == original  # setting an output to the same value again has no effect
 
 

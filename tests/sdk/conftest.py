@@ -1,4 +1,4 @@
-"""Fixtures: a daemon at the other end, an attempt's environment, and no session left behind."""
+"""Shared fixtures for the SDK tests."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ffd.sdk.transport import Transport
 
 @pytest.fixture
 def daemon() -> Iterator[Daemon]:
-    """Made, not started."""
+    """Create a fake daemon without starting it."""
     daemon = Daemon()
     yield daemon
     daemon.close()
@@ -26,9 +26,9 @@ def daemon() -> Iterator[Daemon]:
 def task(
     request: pytest.FixtureRequest, daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Task]:
-    """Both ways to talk to the daemon keep the same rules."""
-    wires: dict[str, type[Wire]] = {"grpc": Transport, "json": JsonTransport}
-    monkeypatch.setattr("ffd.sdk.link.kind_of_wire", lambda: wires[request.param])
+    """Create a task environment. Tests that use it run once per transport."""
+    transports: dict[str, type[Wire]] = {"grpc": Transport, "json": JsonTransport}
+    monkeypatch.setattr("ffd.sdk.link.kind_of_wire", lambda: transports[request.param])
     task = Task(daemon, str(tmp_path), request.param)
     yield task
     task.close()
@@ -36,7 +36,7 @@ def task(
 
 @pytest.fixture
 def fresh_session(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
-    """The public calls, in an environment of the test's own: set it, then call."""
+    """Reset the global SDK session and its environment variables. Set any variables before the first SDK call."""
     for name in ("FFD_ADDRESS", "FFD_TOKEN", "FFD_TASK", "FFD_OUTPUT", "FFD_STOP_FILE", "NNODES", "WORLD_SIZE"):
         monkeypatch.delenv(name, raising=False)
     close_session()

@@ -1,7 +1,7 @@
-"""A daemon as tasks see it, and a clock that tests move.
+"""A fake daemon, a manual clock and a task environment for the SDK tests.
 
-`Daemon` is the real server of the API on a unix socket, in its own thread: only the engine behind it is scripted. What
-was acknowledged (outputs, checkpoint) survives its restarts; barriers do not, as in the real one.
+`Daemon` runs the real API server in a thread, on top of a scripted engine. As in the real daemon, acknowledged outputs
+and checkpoints survive a restart, but barriers do not.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from ffd.protocol.shapes import BarrierState, TaskInputs
 from ffd.sdk.context import read_env
 from ffd.sdk.live import BARRIER_AGAIN_S, HEARTBEAT_S, Live
 
-PATIENCE_S = 60  # how long a test waits for what must come; only a broken one ever does
+TIMEOUT_S = 60  # a timeout that a passing test never reaches
 MINTER = TokenMinter(bytes(range(32)), time.time)
 ATTEMPT = AttemptId(42, "train", 3, 1)
 
@@ -42,11 +42,11 @@ ATTEMPT = AttemptId(42, "train", 3, 1)
 class Call(NamedTuple):
     method: str
     attempt: AttemptId
-    request: Any  # what was to be kept, or (rank, name) of a barrier
+    request: Any  # the payload, or (rank, name) for a barrier
 
 
-class Refuse(NamedTuple):
-    """Answer once with this error; without a code as a server that is not ours would, by the status alone."""
+class Reject(NamedTuple):
+    """A scripted error reply. An empty `code` sends only the gRPC status, as a server other than ffd would."""
 
     status: Status
     code: str
@@ -54,42 +54,45 @@ class Refuse(NamedTuple):
     hint: str = ""
 
 
-class LoseAnswer(NamedTuple):
-    """Do it, then drop the connection before the answer."""
+class DropReply(NamedTuple):
+    """A scripted failure that applies the call, then drops the connection before replying."""
 
 
 class Hold(NamedTuple):
-    """Answer nothing until the caller gives up or the daemon ends."""
+    """A scripted hang that lasts until the caller gives up or the daemon stops."""
 
 
 class Gate(NamedTuple):
-    """Answer well, but only when the test opens it."""
+    """A scripted delay that holds the normal reply until the test sets `open`."""
 
     open: threading.Event
 
 
 class Daemon:
-    """`calls` are those received, in order; `script[method]` is what happens to the next ones instead of an answer.
+    """A fake daemon that implements the task-facing part of `api.engine.Engine`.
 
-    An `api.engine.Engine` as far as tasks need one."""
+    Attributes:
+        calls: The calls received so far, in order.
+        script: For each method, the failures or delays to inject into its next calls.
+    """
 
     def __init__(self, replicas: int = 1) -> None:
         self.directory = tempfile.mkdtemp(prefix="ffd-sdk-")
         self.path = os.path.join(self.directory, "d.sock")
         self.calls: list[Call] = []
-        self.script: dict[str, list[Refuse | LoseAnswer | Hold | Gate]] = defaultdict(list)
+        self.script: dict[str, list[Reject | DropReply | Hold | Gate]] = defaultdict(list)
         self.outputs: dict[str, Any] = {}
         self.saved: dict[str, Any] | None = None
-        self.restored: dict[str, Any] | None = None  # of an earlier attempt
+        self.restored: dict[str, Any] | None = None  # the checkpoint from an earlier attempt
         self.params: dict[str, Any] = {"lr": 0.1}
         self.upstream: dict[str, dict[str, Any]] = {"tokenize": {"rows": [1, 2, 3], "size": 7}}
         self.stop_reason = ""
         self.superseded = False
         self.replicas = replicas
-        self.presented: list[str] = []  # tokens of the runtime
+        self.presented: list[str] = []  # runtime-issued tokens that callers have sent
         self.reports: list[tuple[int, int | None, dict[str, float]]] = []
         self.accepted: list[socket.socket] = []
-        self._signs = Ephemeral(barriers_count=1)
+        self._ephemeral = Ephemeral(barriers_count=1)
         self._changed = threading.Condition()
         self._thread: threading.Thread | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -99,23 +102,23 @@ class Daemon:
         return f"unix:{self.path}"
 
     def start(self, port: int = 0, tls: Tls | None = None) -> None:
-        """On its unix socket; with a port on that one of 127.0.0.1 instead."""
-        up = threading.Event()
-        where = f"grpc{'s' * bool(tls)}://127.0.0.1:{port}" if port else self.address
-        self._thread = threading.Thread(target=lambda: asyncio.run(self._serve(up, where, tls)))
+        """Listen on the Unix socket, or on 127.0.0.1 if `port` is set."""
+        started = threading.Event()
+        address = f"grpc{'s' * bool(tls)}://127.0.0.1:{port}" if port else self.address
+        self._thread = threading.Thread(target=lambda: asyncio.run(self._serve(started, address, tls)))
         self._thread.start()
-        assert up.wait(PATIENCE_S)
+        assert started.wait(TIMEOUT_S)
 
     @property
     def connections(self) -> int:
-        """How many were made to it since it was started."""
+        """The number of connections accepted since the last start."""
         return len(self.accepted)
 
     def kill(self) -> None:
-        """Gone at once: connections drop, nothing is answered any more."""
+        """Simulate a crash by dropping all connections without replying."""
         if self._thread is not None and self._loop is not None:
             self._loop.call_soon_threadsafe(self._end.set)
-            self._thread.join(PATIENCE_S)
+            self._thread.join(TIMEOUT_S)
             assert not self._thread.is_alive()
             self._thread = None
 
@@ -124,9 +127,9 @@ class Daemon:
         shutil.rmtree(self.directory)
 
     def wait_for(self, condition: Callable[[], bool]) -> None:
-        """Until it holds; looked at after each call received and each answer given."""
+        """Block until `condition` is true, checking it after each call and each reply."""
         with self._changed:
-            assert self._changed.wait_for(condition, PATIENCE_S), [call.method for call in self.calls]
+            assert self._changed.wait_for(condition, TIMEOUT_S), [call.method for call in self.calls]
 
     def count(self, method: str) -> int:
         return sum(call.method == method for call in self.calls)
@@ -134,7 +137,7 @@ class Daemon:
     def wait_calls(self, method: str, count: int) -> None:
         self.wait_for(lambda: self.count(method) >= count)
 
-    async def _serve(self, up: threading.Event, where: str, tls: Tls | None) -> None:
+    async def _serve(self, started: threading.Event, address: str, tls: Tls | None) -> None:
         self._loop = asyncio.get_running_loop()
         self._end = asyncio.Event()
         self._arrived: dict[str, set[int]] = defaultdict(set)
@@ -143,7 +146,7 @@ class Daemon:
         if os.path.exists(self.path):
             os.unlink(self.path)
         engine: Any = self
-        server = ApiServer(engine, auth=LocalAuth(), tokens=MINTER, listen=[where], stop=self._end.set, tls=tls)
+        server = ApiServer(engine, auth=LocalAuth(), tokens=MINTER, listen=[address], stop=self._end.set, tls=tls)
         await server.start()
         listener = server._servers[0].bound.socket
         accept = listener.accept
@@ -154,7 +157,7 @@ class Daemon:
             return connection, peer
 
         listener.accept = remember  # type: ignore[method-assign]
-        up.set()
+        started.set()
         await self._end.wait()
         listener.accept = lambda: hang_up(accept())  # type: ignore[method-assign]
         self._hang_up()
@@ -166,39 +169,39 @@ class Daemon:
                 with suppress(OSError):
                     connection.shutdown(socket.SHUT_RDWR)
 
-    async def _answer(self, method: str, attempt: AttemptId, request: Any, do: Callable[[], Any]) -> Any:
+    async def _answer(self, method: str, attempt: AttemptId, request: Any, apply: Callable[[], Any]) -> Any:
         with self._changed:
             self.calls.append(Call(method, attempt, request))
             self._changed.notify_all()
-        fault = self.script[method].pop(0) if self.script[method] else None
+        injected = self.script[method].pop(0) if self.script[method] else None
         if self.superseded:
             raise Refusal("attempt 1 is over", code="superseded")
-        if isinstance(fault, Hold):
+        if isinstance(injected, Hold):
             await asyncio.get_running_loop().create_future()
-        if isinstance(fault, Gate):
-            assert await asyncio.to_thread(fault.open.wait, PATIENCE_S)
-        if isinstance(fault, Refuse):
-            if not fault.code:
-                raise GRPCError(fault.status, fault.message)
-            raise FfdError(fault.message, code=fault.code, hint=fault.hint)
-        reply = do()
+        if isinstance(injected, Gate):
+            assert await asyncio.to_thread(injected.open.wait, TIMEOUT_S)
+        if isinstance(injected, Reject):
+            if not injected.code:
+                raise GRPCError(injected.status, injected.message)
+            raise FfdError(injected.message, code=injected.code, hint=injected.hint)
+        reply = apply()
         if asyncio.iscoroutine(reply):
             reply = await reply
-        if isinstance(fault, LoseAnswer):
+        if isinstance(injected, DropReply):
             self._hang_up()
         with self._changed:
             self._changed.notify_all()
         return reply
 
-    # ------------------------------------------------------------------------------------------------- the protocol
+    # -------------------------------------------------------------------------------------------------- Engine protocol
 
     async def identify(self, token: str) -> AttemptId:
         self.presented.append(token)
         return ATTEMPT
 
     async def inputs(self, attempt: AttemptId) -> TaskInputs:
-        given = TaskInputs(attempt.workflow, "demo.1", "team/demo", self.params, self.upstream, {}, self.restored)
-        return await self._answer("GetInputs", attempt, None, lambda: given)
+        inputs = TaskInputs(attempt.workflow, "demo.1", "team/demo", self.params, self.upstream, {}, self.restored)
+        return await self._answer("GetInputs", attempt, None, lambda: inputs)
 
     async def tell(self, report: OutputsReported | CheckpointReported) -> None:
         if isinstance(report, OutputsReported):
@@ -211,7 +214,7 @@ class Daemon:
         return await self._answer("GetCheckpoint", attempt, restart, lambda: self._saved(restart))
 
     def _saved(self, restart: int) -> dict[str, Any] | None:
-        return self._signs.restart_checkpoint(ATTEMPT, restart, self.saved) if restart else self.saved
+        return self._ephemeral.restart_checkpoint(ATTEMPT, restart, self.saved) if restart else self.saved
 
     async def progress(self, attempt: AttemptId, rank: int, values: dict[str, Any]) -> None:
         report = (values.pop("step"), values.pop("total", None), values)
@@ -233,16 +236,17 @@ class Daemon:
 
 
 def hang_up(accepted: tuple[socket.socket, Any]) -> Any:
-    """For who comes while the daemon ends."""
+    """Drop a connection that arrives during shutdown."""
     accepted[0].close()
     raise ConnectionAbortedError
 
 
 class TestClock:
-    """Time passes only by sleeping or by the test's hand.
+    """A clock that advances only when code sleeps or the test moves it.
 
-    Waits between tries and between progress reports end at once and move the clock by their length, unless `hold()`.
-    The background's own periods (heartbeat, barrier) end only with `tick`."""
+    Retry and progress delays return immediately and advance the clock, unless `hold` was called. The periodic heartbeat
+    and barrier sleeps return only on `tick`.
+    """
 
     __test__ = False
     PERIODS_S = (HEARTBEAT_S, BARRIER_AGAIN_S)
@@ -275,22 +279,22 @@ class TestClock:
                     self._sleepers.remove(entry)
 
     def hold(self) -> None:
-        """From now on waits between tries last until `release`."""
+        """Block retry delays until `release` is called."""
         with self._changed:
             self._held = True
 
     def release(self) -> None:
         with self._changed:
             self._held = False
-            for entry in [one for one in self._sleepers if one[0] not in self.PERIODS_S]:
+            for entry in [sleeper for sleeper in self._sleepers if sleeper[0] not in self.PERIODS_S]:
                 self._wake(entry)
 
     def wait_held(self) -> None:
-        """Until somebody waits between tries, that is, has failed."""
+        """Block until a call has failed and is waiting to retry."""
         self._wait_sleeper(lambda seconds: seconds not in self.PERIODS_S)
 
     def tick(self, period_s: float) -> None:
-        """End one sleep of that length, which somebody is in or will soon be."""
+        """Wait for a sleep of length `period_s` to start, then end it."""
         self._wait_sleeper(lambda seconds: seconds == period_s)
         with self._changed:
             self._wake(next(entry for entry in self._sleepers if entry[0] == period_s))
@@ -300,7 +304,7 @@ class TestClock:
 
     def _wait_sleeper(self, matches: Callable[[float], bool]) -> None:
         with self._changed:
-            assert self._changed.wait_for(lambda: any(matches(one[0]) for one in self._sleepers), PATIENCE_S)
+            assert self._changed.wait_for(lambda: any(matches(sleeper[0]) for sleeper in self._sleepers), TIMEOUT_S)
 
     def _wake(self, entry: tuple[float, asyncio.AbstractEventLoop, asyncio.Future[None]]) -> None:
         seconds, loop, awake = entry
@@ -315,7 +319,7 @@ class TestClock:
 
 
 class Task:
-    """One attempt's environment and files, and sessions in it. `wire`: what it speaks with the daemon, grpc or json."""
+    """The environment, files and sessions of one attempt. `wire` names the transport: "grpc" or "json"."""
 
     def __init__(self, daemon: Daemon, directory: str, wire: str = "grpc") -> None:
         self.daemon = daemon
@@ -341,7 +345,7 @@ class Task:
         }
         self._sessions: list[Live] = []
 
-    def session(self, try_timeout_s: float = PATIENCE_S, **env: str) -> Live:
+    def session(self, try_timeout_s: float = TIMEOUT_S, **env: str) -> Live:
         session = Live(read_env({**self.env, **env}), self.clock, try_timeout_s)
         self._sessions.append(session)
         return session
@@ -354,11 +358,11 @@ class Task:
 
     def close(self) -> None:
         while self._sessions:
-            self._sessions.pop().close(PATIENCE_S)
+            self._sessions.pop().close(TIMEOUT_S)
 
 
 def in_background(call: Callable[[], Any]) -> Future[Any]:
-    """Begin the call in another thread. `.result(PATIENCE_S)` gives what it returned or raised."""
+    """Run `call` in another thread and return its future."""
     pool = ThreadPoolExecutor(1)
     future = pool.submit(call)
     pool.shutdown(wait=False)

@@ -1,4 +1,4 @@
-"""The other ways to a daemon: TCP, TLS, and a standby's word for who leads."""
+"""Tests for connecting to the daemon over Unix sockets, TCP and TLS, and for standby redirects."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from grpclib.const import Status
-from sdk_fakes import PATIENCE_S, Daemon, Refuse, Task, in_background
+from sdk_fakes import TIMEOUT_S, Daemon, Reject, Task, in_background
 
 from ffd.api.listen import Tls
 from ffd.errors import Unavailable
@@ -32,7 +32,7 @@ def free_port() -> int:
 
 @pytest.fixture
 def tls(tmp_path: Path) -> Tls:
-    """A certificate of its own for 127.0.0.1."""
+    """Create a self-signed certificate for 127.0.0.1."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "daemon")])
     now = datetime.datetime.now(datetime.UTC)
@@ -71,26 +71,26 @@ def test_tcp(daemon: Daemon, task: Task) -> None:
     assert daemon.outputs == {"loss": 1}
 
 
-def test_a_name_is_looked_up_while_the_process_ends(daemon: Daemon, task: Task) -> None:
-    """That takes a thread elsewhere, and a process that ends starts none."""
+def test_host_name_is_resolved_during_interpreter_shutdown(daemon: Daemon, task: Task) -> None:
+    """Name resolution normally uses a worker thread, which an exiting process cannot start."""
     port = free_port()
     daemon.start(port)
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-W", "error", "-c", "import ffd; ffd.progress(1, 1)"],
         env={**task.env, "PYTHONPATH": str(ROOT), "FFD_ADDRESS": f"grpc://localhost:{port}"},
-        capture_output=True, text=True, timeout=PATIENCE_S,
+        capture_output=True, text=True, timeout=TIMEOUT_S,
     )  # fmt: skip
-    assert (done.returncode, done.stderr) == (0, "")
+    assert (result.returncode, result.stderr) == (0, "")
     assert daemon.reports == [(1, 1, {})]
 
 
-@pytest.mark.parametrize("is_given", [False, True], ids=["by the machine", "by the daemon"])
+@pytest.mark.parametrize("use_ffd_ca", [False, True], ids=["system trust store", "FFD_CA"])
 def test_tls_with_a_trusted_certificate(
-    daemon: Daemon, task: Task, tls: Tls, monkeypatch: pytest.MonkeyPatch, is_given: bool
+    daemon: Daemon, task: Task, tls: Tls, monkeypatch: pytest.MonkeyPatch, use_ffd_ca: bool
 ) -> None:
     port = free_port()
     daemon.start(port, tls)
-    if is_given:
+    if use_ffd_ca:
         monkeypatch.setenv("FFD_CA", Path(tls.cert_file).read_text())
     else:
         monkeypatch.setenv("SSL_CERT_FILE", tls.cert_file)
@@ -99,7 +99,7 @@ def test_tls_with_a_trusted_certificate(
     assert daemon.outputs == {"loss": 1}
 
 
-def test_tls_with_a_certificate_nobody_vouches_for(daemon: Daemon, task: Task, tls: Tls) -> None:
+def test_untrusted_certificate_is_rejected(daemon: Daemon, task: Task, tls: Tls) -> None:
     port = free_port()
     daemon.start(port, tls)
     session = task.session(FFD_ADDRESS=f"grpcs://127.0.0.1:{port}", FFD_SDK_DEADLINE_S="0")
@@ -108,7 +108,7 @@ def test_tls_with_a_certificate_nobody_vouches_for(daemon: Daemon, task: Task, t
     assert daemon.calls == []
 
 
-def test_no_standby_sends_us_from_tls_to_plain(
+def test_redirect_from_tls_to_plaintext_is_ignored(
     daemon: Daemon, task: Task, tls: Tls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     port = free_port()
@@ -117,7 +117,7 @@ def test_no_standby_sends_us_from_tls_to_plain(
     other = Daemon()
     try:
         other.start()
-        daemon.script["SetOutput"] = [Refuse(Status.UNAVAILABLE, "unavailable", "not the leader", other.address)]
+        daemon.script["SetOutput"] = [Reject(Status.UNAVAILABLE, "unavailable", "not the leader", other.address)]
         session = task.session(FFD_ADDRESS=f"grpcs://127.0.0.1:{port}")
         session.wait(session.set_output("loss", "1"))
         assert (daemon.outputs, other.calls) == ({"loss": 1}, [])
@@ -125,7 +125,7 @@ def test_no_standby_sends_us_from_tls_to_plain(
         other.close()
 
 
-def test_something_else_at_the_address_is_no_daemon(daemon: Daemon, task: Task) -> None:
+def test_unresponsive_listener_times_out(daemon: Daemon, task: Task) -> None:
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(daemon.path)
         listener.listen()
@@ -134,22 +134,22 @@ def test_something_else_at_the_address_is_no_daemon(daemon: Daemon, task: Task) 
             session.wait(session.inputs())
 
 
-def test_a_frozen_daemon_is_left_for_its_successor(daemon: Daemon, task: Task) -> None:
+def test_client_fails_over_from_a_frozen_daemon(daemon: Daemon, task: Task) -> None:
     with socket.socket(socket.AF_UNIX) as frozen:
         frozen.bind(daemon.path)
         frozen.listen()
         task.clock.hold()
         session = task.session(try_timeout_s=0.05)
         writing = in_background(lambda: session.wait(session.set_output("loss", "1")))
-        task.clock.wait_held()  # it has tried, in vain; the connection still stands
+        task.clock.wait_held()  # the first try timed out, but the frozen socket is still open
         daemon.start()
         task.clock.release()
-        writing.result(PATIENCE_S)
+        writing.result(TIMEOUT_S)
     assert daemon.outputs == {"loss": 1}
 
 
 @pytest.mark.parametrize(
-    ("home", "leader", "then"),
+    ("configured", "leader", "expected"),
     [
         ("grpc://head:1", "grpc://0.0.0.0:2", "grpc://head:2"),
         ("grpcs://[2001:db8::1]:1", "grpcs://[::]:2", "grpcs://[2001:db8::1]:2"),
@@ -159,7 +159,7 @@ def test_a_frozen_daemon_is_left_for_its_successor(daemon: Daemon, task: Task) -
         ("grpc://head:1", "ask your administrator", "grpc://head:1"),
     ],
 )
-def test_where_a_standby_sends_us(home: str, leader: str, then: str) -> None:
-    target = Target(home)
+def test_redirect_target(configured: str, leader: str, expected: str) -> None:
+    target = Target(configured)
     target.fault(False, "unavailable", "not the leader", leader, "")
-    assert target.address == then
+    assert target.address == expected

@@ -1,4 +1,4 @@
-"""`python -m ffd.sdk.call module:function`: arguments in, outputs out, faults in words."""
+"""Tests for the arguments, outputs and error messages of `python -m ffd.sdk.call module:function`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sdk_fakes import PATIENCE_S
+from sdk_fakes import TIMEOUT_S
 
 ROOT = Path(__file__).parents[2]
 
@@ -58,7 +58,7 @@ value = 3
 """
 
 
-class Place:
+class Workdir:
     """A task's working directory."""
 
     def __init__(self, directory: Path) -> None:
@@ -76,7 +76,7 @@ class Place:
             env={"PYTHONPATH": str(ROOT), "FFD_OUTPUT": str(self.output), **env},
             capture_output=True,
             text=True,
-            timeout=PATIENCE_S,
+            timeout=TIMEOUT_S,
         )
 
     def outputs(self) -> Any:
@@ -84,147 +84,147 @@ class Place:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
-    return Place(tmp_path)
+def workdir(tmp_path: Path) -> Workdir:
+    return Workdir(tmp_path)
 
 
-def test_a_dict_becomes_outputs_in_one_object(place: Place) -> None:
-    done = place.call("steps:rows", arguments={"src": "abc", "shard": 4})
-    assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
-    assert place.outputs() == {"rows": 34, "src": "abc"}
+def test_returned_dict_becomes_the_outputs(workdir: Workdir) -> None:
+    result = workdir.call("steps:rows", arguments={"src": "abc", "shard": 4})
+    assert (result.returncode, result.stdout, result.stderr) == (0, "", "")
+    assert workdir.outputs() == {"rows": 34, "src": "abc"}
 
 
-def test_anything_else_becomes_result_and_coroutines_are_run(place: Place) -> None:
-    assert place.call("steps:later", arguments={"n": 1}).returncode == 0
-    assert place.outputs() == {"result": 2}
+def test_coroutine_is_awaited_and_non_dict_value_becomes_result(workdir: Workdir) -> None:
+    assert workdir.call("steps:later", arguments={"n": 1}).returncode == 0
+    assert workdir.outputs() == {"result": 2}
 
 
-def test_what_the_task_does_not_declare_is_told_and_not_kept(place: Place) -> None:
-    """Work that is done does not fail for a value that nobody asked for."""
-    done = place.call("steps:rows", arguments={"src": "abc", "shard": 4}, FFD_OUTPUT_NAMES="rows,loss")
-    assert (done.returncode, place.outputs()) == (0, {"rows": 34})
-    assert "steps:rows returned src: not kept" in done.stderr
-    place.output.unlink()
-    done = place.call("steps:later", arguments={"n": 1}, FFD_OUTPUT_NAMES="")
-    assert (done.returncode, place.output.exists()) == (0, False)
-    assert "returned result: not kept" in done.stderr
+def test_undeclared_outputs_are_discarded_with_a_warning(workdir: Workdir) -> None:
+    """An extra return value must not fail a task that has finished its work."""
+    result = workdir.call("steps:rows", arguments={"src": "abc", "shard": 4}, FFD_OUTPUT_NAMES="rows,loss")
+    assert (result.returncode, workdir.outputs()) == (0, {"rows": 34})
+    assert "discarded values from steps:rows that are not declared in `outputs`: src" in result.stderr
+    workdir.output.unlink()
+    result = workdir.call("steps:later", arguments={"n": 1}, FFD_OUTPUT_NAMES="")
+    assert (result.returncode, workdir.output.exists()) == (0, False)
+    assert "discarded values from steps:later that are not declared in `outputs`: result" in result.stderr
 
 
-def test_none_sets_nothing(place: Place) -> None:
-    done = place.call("steps:nothing")
-    assert (done.returncode, done.stdout) == (0, "hello\n")
-    assert not place.output.exists()
+def test_returning_none_sets_no_outputs(workdir: Workdir) -> None:
+    result = workdir.call("steps:nothing")
+    assert (result.returncode, result.stdout) == (0, "hello\n")
+    assert not workdir.output.exists()
 
 
-def test_an_attribute_path_is_followed(place: Place) -> None:
-    assert place.call("steps:Holder.inner").returncode == 0
-    assert place.outputs() == {"where": "inside"}
+def test_an_attribute_path_is_followed(workdir: Workdir) -> None:
+    assert workdir.call("steps:Holder.inner").returncode == 0
+    assert workdir.outputs() == {"where": "inside"}
 
 
-def test_without_the_working_directory_on_the_path_it_is_put_there(place: Place) -> None:
-    assert place.call("steps:later", arguments={"n": 1}, PYTHONSAFEPATH="1").returncode == 0
+def test_working_directory_is_added_to_sys_path(workdir: Workdir) -> None:
+    assert workdir.call("steps:later", arguments={"n": 1}, PYTHONSAFEPATH="1").returncode == 0
 
 
-def test_of_several_processes_of_a_replica_the_first_speaks(place: Place) -> None:
+def test_only_local_rank_zero_writes_outputs(workdir: Workdir) -> None:
     for local_rank in ("1", "0", "2"):
-        assert place.call("steps:later", arguments={"n": int(local_rank)}, LOCAL_RANK=local_rank).returncode == 0
-    assert place.outputs() == {"result": 1}
+        assert workdir.call("steps:later", arguments={"n": int(local_rank)}, LOCAL_RANK=local_rank).returncode == 0
+    assert workdir.outputs() == {"result": 1}
 
 
-def test_an_output_file_in_use_is_continued(place: Place) -> None:
-    place.output.write_text("shell=1\n")
-    assert place.call("steps:later", arguments={"n": 1}).returncode == 0
-    assert place.output.read_text() == "shell=1\nresult=2\n"
+def test_outputs_are_appended_to_an_existing_file(workdir: Workdir) -> None:
+    workdir.output.write_text("shell=1\n")
+    assert workdir.call("steps:later", arguments={"n": 1}).returncode == 0
+    assert workdir.output.read_text() == "shell=1\nresult=2\n"
 
 
-def test_what_the_function_set_itself_stays(place: Place) -> None:
-    done = place.call("steps:sets_itself")
-    assert "line break" in done.stderr  # outside ffd there is no daemon to take it
-    assert done.returncode == 1
-    assert place.output.read_text() == "early=1\n"
+def test_outputs_set_by_the_function_are_preserved(workdir: Workdir) -> None:
+    result = workdir.call("steps:sets_itself")
+    assert "line break" in result.stderr  # a multi-line value needs a daemon, and none is running
+    assert result.returncode == 1
+    assert workdir.output.read_text() == "early=1\n"
 
 
-def test_a_fault_is_shown_as_the_users_own(place: Place) -> None:
-    done = place.call("steps:fails")
-    assert done.returncode == 1
-    lines = done.stderr.splitlines()
+def test_traceback_shows_only_user_frames(workdir: Workdir) -> None:
+    result = workdir.call("steps:fails")
+    assert result.returncode == 1
+    lines = result.stderr.splitlines()
     assert lines[0] == "Traceback (most recent call last):"
     assert lines[-1] == "ValueError: bad data"
     assert [line for line in lines if 'File "' in line] == [
-        f'  File "{place.directory}/steps.py", line {number}, in fails' for number in (21, 21, 22)
+        f'  File "{workdir.directory}/steps.py", line {number}, in fails' for number in (21, 21, 22)
     ]
 
 
-def test_a_fault_of_a_coroutine_too(place: Place) -> None:
-    done = place.call("steps:fails_later")
-    assert done.returncode == 1
-    assert len([line for line in done.stderr.splitlines() if 'File "' in line]) == 1
-    assert "ffd/sdk" not in done.stderr
+def test_coroutine_traceback_shows_only_user_frames(workdir: Workdir) -> None:
+    result = workdir.call("steps:fails_later")
+    assert result.returncode == 1
+    assert len([line for line in result.stderr.splitlines() if 'File "' in line]) == 1
+    assert "ffd/sdk" not in result.stderr
 
 
-def test_a_module_that_fails_to_import_shows_where(place: Place) -> None:
-    (place.directory / "broken.py").write_text("import not_there_at_all\n")
-    done = place.call("broken:f")
-    assert done.returncode == 1
-    assert "No module named 'not_there_at_all'" in done.stderr
-    assert [line for line in done.stderr.splitlines() if 'File "' in line] == [
-        f'  File "{place.directory}/broken.py", line 1, in <module>'
+def test_import_error_shows_the_failing_line(workdir: Workdir) -> None:
+    (workdir.directory / "broken.py").write_text("import not_there_at_all\n")
+    result = workdir.call("broken:f")
+    assert result.returncode == 1
+    assert "No module named 'not_there_at_all'" in result.stderr
+    assert [line for line in result.stderr.splitlines() if 'File "' in line] == [
+        f'  File "{workdir.directory}/broken.py", line 1, in <module>'
     ]
 
 
 @pytest.mark.parametrize(
-    ("argv", "arguments", "words"),
+    ("argv", "arguments", "expected"),
     [
         ((), None, "usage: python -m ffd.sdk.call module:function"),
-        (("steps",), None, "'steps' is not module:function"),
-        (("nowhere.at_all:f",), None, "there is no module nowhere to call"),
-        (("steps:missing",), None, "steps has no missing"),
-        (("steps:value",), None, "steps:value is not a function, it is a int"),
-        (("steps:batches",), None, "steps:batches is a generator: nothing of it would run"),
+        (("steps",), None, "invalid call target 'steps': expected module:function"),
+        (("nowhere.at_all:f",), None, "cannot find the module nowhere"),
+        (("steps:missing",), None, "steps has no attribute missing"),
+        (("steps:value",), None, "steps:value is not callable: its type is int"),
+        (("steps:batches",), None, "steps:batches is a generator function, so calling it would not run its code"),
         (("steps:rows",), {}, "missing a required argument: 'src'"),
         (("steps:rows",), {"src": "a", "shart": 1}, "got an unexpected keyword argument 'shart'"),
-        (("steps:rows",), [1], "FFD_WITH_FILE must hold a JSON object"),
+        (("steps:rows",), [1], "FFD_WITH_FILE must contain a JSON object"),
     ],
 )
-def test_what_cannot_be_called_is_said_in_one_line(
-    place: Place, argv: tuple[str, ...], arguments: Any, words: str
+def test_invalid_call_prints_a_one_line_error(
+    workdir: Workdir, argv: tuple[str, ...], arguments: Any, expected: str
 ) -> None:
-    done = place.call(*argv, arguments=arguments)
-    assert done.returncode == 1
-    assert words in done.stderr
-    assert len(done.stderr.splitlines()) == 1
-    assert not place.output.exists()
+    result = workdir.call(*argv, arguments=arguments)
+    assert result.returncode == 1
+    assert expected in result.stderr
+    assert len(result.stderr.splitlines()) == 1
+    assert not workdir.output.exists()
 
 
 @pytest.mark.parametrize(
-    ("kind", "words"),
+    ("kind", "expected"),
     [
         ("name", "must be an identifier"),
-        ("object", "output result is a builtins.object, which is not JSON"),
-        ("large", "over the limit MAX_VALUE_BYTES"),
+        ("object", "output result has the type builtins.object, which is not JSON"),
+        ("large", "exceeds the limit MAX_VALUE_BYTES"),
         ("total", "more than MAX_OUTPUT_FILE_BYTES"),
     ],
 )
-def test_what_cannot_be_kept_fails_no_function_that_has_done_its_work(place: Place, kind: str, words: str) -> None:
-    done = place.call("steps:gives", arguments={"kind": kind})
-    assert done.returncode == 0
-    assert words in done.stderr and "not kept" in done.stderr
-    assert len(done.stderr.splitlines()) == 1
-    assert not place.output.exists()
+def test_invalid_output_is_discarded_without_failing_the_task(workdir: Workdir, kind: str, expected: str) -> None:
+    result = workdir.call("steps:gives", arguments={"kind": kind})
+    assert result.returncode == 0
+    assert expected in result.stderr and "discarded" in result.stderr
+    assert len(result.stderr.splitlines()) == 1
+    assert not workdir.output.exists()
 
 
-def test_a_loss_that_is_not_a_number_is_kept_as_text(place: Place) -> None:
-    done = place.call("steps:gives", arguments={"kind": "nan"})
-    assert done.returncode == 0 and "output x is nan" in done.stderr
-    assert json.loads(place.output.read_text()) == {"x": "nan"}
+def test_nan_output_is_stored_as_a_string(workdir: Workdir) -> None:
+    result = workdir.call("steps:gives", arguments={"kind": "nan"})
+    assert result.returncode == 0 and "output x is nan" in result.stderr
+    assert json.loads(workdir.output.read_text()) == {"x": "nan"}
 
 
-def test_a_missing_or_broken_arguments_file_is_said(place: Place) -> None:
-    assert "FFD_WITH_FILE cannot be read" in place.call("steps:rows", FFD_WITH_FILE="/nowhere/with.json").stderr
-    (place.directory / "bad.json").write_text("{")
-    bad = os.fspath(place.directory / "bad.json")
-    assert "FFD_WITH_FILE cannot be read" in place.call("steps:rows", FFD_WITH_FILE=bad).stderr
+def test_missing_or_invalid_arguments_file_is_reported(workdir: Workdir) -> None:
+    assert "cannot read FFD_WITH_FILE" in workdir.call("steps:rows", FFD_WITH_FILE="/nowhere/with.json").stderr
+    (workdir.directory / "bad.json").write_text("{")
+    bad = os.fspath(workdir.directory / "bad.json")
+    assert "cannot read FFD_WITH_FILE" in workdir.call("steps:rows", FFD_WITH_FILE=bad).stderr
 
 
-def test_an_exit_of_the_function_is_its_own(place: Place) -> None:
-    assert place.call("steps:leaves").returncode == 7
+def test_system_exit_code_is_preserved(workdir: Workdir) -> None:
+    assert workdir.call("steps:leaves").returncode == 7

@@ -1,4 +1,4 @@
-"""Calls with a daemon that is there: what they send and give."""
+"""Tests for SDK calls while the daemon is available."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 import jwt
 import pytest
 from grpclib.const import Status
-from sdk_fakes import ATTEMPT, PATIENCE_S, Daemon, Gate, Hold, Refuse, Task, in_background
+from sdk_fakes import ATTEMPT, TIMEOUT_S, Daemon, Gate, Hold, Reject, Task, in_background
 
 from ffd.errors import Refusal
 from ffd.sdk.errors import Superseded
@@ -17,7 +17,7 @@ from ffd.sdk.live import HEARTBEAT_S
 from ffd.sdk.values import Progress
 
 
-def test_an_output_is_with_the_daemon_when_the_call_returns(daemon: Daemon, task: Task) -> None:
+def test_set_output_returns_after_the_daemon_has_the_value(daemon: Daemon, task: Task) -> None:
     daemon.start()
     session = task.session()
     session.wait(session.set_output("loss", "0.25"))
@@ -26,8 +26,8 @@ def test_an_output_is_with_the_daemon_when_the_call_returns(daemon: Daemon, task
     assert task.output_lines() == []
 
 
-def test_a_token_that_expires_is_read_again(daemon: Daemon, task: Task, tmp_path: Path) -> None:
-    """The file has the next one in time; connections and calls go on."""
+def test_rotated_token_file_is_reread(daemon: Daemon, task: Task, tmp_path: Path) -> None:
+    """Rotating the token interrupts neither calls nor the connection."""
     daemon.start()
     first, second = (jwt.encode({"aud": ["ffd.task"], "number": number}, "k" * 32) for number in range(2))
     path = tmp_path / "token"
@@ -36,13 +36,13 @@ def test_a_token_that_expires_is_read_again(daemon: Daemon, task: Task, tmp_path
     session.wait(session.set_output("a", "1"))
     path.write_text(second)
     session.wait(session.set_output("b", "2"))
-    path.unlink()  # as between two of them
+    path.unlink()  # the file can be briefly missing during rotation
     session.wait(session.set_output("c", "3"))
     assert daemon.outputs == {"a": 1, "b": 2, "c": 3}
     assert daemon.presented == [first, second, second] and daemon.connections == 1
 
 
-def test_inputs_are_asked_for_once(daemon: Daemon, task: Task) -> None:
+def test_inputs_are_fetched_once(daemon: Daemon, task: Task) -> None:
     daemon.start()
     session = task.session()
     first = session.wait(session.inputs())
@@ -53,7 +53,7 @@ def test_inputs_are_asked_for_once(daemon: Daemon, task: Task) -> None:
     assert daemon.count("GetInputs") == 1
 
 
-def test_a_checkpoint_is_given_back(daemon: Daemon, task: Task) -> None:
+def test_checkpoint_round_trips(daemon: Daemon, task: Task) -> None:
     daemon.start()
     session = task.session()
     assert session.wait(session.load_checkpoint()) is None
@@ -63,7 +63,7 @@ def test_a_checkpoint_is_given_back(daemon: Daemon, task: Task) -> None:
 
 
 def test_processes_that_train_together_resume_from_the_same_step(daemon: Daemon, task: Task) -> None:
-    """The quickest may have saved again before the slowest loads."""
+    """The fastest process may save a new checkpoint before the slowest has loaded the old one."""
     daemon.restored = daemon.saved = {"step": 7}
     daemon.start()
     quick, slow = (task.session(NNODES="2", WORLD_SIZE="2", FFD_RANK=str(rank)) for rank in range(2))
@@ -72,23 +72,23 @@ def test_processes_that_train_together_resume_from_the_same_step(daemon: Daemon,
     assert slow.wait(slow.load_checkpoint()) == {"step": 7}
 
 
-def test_after_a_restart_of_torchruns_own_all_resume_from_what_was_saved_before(daemon: Daemon, task: Task) -> None:
+def test_all_ranks_load_the_same_checkpoint_after_a_torchrun_restart(daemon: Daemon, task: Task) -> None:
     daemon.start()
-    together = {"NNODES": "1", "WORLD_SIZE": "2"}
-    first = task.session(**together)
+    env = {"NNODES": "1", "WORLD_SIZE": "2"}
+    first = task.session(**env)
     assert first.wait(first.load_checkpoint()) is None
     first.wait(first.save_checkpoint('{"step":1000}'))
-    quick, slow = (task.session(**together, TORCHELASTIC_RESTART_COUNT="1") for _ in range(2))
+    quick, slow = (task.session(**env, TORCHELASTIC_RESTART_COUNT="1") for _ in range(2))
     assert quick.wait(quick.load_checkpoint()) == {"step": 1000}
     quick.wait(quick.save_checkpoint('{"step":1001}'))
     assert slow.wait(slow.load_checkpoint()) == {"step": 1000}
-    again = task.session(**together, TORCHELASTIC_RESTART_COUNT="2")
-    assert again.wait(again.load_checkpoint()) == {"step": 1001}
+    restarted = task.session(**env, TORCHELASTIC_RESTART_COUNT="2")
+    assert restarted.wait(restarted.load_checkpoint()) == {"step": 1001}
 
 
-def test_a_refused_output_is_raised_with_code_and_hint(daemon: Daemon, task: Task) -> None:
+def test_rejected_output_raises_with_code_and_hint(daemon: Daemon, task: Task) -> None:
     daemon.start()
-    daemon.script["SetOutput"] = [Refuse(Status.INVALID_ARGUMENT, "output", "loss is not declared", "declare it")]
+    daemon.script["SetOutput"] = [Reject(Status.INVALID_ARGUMENT, "output", "loss is not declared", "declare it")]
     session = task.session()
     with pytest.raises(Refusal) as caught:
         session.wait(session.set_output("loss", "1"))
@@ -101,16 +101,16 @@ def test_a_refused_output_is_raised_with_code_and_hint(daemon: Daemon, task: Tas
     assert daemon.count("SetOutput") == 1
 
 
-def test_a_refused_checkpoint_is_not_kept_for_later(daemon: Daemon, task: Task) -> None:
+def test_rejected_checkpoint_is_not_spooled(daemon: Daemon, task: Task) -> None:
     daemon.start()
-    daemon.script["SaveCheckpoint"] = [Refuse(Status.RESOURCE_EXHAUSTED, "limit", "too large")]
+    daemon.script["SaveCheckpoint"] = [Reject(Status.RESOURCE_EXHAUSTED, "limit", "too large")]
     session = task.session()
     with pytest.raises(Refusal, match="too large"):
         session.wait(session.save_checkpoint('{"step":7}'))
     assert session.wait(session.load_checkpoint()) is None
 
 
-def test_a_superseded_attempt_is_told_at_its_next_call_and_every_one_after(daemon: Daemon, task: Task) -> None:
+def test_superseded_attempt_fails_all_later_calls(daemon: Daemon, task: Task) -> None:
     daemon.start()
     session = task.session()
     session.wait(session.set_output("loss", "1"))
@@ -129,7 +129,7 @@ def test_a_superseded_attempt_is_told_at_its_next_call_and_every_one_after(daemo
     assert task.output_lines() == []
 
 
-def test_a_heartbeat_learns_that_the_attempt_is_superseded(daemon: Daemon, task: Task) -> None:
+def test_heartbeat_detects_a_superseded_attempt(daemon: Daemon, task: Task) -> None:
     daemon.start()
     session = task.session()
     session.wait(session.load_checkpoint())
@@ -141,19 +141,19 @@ def test_a_heartbeat_learns_that_the_attempt_is_superseded(daemon: Daemon, task:
     assert session.stop.reason() == "superseded"
 
 
-def test_a_heartbeat_brings_the_reason_to_stop(daemon: Daemon, task: Task) -> None:
+def test_heartbeat_delivers_the_stop_reason(daemon: Daemon, task: Task) -> None:
     daemon.start()
     daemon.stop_reason = "preempted"
     session = task.session()
     session.listen_for_stop()
-    for _ in range(2):  # the second begins after the answer of the first
+    for _ in range(2):  # the second heartbeat starts only after the first is answered
         task.clock.tick(HEARTBEAT_S)
         session.listen_for_stop()
         daemon.wait_calls("Heartbeat", 1)
     assert session.stop.reason() == "preempted"
 
 
-def test_no_heartbeat_speaks_for_a_program_that_does_nothing(daemon: Daemon, task: Task) -> None:
+def test_idle_program_sends_no_heartbeats(daemon: Daemon, task: Task) -> None:
     daemon.start()
     session = task.session()
     session.wait(session.load_checkpoint())
@@ -165,7 +165,7 @@ def test_no_heartbeat_speaks_for_a_program_that_does_nothing(daemon: Daemon, tas
     assert daemon.count("Heartbeat") == 2
 
 
-def test_progress_is_sent_latest_first_and_never_waits(daemon: Daemon, task: Task) -> None:
+def test_progress_never_blocks_and_sends_only_the_latest_value(daemon: Daemon, task: Task) -> None:
     daemon.start()
     daemon.script["ReportProgress"] = [Hold()]
     session = task.session()
@@ -180,7 +180,7 @@ def test_progress_is_sent_latest_first_and_never_waits(daemon: Daemon, task: Tas
     assert daemon.reports == [(50, None, {"loss": 0.5})]
 
 
-def test_progress_made_while_an_older_one_is_on_its_way_is_sent_after_it(daemon: Daemon, task: Task) -> None:
+def test_new_progress_is_sent_after_the_report_in_flight(daemon: Daemon, task: Task) -> None:
     daemon.start()
     gate = Gate(threading.Event())
     daemon.script["ReportProgress"] = [gate]
@@ -205,7 +205,7 @@ def test_the_last_progress_is_sent_when_the_session_ends(daemon: Daemon, task: T
     assert [step for step, _, _ in daemon.reports] == [1, 2]
 
 
-def test_writes_of_many_threads_are_made_one_at_a_time(daemon: Daemon, task: Task) -> None:
+def test_writes_from_many_threads_are_serialized(daemon: Daemon, task: Task) -> None:
     daemon.start()
     session = task.session()
 
@@ -215,7 +215,7 @@ def test_writes_of_many_threads_are_made_one_at_a_time(daemon: Daemon, task: Tas
 
     names = [f"out_{index}" for index in range(8)]
     for writing in [in_background(partial(write, name)) for name in names]:
-        writing.result(PATIENCE_S)
+        writing.result(TIMEOUT_S)
     for name in names:
         values = [call.request.get(name) for call in daemon.calls]
         assert [value for value in values if value is not None] == list(range(20))

@@ -1,4 +1,4 @@
-"""The daemon is away, slow, in trouble or replaced: what is tried again, what is kept, what counts in the end."""
+"""Tests for retries and local fallbacks when the daemon is down, slow, failing or replaced."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 from grpclib.const import Status
-from sdk_fakes import PATIENCE_S, Daemon, Hold, LoseAnswer, Refuse, Task, in_background
+from sdk_fakes import TIMEOUT_S, Daemon, DropReply, Hold, Reject, Task, in_background
 
 from ffd.errors import Refusal, Unavailable
 from ffd.sdk.errors import Superseded
@@ -17,10 +17,10 @@ from ffd.sdk.live import BARRIER_AGAIN_S, HEARTBEAT_S, Live
 from ffd.sdk.retry import FIRST_DELAY_S, MAX_DELAY_S, delays_s
 from ffd.sdk.values import Progress
 
-BUSY = Refuse(Status.UNAVAILABLE, "unavailable", "no leader")
+BUSY = Reject(Status.UNAVAILABLE, "unavailable", "no leader")
 
 
-def test_delays_double_up_to_a_bound_and_differ() -> None:
+def test_backoff_is_exponential_capped_and_jittered() -> None:
     delays = delays_s()
     first = [next(delays) for _ in range(20)]
     longest = [min(FIRST_DELAY_S * 2**n, MAX_DELAY_S) for n in range(20)]
@@ -28,7 +28,7 @@ def test_delays_double_up_to_a_bound_and_differ() -> None:
     assert len({next(delays) for _ in range(20)}) == 20
 
 
-def test_a_write_waits_for_a_daemon_that_comes_back(daemon: Daemon, task: Task) -> None:
+def test_write_waits_for_the_daemon_to_recover(daemon: Daemon, task: Task) -> None:
     task.clock.hold()
     session = task.session()
     writing = in_background(lambda: session.wait(session.set_output("loss", "1")))
@@ -36,15 +36,15 @@ def test_a_write_waits_for_a_daemon_that_comes_back(daemon: Daemon, task: Task) 
     assert not writing.done()
     daemon.start()
     task.clock.release()
-    writing.result(PATIENCE_S)
+    writing.result(TIMEOUT_S)
     assert daemon.outputs == {"loss": 1}
     assert task.output_lines() == []
 
 
-def test_a_lost_answer_is_asked_for_again_with_the_same_request(daemon: Daemon, task: Task) -> None:
+def test_lost_reply_is_retried_with_the_same_request(daemon: Daemon, task: Task) -> None:
     daemon.start()
-    daemon.script["SetOutput"] = [LoseAnswer(), LoseAnswer()]
-    daemon.script["SaveCheckpoint"] = [LoseAnswer()]
+    daemon.script["SetOutput"] = [DropReply(), DropReply()]
+    daemon.script["SaveCheckpoint"] = [DropReply()]
     session = task.session()
     session.wait(session.set_output("loss", "1"))
     session.wait(session.save_checkpoint('{"step":1}'))
@@ -55,25 +55,25 @@ def test_a_lost_answer_is_asked_for_again_with_the_same_request(daemon: Daemon, 
 
 
 @pytest.mark.parametrize(
-    "fault",
+    "error",
     [
         BUSY,
-        Refuse(Status.RESOURCE_EXHAUSTED, "storage_full", "disk full"),
-        Refuse(Status.INTERNAL, "internal", "a bug"),
-        Refuse(Status.UNKNOWN, "", "what"),
-        Refuse(Status.ABORTED, "", "try again"),
+        Reject(Status.RESOURCE_EXHAUSTED, "storage_full", "disk full"),
+        Reject(Status.INTERNAL, "internal", "a bug"),
+        Reject(Status.UNKNOWN, "", "unknown error"),
+        Reject(Status.ABORTED, "", "try again"),
     ],
 )
-def test_a_daemon_in_trouble_is_asked_again(daemon: Daemon, task: Task, fault: Refuse) -> None:
+def test_transient_errors_are_retried(daemon: Daemon, task: Task, error: Reject) -> None:
     daemon.start()
-    daemon.script["SetOutput"] = [fault] * 3
+    daemon.script["SetOutput"] = [error] * 3
     session = task.session()
     session.wait(session.set_output("loss", "1"))
     assert daemon.count("SetOutput") == 4
     assert daemon.outputs == {"loss": 1}
 
 
-def test_a_try_that_hangs_is_given_up_and_made_again(daemon: Daemon, task: Task) -> None:
+def test_hung_request_times_out_and_is_retried(daemon: Daemon, task: Task) -> None:
     daemon.start()
     daemon.script["SetOutput"] = [Hold()]
     session = task.session(try_timeout_s=0.05)
@@ -81,7 +81,7 @@ def test_a_try_that_hangs_is_given_up_and_made_again(daemon: Daemon, task: Task)
     assert daemon.outputs == {"loss": 1}
 
 
-def test_past_the_deadline_an_output_is_kept_in_the_output_file(
+def test_output_falls_back_to_the_output_file_after_the_deadline(
     daemon: Daemon, task: Task, capsys: pytest.CaptureFixture[str]
 ) -> None:
     session = task.session()
@@ -90,12 +90,12 @@ def test_past_the_deadline_an_output_is_kept_in_the_output_file(
     session.wait(session.set_output("name", '"a b=c"'))
     assert task.output_lines() == ["loss=0.5", "name=a b=c"]
     assert 290 < task.clock.now_s() - before_s <= 300
-    said = capsys.readouterr().err
-    assert said.count("outputs are kept in $FFD_OUTPUT") == 1
-    assert said.count("cannot be reached") == 1
+    stderr = capsys.readouterr().err
+    assert stderr.count("writing outputs to $FFD_OUTPUT") == 1
+    assert stderr.count("cannot be reached") == 1
 
 
-def test_an_outage_costs_one_deadline_not_many(daemon: Daemon, task: Task) -> None:
+def test_only_the_first_call_in_an_outage_waits_for_the_deadline(daemon: Daemon, task: Task) -> None:
     session = task.session()
     session.wait(session.set_output("loss", "1"))
     slept_count = len(task.clock.slept_s)
@@ -106,7 +106,7 @@ def test_an_outage_costs_one_deadline_not_many(daemon: Daemon, task: Task) -> No
     assert task.output_lines()[-1] == "loss=9"
 
 
-def test_after_an_outage_calls_wait_again(daemon: Daemon, task: Task) -> None:
+def test_calls_retry_again_after_an_outage_ends(daemon: Daemon, task: Task) -> None:
     session = task.session()
     session.wait(session.set_output("loss", "1"))
     daemon.start()
@@ -116,7 +116,7 @@ def test_after_an_outage_calls_wait_again(daemon: Daemon, task: Task) -> None:
     assert daemon.outputs == {"loss": 2, "other": 3}
 
 
-def test_a_later_value_is_never_beaten_by_one_kept_in_the_file(daemon: Daemon, task: Task) -> None:
+def test_newer_output_overrides_the_fallback_file(daemon: Daemon, task: Task) -> None:
     session = task.session()
     session.wait(session.set_output("loss", "1"))
     session.wait(session.set_output("lost", "1"))
@@ -127,10 +127,10 @@ def test_a_later_value_is_never_beaten_by_one_kept_in_the_file(daemon: Daemon, t
     assert task.output_lines() == ["loss=1", "lost=1", "loss=2"]
 
 
-def test_a_line_of_the_users_script_is_overruled_too(daemon: Daemon, task: Task) -> None:
+def test_set_output_overrides_a_line_written_by_the_script(daemon: Daemon, task: Task) -> None:
     daemon.start()
     with open(task.output_path, "w", encoding="utf-8") as file:
-        file.write("loss=1")  # no line end
+        file.write("loss=1")  # no trailing newline
     session = task.session()
     session.wait(session.set_output("loss", "2"))
     assert task.output_lines() == ["loss=1", "loss=2"]
@@ -147,7 +147,9 @@ def test_a_line_of_the_users_script_is_overruled_too(daemon: Daemon, task: Task)
         ("1", "none"),
     ],
 )
-def test_what_the_file_cannot_hold_waits_for_the_daemon(daemon: Daemon, task: Task, text: str, file: str) -> None:
+def test_output_that_the_file_cannot_store_waits_for_the_daemon(
+    daemon: Daemon, task: Task, text: str, file: str
+) -> None:
     if file == "directory":
         os.mkdir(task.output_path)
     elif file:
@@ -155,21 +157,21 @@ def test_what_the_file_cannot_hold_waits_for_the_daemon(daemon: Daemon, task: Ta
             output.write(file)
     session = task.session(FFD_SDK_DEADLINE_S="0", FFD_OUTPUT="" if file == "none" else task.output_path)
     task.clock.hold()
-    name = "other"  # one that the file does not set
+    name = "other"  # an output that is not in the file
     writing = in_background(lambda: session.wait(session.set_output(name, text)))
     task.clock.wait_held()
     assert not writing.done()
     daemon.start()
     task.clock.release()
     if file == "directory":
-        with pytest.raises(Refusal, match="FFD_OUTPUT cannot be used"):
-            writing.result(PATIENCE_S)
+        with pytest.raises(Refusal, match="FFD_OUTPUT cannot be read or written"):
+            writing.result(TIMEOUT_S)
     else:
-        writing.result(PATIENCE_S)
+        writing.result(TIMEOUT_S)
     assert daemon.outputs == {name: json.loads(text)}
 
 
-def test_a_checkpoint_is_kept_given_back_and_sent_when_the_daemon_is_back(daemon: Daemon, task: Task) -> None:
+def test_spooled_checkpoint_is_readable_and_sent_on_reconnect(daemon: Daemon, task: Task) -> None:
     session = task.session()
     assert session.wait(session.save_checkpoint('{"step":1}')) is False
     assert session.wait(session.save_checkpoint('{"step":2}')) is False
@@ -183,7 +185,7 @@ def test_a_checkpoint_is_kept_given_back_and_sent_when_the_daemon_is_back(daemon
     assert os.listdir(task.spool_dir) == []
 
 
-def test_a_kept_checkpoint_never_beats_a_newer_one(daemon: Daemon, task: Task) -> None:
+def test_spooled_checkpoint_never_overwrites_a_newer_one(daemon: Daemon, task: Task) -> None:
     session = task.session()
     session.wait(session.save_checkpoint('{"step":1}'))
     daemon.start()
@@ -192,10 +194,10 @@ def test_a_kept_checkpoint_never_beats_a_newer_one(daemon: Daemon, task: Task) -
     session.wait(session.set_output("loss", "1"))
     task.close()
     steps = [call.request["step"] for call in daemon.calls if call.method == "SaveCheckpoint"]
-    assert steps in ([2], [1, 2])  # the background may have sent the first as soon as the daemon was there
+    assert steps in ([2], [1, 2])  # the background thread may send step 1 as soon as the daemon starts
 
 
-def test_a_later_process_of_the_attempt_finds_and_sends_it(daemon: Daemon, task: Task) -> None:
+def test_later_process_sends_the_spooled_checkpoint(daemon: Daemon, task: Task) -> None:
     first = task.session()
     first.wait(first.save_checkpoint('{"step":1}'))
     task.close()
@@ -207,7 +209,7 @@ def test_a_later_process_of_the_attempt_finds_and_sends_it(daemon: Daemon, task:
     assert os.listdir(task.spool_dir) == []
 
 
-def test_replicas_that_share_the_directory_keep_their_checkpoints_apart(daemon: Daemon, task: Task) -> None:
+def test_replicas_sharing_a_spool_directory_have_separate_checkpoints(daemon: Daemon, task: Task) -> None:
     first, second = (task.session(FFD_RANK=str(rank)) for rank in range(2))
     assert first.wait(first.save_checkpoint('{"rank":0}')) is False
     assert second.wait(second.save_checkpoint('{"rank":1}')) is False
@@ -215,7 +217,7 @@ def test_replicas_that_share_the_directory_keep_their_checkpoints_apart(daemon: 
     assert second.wait(second.load_checkpoint()) == {"rank": 1}
 
 
-def test_without_a_spool_directory_it_is_kept_in_memory_and_sent_at_the_end(daemon: Daemon, task: Task) -> None:
+def test_checkpoint_stays_in_memory_without_a_spool_directory(daemon: Daemon, task: Task) -> None:
     session = task.session(FFD_SPOOL_DIR="")
     assert session.wait(session.save_checkpoint('{"step":1}')) is False
     assert session.wait(session.load_checkpoint()) == {"step": 1}
@@ -224,20 +226,18 @@ def test_without_a_spool_directory_it_is_kept_in_memory_and_sent_at_the_end(daem
     assert daemon.saved == {"step": 1}
 
 
-def test_a_spool_that_cannot_be_written_costs_a_notice_only(
-    daemon: Daemon, task: Task, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_unwritable_spool_directory_only_warns(daemon: Daemon, task: Task, capsys: pytest.CaptureFixture[str]) -> None:
     session = task.session(FFD_SPOOL_DIR=os.path.join(os.devnull, "no directory"))
     assert session.wait(session.save_checkpoint('{"step":1}')) is False
     assert session.wait(session.save_checkpoint('{"step":2}')) is False
     assert session.wait(session.load_checkpoint()) == {"step": 2}
-    assert capsys.readouterr().err.count("$FFD_SPOOL_DIR cannot keep") == 1
+    assert capsys.readouterr().err.count("cannot store the checkpoint in $FFD_SPOOL_DIR") == 1
     daemon.start()
     assert session.wait(session.save_checkpoint('{"step":3}')) is True
     assert session.wait(session.load_checkpoint()) == {"step": 3}
 
 
-def test_reads_that_have_no_answer_say_so_after_the_deadline(daemon: Daemon, task: Task) -> None:
+def test_reads_raise_unavailable_after_the_deadline(daemon: Daemon, task: Task) -> None:
     session = task.session()
     with pytest.raises(Unavailable, match="cannot be reached"):
         session.wait(session.inputs())
@@ -245,28 +245,30 @@ def test_reads_that_have_no_answer_say_so_after_the_deadline(daemon: Daemon, tas
         session.wait(session.load_checkpoint())
 
 
-def test_an_outage_is_told_once_and_its_end_too(daemon: Daemon, task: Task, capsys: pytest.CaptureFixture[str]) -> None:
+def test_outage_and_recovery_are_each_reported_once(
+    daemon: Daemon, task: Task, capsys: pytest.CaptureFixture[str]
+) -> None:
     session = task.session()
     session.wait(session.set_output("loss", "1"))
     session.wait(session.set_output("loss", "2"))
     daemon.start()
     session.wait(session.set_output("loss", "3"))
     lines = capsys.readouterr().err.splitlines()
-    assert [line for line in lines if "the task goes on" in line] == [lines[0]]
-    assert lines[-1] == "ffd: the daemon is reached again"
+    assert [line for line in lines if "the task keeps running" in line] == [lines[0]]
+    assert lines[-1] == "ffd: reconnected to the daemon"
 
 
-def test_who_leaves_during_an_outage_does_not_say_that_it_is_over(
+def test_closing_during_an_outage_does_not_report_recovery(
     daemon: Daemon, task: Task, capsys: pytest.CaptureFixture[str]
 ) -> None:
     session = task.session()
     session.wait(session.set_output("loss", "1"))
     task.close()
-    assert "the task goes on" in (said := capsys.readouterr().err)
-    assert "reached again" not in said
+    assert "the task keeps running" in (stderr := capsys.readouterr().err)
+    assert "reconnected" not in stderr
 
 
-def test_a_short_outage_is_not_told(daemon: Daemon, task: Task, capsys: pytest.CaptureFixture[str]) -> None:
+def test_short_outage_is_not_reported(daemon: Daemon, task: Task, capsys: pytest.CaptureFixture[str]) -> None:
     daemon.start()
     daemon.script["SetOutput"] = [BUSY, BUSY]
     session = task.session()
@@ -274,29 +276,29 @@ def test_a_short_outage_is_not_told(daemon: Daemon, task: Task, capsys: pytest.C
     assert capsys.readouterr().err == ""
 
 
-def test_a_standby_sends_us_to_the_leader(daemon: Daemon, task: Task) -> None:
+def test_standby_redirects_to_the_leader(daemon: Daemon, task: Task) -> None:
     leader = Daemon()
     try:
         daemon.start()
         leader.start()
-        daemon.script["SetOutput"] = [Refuse(Status.UNAVAILABLE, "unavailable", "not the leader", leader.address)]
+        daemon.script["SetOutput"] = [Reject(Status.UNAVAILABLE, "unavailable", "not the leader", leader.address)]
         session = task.session()
         session.wait(session.set_output("loss", "1"))
         assert (daemon.outputs, leader.outputs) == ({}, {"loss": 1})
         leader.kill()
-        session.wait(session.set_output("loss", "2"))  # home again
+        session.wait(session.set_output("loss", "2"))  # falls back to the configured address
         assert daemon.outputs == {"loss": 2}
         task.close()
     finally:
         leader.close()
 
 
-def test_a_leader_that_hangs_is_left_for_the_daemon_at_home(daemon: Daemon, task: Task) -> None:
+def test_client_returns_to_the_configured_address_if_the_leader_hangs(daemon: Daemon, task: Task) -> None:
     leader = Daemon()
     try:
         daemon.start()
         leader.start()
-        daemon.script["SetOutput"] = [Refuse(Status.UNAVAILABLE, "unavailable", "not the leader", leader.address)]
+        daemon.script["SetOutput"] = [Reject(Status.UNAVAILABLE, "unavailable", "not the leader", leader.address)]
         leader.script["SetOutput"] = [Hold()]
         session = task.session(try_timeout_s=0.05)
         session.wait(session.set_output("loss", "1"))
@@ -306,7 +308,7 @@ def test_a_leader_that_hangs_is_left_for_the_daemon_at_home(daemon: Daemon, task
         leader.close()
 
 
-def test_a_replaced_daemon_that_refuses_the_token_ends_the_retries(daemon: Daemon, task: Task) -> None:
+def test_superseded_error_ends_the_retries(daemon: Daemon, task: Task) -> None:
     task.clock.hold()
     session = task.session()
     writing = in_background(lambda: session.wait(session.set_output("loss", "1")))
@@ -315,11 +317,11 @@ def test_a_replaced_daemon_that_refuses_the_token_ends_the_retries(daemon: Daemo
     daemon.start()
     task.clock.release()
     with pytest.raises(Superseded):
-        writing.result(PATIENCE_S)
+        writing.result(TIMEOUT_S)
     assert task.output_lines() == []
 
 
-def test_progress_waits_in_the_background_with_the_latest(daemon: Daemon, task: Task) -> None:
+def test_latest_progress_is_retried_in_the_background(daemon: Daemon, task: Task) -> None:
     task.clock.hold()
     session = task.session()
     session.progress(Progress(1, None, {}))
@@ -332,23 +334,21 @@ def test_progress_waits_in_the_background_with_the_latest(daemon: Daemon, task: 
     assert daemon.reports == [(3, None, {})]
 
 
-def test_a_session_ends_in_its_time_whatever_the_daemon_does(
-    daemon: Daemon, task: Task, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_close_times_out_if_the_daemon_hangs(daemon: Daemon, task: Task, capsys: pytest.CaptureFixture[str]) -> None:
     daemon.start()
     daemon.script["SetOutput"] = [Hold()]
     session = task.session()
     writing = in_background(lambda: session.wait(session.set_output("loss", "1")))
     daemon.wait_calls("SetOutput", 1)
-    session._pending.put('{"step":1}')  # what cannot be sent behind a write that hangs
+    session._pending.put('{"step":1}')  # this checkpoint is queued behind the hung write
     session.close(0.01)
     task._sessions.clear()
     with pytest.raises(CancelledError):
-        writing.result(PATIENCE_S)
-    assert "did not answer in time" in capsys.readouterr().err
+        writing.result(TIMEOUT_S)
+    assert "did not answer before exit" in capsys.readouterr().err
 
 
-def test_replicas_meet_at_a_barrier_and_again_at_its_second_use(daemon: Daemon, task: Task) -> None:
+def test_barrier_name_can_be_reused(daemon: Daemon, task: Task) -> None:
     daemon.replicas = 3
     daemon.start()
     sessions = [task.session(FFD_RANK=str(rank), NNODES="3") for rank in range(3)]
@@ -362,13 +362,13 @@ def test_replicas_meet_at_a_barrier_and_again_at_its_second_use(daemon: Daemon, 
         assert not any(waiting.done() for waiting in early)
         meet(sessions[2])
         for waiting in early:
-            waiting.result(PATIENCE_S)
+            waiting.result(TIMEOUT_S)
     arrivals = [(name, rank) for rank, name in (call.request for call in daemon.calls)]
     assert sorted(arrivals[:3]) == [("loaded", 0), ("loaded", 1), ("loaded", 2)]
     assert sorted(arrivals[3:]) == [("loaded#2", 0), ("loaded#2", 1), ("loaded#2", 2)]
 
 
-def test_a_barrier_outlives_a_restart_of_the_daemon(daemon: Daemon, task: Task) -> None:
+def test_barrier_survives_a_daemon_restart(daemon: Daemon, task: Task) -> None:
     daemon.replicas = 2
     daemon.start()
     first, second = (task.session(FFD_RANK=str(rank), FFD_SDK_DEADLINE_S="0") for rank in range(2))
@@ -377,23 +377,23 @@ def test_a_barrier_outlives_a_restart_of_the_daemon(daemon: Daemon, task: Task) 
     daemon.kill()
     daemon.start()
     second.wait(second.barrier("loaded", None))
-    waiting.result(PATIENCE_S)
+    waiting.result(TIMEOUT_S)
 
 
-def test_a_replica_that_passed_arrives_again_for_those_the_restart_left_behind(daemon: Daemon, task: Task) -> None:
+def test_released_replica_resends_its_barrier_arrival_after_a_restart(daemon: Daemon, task: Task) -> None:
     daemon.replicas = 1
     daemon.start()
     first, second = (task.session(FFD_RANK=str(rank)) for rank in range(2))
     first.wait(first.barrier("loaded", None))
     daemon.kill()
-    daemon.replicas = 2  # as if the second had not heard of the release
+    daemon.replicas = 2  # simulates the second replica missing the release
     daemon.start()
     waiting = in_background(lambda: second.wait(second.barrier("loaded", None)))
     daemon.wait_calls("Barrier", 2)
-    first.wait(first.set_output("loss", "1"))  # it has noticed the restart
-    for _ in range(2):  # one of them is the first's
+    first.wait(first.set_output("loss", "1"))  # makes the first replica notice the restart
+    for _ in range(2):  # one of these ticks wakes the first replica
         task.clock.tick(BARRIER_AGAIN_S)
-    waiting.result(PATIENCE_S)
+    waiting.result(TIMEOUT_S)
 
 
 def test_a_barrier_gives_up_after_its_timeout(daemon: Daemon, task: Task) -> None:
@@ -404,7 +404,7 @@ def test_a_barrier_gives_up_after_its_timeout(daemon: Daemon, task: Task) -> Non
     daemon.wait_calls("Barrier", 2)
     task.clock.move(31)
     with pytest.raises(TimeoutError, match="barrier loaded: not all replicas arrived within 30 s"):
-        waiting.result(PATIENCE_S)
+        waiting.result(TIMEOUT_S)
     daemon.kill()
     with pytest.raises(TimeoutError, match="cannot be reached"):
         session.wait(session.barrier("stored", 30))

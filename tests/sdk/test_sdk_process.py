@@ -1,4 +1,4 @@
-"""The SDK in whole processes: what importing it costs, forks, threads, signals, the end of the process."""
+"""Tests that run the SDK in a subprocess: imports, forks, threads, signals and process exit."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import textwrap
 from pathlib import Path
 
 import pytest
-from sdk_fakes import PATIENCE_S, Daemon, Task
+from sdk_fakes import TIMEOUT_S, Daemon, Task
 
 ROOT = Path(__file__).parents[2]
 
@@ -19,7 +19,7 @@ NO_GRPC = "import sys; sys.modules['grpclib'] = None\n"
 
 
 def program(code: str, task: Task | None) -> str:
-    """The code; for a task that speaks JSON in an interpreter that has no grpclib."""
+    """Return the program source, with grpclib disabled if the task uses the JSON transport."""
     return (NO_GRPC if task and task.wire == "json" else "") + textwrap.dedent(code)
 
 
@@ -29,15 +29,15 @@ def python(code: str, task: Task | None = None, **env: str) -> subprocess.Comple
         env={"PYTHONPATH": str(ROOT), **(task.env if task else {}), **env},
         capture_output=True,
         text=True,
-        timeout=PATIENCE_S,
+        timeout=TIMEOUT_S,
     )
 
 
-def answer(code: str, task: Task | None = None, **env: str) -> object:
-    """What the code printed, as JSON; it must have ended well and said nothing else."""
-    done = python(code, task, **env)
-    assert (done.returncode, done.stderr) == (0, "")
-    return json.loads(done.stdout)
+def run_json(code: str, task: Task | None = None, **env: str) -> object:
+    """Run the code and parse its stdout as JSON. The process must succeed and write nothing to stderr."""
+    result = python(code, task, **env)
+    assert (result.returncode, result.stderr) == (0, "")
+    return json.loads(result.stdout)
 
 
 HEAVY = (
@@ -46,55 +46,63 @@ HEAVY = (
 )  # fmt: skip
 
 
-def test_importing_the_sdk_is_light() -> None:
-    loaded = answer("import json, sys, ffd.sdk; print(json.dumps(sorted(sys.modules)))")
+def test_importing_the_sdk_loads_no_heavy_modules() -> None:
+    loaded = run_json("import json, sys, ffd.sdk; print(json.dumps(sorted(sys.modules)))")
     assert isinstance(loaded, list)
     assert [name for name in HEAVY if name in loaded] == []
 
 
-def test_importing_ffd_is_trivial() -> None:
-    loaded = answer("import sys; before = set(sys.modules); import ffd; import json; "
-                    "print(json.dumps([n for n in sys.modules if n.startswith('ffd')]))")  # fmt: skip
+def test_importing_ffd_loads_no_submodules() -> None:
+    loaded = run_json("import sys; before = set(sys.modules); import ffd; import json; "
+                      "print(json.dumps([n for n in sys.modules if n.startswith('ffd')]))")  # fmt: skip
     assert loaded == ["ffd"]
 
 
-def test_the_twins_for_asyncio_can_be_imported_by_their_name() -> None:
-    assert answer("import json, ffd.aio as aio; import ffd; print(json.dumps(aio is ffd.aio))") is True
+def test_ffd_aio_is_importable_as_a_module() -> None:
+    assert run_json("import json, ffd.aio as aio; import ffd; print(json.dumps(aio is ffd.aio))") is True
 
 
-def test_using_it_loads_nothing_of_the_core(daemon: Daemon, task: Task) -> None:
+def test_sdk_calls_load_no_daemon_modules(daemon: Daemon, task: Task) -> None:
     daemon.start()
-    loaded = answer("import json, sys, ffd; ffd.set_output('loss', 1); print(json.dumps(sorted(filter(sys.modules.get, "
-                    "sys.modules))))", task)  # fmt: skip
+    code = """
+        import json, sys, ffd
+        ffd.set_output("loss", 1)
+        print(json.dumps(sorted(filter(sys.modules.get, sys.modules))))
+    """
+    loaded = run_json(code, task)
     assert isinstance(loaded, list)
     assert [name for name in loaded if name.startswith(("ffd.core", "ffd.daemon", "ffd.api", "ffd.plugins"))] == []
     assert ("grpclib" in loaded, "msgspec" in loaded) == (task.wire == "grpc", False)
     assert daemon.outputs == {"loss": 1}
 
 
-def test_every_public_name_is_there_and_no_other() -> None:
-    names = answer("import json, ffd; print(json.dumps([n for n in ffd.__all__ if n in dir(ffd) and getattr(ffd, n)]))")
+def test_public_names_resolve_and_unknown_names_raise() -> None:
+    names = run_json(
+        "import json, ffd; print(json.dumps([n for n in ffd.__all__ if n in dir(ffd) and getattr(ffd, n)]))"
+    )
     assert isinstance(names, list)
     assert {"current", "get_input", "set_output", "should_stop", "barrier", "Superseded", "aio"} <= set(names)
-    done = python("import ffd; ffd.artifact")
-    assert "module 'ffd' has no attribute 'artifact'" in done.stderr
+    result = python("import ffd; ffd.artifact")
+    assert "module 'ffd' has no attribute 'artifact'" in result.stderr
 
 
-def test_the_last_progress_arrives_although_the_process_ends_at_once(daemon: Daemon, task: Task) -> None:
+def test_last_progress_is_flushed_at_exit(daemon: Daemon, task: Task) -> None:
     daemon.start()
-    done = python("import ffd\nfor step in range(100): ffd.progress(step, 99, loss=0.5)", task)
-    assert (done.returncode, done.stderr) == (0, "")
+    result = python("import ffd\nfor step in range(100): ffd.progress(step, 99, loss=0.5)", task)
+    assert (result.returncode, result.stderr) == (0, "")
     assert daemon.reports[-1] == (99, 99, {"loss": 0.5})
     assert len(daemon.reports) < 50
 
 
-def test_a_process_without_a_daemon_to_reach_ends_well(daemon: Daemon, task: Task) -> None:
+def test_process_exits_cleanly_when_the_daemon_is_unreachable(daemon: Daemon, task: Task) -> None:
     task.env["FFD_SDK_DEADLINE_S"] = "0"
-    done = python("import ffd; ffd.progress(1); ffd.set_output('loss', 1); print(ffd.save_checkpoint({'s': 1}))", task)
-    assert (done.returncode, done.stdout) == (0, "False\n")
-    assert done.stderr.splitlines() == [
-        "ffd: the daemon is away: outputs are kept in $FFD_OUTPUT, which counts when the task exits",
-        "ffd: the daemon is away: the checkpoint is kept here, and sent when it is back",
+    result = python(
+        "import ffd; ffd.progress(1); ffd.set_output('loss', 1); print(ffd.save_checkpoint({'s': 1}))", task
+    )
+    assert (result.returncode, result.stdout) == (0, "False\n")
+    assert result.stderr.splitlines() == [
+        "ffd: the daemon is unavailable; writing outputs to $FFD_OUTPUT, which ffd reads when the task exits",
+        "ffd: the daemon is unavailable; the checkpoint is stored locally and will be sent on reconnect",
         "ffd: the last checkpoint did not reach the daemon",
     ]
     assert task.output_lines() == ["loss=1"]
@@ -113,11 +121,11 @@ def test_a_forked_child_has_its_own_session_and_leaves_the_parents_alone(daemon:
         ffd.set_output("after", 1)
         print(1)
     """
-    assert answer(code, task) == 1
+    assert run_json(code, task) == 1
     assert daemon.outputs == {"before": 1, "child": 1, "parent": 1, "after": 1}
 
 
-def test_a_child_that_drops_its_parents_connection_does_not_cut_it(daemon: Daemon, task: Task) -> None:
+def test_garbage_collection_in_a_child_keeps_the_parents_connection_open(daemon: Daemon, task: Task) -> None:
     daemon.start()
     code = """
         import asyncio, gc, os, warnings
@@ -127,7 +135,7 @@ def test_a_child_that_drops_its_parents_connection_does_not_cut_it(daemon: Daemo
             await wire.set_output("before", "1", 30)
             child = os.fork()
             if child == 0:
-                warnings.simplefilter("ignore")  # what a finaliser warns of it would not do if that raised
+                warnings.simplefilter("ignore")  # a warning raised as an error would skip the finalizer's cleanup
                 wire._channel = wire._http = None
                 gc.collect()
                 os._exit(0)
@@ -137,7 +145,7 @@ def test_a_child_that_drops_its_parents_connection_does_not_cut_it(daemon: Daemo
             print(1)
         asyncio.run(main())
     """
-    assert answer(code, task) == 1
+    assert run_json(code, task) == 1
     assert daemon.outputs == {"before": 1, "after": 1}
     assert daemon.connections == 1
 
@@ -162,7 +170,7 @@ def test_a_fork_while_the_network_code_is_being_imported(daemon: Daemon, task: T
         assert os.waitpid(child, 0)[1] == 0
         print(1)
     """
-    assert answer(code, task) == 1
+    assert run_json(code, task) == 1
     assert daemon.outputs == {"child": 1}
 
 
@@ -180,14 +188,14 @@ def test_many_threads_at_once_share_one_session(daemon: Daemon, task: Task) -> N
         [t.join() for t in threads]
         print(len(set(map(id, seen))))
     """
-    assert answer(code, task) == 1
+    assert run_json(code, task) == 1
     assert daemon.outputs == {f"out_{n}": n for n in range(16)}
 
 
-def test_an_error_that_nobody_catches_shows_what_to_do() -> None:
-    ended = python("import ffd; ffd.set_output('x', object())")
-    assert ended.returncode == 1
-    assert ended.stderr.splitlines()[-1].startswith("hint: pass None, a bool, a number")
+def test_uncaught_error_prints_its_hint() -> None:
+    result = python("import ffd; ffd.set_output('x', object())")
+    assert result.returncode == 1
+    assert result.stderr.splitlines()[-1].startswith("hint: pass None, a bool, a number")
 
 
 def run_until_ready(code: str, task: Task) -> subprocess.Popen[str]:
@@ -203,7 +211,7 @@ def run_until_ready(code: str, task: Task) -> subprocess.Popen[str]:
     return process
 
 
-def test_sigterm_is_a_notice_for_a_task_that_asks_for_it(daemon: Daemon, task: Task) -> None:
+def test_sigterm_sets_the_stop_flag_after_should_stop_is_called(daemon: Daemon, task: Task) -> None:
     daemon.start()
     code = """
         import signal, ffd
@@ -219,12 +227,12 @@ def test_sigterm_is_a_notice_for_a_task_that_asks_for_it(daemon: Daemon, task: T
                               + textwrap.dedent(code), task)  # fmt: skip
     process.send_signal(signal.SIGTERM)
     process.send_signal(signal.SIGUSR1)
-    out, err = process.communicate(timeout=PATIENCE_S)
+    out, err = process.communicate(timeout=TIMEOUT_S)
     assert (process.returncode, out, err) == (0, "True terminated\n", "")
     assert daemon.saved == {"step": 1}
 
 
-def test_the_notice_that_comes_with_sigterm_tells_the_reason(task: Task) -> None:
+def test_stop_file_provides_the_reason_for_sigterm(task: Task) -> None:
     task.env["FFD_STOP_FILE"] = task.stop_path
     code = """
         import os, signal, ffd
@@ -234,18 +242,18 @@ def test_the_notice_that_comes_with_sigterm_tells_the_reason(task: Task) -> None
         os.kill(os.getpid(), signal.SIGTERM)
         print(int(ffd.stop_reason() == "preempted"))
     """
-    assert answer(code, task) == 1
+    assert run_json(code, task) == 1
 
 
-def test_sigterm_still_ends_a_task_that_does_not_ask(daemon: Daemon, task: Task) -> None:
+def test_sigterm_kills_a_task_that_never_calls_should_stop(daemon: Daemon, task: Task) -> None:
     code = "import signal, ffd; ffd.current(); print('ready'); signal.pause()"
     process = run_until_ready(code, task)
     process.terminate()
-    process.communicate(timeout=PATIENCE_S)
+    process.communicate(timeout=TIMEOUT_S)
     assert process.returncode == -signal.SIGTERM
 
 
-def test_a_forked_child_can_be_terminated_from_its_first_moment(daemon: Daemon, task: Task) -> None:
+def test_forked_child_can_be_terminated_immediately(daemon: Daemon, task: Task) -> None:
     code = """
         import os, signal, ffd
         os.register_at_fork(after_in_child=lambda: os.kill(os.getpid(), signal.SIGTERM))
@@ -255,10 +263,10 @@ def test_a_forked_child_can_be_terminated_from_its_first_moment(daemon: Daemon, 
             signal.pause()
         print(os.WTERMSIG(os.waitpid(child, 0)[1]))
     """
-    assert answer(code, task) == signal.SIGTERM
+    assert run_json(code, task) == signal.SIGTERM
 
 
-def test_a_fork_leaves_the_parents_signals_as_they_were(daemon: Daemon, task: Task) -> None:
+def test_fork_preserves_the_parents_signal_handling(daemon: Daemon, task: Task) -> None:
     code = """
         import os, signal, ffd
         ffd.should_stop()
@@ -269,11 +277,11 @@ def test_a_fork_leaves_the_parents_signals_as_they_were(daemon: Daemon, task: Ta
         os.kill(os.getpid(), signal.SIGTERM)
         print(int(ffd.should_stop()))
     """
-    assert answer(code, task) == 1
+    assert run_json(code, task) == 1
 
 
 @pytest.mark.parametrize("value", ["http://host:1", "unix:", "grpc://host", "grpc://host:port", "grpcs://:1", "host:1"])
-def test_a_wrong_address_is_refused_by_name(task: Task, value: str) -> None:
-    done = python("import ffd; ffd.set_output('loss', 1)", task, FFD_ADDRESS=value)
-    assert "FFD_ADDRESS" in done.stderr
-    assert done.returncode == 1
+def test_invalid_address_error_names_the_variable(task: Task, value: str) -> None:
+    result = python("import ffd; ffd.set_output('loss', 1)", task, FFD_ADDRESS=value)
+    assert "FFD_ADDRESS" in result.stderr
+    assert result.returncode == 1

@@ -1,4 +1,4 @@
-"""`ffd.submit` and what it returns, with a real daemon: blocking, with asyncio, in a notebook, in a task."""
+"""Tests for `ffd.submit` and run handles against a real daemon, from scripts, asyncio, notebooks and tasks."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sdk_fakes import PATIENCE_S
+from sdk_fakes import TIMEOUT_S
 
 import ffd
 from ffd.errors import Refusal, Unavailable
@@ -39,11 +39,11 @@ tasks:
     outputs: {loss: float}
 """
 FAILING = {"name": "bad", "tasks": {"a": {"run": "echo out of memory; exit 3"}}}
-WAITING = {"name": "waiting", "tasks": {"a": {"run": "cat gate"}}}  # until the test writes into that pipe
+WAITING = {"name": "waiting", "tasks": {"a": {"run": "cat gate"}}}  # blocks until the test writes to the pipe
 
 
 class Daemon:
-    """`ffd daemon run` in a process of its own. It listens where a user's own daemon does."""
+    """An `ffd daemon run` subprocess that listens on the default socket under a temporary home directory."""
 
     def __init__(self, home: str) -> None:
         self.home = home
@@ -63,10 +63,10 @@ class Daemon:
         loaded = threading.Event()
         self.reader = threading.Thread(target=self._read, args=(loaded,))
         self.reader.start()
-        assert loaded.wait(PATIENCE_S)
+        assert loaded.wait(TIMEOUT_S)
 
     def _read(self, loaded: threading.Event) -> None:
-        """To the end, or the daemon would wait for a reader of its log."""
+        """Drain the daemon's stderr so that it never blocks on a full pipe, and set `loaded` once it is ready."""
         assert self.process.stderr is not None
         with self.process.stderr as lines:
             for line in lines:
@@ -75,12 +75,12 @@ class Daemon:
 
     def stop(self) -> None:
         self.process.terminate()
-        self.process.wait(PATIENCE_S)
-        self.reader.join(PATIENCE_S)
+        self.process.wait(TIMEOUT_S)
+        self.reader.join(TIMEOUT_S)
 
 
 @pytest.fixture(scope="module")
-def real() -> Iterator[Daemon]:
+def real_daemon() -> Iterator[Daemon]:
     home = tempfile.mkdtemp(prefix="ffd-runs-")
     daemon = Daemon(home)
     daemon.start()
@@ -90,11 +90,11 @@ def real() -> Iterator[Daemon]:
 
 
 @pytest.fixture
-def here(real: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A working directory, with `sweep.yaml`, of somebody whose daemon that is."""
+def workdir(real_daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Change to a directory that contains `sweep.yaml`, and point the environment at the test daemon."""
     for name in [name for name in os.environ if name.startswith("FFD_")]:
         monkeypatch.delenv(name)
-    for name, value in real.environment.items():
+    for name, value in real_daemon.environment.items():
         monkeypatch.setenv(name, value)
     monkeypatch.chdir(tmp_path)
     (tmp_path / "sweep.yaml").write_text(SWEEP)
@@ -102,7 +102,7 @@ def here(real: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_submit_wait_and_read_what_came_out(here: Path) -> None:
+def test_submit_wait_and_read_results(workdir: Path) -> None:
     run = ffd.submit("sweep.yaml", lr=3e-4)
     assert run.wait(check=True) is run
     assert (run.state, run.params, repr(run)) == ("succeeded", {"lr": 3e-4}, f"<ffd run {run.handle} succeeded>")
@@ -114,48 +114,50 @@ def test_submit_wait_and_read_what_came_out(here: Path) -> None:
     assert "==> trial[3]#1:0 <==\ntrying 3\n" in run["trial"].logs()
     assert sorted(run["trial"].follow()) == [f"trial[{n}]#1:0 | trying {n}" for n in range(4)]
     assert list(run["trial"][2].follow()) == ["trying 2"]
-    with pytest.raises(KeyError, match=r"accuracy: .*/best has no such output; it is succeeded, and has loss"):
+    with pytest.raises(
+        KeyError, match=r"accuracy: .*/best has no such output; state: succeeded; available outputs: loss"
+    ):
         run["best"].outputs["accuracy"]
 
 
-def test_an_artifact_is_an_output_that_says_where_it_is(here: Path) -> None:
-    """Also for a program that asks for it."""
-    ask = "import ffd; print(open(ffd.get_input('make.table')['uri']).read(), end='')"
+def test_artifact_output_contains_its_location(workdir: Path) -> None:
+    """A downstream task can also read the location with `ffd.get_input`."""
+    program = "import ffd; print(open(ffd.get_input('make.table')['uri']).read(), end='')"
     tasks = {
         "make": {"run": "echo 1,2 > $FFD_ARTIFACT_table", "artifacts": {"table": {"path": "table.csv"}}},
-        "ask": {"command": [sys.executable, "-c", ask], "needs": ["make"], "env": {"PYTHONPATH": str(ROOT)}},
+        "ask": {"command": [sys.executable, "-c", program], "needs": ["make"], "env": {"PYTHONPATH": str(ROOT)}},
     }
     run = ffd.submit({"name": "files", "tasks": tasks}).wait(check=True)
     table = run["make"].outputs["table"]
-    assert (Path(table["uri"]), table["size"]) == (here / "table.csv", 4)
+    assert (Path(table["uri"]), table["size"]) == (workdir / "table.csv", 4)
     assert table["sha256"] == sha256(b"1,2\n").hexdigest()
     assert run["ask"].logs() == "1,2\n"
 
 
-def test_a_document_may_be_large_and_of_one_line(here: Path) -> None:
-    """What a program builds: the daemon's own limits count, not those of one output."""
+def test_submit_accepts_large_dicts_and_single_line_json(workdir: Path) -> None:
+    """A generated workflow is subject to the daemon's limits, not to the SDK's size limit for an output."""
     big = {"name": "big", "tasks": {"a": {"run": "true"}, "b": {"run": "true", "env": {"TEXT": "x" * 600_000}}}}
     big["tasks"]["c"] = big["tasks"]["b"]  # type: ignore[index]
     assert ffd.submit(big).handle.startswith("big.")
     assert ffd.submit(json.dumps(FAILING)).wait().state == "failed"
-    with pytest.raises(TypeError, match="a text of several lines, or a dict; this is of type list"):
+    with pytest.raises(TypeError, match="a multi-line string or a dict, got list"):
         ffd.submit(["a"])  # type: ignore[arg-type]
 
 
-def test_a_workflow_uses_others(here: Path) -> None:
-    """Files are found from the one that names them, and from here for what a program builds."""
-    (here / "parts").mkdir()
-    (here / "parts" / "search.yaml").write_text("tasks: {sweep: {use: ../sweep.yaml, with: {lr: 0.5}}}")
+def test_submit_resolves_sub_workflows(workdir: Path) -> None:
+    """Paths are relative to the referencing file, or to the working directory if the workflow is a dict."""
+    (workdir / "parts").mkdir()
+    (workdir / "parts" / "search.yaml").write_text("tasks: {sweep: {use: ../sweep.yaml, with: {lr: 0.5}}}")
     run = ffd.submit({"name": "whole", "tasks": {"search": {"use": "parts/search.yaml"}}}).wait(check=True)
     assert run.params["search__sweep__lr"] == 0.5
     assert run["search__sweep__best"].logs() == "lr is 0.5\n"
     with pytest.raises(Refusal, match=r"tasks\.a\.rnu \(parts/wrong\.yaml line 1\): unknown field"):
-        (here / "parts" / "wrong.yaml").write_text("tasks: {a: {rnu: x}}")
+        (workdir / "parts" / "wrong.yaml").write_text("tasks: {a: {rnu: x}}")
         ffd.submit({"tasks": {"a": {"use": "parts/wrong.yaml"}}})
 
 
-def test_a_sweep_is_a_table(here: Path) -> None:
-    run = ffd.submit(here / "sweep.yaml").wait()
+def test_sweep_items_render_as_a_table(workdir: Path) -> None:
+    run = ffd.submit(workdir / "sweep.yaml").wait()
     table = run["trial"].items()
     assert table[1] == {"index": 1, "lr": 0.1, "bs": 32, "state": "succeeded", "loss": 0.1}
     assert min(table, key=lambda row: row["loss"])["bs"] == 16
@@ -165,7 +167,7 @@ def test_a_sweep_is_a_table(here: Path) -> None:
     assert run.handle in run._repr_html_()
 
 
-def test_a_failed_run_says_why_when_asked(here: Path) -> None:
+def test_failed_run_reports_its_reason(workdir: Path) -> None:
     run = ffd.submit(FAILING)
     assert run.wait().state == "failed"
     with pytest.raises(ffd.RunFailed, match=r"bad\.\d+ failed: a: exit code 3\n  \| out of memory"):
@@ -177,37 +179,37 @@ def test_a_failed_run_says_why_when_asked(here: Path) -> None:
     assert run["a"].logs().count("out of memory") == 2
 
 
-def test_all_faults_of_a_document_are_told_and_nothing_starts(here: Path) -> None:
-    with pytest.raises(Refusal) as refusal:
+def test_invalid_workflow_reports_all_errors_and_does_not_start(workdir: Path) -> None:
+    with pytest.raises(Refusal) as raised:
         ffd.submit("name: wrong\ntasks:\n  a: {rnu: x}\n  b: {run: x, needs: [c]}\n")
-    assert "tasks.a.rnu (line 3): unknown field `rnu`; did you mean `run`?" in refusal.value.message.splitlines()
-    assert "(line 4)" in refusal.value.message
+    assert "tasks.a.rnu (line 3): unknown field `rnu`; did you mean `run`?" in raised.value.message.splitlines()
+    assert "(line 4)" in raised.value.message
     with pytest.raises(Refusal, match="learning"):
         ffd.submit("sweep.yaml", learning=1)
-    with pytest.raises(Refusal, match=r"params\.lr is a builtins\.object, which is not JSON"):
+    with pytest.raises(Refusal, match=r"params\.lr has the type builtins\.object, which is not JSON"):
         ffd.submit("sweep.yaml", lr=object())
     with pytest.raises(FileNotFoundError):
         ffd.submit("swep.yaml")
     assert ffd.runs("wrong") == []
 
 
-def test_runs_that_exist_are_found(here: Path) -> None:
+def test_existing_runs_can_be_looked_up(workdir: Path) -> None:
     document = SWEEP.replace("name: sweep", "name: found")
     run = ffd.submit(document, project="team/vision", labels={"by": "me"}, priority=7)
     assert ffd.run(run.handle).handle == ffd.run("@latest").handle == run.handle
-    assert run.handle in [one.handle for one in ffd.runs("found")]
+    assert run.handle in [listed.handle for listed in ffd.runs("found")]
     vision = ffd.connect(project="team/vision")
-    assert [one.handle for one in vision.runs()] == [run.handle]
-    with pytest.raises(Refusal, match="there is no workflow") as refusal:
+    assert [listed.handle for listed in vision.runs()] == [run.handle]
+    with pytest.raises(Refusal, match="there is no workflow") as raised:
         ffd.run("foudn")
-    assert refusal.value.code == "not_found"
-    with pytest.raises(Refusal, match="there are: trial, best"):
+    assert raised.value.code == "not_found"
+    with pytest.raises(Refusal, match="available tasks: trial, best"):
         _ = run["trail"].state
     with pytest.raises(Refusal, match="has no item 9"):
         _ = run.wait()["trial"][9].state
 
 
-def test_a_known_result_can_be_left_out(here: Path) -> None:
+def test_no_cache_ignores_cached_results(workdir: Path) -> None:
     document = {"tasks": {"a": {"run": "true", "cache": True}}}
     is_reused = []
     for no_cache in (False, False, True):
@@ -216,31 +218,31 @@ def test_a_known_result_can_be_left_out(here: Path) -> None:
     assert is_reused == [False, True, False]
 
 
-def test_keywords_of_submit_are_params_of_the_workflow(here: Path) -> None:
-    """None is taken away from programs by a later release."""
+def test_submit_keywords_are_workflow_params(workdir: Path) -> None:
+    """Adding one of these names as an option of `submit` would break programs that use it as a param."""
     names = ["address", "documents", "dry_run", "key", "no_cache", "token"]
     run = ffd.submit({"params": dict.fromkeys(names, 0), "tasks": {"a": {"run": "true"}}}, **dict.fromkeys(names, 1))
     assert run.params == dict.fromkeys(names, 1)
 
 
-def test_wait_has_a_timeout_and_outlives_the_daemon(here: Path, real: Daemon) -> None:
+def test_wait_times_out_and_survives_a_daemon_restart(workdir: Path, real_daemon: Daemon) -> None:
     run = ffd.submit(WAITING)
-    with pytest.raises(TimeoutError, match=r"has not ended within 0\.01 s"):
+    with pytest.raises(TimeoutError, match=r"did not end within 0\.01 s"):
         run.wait(0.01)
     assert run.state in ("accepted", "running")
 
-    async def both() -> str:
+    async def wait_across_restart() -> str:
         waiting = asyncio.create_task((await ffd.aio.run(run.handle)).wait())
-        await asyncio.to_thread(real.stop)
-        await asyncio.to_thread(real.start)
-        await asyncio.to_thread((here / "gate").write_text, "go")
+        await asyncio.to_thread(real_daemon.stop)
+        await asyncio.to_thread(real_daemon.start)
+        await asyncio.to_thread((workdir / "gate").write_text, "go")
         await waiting
         return await (await ffd.aio.run(run.handle)).state()
 
-    assert asyncio.run(both()) == "succeeded"
+    assert asyncio.run(wait_across_restart()) == "succeeded"
 
 
-def test_cancel(here: Path) -> None:
+def test_cancel(workdir: Path) -> None:
     run = ffd.submit(WAITING)
     run.cancel()
     assert run.wait().state == "cancelled"
@@ -248,7 +250,7 @@ def test_cancel(here: Path) -> None:
         run.wait(check=True)
 
 
-def test_the_same_with_asyncio(here: Path) -> None:
+def test_asyncio_api(workdir: Path) -> None:
     async def main() -> dict[str, Any]:
         run = await ffd.aio.submit("sweep.yaml", lr=3e-4)
         followed = [line async for line in run["best"].follow()]
@@ -267,8 +269,8 @@ def test_the_same_with_asyncio(here: Path) -> None:
     assert asyncio.run(main()) == {"loss": 0.0}
 
 
-def test_blocking_calls_work_where_a_loop_runs_already(here: Path) -> None:
-    """As in the cells of a notebook."""
+def test_blocking_calls_work_inside_a_running_event_loop(workdir: Path) -> None:
+    """Notebook cells run inside an event loop."""
 
     async def cell() -> str:
         return ffd.submit("sweep.yaml").wait().state
@@ -276,8 +278,8 @@ def test_blocking_calls_work_where_a_loop_runs_already(here: Path) -> None:
     assert asyncio.run(cell()) == "succeeded"
 
 
-def test_ctrl_c_ends_a_blocking_call_and_the_next_one_works(here: Path) -> None:
-    """As in a notebook, where a cell is interrupted and the session goes on."""
+def test_ctrl_c_ends_a_blocking_call_and_the_next_one_works(workdir: Path) -> None:
+    """A notebook session continues after a cell is interrupted."""
     run = ffd.submit({"name": "talk", "tasks": {"a": {"run": "echo ready; cat gate"}}})
     lines = run.follow()
     assert next(lines) == "ready"
@@ -292,8 +294,8 @@ def test_ctrl_c_ends_a_blocking_call_and_the_next_one_works(here: Path) -> None:
     run.wait()
 
 
-def test_a_run_is_of_use_in_a_forked_child_too(here: Path) -> None:
-    """As in the workers of a `multiprocessing.Pool`: they call over connections of their own."""
+def test_run_handle_works_in_a_forked_child(workdir: Path) -> None:
+    """A forked process, such as a `multiprocessing.Pool` worker, opens its own connection."""
     run = ffd.submit("sweep.yaml").wait()
     child = os.fork()
     if child == 0:
@@ -302,8 +304,8 @@ def test_a_run_is_of_use_in_a_forked_child_too(here: Path) -> None:
     assert run.state == "succeeded"
 
 
-def test_a_task_submits_as_its_user(here: Path) -> None:
-    """Over the socket of the user's own daemon, which needs no token: the task's own is for the task's calls."""
+def test_a_task_submits_as_its_user(workdir: Path) -> None:
+    """The user's local socket needs no token. The task token is used only for task calls."""
     program = "import ffd; run = ffd.submit('sweep.yaml').wait(); ffd.set_output('inner', run.handle)"
     command = [sys.executable, "-c", program]
     env = {"PYTHONPATH": str(Path(ffd.__file__).parents[1])}
@@ -312,44 +314,44 @@ def test_a_task_submits_as_its_user(here: Path) -> None:
     assert ffd.run(outer["a"].outputs["inner"]).state == "succeeded"
 
 
-def test_how_far_a_task_is(here: Path) -> None:
+def test_task_progress_is_readable(workdir: Path) -> None:
     command = [sys.executable, "-c", "import ffd; ffd.progress(3, 9, loss=0.5)"]
     task = {"command": command, "env": {"PYTHONPATH": str(Path(ffd.__file__).parents[1])}}
     run = ffd.submit({"name": "far", "tasks": {"a": task, "b": {**task, "foreach": [1, 2]}}}).wait(check=True)
-    told = {"step": 3, "total": 9, "loss": 0.5}
-    assert run["a"].progress == run["b"][1].progress == told
-    with pytest.raises(Refusal, match="has several items: ask for one"):
+    expected = {"step": 3, "total": 9, "loss": 0.5}
+    assert run["a"].progress == run["b"][1].progress == expected
+    with pytest.raises(Refusal, match="has several items; select one item"):
         _ = run["b"].progress
 
 
-def test_without_a_daemon_it_says_what_to_do(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_daemon_error_explains_how_to_start_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FFD_ADDRESS", f"unix:{tmp_path}/none.sock")
-    with pytest.raises(Unavailable, match="there is no such socket") as fault:
+    with pytest.raises(Unavailable, match="the socket does not exist") as raised:
         ffd.submit({"tasks": {"a": {"run": "true"}}})
-    assert fault.value.hint == "start one with `ffd daemon run`"
-    with socket.socket(socket.AF_UNIX) as left:  # as after `kill -9`
-        left.bind(f"{tmp_path}/none.sock")
-    with pytest.raises(Unavailable, match="nobody listens there"):
+    assert raised.value.hint == "start a daemon with `ffd daemon run`"
+    with socket.socket(socket.AF_UNIX) as stale:  # leaves a stale socket, as `kill -9` would
+        stale.bind(f"{tmp_path}/none.sock")
+    with pytest.raises(Unavailable, match="connection refused"):
         ffd.runs()
 
 
 @pytest.mark.parametrize("address", ["http://localhost:80", "/run/ffd.sock", "localhost", "grpc://localhost", "unix:"])
-def test_what_is_no_address_is_refused_at_once(address: str) -> None:
-    with pytest.raises(Refusal, match="is not an address"):
+def test_invalid_address_is_rejected_immediately(address: str) -> None:
+    with pytest.raises(Refusal, match="is not a valid daemon address"):
         ffd.connect(address)
 
 
-def test_a_token_may_come_with_the_end_of_its_line(here: Path) -> None:
-    """As `open("token").read()` gives it."""
-    with pytest.raises(Refusal, match="token") as refusal:
+def test_token_may_have_a_trailing_newline(workdir: Path) -> None:
+    """`open("token").read()` includes the newline."""
+    with pytest.raises(Refusal, match="token") as raised:
         ffd.connect(token="ffd_unknown\n").runs()
-    assert refusal.value.code == "unauthenticated"
-    with pytest.raises(Refusal, match="characters that no token has"):
+    assert raised.value.code == "unauthenticated"
+    with pytest.raises(Refusal, match="the token contains invalid characters"):
         ffd.connect(token="ffd_a\nffd_b")
 
 
-def test_a_time_limit_swallows_no_cancellation() -> None:
-    """One that comes in the very turn of the loop in which the work is done."""
+def test_timeout_does_not_swallow_cancellation() -> None:
+    """The cancellation arrives in the same event loop iteration in which the work completes."""
 
     async def main() -> None:
         done = asyncio.get_running_loop().create_future()

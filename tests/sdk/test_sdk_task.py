@@ -1,4 +1,4 @@
-"""The public calls, blocking and awaited, with a daemon and without."""
+"""Tests for the public task API, both blocking and async, inside and outside a task."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from grpclib.const import Status
-from sdk_fakes import Daemon, Hold, Refuse, Task
+from sdk_fakes import Daemon, Hold, Reject, Task
 
 import ffd
 import ffd.sdk
@@ -19,14 +19,14 @@ from ffd.errors import Refusal
 
 @pytest.fixture
 def inside(daemon: Daemon, task: Task, fresh_session: pytest.MonkeyPatch) -> Daemon:
-    """The public calls run in a task of a started daemon."""
+    """Start the daemon, and set the environment so that the SDK behaves as it does inside a task."""
     for name, value in task.env.items():
         fresh_session.setenv(name, value)
     daemon.start()
     return daemon
 
 
-def test_current_tells_the_environment(inside: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_current_reads_the_environment(inside: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FFD_RANK", "5")
     monkeypatch.setenv("NNODES", "16")
     monkeypatch.setenv("WORLD_SIZE", "128")
@@ -64,18 +64,18 @@ def test_inputs_and_params(inside: Daemon) -> None:
     [
         ("tokenise.rows", "not_found", "did you mean tokenize?"),
         ("tokenize.row", "not_found", "did you mean rows?"),
-        ("tokenize.zzz", "not_found", "there is rows, size"),
+        ("tokenize.zzz", "not_found", "available: rows, size"),
         ("tokenize", "invalid", "'task.output'"),
         (".rows", "invalid", "'task.output'"),
     ],
 )
-def test_an_unknown_input_says_what_there_is(inside: Daemon, reference: str, code: str, message: str) -> None:
+def test_unknown_input_error_suggests_alternatives(inside: Daemon, reference: str, code: str, message: str) -> None:
     with pytest.raises(Refusal, match=message) as caught:
         ffd.get_input(reference)
     assert caught.value.code == code
 
 
-def test_a_stop_file_tells_its_reason(inside: Daemon, task: Task, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stop_file_provides_the_stop_reason(inside: Daemon, task: Task, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FFD_STOP_FILE", task.stop_path)
     assert not ffd.should_stop()
     Path(task.stop_path).write_text("preempted\n")
@@ -85,7 +85,7 @@ def test_a_stop_file_tells_its_reason(inside: Daemon, task: Task, monkeypatch: p
     assert ffd.should_stop()
 
 
-def test_an_empty_stop_file_is_a_reason_too(inside: Daemon, task: Task, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_empty_stop_file_gives_the_default_reason(inside: Daemon, task: Task, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FFD_STOP_FILE", task.stop_path)
     Path(task.stop_path).touch()
     assert ffd.stop_reason() == "stop"
@@ -98,14 +98,14 @@ def test_log_lines(inside: Daemon, capsys: pytest.CaptureFixture[str]) -> None:
         "INFO loaded shard=3",
         'WARNING a\\x1b[31mb\\nc path="/a b" empty="" token=***',
     ]
-    for level in ("warn", "FATAL", "critical"):  # names that `logging` knows
+    for level in ("warn", "FATAL", "critical"):  # level names from the `logging` module
         ffd.log("x", level=level)
     assert capsys.readouterr().out == "WARNING x\nCRITICAL x\nCRITICAL x\n"
     with pytest.raises(Refusal, match="unknown log level"):
         ffd.log("x", level="LOUD")
 
 
-def test_bad_values_never_leave_the_process(inside: Daemon) -> None:
+def test_invalid_values_are_rejected_before_sending(inside: Daemon) -> None:
     bad: list[Any] = [[float("nan")], object(), {1: 2}, {"a": [1, {2}]}, 1 << 64, "\ud800", b"bytes"]
     for value in bad:
         with pytest.raises(Refusal):
@@ -120,7 +120,7 @@ def test_bad_values_never_leave_the_process(inside: Daemon) -> None:
     assert inside.calls == []
 
 
-def test_the_awaited_calls_do_the_same(inside: Daemon) -> None:
+def test_async_calls_behave_like_blocking_calls(inside: Daemon) -> None:
     async def work() -> None:
         assert await ffd.aio.get_input("tokenize.size") == 7
         assert await ffd.aio.params() == {"lr": 0.1}
@@ -131,7 +131,7 @@ def test_the_awaited_calls_do_the_same(inside: Daemon) -> None:
         await asyncio.gather(*(ffd.aio.set_output(f"out_{n}", n) for n in range(20)))
         with pytest.raises(Refusal):
             await ffd.aio.get_input("tokenize.none")
-        inside.script["SetOutput"] = [Refuse(Status.INVALID_ARGUMENT, "output", "not declared")]
+        inside.script["SetOutput"] = [Reject(Status.INVALID_ARGUMENT, "output", "not declared")]
         with pytest.raises(Refusal, match="not declared"):
             await ffd.aio.set_output("loss", 1)
 
@@ -148,25 +148,26 @@ def test_an_awaited_call_can_be_cancelled(inside: Daemon) -> None:
         writing.cancel()
         with pytest.raises(asyncio.CancelledError):
             await writing
-        await ffd.aio.set_output("loss", 2)  # the order of writes is free again
+        await ffd.aio.set_output("loss", 2)  # the cancelled write no longer blocks later writes
 
     asyncio.run(work())
     assert inside.outputs == {"loss": 2}
 
 
-def test_the_two_faces_have_the_same_calls() -> None:
+def test_blocking_and_async_apis_match() -> None:
     assert set(ffd.__all__) - {"Context", "RunFailed", "Superseded", "aio"} == set(ffd.aio.__all__)
     for blocking, awaited in ((ffd.Run, ffd.aio.Run), (ffd.Task, ffd.aio.Task), (ffd.Daemon, ffd.aio.Daemon)):
-        names = {name for name in dir(blocking) if not name.startswith("_")} - {"handle"}  # there an attribute
+        # `handle` is an instance attribute in the async classes.
+        names = {name for name in dir(blocking) if not name.startswith("_")} - {"handle"}
         assert names == {name for name in dir(awaited) if not name.startswith("_")}
     for name in set(ffd.sdk.__all__) - {"Context", "Superseded"}:
         assert inspect.signature(getattr(ffd.aio, name)) == inspect.signature(getattr(ffd.sdk, name)), name
 
 
-# ------------------------------------------------------------------------------------------------------- outside
+# ------------------------------------------------------------------------------------------------------- outside a task
 
 
-def test_outside_ffd_everything_is_local_with_one_line(
+def test_outside_ffd_calls_stay_local_and_print_one_notice(
     fresh_session: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert ffd.load_checkpoint() is None
@@ -182,15 +183,16 @@ def test_outside_ffd_everything_is_local_with_one_line(
     assert context.run_dir == ""
     fresh_session.setenv("FFD_RUN_DIR", "/runs/7/run")
     assert context.run_dir == "/runs/7/run"
-    said = capsys.readouterr()
-    assert said.out == "INFO hello\n"
-    assert said.err.splitlines() == [
-        "ffd: not inside an ffd task: inputs are unknown; outputs, checkpoints and progress stay in this process"
+    captured = capsys.readouterr()
+    assert captured.out == "INFO hello\n"
+    assert captured.err.splitlines() == [
+        "ffd: not inside an ffd task: inputs are unavailable, "
+        "and outputs, checkpoints and progress are not sent to a daemon"
     ]
 
 
-def test_a_shell_that_is_set_up_for_the_command_line_is_no_task(fresh_session: pytest.MonkeyPatch) -> None:
-    """Its address and token are a person's, who runs the program by hand."""
+def test_cli_environment_is_not_mistaken_for_a_task(fresh_session: pytest.MonkeyPatch) -> None:
+    """A user who runs the program manually may have FFD_ADDRESS and FFD_TOKEN set for the CLI."""
     fresh_session.setenv("FFD_ADDRESS", "unix:/no/such/socket")
     fresh_session.setenv("FFD_TOKEN", "ffd_person")
     fresh_session.setenv("FFD_SDK_DEADLINE_S", "0")
@@ -198,26 +200,24 @@ def test_a_shell_that_is_set_up_for_the_command_line_is_no_task(fresh_session: p
 
 
 def test_outside_ffd_there_are_no_inputs(fresh_session: pytest.MonkeyPatch) -> None:
-    for ask in (ffd.params, lambda: ffd.get_input("a.b")):
+    for call in (ffd.params, lambda: ffd.get_input("a.b")):
         with pytest.raises(Refusal, match="outside an ffd task") as caught:
-            ask()
+            call()
         assert caught.value.code == "unsupported"
 
 
-def test_outside_ffd_bad_values_are_refused_as_inside(fresh_session: pytest.MonkeyPatch) -> None:
-    with pytest.raises(Refusal, match="JSON cannot hold"):
+def test_outside_ffd_invalid_values_are_still_rejected(fresh_session: pytest.MonkeyPatch) -> None:
+    with pytest.raises(Refusal, match="JSON cannot represent"):
         ffd.set_output("losses", [float("nan")])
 
 
-def test_a_loss_that_is_not_a_number_ends_no_training(inside: Daemon, capfd: pytest.CaptureFixture[str]) -> None:
+def test_nan_output_warns_instead_of_raising(inside: Daemon, capfd: pytest.CaptureFixture[str]) -> None:
     ffd.set_output("loss", float("nan"))
     assert inside.outputs == {"loss": "nan"}
     assert "output loss is nan" in capfd.readouterr().err
 
 
-def test_outside_ffd_an_output_file_is_used_where_there_is_one(
-    fresh_session: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_outside_ffd_the_output_file_is_used_if_set(fresh_session: pytest.MonkeyPatch, tmp_path: Path) -> None:
     fresh_session.setenv("FFD_OUTPUT", str(tmp_path / "out"))
     ffd.set_output("loss", 0.1)
     ffd.set_output("rows", [1, 2])
@@ -238,7 +238,7 @@ def test_outside_ffd_the_awaited_calls_work_too(fresh_session: pytest.MonkeyPatc
     ("name", "value"),
     [("FFD_ATTEMPT", "one"), ("FFD_RANK", "-1"), ("FFD_SDK_DEADLINE_S", "soon"), ("FFD_SDK_DEADLINE_S", "nan")],
 )
-def test_a_wrong_variable_is_refused_by_name(fresh_session: pytest.MonkeyPatch, name: str, value: str) -> None:
+def test_invalid_environment_error_names_the_variable(fresh_session: pytest.MonkeyPatch, name: str, value: str) -> None:
     fresh_session.setenv(name, value)
     with pytest.raises(Refusal, match=name):
         ffd.current()

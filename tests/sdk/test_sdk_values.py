@@ -1,4 +1,4 @@
-"""What may travel, what the output file holds, how lines look: the parts that need no daemon."""
+"""Tests for the parts of the SDK that need no daemon: value encoding, the output file and log formatting."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from ffd.sdk.files import MAX_OUTPUT_FILE_BYTES, OutputFile
 from ffd.sdk.lines import MAX_LINE_CHARS, clean, format_line
 from ffd.sdk.values import MAX_METRICS_COUNT, MAX_VALUE_BYTES, check_progress, encode
 
-plain = st.recursive(
+json_values = st.recursive(
     st.none()
     | st.booleans()
     | st.integers(-(2**63), 2**63 - 1)
@@ -29,44 +29,44 @@ plain = st.recursive(
 )
 
 
-@given(plain)
-def test_what_is_encoded_comes_back_equal(value: Any) -> None:
-    assert json.loads(encode(value, "it")) == value
+@given(json_values)
+def test_encoded_values_round_trip(value: Any) -> None:
+    assert json.loads(encode(value, "value")) == value
 
 
 @pytest.mark.parametrize(
-    ("value", "words"),
+    ("value", "expected"),
     [
-        ({"a": [1, {"b": math.nan}]}, r"it\.a\[1\]\.b is nan"),
-        ([1, {2: 3}], r"it\[1\] has the key 2"),
-        ({"a": {1}}, r"it\.a is a builtins\.set"),
-        (1 << 63, "beyond 64 bits"),
+        ({"a": [1, {"b": math.nan}]}, r"value\.a\[1\]\.b is nan"),
+        ([1, {2: 3}], r"value\[1\] has the key 2"),
+        ({"a": {1}}, r"value\.a has the type builtins\.set"),
+        (1 << 63, "does not fit in a signed 64-bit integer"),
         ("\ud800", "not valid Unicode"),
-        ("x" * MAX_VALUE_BYTES, "over the limit MAX_VALUE_BYTES = 1048576"),
+        ("x" * MAX_VALUE_BYTES, "exceeds the limit MAX_VALUE_BYTES = 1048576"),
     ],
 )
-def test_a_value_that_cannot_travel_says_where_and_why(value: Any, words: str) -> None:
-    with pytest.raises(Refusal, match=words):
-        encode(value, "it")
+def test_encoding_error_gives_the_path_and_reason(value: Any, expected: str) -> None:
+    with pytest.raises(Refusal, match=expected):
+        encode(value, "value")
 
 
-def test_one_number_of_numpy_travels_as_a_number() -> None:
+def test_numpy_scalars_are_encoded_as_plain_values() -> None:
     value = {"loss": np.float32(0.25), "steps": [np.int64(3)], "good": np.bool_(True), "mean": np.array(1.5)}
-    assert json.loads(encode(value, "it")) == {"loss": 0.25, "steps": [3], "good": True, "mean": 1.5}
-    with pytest.raises(Refusal, match=r"it\.loss is nan"):
-        encode({"loss": np.float32(math.nan)}, "it")
-    with pytest.raises(Refusal, match=r"it is a numpy\.ndarray, which is not JSON"):
-        encode(np.arange(3), "it")
+    assert json.loads(encode(value, "value")) == {"loss": 0.25, "steps": [3], "good": True, "mean": 1.5}
+    with pytest.raises(Refusal, match=r"value\.loss is nan"):
+        encode({"loss": np.float32(math.nan)}, "value")
+    with pytest.raises(Refusal, match=r"value has the type numpy\.ndarray, which is not JSON"):
+        encode(np.arange(3), "value")
 
 
-def test_a_value_that_contains_itself_is_refused() -> None:
+def test_circular_value_is_rejected() -> None:
     loop: list[Any] = []
     loop.append(loop)
     with pytest.raises(Refusal, match="contains itself"):
-        encode(loop, "it")
+        encode(loop, "value")
 
 
-def test_progress_takes_what_has_a_number(capsys: pytest.CaptureFixture[str]) -> None:
+def test_progress_converts_numeric_objects_and_skips_non_finite_metrics(capsys: pytest.CaptureFixture[str]) -> None:
     class Scalar:
         def __float__(self) -> float:
             return 0.5
@@ -77,13 +77,13 @@ def test_progress_takes_what_has_a_number(capsys: pytest.CaptureFixture[str]) ->
     assert check_progress(Scalar(), None, {"loss": Scalar()}) == (3, None, {"loss": 0.5})
     assert check_progress(1, Scalar(), {"a": math.nan, "b": math.inf, "c": 1}) == (1, 3, {"c": 1.0})
     assert check_progress(1, 2, {"a": math.nan, "b": math.inf}) == (1, 2, {})
-    assert capsys.readouterr().err == "ffd: not a finite number, so not sent: metric a, b\n"
+    assert capsys.readouterr().err == "ffd: skipping metrics that are NaN or infinite: a, b\n"
 
 
 @pytest.mark.parametrize(
-    ("step", "total", "metrics", "words"),
+    ("step", "total", "metrics", "expected"),
     [
-        (-1, None, {}, "step must be a whole number, 0 or more, got -1"),
+        (-1, None, {}, "step must be a non-negative integer, got -1"),
         ("x", None, {}, "step must be"),
         (math.nan, None, {}, "step must be"),
         (1, -1, {}, "total must be"),
@@ -91,13 +91,13 @@ def test_progress_takes_what_has_a_number(capsys: pytest.CaptureFixture[str]) ->
         (1, 2, {f"m{n}": 1 for n in range(MAX_METRICS_COUNT + 1)}, "MAX_METRICS_COUNT"),
     ],
 )
-def test_progress_that_is_none_is_refused(step: Any, total: Any, metrics: dict[str, Any], words: str) -> None:
-    with pytest.raises(Refusal, match=words):
+def test_invalid_progress_is_rejected(step: Any, total: Any, metrics: dict[str, Any], expected: str) -> None:
+    with pytest.raises(Refusal, match=expected):
         check_progress(step, total, metrics)
 
 
 @given(st.text(), st.text())
-def test_a_line_is_one_printable_line(message: str, value: str) -> None:
+def test_log_line_contains_only_printable_characters(message: str, value: str) -> None:
     line = format_line("info", message, {"key": value})
     assert line.isprintable()
     assert line.startswith("INFO ")
@@ -111,7 +111,7 @@ def test_a_line_is_bounded_and_masks_the_secret() -> None:
     assert clean("ok\x1b[2J\u202e\x9b") == "ok\\x1b[2J\\u202e\\x9b"
 
 
-def test_the_output_file_is_bounded_by_name(tmp_path: Path) -> None:
+def test_full_output_file_error_names_the_limit(tmp_path: Path) -> None:
     file = OutputFile(str(tmp_path / "output"))
     value = json.dumps("x" * (MAX_OUTPUT_FILE_BYTES // 2))
     file.append("a", value)
@@ -121,17 +121,17 @@ def test_the_output_file_is_bounded_by_name(tmp_path: Path) -> None:
     assert os.path.getsize(tmp_path / "output") < MAX_OUTPUT_FILE_BYTES
 
 
-def test_a_json_object_in_the_output_file_is_seen_and_left_alone(tmp_path: Path) -> None:
+def test_json_output_file_is_read_but_not_modified(tmp_path: Path) -> None:
     (tmp_path / "output").write_text('  {"loss": 1}')
     file = OutputFile(str(tmp_path / "output"))
     assert file.mentions("loss")
     assert not file.mentions("other")
-    with pytest.raises(Refusal, match="is a JSON object"):
+    with pytest.raises(Refusal, match="already contains a JSON object"):
         file.append("other", "1")
     assert (tmp_path / "output").read_text() == '  {"loss": 1}'
 
 
-def test_a_name_is_not_mistaken_for_another(tmp_path: Path) -> None:
+def test_output_names_are_matched_exactly(tmp_path: Path) -> None:
     file = OutputFile(str(tmp_path / "output"))
     file.append("loss_total", "1")
     assert not file.mentions("loss")
@@ -139,8 +139,8 @@ def test_a_name_is_not_mistaken_for_another(tmp_path: Path) -> None:
     assert file.mentions("loss_total")
 
 
-def test_without_a_file_there_is_nothing_to_keep_in() -> None:
+def test_append_fails_without_an_output_file() -> None:
     file = OutputFile("")
     assert not file.mentions("loss")
-    with pytest.raises(Refusal, match="there is no \\$FFD_OUTPUT"):
+    with pytest.raises(Refusal, match="\\$FFD_OUTPUT is not set"):
         file.append("loss", "1")
