@@ -1,4 +1,4 @@
-"""Makes `world` importable for the tests beside it."""
+"""Make `world` importable by the tests in this directory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What `wire` puts together, over a real socket: start, stop, stand by, and refuse to start with a reason."""
+"""Test the fully assembled daemon over a real socket: startup, shutdown, standby and startup errors."""
 
 from __future__ import annotations
 
@@ -37,18 +37,18 @@ from ffd.settings import DaemonSettings, LocalSettings, Settings, Telemetry
 
 @pytest.fixture
 def state() -> Iterator[Path]:
-    """A short path: sockets allow no long ones."""
+    """Yield a state directory whose path is short enough for a Unix socket."""
     with TemporaryDirectory(prefix="ffd-") as name:
         yield Path(name)
 
 
 def settings_of(state: Path, **daemon: object) -> Settings:
-    given = {"state_dir": str(state), "runtime": "virtual", **daemon}
-    return Settings(daemon=DaemonSettings(**given), telemetry=Telemetry(log_level="error"))  # type: ignore[arg-type]
+    values = {"state_dir": str(state), "runtime": "virtual", **daemon}
+    return Settings(daemon=DaemonSettings(**values), telemetry=Telemetry(log_level="error"))  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(("runtime", "count"), [("local", 1), ("virtual", 0)])
-def test_where_no_images_run_a_submit_that_names_some_is_warned_once(state: Path, runtime: str, count: int) -> None:
+def test_submit_warns_once_if_the_runtime_ignores_images(state: Path, runtime: str, count: int) -> None:
     async def test() -> None:
         settings = settings_of(state, runtime=runtime)
         async with bootstrap.running(settings) as daemon, await Client.connect(daemon.address) as client:
@@ -86,15 +86,15 @@ def test_a_daemon_serves_its_state_directory(state: Path) -> None:
     assert len((state / "token.key").read_bytes()) == 32
 
 
-def test_a_check_refuses_while_a_daemon_leads(state: Path) -> None:
+def test_store_check_is_rejected_while_a_leader_is_running(state: Path) -> None:
     async def test() -> None:
         async with bootstrap.running(settings_of(state)) as daemon:
             await daemon.engine.ask(submit_of(task("a")))
-            with pytest.raises(Refusal, match="a daemon runs on this state") as caught:
+            with pytest.raises(Refusal, match="the store is in use by a running daemon") as caught:
                 await bootstrap.check(settings_of(state))
             assert caught.value.code == "conflict"
         assert await bootstrap.check(settings_of(state)) == []
-        async with bootstrap.running(settings_of(state)) as daemon:  # and the check let go of it
+        async with bootstrap.running(settings_of(state)) as daemon:  # the check released its lease
             assert (await daemon.engine.status()).role == "leader"
 
     run(test)
@@ -108,7 +108,7 @@ def test_tokens_stay_valid_across_restarts(state: Path) -> None:
     assert asyncio.run(key()) == asyncio.run(key())
 
 
-def test_daemons_that_share_keys_take_each_others_tokens(state: Path) -> None:
+def test_token_keys_file_is_validated_and_replaces_the_generated_key(state: Path) -> None:
     keys = state / "keys"
     keys.write_text(f"{'n' * 40}\n{'o' * 40}\n")
 
@@ -116,18 +116,18 @@ def test_daemons_that_share_keys_take_each_others_tokens(state: Path) -> None:
         for name in ("one", "two"):
             settings = settings_of(state / name, token_keys_file=str(keys), listen=(_socket(state),))
             async with bootstrap.running(settings) as daemon:
-                assert daemon.daemon._parts.mint(AttemptId(1, "a", 0, 1)).startswith("eyJraWQiOiJmZmQt")
+                assert daemon.daemon._deps.mint(AttemptId(1, "a", 0, 1)).startswith("eyJraWQiOiJmZmQt")
             assert not (state / name / "token.key").exists()
         keys.write_text("short\n")
         with pytest.raises(PluginError, match="too short") as caught:
             async with bootstrap.running(settings):
-                raise AssertionError("it started")
+                raise AssertionError("the daemon should not have started")
         assert caught.value.field == "daemon.token_keys_file"
 
     run(test)
 
 
-def test_errors_in_the_block_come_out_as_they_are(state: Path) -> None:
+def test_errors_inside_the_context_manager_propagate_unwrapped(state: Path) -> None:
     async def test() -> None:
         with pytest.raises(Refusal, match="mine"):
             async with bootstrap.running(settings_of(state)):
@@ -139,8 +139,8 @@ def test_errors_in_the_block_come_out_as_they_are(state: Path) -> None:
 def test_a_second_daemon_stands_by_and_takes_over(state: Path) -> None:
     async def test() -> None:
         async with bootstrap.running(settings_of(state, http=("http://127.0.0.1:0",))) as first:
-            answer = await first.engine.ask(submit_of(task("a")))
-            assert isinstance(answer, Accepted)
+            accepted = await first.engine.ask(submit_of(task("a")))
+            assert isinstance(accepted, Accepted)
             async with bootstrap.running(settings_of(state, listen=(f"unix:{state}/two.sock",))) as second:
                 assert (await second.engine.status()).role == "standby"
                 with pytest.raises(Unavailable) as caught:
@@ -149,77 +149,77 @@ def test_a_second_daemon_stands_by_and_takes_over(state: Path) -> None:
                 first.stop()
                 entered = second.daemon.entered
                 await entered.wait()
-                assert (await second.engine.workflow(answer.workflow)).handle == "wf.1"
+                assert (await second.engine.workflow(accepted.workflow)).handle == "wf.1"
 
     run(test)
 
 
-def test_it_refuses_to_start_with_a_reason(state: Path) -> None:
+def test_startup_errors_explain_the_cause(state: Path) -> None:
     (state / "file").write_text("")
     busy = f"unix:{state}/busy.sock"
 
-    async def refusal(settings: Settings) -> str:
+    async def startup_error(settings: Settings) -> str:
         with pytest.raises(PluginError) as caught:
             async with bootstrap.running(settings):
-                raise AssertionError("it started")
+                raise AssertionError("the daemon should not have started")
         return f"{caught.value.message} {caught.value.hint}"
 
     async def test() -> None:
-        assert "state directory" in await refusal(settings_of(state / "file"))
-        assert "did you mean virtual?" in await refusal(settings_of(state, runtime="virtul"))
+        assert "state directory" in await startup_error(settings_of(state / "file"))
+        assert "did you mean virtual?" in await startup_error(settings_of(state, runtime="virtul"))
         async with bootstrap.running(settings_of(state, listen=(busy,))):
-            assert "another daemon listens" in await refusal(settings_of(state, listen=(busy,)))
-        assert "mount or make it" in await refusal(settings_of(state, logs_dir=str(state / "none")))
-        own = settings_of(state, runtime="local", logs_dir=str(state))
-        assert "keeps logs beside its tasks" in await refusal(own)
+            assert "another daemon is already listening" in await startup_error(settings_of(state, listen=(busy,)))
+        assert "mount or create the directory" in await startup_error(settings_of(state, logs_dir=str(state / "none")))
+        local_settings = settings_of(state, runtime="local", logs_dir=str(state))
+        assert "always stores task logs in the state directory" in await startup_error(local_settings)
         (state / "token.key").write_bytes(b"short")
-        assert "damaged" in await refusal(settings_of(state))
+        assert "damaged" in await startup_error(settings_of(state))
 
     run(test)
 
 
-def test_a_store_may_refuse_the_password_for_a_while(state: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Somebody is changing it: in the database first, then in our settings."""
-    answers = [WrongSettings("refused", code="wrong_password")] * 3
+def test_rejected_store_password_is_retried_until_a_deadline(state: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """During a password rotation, the database is updated before the daemon's settings are."""
+    errors = [WrongSettings("refused", code="wrong_password")] * 3
 
-    class Changing(MemoryStore):
+    class RotatingPasswordStore(MemoryStore):
         async def __aenter__(self) -> MemoryStore:
-            if answers:
-                raise answers.pop()
+            if errors:
+                raise errors.pop()
             return self
 
         async def __aexit__(self, *error: object) -> None: ...
 
     monkeypatch.setattr(bootstrap, "PASSWORD_PAUSE_MS", 1.0)
-    monkeypatch.setattr(registry, "find", partial(_found, registry.find, Changing))
+    monkeypatch.setattr(registry, "find", partial(_find_with_store, registry.find, RotatingPasswordStore))
 
     async def test() -> None:
         async with bootstrap.running(settings_of(state, store="changing")) as daemon:
             assert (await daemon.engine.status()).role == "leader"
-        answers.extend([WrongSettings("refused", code="wrong_password")] * 2)
+        errors.extend([WrongSettings("refused", code="wrong_password")] * 2)
         monkeypatch.setattr(bootstrap, "PASSWORD_RETRY_MS", 0.0)
         with pytest.raises(WrongSettings, match="refused"):
             async with bootstrap.running(settings_of(state, store="changing")):
-                raise AssertionError("it started")
-        assert len(answers) == 1
+                raise AssertionError("the daemon should not have started")
+        assert len(errors) == 1
 
     run(test)
 
 
-def _found(find: Callable[[str, str], object], store: object, kind: str, name: str) -> object:
+def _find_with_store(find: Callable[[str, str], object], store: object, kind: str, name: str) -> object:
     return store if name == "changing" else find(kind, name)
 
 
-def test_after_a_loss_no_new_workflow_is_taken_for_a_lost_one(state: Path) -> None:
-    """What lost workflows left under their numbers is still there: records of attempts, and logs."""
+def test_workflow_ids_are_not_reused_after_data_loss(state: Path) -> None:
+    """The attempt records and logs of lost workflows are still on disk under their IDs."""
 
-    async def run_one(said: str, **more: object) -> str:
-        settings = settings_of(state, runtime="local", listen=(_socket(state),), **more)
+    async def run_one(text: str, **overrides: object) -> str:
+        settings = settings_of(state, runtime="local", listen=(_socket(state),), **overrides)
         async with bootstrap.running(settings), await Client.connect(_socket(state)) as client:
-            handle = (await client.submit(f"name: hi\ntasks: {{a: {{run: echo {said}}}}}\n".encode())).handle
+            handle = (await client.submit(f"name: hi\ntasks: {{a: {{run: echo {text}}}}}\n".encode())).handle
             async for _ in client.watch("hi", token="0.0"):
                 pass
-            assert (await client.read_log("hi", "a")).data == f"{said}\n".encode()
+            assert (await client.read_log("hi", "a")).data == f"{text}\n".encode()
             return handle
 
     async def test() -> None:
@@ -230,69 +230,69 @@ def test_after_a_loss_no_new_workflow_is_taken_for_a_lost_one(state: Path) -> No
         for path in state.glob("ffd.db*"):
             path.unlink()
         (state / "old").rename(state / "ffd.db")
-        with pytest.raises(PluginError, match="commits are lost"):
+        with pytest.raises(PluginError, match="the database has lost commits"):
             await run_one("never")
         assert await run_one("new", accept_loss=True) == "hi.1001"
         assert await run_one("newer") == "hi.1002"
         assert await bootstrap.check(settings_of(state)) == []
-        for said in ("one", "two"):
-            await run_one(said, store="memory")
+        for text in ("one", "two"):
+            await run_one(text, store="memory")
 
     run(test)
 
 
-def test_refusing_a_wide_address_leaves_nothing_behind(state: Path) -> None:
+def test_daemon_can_start_after_an_insecure_listen_address_was_rejected(state: Path) -> None:
     async def test() -> None:
-        with pytest.raises(PluginError, match="refused to listen"):
+        with pytest.raises(PluginError, match="refusing to listen"):
             async with bootstrap.running(settings_of(state, listen=("grpc://0.0.0.0:0",))):
-                raise AssertionError("it started")
+                raise AssertionError("the daemon should not have started")
         async with bootstrap.running(settings_of(state)) as daemon:
             assert (await daemon.engine.status()).role == "leader"
 
     run(test)
 
 
-def test_tasks_are_told_an_address_that_leads_here(state: Path) -> None:
+def test_advertised_address_must_be_reachable(state: Path) -> None:
     socket = f"unix:{state}/s"
 
     async def test() -> None:
         async with bootstrap.running(settings_of(state, listen=("grpc://127.0.0.1:0", socket))) as daemon:
             assert (await daemon.engine.status()).leader_address == socket
-        with pytest.raises(PluginError, match="cannot call") as caught:
+        with pytest.raises(PluginError, match="cannot connect to the wildcard address") as caught:
             async with bootstrap.running(settings_of(state, advertise="grpcs://0.0.0.0:7443")):
-                raise AssertionError("it started")
-        assert "unix socket" in caught.value.hint
+                raise AssertionError("the daemon should not have started")
+        assert "Unix socket" in caught.value.hint
 
     run(test)
 
 
-def test_tasks_and_clients_may_be_told_different_addresses(state: Path) -> None:
+def test_tasks_and_clients_can_have_different_advertised_addresses(state: Path) -> None:
     async def test() -> None:
         addresses = {"advertise_to_tasks": "grpc://ffd:7443", "advertise_to_clients": "grpc://head-1:7443"}
         async with bootstrap.running(settings_of(state, **addresses)) as daemon:
             assert (await daemon.engine.status()).leader_address == "grpc://head-1:7443"
-            reign = daemon.daemon.engine.term
-            assert reign is not None and reign.launcher.address == "grpc://ffd:7443"
-        with pytest.raises(PluginError, match="cannot call") as caught:
+            term = daemon.daemon.engine.term
+            assert term is not None and term.launcher.address == "grpc://ffd:7443"
+        with pytest.raises(PluginError, match="cannot connect to the wildcard address") as caught:
             async with bootstrap.running(settings_of(state, advertise_to_tasks="grpc://[::]:1")):
-                raise AssertionError("it started")
+                raise AssertionError("the daemon should not have started")
         assert caught.value.field == "daemon.advertise_to_tasks"
         with pytest.raises(WrongSettings, match="'nonsense'") as caught:
             async with bootstrap.running(settings_of(state, advertise="nonsense")):
-                raise AssertionError("it started")
+                raise AssertionError("the daemon should not have started")
         assert caught.value.field == "daemon.advertise"
 
     run(test)
 
 
-def test_tasks_of_one_machine_need_a_store_of_that_machine(state: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_runtime_rejects_a_shared_store_by_default(state: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(MemoryStore, "is_shared", True, raising=False)
 
     async def test() -> None:
         settings = settings_of(state, store="memory", runtime="local")
-        with pytest.raises(PluginError, match="the store memory is shared") as caught:
+        with pytest.raises(PluginError, match="cannot be used with the shared memory store") as caught:
             async with bootstrap.running(settings):
-                raise AssertionError("it started")
+                raise AssertionError("the daemon should not have started")
         assert caught.value.field == "daemon.runtime"
         for allowed in (
             settings_of(state, store="memory"),
@@ -304,8 +304,8 @@ def test_tasks_of_one_machine_need_a_store_of_that_machine(state: Path, monkeypa
     run(test)
 
 
-def test_a_cluster_grows_with_what_waits_and_its_nodes_go_again(state: Path) -> None:
-    """Through the settings, the demand and the reports of the runtime `virtual`."""
+def test_cluster_scales_up_for_pending_tasks(state: Path) -> None:
+    """This covers the `virtual` runtime's settings, the demand sent to it and the nodes that it reports."""
 
     async def test() -> None:
         table = VirtualSettings(places_itself=True, spare="2x8:H100", spare_start_ms=1, spare_life_ms=600_000)
@@ -324,17 +324,19 @@ def test_a_cluster_grows_with_what_waits_and_its_nodes_go_again(state: Path) -> 
     run(test)
 
 
-class Collecting(VirtualRuntime):
-    """A runtime with a log store of its own."""
+class RuntimeWithLogStore(VirtualRuntime):
+    """A runtime that chooses its own log store."""
 
     @staticmethod
     def capabilities(settings: VirtualSettings | None) -> Capabilities:
         return Capabilities(runs_images=True, logs="memory")
 
 
-def test_a_runtime_brings_its_log_store(state: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_runtime_can_choose_the_log_store(state: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     find = registry.find
-    monkeypatch.setattr(registry, "find", lambda kind, name: Collecting if kind == "runtime" else find(kind, name))
+    monkeypatch.setattr(
+        registry, "find", lambda kind, name: RuntimeWithLogStore if kind == "runtime" else find(kind, name)
+    )
 
     async def test() -> None:
         async with bootstrap.running(settings_of(state)) as daemon, await Client.connect(daemon.address) as client:
@@ -349,7 +351,7 @@ def test_a_runtime_brings_its_log_store(state: Path, monkeypatch: pytest.MonkeyP
 
 
 class OldRuntime:
-    """A plugin that has what ports demanded at first, and nothing more."""
+    """A runtime plugin that implements only the first version of the interface."""
 
     runs_images = False
 
@@ -360,7 +362,7 @@ class OldRuntime:
 
 
 class OldStore(MemoryStore):
-    """It only ever puts rows, and knows of no formats."""
+    """A store plugin that never deletes metadata rows and does not record the format version."""
 
     database = MemoryDatabase()
 
@@ -373,13 +375,13 @@ class OldStore(MemoryStore):
         return head
 
 
-def test_plugins_written_for_earlier_versions_go_on_working(state: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_plugins_written_for_earlier_versions_still_work(state: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     find = registry.find
     old = {"runtime": OldRuntime, "store": OldStore}
     monkeypatch.setattr(registry, "find", lambda kind, name: old[kind] if name == "old" else find(kind, name))
 
     async def test() -> None:
-        for pretend, names in (("20x1:T4", 20), ("18x1:T4", 18)):
+        for pretend, node_count in (("20x1:T4", 20), ("18x1:T4", 18)):
             settings = settings_of(state, runtime="old", store="old", pretend=pretend)
             async with bootstrap.running(settings) as daemon, await Client.connect(daemon.address) as client:
                 submitted = await client.submit(b"tasks: {a: {run: 'true', image: torch}}\n")
@@ -387,12 +389,12 @@ def test_plugins_written_for_earlier_versions_go_on_working(state: Path, monkeyp
                 async for _ in client.watch(submitted.handle, token="0.0"):
                     pass
                 assert (await client.get(submitted.handle)).state == "succeeded"
-                assert len(await client.nodes()) == names
+                assert len(await client.nodes()) == node_count
 
     run(test)
 
 
-def test_a_task_token_names_its_attempt(state: Path) -> None:
+def test_token_of_an_inactive_attempt_is_superseded(state: Path) -> None:
     async def test() -> None:
         async with bootstrap.running(settings_of(state)) as daemon:
             await daemon.engine.ask(submit_of(task("a")))
@@ -403,9 +405,11 @@ def test_a_task_token_names_its_attempt(state: Path) -> None:
     run(test)
 
 
-def test_term_is_a_clean_stop_and_running_tasks_go_on(state: Path) -> None:
-    """A real process with real tasks: TERM ends it with 0, the task outlives it, the next daemon adopts the task. What
-    a task writes is as open to others as its user wants, what the daemon keeps is not."""
+def test_sigterm_stops_the_daemon_cleanly_and_leaves_tasks_running(state: Path) -> None:
+    """A real daemon exits with code 0 on SIGTERM, and the next daemon adopts its running task.
+
+    Tasks inherit the user's umask, but the daemon's own files are private.
+    """
     gate = state / "gate"
     os.mkfifo(gate)
     document = {"name": "adopted", "tasks": {"a": {"run": f"umask; cat {gate}"}, "b": {"run": "true", "needs": ["a"]}}}
@@ -417,15 +421,15 @@ def test_term_is_a_clean_stop_and_running_tasks_go_on(state: Path) -> None:
                 return
 
     async def finish(client: Client) -> None:
-        gate.write_text("go on\n")
+        gate.write_text("resume\n")
         async for _ in client.watch("adopted", token="0.0"):
             pass
         page = await client.get("adopted")
         assert page.state == "succeeded"
         assert (await client.attempts("adopted", "a"))[-1].attempt == 1
-        assert (await client.read_log("adopted", "a")).data == b"0002\ngo on\n"
+        assert (await client.read_log("adopted", "a")).data == b"0002\nresume\n"
 
-    for work in (begin, finish):
+    for phase in (begin, finish):
         process = subprocess.Popen(
             [sys.executable, "-m", "ffd.cli.main", "daemon", "run", "--state", str(state), "--listen", _socket(state)],
             stderr=subprocess.PIPE, cwd=Path(bootstrap.__file__).parents[2], umask=0o002,
@@ -433,27 +437,27 @@ def test_term_is_a_clean_stop_and_running_tasks_go_on(state: Path) -> None:
         assert process.stderr is not None
         with process.stderr as lines:
             while "loaded" not in (line := lines.readline().decode()):
-                assert line, "the daemon ended"
+                assert line, "the daemon exited before loading its state"
             process.send_signal(signal.SIGHUP)  # as logrotate does
-            asyncio.run(_with_client(state, work))
+            asyncio.run(_with_client(state, phase))
             process.send_signal(signal.SIGTERM)
             assert process.wait(30) == 0
             assert b"error" not in lines.read()
-    kept = [path for path in state.rglob("*") if path != gate and not path.is_relative_to(state / "runs")]
-    assert {path.name for path in (*kept, state / "runs") if stat.S_IMODE(path.stat().st_mode) & 0o077} == set()
+    daemon_files = [path for path in state.rglob("*") if path != gate and not path.is_relative_to(state / "runs")]
+    assert {path.name for path in (*daemon_files, state / "runs") if stat.S_IMODE(path.stat().st_mode) & 0o077} == set()
 
 
 def _socket(state: Path) -> str:
     return f"unix:{state}/d.sock"
 
 
-async def _with_client(state: Path, work) -> None:  # type: ignore[no-untyped-def]
+async def _with_client(state: Path, phase) -> None:  # type: ignore[no-untyped-def]
     async with await Client.connect(_socket(state)) as client:
         with anyio.fail_after(60):
-            await work(client)
+            await phase(client)
 
 
-def test_term_is_a_clean_stop_also_while_it_starts(state: Path) -> None:
+def test_sigterm_during_startup_stops_the_daemon_cleanly(state: Path) -> None:
     process = subprocess.Popen(
         [sys.executable, "-m", "ffd.cli.main", "daemon", "run", "--state", str(state), "--listen", _socket(state)],
         stderr=subprocess.PIPE, cwd=Path(bootstrap.__file__).parents[2],
@@ -478,8 +482,8 @@ def test_term_is_a_clean_stop_also_while_it_starts(state: Path) -> None:
         "unknown = 1",
     ],
 )
-def test_with_wrong_settings_nobody_need_start_it_again(state: Path, settings: str) -> None:
-    """Exit code 2, by which a supervisor knows."""
+def test_invalid_settings_exit_with_code_2(state: Path, settings: str) -> None:
+    """Exit code 2 tells a service manager not to restart the daemon."""
     (state / "ffd.toml").write_text(f"[daemon]\n{settings}\n")
     command = [sys.executable, "-m", "ffd.cli.main", "daemon", "run", "--state", str(state)]
     done = subprocess.run(

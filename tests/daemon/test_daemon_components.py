@@ -1,4 +1,4 @@
-"""Small parts of the shell: failpoints, pace, backoff, lag, the log, and rules that hold for the whole room."""
+"""Test small daemon components (failpoints, batching, backoff, logging, retention, fsck) and package-wide rules."""
 
 from __future__ import annotations
 
@@ -38,24 +38,24 @@ from ffd.settings import Settings
 SOURCES = sorted(Path(ffd.daemon.__file__).parent.glob("*.py"))
 
 
-def test_failpoints_are_exactly_those_that_are_used() -> None:
+def test_declared_failpoints_match_their_call_sites() -> None:
     text = "\n".join(path.read_text() for path in SOURCES if path.name != "failpoints.py")
     sites = re.findall(r"failpoints\.reach\((.*)\)", text)
     assert sorted(re.findall(r'"([a-z.]+)"', " ".join(sites))) == sorted(NAMES)
 
 
-def test_only_the_roots_catch_every_exception() -> None:
-    found = [
+def test_only_the_error_boundary_catches_every_exception() -> None:
+    modules = [
         path.name
         for path in SOURCES
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.ExceptHandler)
         and (node.type is None or (isinstance(node.type, ast.Name) and node.type.id in ("Exception", "BaseException")))
     ]
-    assert found == ["error_boundary.py"]
+    assert modules == ["error_boundary.py"]
 
 
-def test_only_the_clock_reads_a_clock_or_draws_a_random_number() -> None:
+def test_only_the_clock_module_uses_time_or_randomness() -> None:
     for path in SOURCES:
         if path.name == "clock.py":
             continue
@@ -80,24 +80,24 @@ async def test_an_armed_failpoint_acts_until_it_is_disarmed() -> None:
     failpoints.disarm("commit.before")
     await failpoints.reach("commit.before")
     assert reached == ["commit.before"]
-    with pytest.raises(ValueError, match="no failpoint"):
+    with pytest.raises(ValueError, match="unknown failpoint"):
         failpoints.arm("commit.befor", note)
 
 
-def test_the_pace_follows_what_inputs_cost() -> None:
-    pace = BatchSizer(1_000)
+def test_batch_size_adapts_to_the_cost_per_input() -> None:
+    sizer = BatchSizer(1_000)
     for _ in range(50):
-        pace.took(100, 0.9)
-    assert pace.max_inputs == 1_000
+        sizer.took(100, 0.9)
+    assert sizer.max_inputs == 1_000
     for _ in range(50):
-        pace.took(100, 20.0)
-    assert 45 <= pace.max_inputs <= 55
+        sizer.took(100, 20.0)
+    assert 45 <= sizer.max_inputs <= 55
     for _ in range(50):
-        pace.took(1, 500.0)
-    assert pace.max_inputs == MIN_BATCH_SIZE
+        sizer.took(1, 500.0)
+    assert sizer.max_inputs == MIN_BATCH_SIZE
 
 
-def test_backoff_doubles_up_to_its_most() -> None:
+def test_backoff_doubles_up_to_its_maximum() -> None:
     backoff = Backoff(SimEntropy(), 100.0, 1_000.0)
     assert [backoff.next_ms() for _ in range(6)] == [100, 200, 400, 800, 1_000, 1_000]
     backoff.reset()
@@ -105,7 +105,7 @@ def test_backoff_doubles_up_to_its_most() -> None:
     assert all(500 <= Backoff(SystemEntropy(), 1_000.0, 1_000.0).next_ms() <= 1_000 for _ in range(100))
 
 
-def test_the_real_clock_calls_when_it_is_due() -> None:
+def test_system_clock_runs_callbacks_unless_they_are_cancelled() -> None:
     async def test() -> None:
         clock, called = SystemClock(), anyio.Event()
         clock.call_at(clock.monotonic_ms() + 1, called.set)
@@ -117,7 +117,7 @@ def test_the_real_clock_calls_when_it_is_due() -> None:
 
 
 @run
-async def test_lag_is_sampled_and_a_standstill_is_logged() -> None:
+async def test_event_loop_lag_is_sampled_and_logged() -> None:
     log = structlog.testing.CapturingLogger()
 
     class Late(SimClock):
@@ -138,11 +138,11 @@ async def test_lag_is_sampled_and_a_standstill_is_logged() -> None:
     assert "ffd_loop_lag_seconds_count 55.0" in samples
 
 
-def test_what_makes_the_loop_stand_still_is_logged_while_it_does(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stack_is_logged_while_the_event_loop_is_blocked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(telemetry, "STALL_TIMEOUT_S", 0.01)
     log = structlog.testing.CapturingLogger()
 
-    async def stand_still() -> None:
+    async def block_loop() -> None:
         async with anyio.create_task_group() as group:
             group.start_soon(telemetry.watch_loop, SystemClock(), log)
             await anyio.lowlevel.checkpoint()
@@ -150,11 +150,11 @@ def test_what_makes_the_loop_stand_still_is_logged_while_it_does(monkeypatch: py
                 pass
             group.cancel_scope.cancel()
 
-    asyncio.run(stand_still())
-    assert "in stand_still" in log.calls[0].kwargs["stack"]
+    asyncio.run(block_loop())
+    assert "in block_loop" in log.calls[0].kwargs["stack"]
 
 
-def test_the_log_is_json_lines_or_clean_words(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_is_json_lines_or_escaped_text_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     class Terminal(io.StringIO):
         def isatty(self) -> bool:
             return True
@@ -162,7 +162,7 @@ def test_the_log_is_json_lines_or_clean_words(monkeypatch: pytest.MonkeyPatch) -
     plain = io.StringIO()
     monkeypatch.setattr(sys, "stderr", plain)
     make_log("info").info("loaded", commit=3)
-    make_log("error").info("not said")
+    make_log("error").info("below the log level")
     (line,) = plain.getvalue().splitlines()
     assert json.loads(line)["commit"] == 3
     assert list(json.loads(line)) == ["timestamp", "level", "event", "commit"]
@@ -172,7 +172,7 @@ def test_the_log_is_json_lines_or_clean_words(monkeypatch: pytest.MonkeyPatch) -
 
 
 @run
-async def test_what_libraries_say_is_logged_and_not_a_hundred_times() -> None:
+async def test_library_log_messages_are_forwarded_and_deduplicated() -> None:
     log = structlog.testing.CapturingLogger()
     library = logging.Logger("library")
     library.addHandler(
@@ -181,19 +181,23 @@ async def test_what_libraries_say_is_logged_and_not_a_hundred_times() -> None:
     for _ in range(100):
         library.error("out of %s", "files")
     library.warning("another thing")
-    library.info("not worth a line")
+    library.info("below the log level")
     await anyio.sleep(61)
     library.error("out of files")
-    said = [(call.method_name, call.kwargs["event"], call.kwargs.get("repeated")) for call in log.calls]
-    assert said == [("error", "out of files", None), ("warning", "another thing", None), ("error", "out of files", 99)]
+    logged = [(call.method_name, call.kwargs["event"], call.kwargs.get("repeated")) for call in log.calls]
+    assert logged == [
+        ("error", "out of files", None),
+        ("warning", "another thing", None),
+        ("error", "out of files", 99),
+    ]
 
 
 @run
-async def test_retention_removes_what_is_old_and_its_logs() -> None:
+async def test_retention_deletes_expired_workflows_and_their_logs() -> None:
     world = World()
     policy = Policy(success_ms=3_600_000, failure_ms=0)
-    parts = msgspec.structs.replace(world.parts(), settings=Settings(retention=policy))
-    async with world.daemon(parts) as daemon:
+    deps = msgspec.structs.replace(world.deps(), settings=Settings(retention=policy))
+    async with world.daemon(deps) as daemon:
         old = await submit(daemon)
         attempt = AttemptId(old.workflow, "a", 0, 1)
         await world.logs.write(attempt, 0, b"a line\n", 0)
@@ -203,11 +207,11 @@ async def test_retention_removes_what_is_old_and_its_logs() -> None:
         assert await world.logs.ranks(attempt) == []
         new = await submit(daemon)
         await ended(daemon, new.workflow)
-        assert await Retention(parts, daemon.engine).sweep() == 0
+        assert await Retention(deps, daemon.engine).sweep() == 0
         assert [page.id for page in await daemon.engine.workflows(ListQuery())] == [new.workflow]
-        for reading in (daemon.engine.workflow(old.workflow), daemon.engine.story(old.workflow)):
+        for query in (daemon.engine.workflow(old.workflow), daemon.engine.story(old.workflow)):
             with pytest.raises(Refusal) as caught:
-                await reading
+                await query
             assert caught.value.code == "not_found"
         with pytest.raises(Refusal) as caught:
             await daemon.engine.ask(Retry(workflow=old.workflow))
@@ -216,44 +220,44 @@ async def test_retention_removes_what_is_old_and_its_logs() -> None:
 
 
 @run
-async def test_a_daemon_that_runs_for_a_minute_sweeps_too() -> None:
+async def test_retention_runs_within_a_minute_of_startup() -> None:
     world = World()
-    parts = msgspec.structs.replace(world.parts(), settings=Settings(retention=Policy(success_ms=1_000)))
-    async with world.daemon(parts) as daemon:
+    deps = msgspec.structs.replace(world.deps(), settings=Settings(retention=Policy(success_ms=1_000)))
+    async with world.daemon(deps) as daemon:
         await ended(daemon, (await submit(daemon)).workflow)
         await anyio.sleep(60)
         assert await daemon.engine.workflows(ListQuery()) == []
 
 
 @run
-async def test_fsck_finds_rows_that_do_not_follow_from_the_story() -> None:
+async def test_fsck_finds_rows_that_do_not_match_the_event_log() -> None:
     world = World()
     async with world.daemon() as daemon:
-        answer = await submit(daemon)
-        await ended(daemon, answer.workflow)
+        accepted = await submit(daemon)
+        await ended(daemon, accepted.workflow)
     assert await check(MemoryStore(world.database)) == []
-    key = next(iter(world.database.items[answer.workflow]))
-    good = world.database.items[answer.workflow].pop(key)
-    assert await check(MemoryStore(world.database)) == ["workflow 1: its rows do not follow from its story"]
-    world.database.items[answer.workflow][key] = good
+    key = next(iter(world.database.items[accepted.workflow]))
+    original = world.database.items[accepted.workflow].pop(key)
+    assert await check(MemoryStore(world.database)) == ["workflow 1: the stored rows do not match the event log"]
+    world.database.items[accepted.workflow][key] = original
     del world.database.entries[2:4]
     assert await check(MemoryStore(world.database)) != []
 
 
 @run
-async def test_fsck_knows_what_older_versions_noted_otherwise() -> None:
+async def test_fsck_accepts_rows_written_by_older_versions() -> None:
     world = World()
     async with world.daemon() as daemon:
-        answer = await submit(daemon, task("a", env={"VIRTUAL_DURATION": "2s", "VIRTUAL_EXIT": "3"}))
-        await ended(daemon, answer.workflow)
+        accepted = await submit(daemon, task("a", env={"VIRTUAL_DURATION": "2s", "VIRTUAL_EXIT": "3"}))
+        await ended(daemon, accepted.workflow)
         await anyio.sleep(1)
-        await daemon.engine.ask(Retry(workflow=answer.workflow))
-        await ended(daemon, answer.workflow)
-    workflows, tasks = world.database.workflows, world.database.tasks[answer.workflow]
-    items = world.database.items[answer.workflow]
-    ended_row = msgspec.msgpack.decode(workflows[answer.workflow], type=Workflow)
+        await daemon.engine.ask(Retry(workflow=accepted.workflow))
+        await ended(daemon, accepted.workflow)
+    workflows, tasks = world.database.workflows, world.database.tasks[accepted.workflow]
+    items = world.database.items[accepted.workflow]
+    ended_row = msgspec.msgpack.decode(workflows[accepted.workflow], type=Workflow)
     assert ended_row.summary
-    workflows[answer.workflow] = msgspec.msgpack.encode(msgspec.structs.replace(ended_row, summary=None))
+    workflows[accepted.workflow] = msgspec.msgpack.encode(msgspec.structs.replace(ended_row, summary=None))
     for key, blob in tasks.items():
         row = msgspec.msgpack.decode(blob, type=Task)
         tasks[key] = msgspec.msgpack.encode(msgspec.structs.replace(row, opened_at_ms=row.opened_at_ms - 900))
@@ -263,11 +267,11 @@ async def test_fsck_knows_what_older_versions_noted_otherwise() -> None:
         items[key] = msgspec.msgpack.encode(msgspec.structs.replace(item, ran_ms=0))
     assert await check(MemoryStore(world.database)) == []
     items[key] = msgspec.msgpack.encode(msgspec.structs.replace(item, ran_ms=item.ran_ms + 1))
-    assert await check(MemoryStore(world.database)) == ["workflow 1: its rows do not follow from its story"]
+    assert await check(MemoryStore(world.database)) == ["workflow 1: the stored rows do not match the event log"]
 
 
 @run
-async def test_fsck_compares_what_outlives_workflows() -> None:
+async def test_fsck_checks_state_that_outlives_workflows() -> None:
     world = World()
     async with world.daemon() as daemon:
         quota = SetQuota(tenant="lab", changes={"gpus": {"nominal": 8_000}}, key="k", payload_digest="d")
@@ -277,25 +281,25 @@ async def test_fsck_compares_what_outlives_workflows() -> None:
     meta = world.database.meta
     assert await check(MemoryStore(world.database)) == []
     encode = msgspec.msgpack.encode
-    for name, row, who in (
+    for name, row, label in (
         ("tenant/lab", encode(TenantRow(enabled=False)), "tenant lab"),
-        ("node/n0", encode(UNMARKED), "the mark of node n0"),
-        ("inventory/n0", encode(Node("n0")), "the inventory"),
-        ("next_workflow", encode(9), "the number of the next workflow"),
+        ("node/n0", encode(UNMARKED), "the health status of node n0"),
+        ("inventory/n0", encode(Node("n0")), "the node inventory"),
+        ("next_workflow", encode(9), "the next workflow ID"),
         ("key/0", encode((0, "default/SetQuota/k", "e", 0)), "idempotency key default/SetQuota/k"),
-        ("learnt/0", encode((0, "default/w/a", 1, 5_000)), "the learnt duration of default/w/a"),
+        ("learnt/0", encode((0, "default/w/a", 1, 5_000)), "the duration estimate for default/w/a"),
     ):
-        good = meta.get(name)
+        original = meta.get(name)
         meta[name] = row
-        assert await check(MemoryStore(world.database)) == [f"{who}: what is stored does not follow from the story"]
-        if good is None:
+        assert await check(MemoryStore(world.database)) == [f"{label}: the stored value does not match the event log"]
+        if original is None:
             del meta[name]
         else:
-            meta[name] = good
-    assert await MemoryStore(world.database).sweep(1 << 50, 1, 1, 10) == [1], "its story goes, not that of others"
+            meta[name] = original
+    assert await MemoryStore(world.database).sweep(1 << 50, 1, 1, 10) == [1], "only workflow 1 is deleted"
     assert await check(MemoryStore(world.database)) == []
     del meta["tenant/lab"]
-    assert await check(MemoryStore(world.database)) == ["tenant lab: what is stored does not follow from the story"]
+    assert await check(MemoryStore(world.database)) == ["tenant lab: the stored value does not match the event log"]
     meta["tenant/lab"] = b"\xc1"
-    (fault,) = await check(MemoryStore(world.database))
-    assert fault.startswith("the rows of tenants")
+    (problem,) = await check(MemoryStore(world.database))
+    assert problem.startswith("cannot decode the stored tenants")

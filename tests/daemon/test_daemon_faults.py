@@ -1,4 +1,4 @@
-"""Faults at the store, the lease and inside: what the daemon promises then (S1, S12, S13, L5, R6)."""
+"""Test the daemon's guarantees under store failures, lease loss and internal errors (S1, S12, S13, L5, R6)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import anyio
 import anyio.lowlevel
 import msgspec
 import pytest
-from world import TTL_MS, FaultyStore, World, ended, lasting, pages, reign_of, run, submit, submit_of, task
+from world import TTL_MS, FaultyStore, World, ended, lasting, leader_term, pages, run, submit, submit_of, task
 
 from ffd.core import step as core_step
 from ffd.core.commands import Cancel
@@ -35,10 +35,10 @@ FULL = Refusal("no space left on device", code="storage_full")
 
 
 @run
-async def test_a_full_disk_degrades_and_space_resumes_without_a_restart() -> None:
+async def test_full_disk_degrades_the_daemon_until_space_is_freed() -> None:
     world = World()
     store = FaultyStore(world.database)
-    async with world.daemon(world.parts(store)) as daemon:
+    async with world.daemon(world.deps(store)) as daemon:
         running = await submit(daemon, lasting("a", "10m"), task("b", "a"))
         started = anyio.Event()
         stuck: list[str] = []
@@ -57,42 +57,42 @@ async def test_a_full_disk_degrades_and_space_resumes_without_a_restart() -> Non
                 await submit(daemon, name="late")
             assert caught.value.code == "storage_full"
             assert (await daemon.engine.workflow(running.workflow)).state == "running"
-            with pytest.raises(Refusal) as caught:  # decided, but not durable: it does not exist yet
+            with pytest.raises(Refusal) as caught:  # the workflow is not visible until it is durable
                 await daemon.engine.workflow(running.workflow + 1)
             assert caught.value.code == "not_found"
             assert "storage full" in (await daemon.engine.why(running.workflow)).headline
             assert stuck == []
-            await anyio.sleep(1_200)  # `a` ends meanwhile, and nobody loses that
+            await anyio.sleep(1_200)  # `a` ends during the outage, and its exit must not be lost
             store.before_commit = None
             await anyio.sleep(3)
             assert (await daemon.engine.status()).degraded == ""
             await submit(daemon, name="late")
         assert stuck == ["stuck.1"]
         assert await ended(daemon, running.workflow) == "succeeded"
-        assert reign_of(daemon).epoch == 1
+        assert leader_term(daemon).epoch == 1
     assert await check(MemoryStore(world.database)) == []
 
 
 @run
-async def test_a_store_that_is_away_is_tried_again_with_the_same_batch() -> None:
+async def test_unavailable_store_is_retried_with_the_same_batch() -> None:
     world = World()
     store = FaultyStore(world.database)
-    async with world.daemon(world.parts(store)) as daemon:
+    async with world.daemon(world.deps(store)) as daemon:
         numbers: list[int] = []
 
-        async def away(batch: Batch) -> None:
+        async def fail_three_times(batch: Batch) -> None:
             numbers.append(batch.number)
             if len(numbers) < 4:
                 raise Unavailable("connection lost")
 
-        store.before_commit = away
-        answer = await submit(daemon)
-        assert await ended(daemon, answer.workflow) == "succeeded"
+        store.before_commit = fail_three_times
+        accepted = await submit(daemon)
+        assert await ended(daemon, accepted.workflow) == "succeeded"
     assert numbers[:5] == [numbers[0]] * 4 + [numbers[0] + 1]
 
 
 @run
-async def test_a_commit_whose_answer_was_lost_is_not_made_twice() -> None:
+async def test_commit_with_a_lost_response_is_not_applied_twice() -> None:
     world = World()
 
     class Lossy(FaultyStore):
@@ -105,46 +105,46 @@ async def test_a_commit_whose_answer_was_lost_is_not_made_twice() -> None:
                 raise Unavailable("connection lost")
             return head
 
-    async with world.daemon(world.parts(Lossy(world.database))) as daemon:
-        answer = await submit(daemon)
-        assert await ended(daemon, answer.workflow) == "succeeded"
+    async with world.daemon(world.deps(Lossy(world.database))) as daemon:
+        accepted = await submit(daemon)
+        assert await ended(daemon, accepted.workflow) == "succeeded"
     assert await check(MemoryStore(world.database)) == []
 
 
 @run
-async def test_a_fenced_commit_has_no_effects_and_the_daemon_loads_again() -> None:
+async def test_fenced_commit_has_no_effects_and_the_daemon_reloads() -> None:
     world = World()
     store = FaultyStore(world.database)
-    async with world.daemon(world.parts(store)) as daemon:
-        first = reign_of(daemon)
+    async with world.daemon(world.deps(store)) as daemon:
+        first = leader_term(daemon)
         store.before_commit = raising(Fenced("a higher epoch exists"))
         with pytest.raises(Unavailable):
             await submit(daemon)
         assert world.started_count == 0
         store.before_commit = None
-        await anyio.sleep(2 * TTL_MS / 1000)  # nobody released the lease: it has to run out
-        assert reign_of(daemon).epoch > first.epoch
-        answer = await submit(daemon)
-        assert answer.handle == "wf.1"  # what was fenced never happened
-        assert await ended(daemon, answer.workflow) == "succeeded"
+        await anyio.sleep(2 * TTL_MS / 1000)  # the lease was not released, so it must expire
+        assert leader_term(daemon).epoch > first.epoch
+        accepted = await submit(daemon)
+        assert accepted.handle == "wf.1"  # the fenced submit left no trace
+        assert await ended(daemon, accepted.workflow) == "succeeded"
 
 
 @run
 async def test_a_plugin_error_stops_the_daemon_with_its_message() -> None:
     world = World()
     store = FaultyStore(world.database)
-    daemon = Daemon(world.parts(store))
+    daemon = Daemon(world.deps(store))
     store.before_commit = raising(PluginError("the disk is on fire"))
     with pytest.raises(PluginError, match="the disk is on fire"):
         await daemon.run()
 
 
 @run
-async def test_reads_wait_until_what_they_show_is_durable() -> None:
+async def test_reads_wait_until_the_state_is_durable() -> None:
     world = World()
     store = FaultyStore(world.database)
-    async with world.daemon(world.parts(store)) as daemon:
-        answer = await submit(daemon, lasting("a", "1h"))
+    async with world.daemon(world.deps(store)) as daemon:
+        accepted = await submit(daemon, lasting("a", "1h"))
         gate, reached = anyio.Event(), anyio.Event()
 
         async def hold(batch: Batch) -> None:
@@ -152,38 +152,38 @@ async def test_reads_wait_until_what_they_show_is_durable() -> None:
             await gate.wait()
 
         store.before_commit = hold
-        told: list[str] = []
+        verdicts: list[str] = []
 
         async def cancel() -> None:
-            await daemon.engine.ask(Cancel(workflow=answer.workflow))
+            await daemon.engine.ask(Cancel(workflow=accepted.workflow))
 
         async def read() -> None:
-            told.append((await daemon.engine.workflow(answer.workflow)).verdict)
+            verdicts.append((await daemon.engine.workflow(accepted.workflow)).verdict)
 
         async with anyio.create_task_group() as group:
             group.start_soon(cancel)
             await reached.wait()
             group.start_soon(read)
             await anyio.sleep(60)
-            assert told == []
+            assert verdicts == []
             gate.set()
-        assert told == ["cancelled"]
+        assert verdicts == ["cancelled"]
 
 
 @run
-async def test_who_cannot_lead_says_why() -> None:
+async def test_daemon_reports_why_it_cannot_become_the_leader() -> None:
     async def full(*_: object) -> None:
         raise FULL
 
     world = World()
-    daemon = Daemon(world.parts())
+    daemon = Daemon(world.deps())
     async with anyio.create_task_group() as group:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(MemoryStore, "hold", full)
             group.start_soon(daemon.run)
             await anyio.sleep(1)
             assert (await daemon.engine.status()).degraded == "storage full"
-            with pytest.raises(Unavailable, match="cannot take over: storage full"):
+            with pytest.raises(Unavailable, match="cannot become the leader: storage full"):
                 await daemon.engine.workflow(1)
         await daemon.entered.wait()
         assert (await daemon.engine.status()).degraded == ""
@@ -193,39 +193,41 @@ async def test_who_cannot_lead_says_why() -> None:
 @run
 async def test_a_standby_names_the_leader_and_takes_over_when_it_stops() -> None:
     world = World()
-    first = Daemon(world.parts(owner="one"))
+    first = Daemon(world.deps(owner="one"))
     first.engine.address = "unix:/one"
     async with anyio.create_task_group() as group:
         group.start_soon(first.run)
         await first.settled.wait()
-        answer = await submit(first, lasting("a", "60s"))
+        accepted = await submit(first, lasting("a", "60s"))
         async with world.daemon(owner="two") as second:
             assert (await second.engine.status()).role == "standby"
             with pytest.raises(Unavailable) as caught:
-                await second.engine.workflow(answer.workflow)
+                await second.engine.workflow(accepted.workflow)
             assert "is a standby" in caught.value.message
             first.stop()
-            await anyio.sleep(1)  # released: no need to wait for the lease to run out
+            await anyio.sleep(1)  # the lease was released, so the standby need not wait for it to expire
             assert (await second.engine.status()).role == "leader"
-            assert await ended(second, answer.workflow) == "succeeded"
+            assert await ended(second, accepted.workflow) == "succeeded"
     assert world.started_count == 1
 
 
 @run
-async def test_a_paused_leader_starts_nothing_after_its_lease_ran_out() -> None:
-    """Its commit got through, then it stood still past its lease: the effects of that commit wait for a valid lease,
-    which never comes because another leads."""
+async def test_paused_leader_launches_nothing_after_its_lease_expires() -> None:
+    """The leader commits and then stalls until its lease expires.
+
+    The commit's effects require a valid lease, so they never run once another daemon has taken over.
+    """
     world = World()
-    parts = world.parts(owner="one")
+    deps = world.deps(owner="one")
     async with anyio.create_task_group() as group:
-        paused = Daemon(parts)
+        paused = Daemon(deps)
         group.start_soon(paused.run)
         await paused.settled.wait()
         calls: list[str] = []
-        runtime = reign_of(paused)._runtime
+        runtime = leader_term(paused)._runtime
         assert runtime is not None
 
-        async def launch(order: object, credentials: object) -> None:
+        async def launch(request: object, credentials: object) -> None:
             calls.append("launch")
 
         runtime.launch = launch  # type: ignore[method-assign]
@@ -238,30 +240,30 @@ async def test_a_paused_leader_starts_nothing_after_its_lease_ran_out() -> None:
         async def renew() -> None:
             await gate.wait()
 
-        parts.failpoints.arm("lease.renew", renew)
-        parts.failpoints.arm("launch.before", pause)
-        answer = await submit(paused, lasting("a", "60s"))
+        deps.failpoints.arm("lease.renew", renew)
+        deps.failpoints.arm("launch.before", pause)
+        accepted = await submit(paused, lasting("a", "60s"))
         await reached.wait()
         async with world.daemon(owner="two") as other:
             await anyio.sleep(2 * TTL_MS / 1000)
             assert (await other.engine.status()).role == "leader"
-            await pages(other.engine.watch(answer.workflow, "0.0"), "AttemptRunning")
+            await pages(other.engine.watch(accepted.workflow, "0.0"), "AttemptRunning")
             gate.set()
             await anyio.sleep(2 * TTL_MS / 1000)
             assert calls == []
             assert (await paused.engine.status()).role == "standby"
             paused.stop()
-            assert await ended(other, answer.workflow) == "succeeded"
+            assert await ended(other, accepted.workflow) == "succeeded"
 
 
 @run
-async def test_a_crash_at_any_site_loses_nothing_that_was_acknowledged() -> None:
-    """Kill -9 at every failpoint on the way of one workflow; a second daemon brings it to its end."""
+async def test_crash_at_any_failpoint_loses_no_acknowledged_submit() -> None:
+    """Simulate `kill -9` at each failpoint that a workflow passes. A second daemon must finish the workflow."""
     sites = [name for name in NAMES if name not in ("lease.release", "retention.before", "stop.before")]
     for site in sites:
         world = World()
-        parts = world.parts(owner="one")
-        daemon = Daemon(parts)
+        deps = world.deps(owner="one")
+        daemon = Daemon(deps)
         acknowledged: list[int] = []
 
         async def crash() -> None:
@@ -272,29 +274,29 @@ async def test_a_crash_at_any_site_loses_nothing_that_was_acknowledged() -> None
                 acknowledged.append((await submit(daemon, task("a"), task("b", "a"), key="k")).workflow)
 
         if site.startswith(("recovery", "lease.acquire")):
-            parts.failpoints.arm(site, crash)
+            deps.failpoints.arm(site, crash)
         with pytest.raises(BaseExceptionGroup) as caught:
             async with anyio.create_task_group() as group:
                 group.start_soon(daemon.run)
                 await daemon.settled.wait()
-                parts.failpoints.arm(site, crash)
+                deps.failpoints.arm(site, crash)
                 group.start_soon(client)
         assert caught.value.subgroup(Crash) is not None, site
         async with world.daemon(owner="two") as second:
-            again = await _until_led(second, world)
-            assert again.duplicate or not acknowledged, site
-            assert await ended(second, again.workflow) == "succeeded", site
+            resubmitted = await _resubmit_after_failover(second, world)
+            assert resubmitted.duplicate or not acknowledged, site
+            assert await ended(second, resubmitted.workflow) == "succeeded", site
         assert world.started_count == 2, site
         assert await check(MemoryStore(world.database)) == [], site
 
 
-async def _until_led(daemon: Daemon, world: World):  # type: ignore[no-untyped-def]
+async def _resubmit_after_failover(daemon: Daemon, world: World):  # type: ignore[no-untyped-def]
     await anyio.sleep(2 * TTL_MS / 1000)
     return await submit(daemon, task("a"), task("b", "a"), key="k")
 
 
 @run
-async def test_an_input_that_hits_a_bug_is_dropped_and_stops_nobody_else() -> None:
+async def test_input_that_triggers_a_bug_is_dropped_without_affecting_others() -> None:
     world = World()
     async with world.daemon() as daemon:
         good = await submit(daemon, lasting("a", "60s"))
@@ -303,7 +305,7 @@ async def test_an_input_that_hits_a_bug_is_dropped_and_stops_nobody_else() -> No
 
         def explode(work, command):  # type: ignore[no-untyped-def]
             if command.spec.name == "bomb":
-                raise KeyError("a bug of ours")
+                raise KeyError("injected bug")
             handle(work, command)
 
         core_step.HANDLE[type(bomb)] = explode
@@ -313,14 +315,14 @@ async def test_an_input_that_hits_a_bug_is_dropped_and_stops_nobody_else() -> No
             async def ask(name: str) -> None:
                 try:
                     outcomes[name] = (await submit(daemon, name=name)).handle
-                except Exception as error:  # noqa: BLE001 - told apart by its class
+                except Exception as error:  # noqa: BLE001 - the test asserts on the exception type
                     outcomes[name] = type(error).__name__
 
             async with anyio.create_task_group() as group:
                 for name in ("x", "bomb", "y"):
                     group.start_soon(ask, name)
             assert outcomes == {"x": "x.1", "bomb": "FfdError", "y": "y.1"}
-            await anyio.sleep(5)  # the reign that dropped it gives way to the next
+            await anyio.sleep(5)  # a new leader term starts after the input is dropped
             assert await ended(daemon, good.workflow) == "succeeded"
         finally:
             core_step.HANDLE[type(bomb)] = handle
@@ -330,13 +332,13 @@ async def test_an_input_that_hits_a_bug_is_dropped_and_stops_nobody_else() -> No
 
 
 @run
-async def test_a_poisoned_report_does_not_come_back_for_ever() -> None:
+async def test_poisoned_report_is_not_retried_forever() -> None:
     world = World()
     handle = core_step.HANDLE[ReplicaStarted]
 
     def explode(work, report):  # type: ignore[no-untyped-def]
         if report.attempt.task == "bad":
-            raise KeyError("a bug of ours")
+            raise KeyError("injected bug")
         handle(work, report)
 
     core_step.HANDLE[ReplicaStarted] = explode
@@ -353,21 +355,21 @@ async def test_a_poisoned_report_does_not_come_back_for_ever() -> None:
 
 
 @run
-async def test_a_daemon_that_fails_again_and_again_gives_up() -> None:
+async def test_daemon_exits_after_repeated_leader_term_failures() -> None:
     world = World()
     store = MemoryStore(world.database)
 
     async def load(lease: Lease) -> None:
-        raise KeyError("a row that is not ours")
+        raise KeyError("unrecognized row")
 
     store.load = load  # type: ignore[method-assign,assignment]
-    with pytest.raises(KeyError, match="a row that is not ours"):
-        await Daemon(world.parts(store)).run()
-    assert world.messages().count("the reign failed, loading again") == 3
+    with pytest.raises(KeyError, match="unrecognized row"):
+        await Daemon(world.deps(store)).run()
+    assert world.messages().count("the leader term failed; reloading the state") == 3
 
 
 @run
-async def test_a_store_or_runtime_that_is_away_at_the_start_is_waited_for() -> None:
+async def test_startup_waits_for_an_unavailable_runtime() -> None:
     world = World()
     tries: list[int] = []
 
@@ -378,41 +380,41 @@ async def test_a_store_or_runtime_that_is_away_at_the_start_is_waited_for() -> N
                 raise Unavailable("the cluster does not answer")
             return await super().list()
 
-    parts = msgspec.structs.replace(world.parts(), make_runtime=lambda: Late(world.cluster))
-    async with world.daemon(parts) as daemon:
+    deps = msgspec.structs.replace(world.deps(), make_runtime=lambda: Late(world.cluster))
+    async with world.daemon(deps) as daemon:
         assert len(tries) == 20
         assert await ended(daemon, (await submit(daemon)).workflow) == "succeeded"
 
 
 @run
-async def test_what_the_runtime_refuses_stops_the_daemon_with_its_message() -> None:
+async def test_runtime_configuration_error_stops_the_daemon() -> None:
     world = World()
 
     def refuse() -> VirtualRuntime:
-        raise Refusal("1x: not pretend nodes", field="daemon.pretend")
+        raise Refusal("1x: invalid node specification", field="daemon.pretend")
 
-    with pytest.raises(Refusal, match="not pretend nodes"):
-        await Daemon(msgspec.structs.replace(world.parts(), make_runtime=refuse)).run()
+    with pytest.raises(Refusal, match="invalid node specification"):
+        await Daemon(msgspec.structs.replace(world.deps(), make_runtime=refuse)).run()
 
 
 @run
-async def test_why_has_what_only_the_runtime_knows() -> None:
-    class Telling(VirtualRuntime):
+async def test_why_includes_launch_obstacles_from_the_runtime() -> None:
+    class BlockedRuntime(VirtualRuntime):
         def obstacles(self, workflow: int) -> dict[AttemptId, str]:
             return {AttemptId(workflow, "b", 0, 1): "its image cannot be pulled"}
 
-        async def launch(self, order: object, credentials: object) -> None:
-            """It stays as it is."""
+        async def launch(self, request: object, credentials: object) -> None:
+            """Do nothing, so that the attempt stays in the `launching` state."""
 
     world = World()
-    parts = msgspec.structs.replace(world.parts(), make_runtime=lambda: Telling(world.cluster))
-    async with world.daemon(parts) as daemon:
+    deps = msgspec.structs.replace(world.deps(), make_runtime=lambda: BlockedRuntime(world.cluster))
+    async with world.daemon(deps) as daemon:
         running = await submit(daemon, lasting("a", "10m"), lasting("b", "10m"))
-        for name, is_told in (("", True), ("b", True), ("a", False)):
+        for name, is_reported in (("", True), ("b", True), ("a", False)):
             headline = (await daemon.engine.why(running.workflow, name)).headline
-            assert headline.endswith("; b cannot start yet: its image cannot be pulled") == is_told
-        found = await daemon.engine.tasks(running.workflow)
-        while {page.state for page in found} != {"launching"}:
+            assert headline.endswith("; b cannot start yet: its image cannot be pulled") == is_reported
+        tasks = await daemon.engine.tasks(running.workflow)
+        while {page.state for page in tasks} != {"launching"}:
             await anyio.sleep(0.01)
-            found = await daemon.engine.tasks(running.workflow)
-        assert [page.reason for page in found] == ["", "cannot start yet: its image cannot be pulled"]
+            tasks = await daemon.engine.tasks(running.workflow)
+        assert [page.reason for page in tasks] == ["", "cannot start yet: its image cannot be pulled"]

@@ -1,4 +1,4 @@
-"""The whole ring over memory and a virtual cluster: submit, run, read, cancel, retry, restart, adopt."""
+"""Test submit, read, cancel, retry, restart and adoption on a daemon with a memory store and a virtual cluster."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 import anyio
 import anyio.to_thread
 import pytest
-from world import World, ended, failing, lasting, pages, reign_of, run, submit, submit_of, task
+from world import World, ended, failing, lasting, leader_term, pages, run, submit, submit_of, task
 
 from ffd.core.commands import Accepted, Cancel, Done, Retry
 from ffd.core.model import AttemptId, Rows
@@ -22,47 +22,47 @@ from ffd.plugins.store.memory import MemoryStore
 
 
 @run
-async def test_a_workflow_runs_to_its_end_and_stays_readable() -> None:
+async def test_workflow_runs_to_completion_and_stays_readable() -> None:
     world = World()
     async with world.daemon() as daemon:
-        answer = await submit(daemon, task("a"), task("b", "a"))
-        assert answer.handle == "wf.1"
-        assert await ended(daemon, answer.workflow) == "succeeded"
-        page = await daemon.engine.workflow(answer.workflow)
+        accepted = await submit(daemon, task("a"), task("b", "a"))
+        assert accepted.handle == "wf.1"
+        assert await ended(daemon, accepted.workflow) == "succeeded"
+        page = await daemon.engine.workflow(accepted.workflow)
         assert page.counts == {"succeeded": 2}
-        assert [one.state for one in await daemon.engine.tasks(answer.workflow)] == ["succeeded", "succeeded"]
-        assert (await daemon.engine.items(answer.workflow, "b"))[0].attempt == 1
-        assert (await daemon.engine.attempts(answer.workflow, "b", 0)) == [AttemptId(answer.workflow, "b", 0, 1)]
-        assert (await daemon.engine.spec(answer.workflow))["name"] == "wf"
-        assert "succeeded" in (await daemon.engine.why(answer.workflow)).headline
-        assert [one.id for one in await daemon.engine.workflows(ListQuery())] == [answer.workflow]
+        assert [entry.state for entry in await daemon.engine.tasks(accepted.workflow)] == ["succeeded", "succeeded"]
+        assert (await daemon.engine.items(accepted.workflow, "b"))[0].attempt == 1
+        assert (await daemon.engine.attempts(accepted.workflow, "b", 0)) == [AttemptId(accepted.workflow, "b", 0, 1)]
+        assert (await daemon.engine.spec(accepted.workflow))["name"] == "wf"
+        assert "succeeded" in (await daemon.engine.why(accepted.workflow)).headline
+        assert [entry.id for entry in await daemon.engine.workflows(ListQuery())] == [accepted.workflow]
     assert await check(MemoryStore(world.database)) == []
 
 
 @run
-async def test_the_runtime_may_forget_what_is_settled() -> None:
+async def test_finalized_attempts_are_removed_from_the_runtime() -> None:
     world = World()
     async with world.daemon() as daemon:
-        answer = await submit(daemon)
-        await ended(daemon, answer.workflow)
+        accepted = await submit(daemon)
+        await ended(daemon, accepted.workflow)
         while world.cluster.ended():
             await anyio.sleep(0.01)
 
 
 @run
-async def test_unknown_things_are_not_found() -> None:
+async def test_unknown_workflows_tasks_and_items_are_not_found() -> None:
     async with World().daemon() as daemon:
-        answer = await submit(daemon, lasting("train", "1h"))
+        accepted = await submit(daemon, lasting("train", "1h"))
         for reading in (
-            daemon.engine.workflow(99), daemon.engine.tasks(99), daemon.engine.items(answer.workflow, "trian"),
-            daemon.engine.why(answer.workflow, "train", 7), daemon.engine.story(99),
-            daemon.engine.items(answer.workflow, ""), daemon.engine.why(answer.workflow, "", 7),
+            daemon.engine.workflow(99), daemon.engine.tasks(99), daemon.engine.items(accepted.workflow, "trian"),
+            daemon.engine.why(accepted.workflow, "train", 7), daemon.engine.story(99),
+            daemon.engine.items(accepted.workflow, ""), daemon.engine.why(accepted.workflow, "", 7),
         ):  # fmt: skip
             with pytest.raises(Refusal) as caught:
                 await reading
             assert caught.value.code == "not_found"
         with pytest.raises(Refusal, match="no task") as caught:
-            await daemon.engine.items(answer.workflow, "trian")
+            await daemon.engine.items(accepted.workflow, "trian")
         assert caught.value.hint == "did you mean train?"
         with pytest.raises(Refusal, match="no workflow"):
             async for _ in daemon.engine.watch(99):
@@ -70,17 +70,17 @@ async def test_unknown_things_are_not_found() -> None:
 
 
 @run
-async def test_a_cancelled_workflow_starts_nothing_more() -> None:
+async def test_cancelled_workflow_starts_no_more_tasks() -> None:
     world = World()
     async with world.daemon() as daemon:
-        answer = await submit(daemon, lasting("a", "1h"), task("b", "a"))
-        await pages(daemon.engine.watch(answer.workflow, "0.0"), "AttemptRunning")
-        done = await daemon.engine.ask(Cancel(workflow=answer.workflow, by="kim"))
+        accepted = await submit(daemon, lasting("a", "1h"), task("b", "a"))
+        await pages(daemon.engine.watch(accepted.workflow, "0.0"), "AttemptRunning")
+        done = await daemon.engine.ask(Cancel(workflow=accepted.workflow, by="kim"))
         assert isinstance(done, Done)
-        assert await ended(daemon, answer.workflow) == "cancelled"
+        assert await ended(daemon, accepted.workflow) == "cancelled"
         assert world.started_count == 1
         with pytest.raises(Refusal) as caught:
-            await daemon.engine.ask(Cancel(workflow=answer.workflow))
+            await daemon.engine.ask(Cancel(workflow=accepted.workflow))
         assert caught.value.code == "conflict"
 
 
@@ -88,34 +88,41 @@ async def test_a_cancelled_workflow_starts_nothing_more() -> None:
 async def test_a_retry_reads_the_rows_of_the_ended_workflow() -> None:
     world = World()
     async with world.daemon() as daemon:
-        answer = await submit(daemon, task("a"), failing("b", "a"))
-        assert await ended(daemon, answer.workflow) == "failed"
-        done = await daemon.engine.ask(Retry(workflow=answer.workflow, key="k", payload_digest="d"))
+        accepted = await submit(daemon, task("a"), failing("b", "a"))
+        assert await ended(daemon, accepted.workflow) == "failed"
+        done = await daemon.engine.ask(Retry(workflow=accepted.workflow, key="k", payload_digest="d"))
         assert isinstance(done, Done) and done.handle == "wf.1"
-        assert await ended(daemon, answer.workflow) == "failed"
-        page = await daemon.engine.workflow(answer.workflow)
+        assert await ended(daemon, accepted.workflow) == "failed"
+        page = await daemon.engine.workflow(accepted.workflow)
         assert page.round == 2
-        assert (await daemon.engine.items(answer.workflow, "a"))[0].attempt == 1
-        assert (await daemon.engine.items(answer.workflow, "b"))[0].attempt == 2
-        again = await daemon.engine.ask(Retry(workflow=answer.workflow, key="k", payload_digest="d"))
-        assert isinstance(again, Done) and again.duplicate and (again.handle, again.state) == ("wf.1", "failed")
+        assert (await daemon.engine.items(accepted.workflow, "a"))[0].attempt == 1
+        assert (await daemon.engine.items(accepted.workflow, "b"))[0].attempt == 2
+        repeated = await daemon.engine.ask(Retry(workflow=accepted.workflow, key="k", payload_digest="d"))
+        assert (
+            isinstance(repeated, Done)
+            and repeated.duplicate
+            and (repeated.handle, repeated.state) == ("wf.1", "failed")
+        )
     assert await check(MemoryStore(world.database)) == []
 
 
 def test_a_large_workflow_is_retried_like_a_small_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is loaded and opened again in threads, for which virtual time does not wait: here both are done at once."""
+    """Large workflows are loaded and reopened in threads. Virtual time does not wait for threads, so run inline."""
 
-    async def at_once(call: Callable[..., Any], *given: Any) -> Any:
-        return call(*given)
+    async def run_inline(call: Callable[..., Any], *args: Any) -> Any:
+        return call(*args)
 
-    monkeypatch.setattr(anyio.to_thread, "run_sync", at_once)
+    monkeypatch.setattr(anyio.to_thread, "run_sync", run_inline)
     monkeypatch.setattr(engine, "MAX_INLINE_ROWS", 0)
     monkeypatch.setattr(controller, "MAX_INLINE_RETRY_TASKS", 0)
     test_a_retry_reads_the_rows_of_the_ended_workflow()
 
 
 def test_an_ended_workflow_is_listed_without_reading_its_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """To read those of 100,000 tasks takes seconds. Of one that ended under an older version the page is made once."""
+    """Reading 100,000 task rows takes seconds.
+
+    A workflow that ended under an older version has no stored summary, so its rows are read, but only once.
+    """
     monkeypatch.setattr(reads, "MAX_CACHED_WORKFLOW_BYTES", 0)
     read: list[int] = []
 
@@ -130,11 +137,11 @@ def test_an_ended_workflow_is_listed_without_reading_its_tasks(monkeypatch: pyte
             return {} if self.is_old else await super().read_heads(workflows)
 
     @run
-    async def look_often() -> None:
+    async def list_repeatedly() -> None:
         world = World()
         async with world.daemon(store=Store(world.database)) as daemon:
-            answer = await submit(daemon, task("fine"), failing("a"), task("b", "a"))
-            assert await ended(daemon, answer.workflow) == "failed"
+            accepted = await submit(daemon, task("fine"), failing("a"), task("b", "a"))
+            assert await ended(daemon, accepted.workflow) == "failed"
         for is_old in (False, True):
             store = Store(world.database)
             store.is_old = is_old
@@ -143,25 +150,25 @@ def test_an_ended_workflow_is_listed_without_reading_its_tasks(monkeypatch: pyte
                     (page,) = await daemon.engine.workflows(ListQuery())
                     assert (page.round, page.task_count) == (1, 3)
                     assert page.counts == {"cancelled": 2, "failed": 1}
-                assert read == [answer.workflow] * is_old
+                assert read == [accepted.workflow] * is_old
         async with world.daemon(owner="again", store=Store(world.database)) as daemon:
-            assert (await daemon.engine.workflow(answer.workflow)).round == 1
-            await daemon.engine.ask(Retry(workflow=answer.workflow))
-            assert await ended(daemon, answer.workflow) == "failed"
-            assert (await daemon.engine.workflow(answer.workflow)).round == 2
+            assert (await daemon.engine.workflow(accepted.workflow)).round == 1
+            await daemon.engine.ask(Retry(workflow=accepted.workflow))
+            assert await ended(daemon, accepted.workflow) == "failed"
+            assert (await daemon.engine.workflow(accepted.workflow)).round == 2
 
-    look_often()
+    list_repeatedly()
 
 
 @run
-async def test_an_idempotency_key_holds_across_a_restart() -> None:
+async def test_idempotency_key_survives_a_restart() -> None:
     world = World()
     async with world.daemon() as daemon:
         first = await submit(daemon, key="k", payload_digest="d")
         await ended(daemon, first.workflow)
     async with world.daemon(owner="two") as daemon:
-        again = await submit(daemon, key="k", payload_digest="d")
-        assert again == Accepted(first.workflow, "wf.1", "default", duplicate=True)
+        repeated = await submit(daemon, key="k", payload_digest="d")
+        assert repeated == Accepted(first.workflow, "wf.1", "default", duplicate=True)
         with pytest.raises(Refusal) as caught:
             await daemon.engine.ask(submit_of(key="k", payload_digest="other"))
         assert caught.value.code == "conflict"
@@ -171,19 +178,19 @@ async def test_an_idempotency_key_holds_across_a_restart() -> None:
 async def test_a_stopped_daemon_leaves_tasks_running_and_the_next_adopts_them() -> None:
     world = World()
     async with world.daemon() as daemon:
-        answer = await submit(daemon, lasting("a", "60s"), lasting("b", "2h"), task("c", "a", "b"))
-        await pages(daemon.engine.watch(answer.workflow, "0.0"), "AttemptRunning")
+        accepted = await submit(daemon, lasting("a", "60s"), lasting("b", "2h"), task("c", "a", "b"))
+        await pages(daemon.engine.watch(accepted.workflow, "0.0"), "AttemptRunning")
     assert len(world.cluster.living()) == 2
-    await anyio.sleep(600)  # virtual: `a` ends while nobody looks
+    await anyio.sleep(600)  # `a` ends while no daemon is running
     async with world.daemon(owner="two") as daemon:
-        assert reign_of(daemon).epoch == 2
-        assert await ended(daemon, answer.workflow) == "succeeded"
+        assert leader_term(daemon).epoch == 2
+        assert await ended(daemon, accepted.workflow) == "succeeded"
     assert world.started_count == 3
     assert await check(MemoryStore(world.database)) == []
 
 
 @run
-async def test_a_caller_that_goes_away_does_not_take_its_command_along() -> None:
+async def test_command_is_applied_even_if_its_caller_is_cancelled() -> None:
     world = World()
     async with world.daemon() as daemon:
         with anyio.CancelScope() as scope:
@@ -195,7 +202,7 @@ async def test_a_caller_that_goes_away_does_not_take_its_command_along() -> None
 
 
 @run
-async def test_status_and_metrics_tell_what_the_daemon_does() -> None:
+async def test_status_and_metrics_reflect_the_workload() -> None:
     async with World(node_slots=1).daemon() as daemon:
         await submit(daemon, lasting("a", "1h"), lasting("b", "1h"))
         reading = await daemon.engine.workflow(1)
@@ -215,7 +222,7 @@ async def test_status_and_metrics_tell_what_the_daemon_does() -> None:
 
 
 @run
-async def test_metrics_tell_how_many_gpus_are_in_use() -> None:
+async def test_metrics_report_total_and_free_gpus() -> None:
     async with World(gpu_count=8).daemon() as daemon:
         await submit(daemon, lasting("a", "1h", resources=Resources(gpu_count=2)))
         await daemon.engine.workflow(1)
@@ -224,9 +231,9 @@ async def test_metrics_tell_how_many_gpus_are_in_use() -> None:
 
 
 @run
-async def test_a_stopping_daemon_says_so() -> None:
+async def test_daemon_is_unavailable_while_starting_or_stopping() -> None:
     world = World()
-    daemon = Daemon(world.parts())
+    daemon = Daemon(world.deps())
     with pytest.raises(Unavailable, match="starting"):
         await daemon.engine.workflow(1)
     async with anyio.create_task_group() as group:

@@ -1,4 +1,4 @@
-"""The inbox: bounded, in order, honest to those who wait."""
+"""Test the inbox: ordering, size limits and responses to waiting callers."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def inbox_of(count: int = 4) -> Inbox:
 
 
 @run
-async def test_entries_come_out_in_the_order_they_came_in() -> None:
+async def test_entries_are_taken_in_arrival_order() -> None:
     inbox = inbox_of(10)
     await inbox.report([started(rank) for rank in range(5)])
     assert [entry.given.rank for entry in await inbox.take(3)] == [0, 1, 2]  # type: ignore[union-attr]
@@ -32,9 +32,9 @@ async def test_entries_come_out_in_the_order_they_came_in() -> None:
 
 
 @run
-async def test_commands_go_first_and_leave_half_of_a_step_to_reports() -> None:
+async def test_commands_come_first_but_leave_half_of_a_batch_for_reports() -> None:
     inbox = inbox_of(9)
-    await inbox.report([started(rank) for rank in range(9)])  # as many as there may be: commands get in all the same
+    await inbox.report([started(rank) for rank in range(9)])  # reports are at their limit, but commands still fit
     async with anyio.create_task_group() as group:
         for _ in range(5):
             group.start_soon(inbox.ask, submit_of())
@@ -46,7 +46,7 @@ async def test_commands_go_first_and_leave_half_of_a_step_to_reports() -> None:
 
 
 @run
-async def test_a_full_inbox_refuses_commands_and_makes_reporters_wait() -> None:
+async def test_full_inbox_rejects_commands_and_blocks_reporters() -> None:
     inbox = inbox_of(4)
     reported: list[str] = []
 
@@ -67,15 +67,15 @@ async def test_a_full_inbox_refuses_commands_and_makes_reporters_wait() -> None:
         assert caught.value.field == "limits.inbox_count"
         ranks: list[int] = []
         while len(ranks) < 10:
-            given = [entry.given for entry in await inbox.take(4)]
-            ranks += [one.rank for one in given if isinstance(one, ReplicaStarted)]
+            inputs = [entry.given for entry in await inbox.take(4)]
+            ranks += [report.rank for report in inputs if isinstance(report, ReplicaStarted)]
             await anyio.lowlevel.checkpoint()
         group.cancel_scope.cancel()
     assert ranks == list(range(10)) and reported == ["all"]
 
 
 @run
-async def test_only_one_poke_waits() -> None:
+async def test_pending_pokes_are_coalesced() -> None:
     inbox = inbox_of(1)
     await inbox.report([started(0)])
     inbox.poke()
@@ -86,7 +86,7 @@ async def test_only_one_poke_waits() -> None:
 
 
 @run
-async def test_commands_are_refused_while_the_storage_is_full_and_reports_are_kept() -> None:
+async def test_full_storage_rejects_commands_but_keeps_reports() -> None:
     inbox = inbox_of()
     caught: list[Refusal] = []
 
@@ -108,7 +108,7 @@ async def test_commands_are_refused_while_the_storage_is_full_and_reports_are_ke
 
 
 @run
-async def test_a_closed_inbox_answers_everybody() -> None:
+async def test_closing_the_inbox_fails_all_waiters() -> None:
     inbox = inbox_of(1)
     outcomes: list[str] = []
 
@@ -119,18 +119,18 @@ async def test_a_closed_inbox_answers_everybody() -> None:
             outcomes.append(error.message)
 
     async with anyio.create_task_group() as group:
-        group.start_soon(tell, 0)  # waits for its answer
-        group.start_soon(tell, 1)  # waits for room
+        group.start_soon(tell, 0)  # waits for a response
+        group.start_soon(tell, 1)  # waits for space in the inbox
         await anyio.lowlevel.checkpoint()
         await anyio.lowlevel.checkpoint()
-        inbox.close(Unavailable("over"))
-    assert outcomes == ["over", "over"]
-    with pytest.raises(Unavailable, match="over"):
+        inbox.close(Unavailable("closed"))
+    assert outcomes == ["closed", "closed"]
+    with pytest.raises(Unavailable, match="closed"):
         await inbox.ask(submit_of())
 
 
 @run
-async def test_an_answer_for_somebody_who_left_is_dropped() -> None:
+async def test_response_to_a_cancelled_caller_is_dropped() -> None:
     inbox = inbox_of()
     with anyio.move_on_after(1):
         await inbox.ask(submit_of())

@@ -1,4 +1,4 @@
-"""Looking after nodes through a whole daemon: marks outlive it, a drain moves work, a quarantine ends by its timer."""
+"""Test cordon, drain and quarantine through a complete daemon, including across restarts."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from ffd.plugins.store.memory import MemoryStore
 from ffd.settings import Scheduling
 
 
-async def happens(daemon: Daemon, kind: str, workflow: int = 0) -> None:
-    """Wait until there was, or is, such an event."""
-    async with aclosing(daemon.engine.watch(workflow, "0.0")) as found:
-        async for page in found:
+async def wait_for_event(daemon: Daemon, kind: str, workflow: int = 0) -> None:
+    """Wait until the event log contains an event of `kind`."""
+    async with aclosing(daemon.engine.watch(workflow, "0.0")) as stream:
+        async for page in stream:
             if any(event.kind == kind for event in page.events):
                 return
 
@@ -31,7 +31,7 @@ def two_nodes() -> World:
 
 
 @run
-async def test_marks_outlive_the_daemon() -> None:
+async def test_cordon_survives_a_restart() -> None:
     world = two_nodes()
     async with world.daemon() as daemon:
         marked = await daemon.engine.ask(Cordon(nodes=("n0",), by="ann", why="disk", key="k", payload_digest="d"))
@@ -39,49 +39,49 @@ async def test_marks_outlive_the_daemon() -> None:
     async with world.daemon(owner="two") as daemon:
         assert {page.name: page.state for page in await daemon.engine.nodes()} == {"n0": "cordoned", "n1": "ready"}
         assert (await daemon.engine.node("n0")).node.why == "cordoned by ann: disk"
-        again = await daemon.engine.ask(Cordon(nodes=("n0",), by="ann", why="disk", key="k", payload_digest="d"))
-        assert again == NodesMarked(("n0",), duplicate=True)
+        repeated = await daemon.engine.ask(Cordon(nodes=("n0",), by="ann", why="disk", key="k", payload_digest="d"))
+        assert repeated == NodesMarked(("n0",), duplicate=True)
         assert "ffd_closed_nodes 1.0" in daemon.engine.metrics()
-        answer = await submit(daemon, lasting("a", "1s"), lasting("b", "1s"))
-        assert await ended(daemon, answer.workflow) == "succeeded"
-        assert {page.nodes for page in await daemon.engine.tasks(answer.workflow)} <= {("n1",), ()}
-        with pytest.raises(Refusal, match="no node"):
+        accepted = await submit(daemon, lasting("a", "1s"), lasting("b", "1s"))
+        assert await ended(daemon, accepted.workflow) == "succeeded"
+        assert {page.nodes for page in await daemon.engine.tasks(accepted.workflow)} <= {("n1",), ()}
+        with pytest.raises(Refusal, match="node 'n9' not found"):
             await daemon.engine.ask(Cordon(nodes=("n9",)))
     assert await check(MemoryStore(world.database)) == []
 
 
 @run
-async def test_a_drain_moves_what_runs_as_its_preview_said() -> None:
+async def test_drain_moves_running_tasks_as_previewed() -> None:
     world = two_nodes()
     async with world.daemon() as daemon:
-        answer = await submit(daemon, lasting("a", "1m"))
-        await happens(daemon, "AttemptRunning", answer.workflow)
-        (held,) = [page.name for page in await daemon.engine.nodes() if page.slot_used_count]
-        preview = await daemon.engine.preview_drain((held,), {}, None)
+        accepted = await submit(daemon, lasting("a", "1m"))
+        await wait_for_event(daemon, "AttemptRunning", accepted.workflow)
+        (busy_node,) = [page.name for page in await daemon.engine.nodes() if page.slot_used_count]
+        preview = await daemon.engine.preview_drain((busy_node,), {}, None)
         (stop,) = preview.stops
-        assert (stop.task, stop.attempt, stop.elsewhere) == ("a", 1, ("n1" if held == "n0" else "n0",))
+        assert (stop.task, stop.attempt, stop.elsewhere) == ("a", 1, ("n1" if busy_node == "n0" else "n0",))
         assert {page.state for page in await daemon.engine.nodes()} == {"ready"}, "a preview changes nothing"
-        assert await daemon.engine.ask(Drain(nodes=(held,))) == NodesMarked((held,), stopping_count=1)
-        assert await ended(daemon, answer.workflow) == "succeeded"
-        (item,) = await daemon.engine.items(answer.workflow, "a")
+        assert await daemon.engine.ask(Drain(nodes=(busy_node,))) == NodesMarked((busy_node,), stopping_count=1)
+        assert await ended(daemon, accepted.workflow) == "succeeded"
+        (item,) = await daemon.engine.items(accepted.workflow, "a")
         assert (item.attempt, item.user_failures, item.infra_failures) == (2, 0, 0)
-        assert {page.name: page.state for page in await daemon.engine.nodes()}[held] == "cordoned"
+        assert {page.name: page.state for page in await daemon.engine.nodes()}[busy_node] == "cordoned"
 
 
 @run
-async def test_a_quarantine_ends_by_its_timer_also_after_a_restart() -> None:
+async def test_quarantine_timer_survives_a_restart() -> None:
     world, scheduling = two_nodes(), Scheduling(quarantine_failures_count=1)
     async with world.daemon(scheduling=scheduling) as daemon:
-        answer = await submit(daemon, lasting("a", "1h"))
-        await happens(daemon, "AttemptRunning", answer.workflow)
-        (held,) = [page.name for page in await daemon.engine.nodes() if page.slot_used_count]
-        world.cluster.lose_node(held)
-        world.cluster.add_node(Node(held, cpu_millis=64_000, slot_count=1))
-        await happens(daemon, "NodeQuarantined")
-        assert {page.name: page.state for page in await daemon.engine.nodes()}[held] == "quarantined"
+        accepted = await submit(daemon, lasting("a", "1h"))
+        await wait_for_event(daemon, "AttemptRunning", accepted.workflow)
+        (busy_node,) = [page.name for page in await daemon.engine.nodes() if page.slot_used_count]
+        world.cluster.lose_node(busy_node)
+        world.cluster.add_node(Node(busy_node, cpu_millis=64_000, slot_count=1))
+        await wait_for_event(daemon, "NodeQuarantined")
+        assert {page.name: page.state for page in await daemon.engine.nodes()}[busy_node] == "quarantined"
     async with world.daemon(owner="two", scheduling=scheduling) as daemon:
-        await happens(daemon, "NodeOnProbation")
-        assert {page.name: page.state for page in await daemon.engine.nodes()}[held] == "probation"
-        await daemon.engine.ask(Uncordon(nodes=(held,)))
+        await wait_for_event(daemon, "NodeOnProbation")
+        assert {page.name: page.state for page in await daemon.engine.nodes()}[busy_node] == "probation"
+        await daemon.engine.ask(Uncordon(nodes=(busy_node,)))
         assert {page.state for page in await daemon.engine.nodes()} == {"ready"}
-        assert await ended(daemon, answer.workflow) == "succeeded"
+        assert await ended(daemon, accepted.workflow) == "succeeded"

@@ -1,10 +1,10 @@
-"""What a task asks of the engine: inputs, outputs, checkpoints, signs of life, barriers; nothing when superseded."""
+"""Test the engine calls that tasks make: inputs, outputs, checkpoints, heartbeats and barriers."""
 
 from __future__ import annotations
 
 import anyio
 import pytest
-from world import World, ended, lasting, pages, reign_of, run, submit, task
+from world import World, ended, lasting, leader_term, pages, run, submit, task
 
 from ffd.core.commands import Cancel
 from ffd.core.events import AttemptEnded
@@ -18,14 +18,14 @@ from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.shapes import BarrierState
 
 
-async def running(daemon: Daemon, *tasks: object, **more: object) -> AttemptId:
-    answer = await submit(daemon, *tasks, **more)  # type: ignore[arg-type]
-    await pages(daemon.engine.watch(answer.workflow, "0.0"), "AttemptRunning")
-    return AttemptId(answer.workflow, "a", 0, 1)
+async def running(daemon: Daemon, *tasks: object, **kwargs: object) -> AttemptId:
+    accepted = await submit(daemon, *tasks, **kwargs)  # type: ignore[arg-type]
+    await pages(daemon.engine.watch(accepted.workflow, "0.0"), "AttemptRunning")
+    return AttemptId(accepted.workflow, "a", 0, 1)
 
 
 @run
-async def test_outputs_and_checkpoints_of_the_live_attempt_are_kept() -> None:
+async def test_only_the_active_attempt_can_report_outputs_and_checkpoints() -> None:
     async with World().daemon() as daemon:
         a = lasting("a", "60s", outputs={"rows": "int"}, checkpoint=Checkpoint())
         attempt = await running(daemon, a, lasting("b", "60s", "a"))
@@ -34,7 +34,7 @@ async def test_outputs_and_checkpoints_of_the_live_attempt_are_kept() -> None:
         assert await daemon.engine.checkpoint(attempt) == {"step": 3}
         assert await daemon.engine.checkpoint(attempt, restart=1) == {"step": 3}
         await daemon.engine.tell(CheckpointReported(attempt, {"step": 4}))
-        assert await daemon.engine.checkpoint(attempt, restart=1) == {"step": 3}  # all of that restart get the same
+        assert await daemon.engine.checkpoint(attempt, restart=1) == {"step": 3}  # pinned for each restart
         assert await daemon.engine.checkpoint(attempt, restart=2) == {"step": 4}
         with pytest.raises(Refusal) as caught:
             await daemon.engine.tell(OutputsReported(attempt, {"rows": 8, "huge": "x" * (1 << 20)}))
@@ -56,7 +56,7 @@ async def test_outputs_and_checkpoints_of_the_live_attempt_are_kept() -> None:
 
 
 @run
-async def test_progress_is_shown_while_the_attempt_lives_and_kept_with_its_end() -> None:
+async def test_progress_is_visible_while_running_and_stored_when_the_attempt_ends() -> None:
     world = World()
     async with world.daemon() as daemon:
         attempt = await running(daemon, lasting("a", "60s"))
@@ -64,26 +64,26 @@ async def test_progress_is_shown_while_the_attempt_lives_and_kept_with_its_end()
         await daemon.engine.progress(attempt, 0, {"step": 1})
         await daemon.engine.progress(attempt, 0, {"step": 2})
         assert (await daemon.engine.items(attempt.workflow, "a"))[0].progress == {"step": 2}
-        assert len(reign_of(daemon).ephemeral) == 1
+        assert len(leader_term(daemon).ephemeral) == 1
         assert await ended(daemon, attempt.workflow) == "succeeded"
-        assert len(reign_of(daemon).ephemeral) == 0
-    story = await MemoryStore(world.database).read_story((0, 0), attempt.workflow)
-    (end,) = [event for entry in story for event in entry.events if isinstance(event, AttemptEnded)]
+        assert len(leader_term(daemon).ephemeral) == 0
+    event_log = await MemoryStore(world.database).read_story((0, 0), attempt.workflow)
+    (end,) = [event for entry in event_log for event in entry.events if isinstance(event, AttemptEnded)]
     assert end.metrics == {"step": 2}
 
 
 @run
-async def test_a_heartbeat_tells_why_the_attempt_is_to_stop() -> None:
+async def test_heartbeat_returns_the_stop_reason() -> None:
     world = World()
     async with world.daemon() as daemon:
         attempt = await running(daemon, lasting("a", "1h"))
 
-        async def deaf(attempt: AttemptId, ranks: int, grace_ms: int, reason: str) -> None:
-            """It goes on for as long as its grace."""
+        async def ignore_stop(attempt: AttemptId, ranks: int, grace_ms: int, reason: str) -> None:
+            """Ignore the request, like a task that keeps running during its grace period."""
 
-        runtime = reign_of(daemon)._runtime
+        runtime = leader_term(daemon)._runtime
         assert runtime is not None
-        runtime.stop = deaf  # type: ignore[method-assign]
+        runtime.stop = ignore_stop  # type: ignore[method-assign]
         assert await daemon.engine.heartbeat(attempt, 0) == ""
         await daemon.engine.ask(Cancel(workflow=attempt.workflow))
         assert await daemon.engine.heartbeat(attempt, 0) == "cancelled"
@@ -92,29 +92,29 @@ async def test_a_heartbeat_tells_why_the_attempt_is_to_stop() -> None:
 
 
 @run
-async def test_a_barrier_opens_when_all_ranks_are_there() -> None:
+async def test_barrier_opens_when_all_ranks_arrive() -> None:
     async with World().daemon() as daemon:
         attempt = await running(daemon, lasting("a", "1h", gang=Gang(replicas=3)))
-        through: list[BarrierState] = []
+        passed: list[BarrierState] = []
 
         async def arrive(rank: int) -> None:
-            through.append(await daemon.engine.barrier(attempt, rank, "loaded"))
+            passed.append(await daemon.engine.barrier(attempt, rank, "loaded"))
 
         async with anyio.create_task_group() as group:
             group.start_soon(arrive, 0)
-            group.start_soon(arrive, 0)  # again: counts once
+            group.start_soon(arrive, 0)  # a repeated arrival counts once
             group.start_soon(arrive, 2)
             await anyio.sleep(60)
-            assert through == []
+            assert passed == []
             group.start_soon(arrive, 1)
-        assert through == [BarrierState(3, 3, True)] * 4
+        assert passed == [BarrierState(3, 3, True)] * 4
         assert await daemon.engine.barrier(attempt, 2, "loaded") == BarrierState(3, 3, True)
         with pytest.raises(Refusal):
             await daemon.engine.barrier(attempt, 3, "loaded")
 
 
 @run
-async def test_who_waits_at_a_barrier_is_told_when_the_attempt_or_the_reign_ends() -> None:
+async def test_barrier_waiters_fail_when_the_attempt_or_leader_term_ends() -> None:
     world = World()
     outcomes: list[str] = []
 
@@ -137,48 +137,48 @@ async def test_who_waits_at_a_barrier_is_told_when_the_attempt_or_the_reign_ends
 
 
 @run
-async def test_who_waits_at_a_barrier_of_an_attempt_that_is_over_is_superseded() -> None:
-    kept = Ephemeral(barriers_count=20)
+async def test_barrier_waiters_of_an_ended_attempt_are_superseded() -> None:
+    ephemeral = Ephemeral(barriers_count=20)
     attempt = AttemptId(1, "a", 0, 1)
-    barrier, _ = kept.arrive(attempt, 0, "loaded", 2)
-    kept.end_attempt(attempt)
+    barrier, _ = ephemeral.arrive(attempt, 0, "loaded", 2)
+    ephemeral.end_attempt(attempt)
     with pytest.raises(Refusal) as caught:
         await barrier.passed()
     assert caught.value.code == "superseded"
 
 
 @run
-async def test_nobody_waits_at_a_barrier_for_replicas_that_have_ended() -> None:
-    kept = Ephemeral(barriers_count=20)
+async def test_barrier_does_not_wait_for_exited_replicas() -> None:
+    ephemeral = Ephemeral(barriers_count=20)
     attempt = AttemptId(1, "a", 0, 1)
-    barrier, _ = kept.arrive(attempt, 0, "loaded", 3)
-    kept.end_replica(attempt, 1, 0)
+    barrier, _ = ephemeral.arrive(attempt, 0, "loaded", 3)
+    ephemeral.end_replica(attempt, 1, 0)
     assert not barrier.is_passed
-    kept.arrive(attempt, 2, "loaded", 3)
+    ephemeral.arrive(attempt, 2, "loaded", 3)
     assert await barrier.passed() == BarrierState(3, 3, True)
 
-    later, _ = kept.arrive(attempt, 0, "saved", 3, {2: 1})
-    with pytest.raises(Refusal, match="replica 2 has ended") as caught:
+    later, _ = ephemeral.arrive(attempt, 0, "saved", 3, {2: 1})
+    with pytest.raises(Refusal, match="replica 2 exited before it reached the barrier") as caught:
         await later.passed()
     assert caught.value.code == "conflict"
 
 
 @run
-async def test_barriers_are_bounded_and_passed_ones_make_room() -> None:
-    kept = Ephemeral(barriers_count=20)
+async def test_barrier_limit_evicts_only_passed_barriers() -> None:
+    ephemeral = Ephemeral(barriers_count=20)
     attempt = AttemptId(1, "a", 0, 1)
     for number in range(20):
-        kept.arrive(attempt, 0, f"b{number}", 2)
+        ephemeral.arrive(attempt, 0, f"b{number}", 2)
     with pytest.raises(Refusal) as caught:
-        kept.arrive(attempt, 0, "more", 2)
+        ephemeral.arrive(attempt, 0, "more", 2)
     assert caught.value.code == "limit"
-    kept.arrive(attempt, 1, "b7", 2)
-    kept.arrive(attempt, 0, "more", 2)
+    ephemeral.arrive(attempt, 1, "b7", 2)
+    ephemeral.arrive(attempt, 0, "more", 2)
 
 
 @run
-async def test_tasks_without_signs_cost_nothing() -> None:
+async def test_task_without_sdk_calls_leaves_no_ephemeral_state() -> None:
     async with World().daemon() as daemon:
-        answer = await submit(daemon, task("a"))
-        await ended(daemon, answer.workflow)
-        assert len(reign_of(daemon).ephemeral) == 0
+        accepted = await submit(daemon, task("a"))
+        await ended(daemon, accepted.workflow)
+        assert len(leader_term(daemon).ephemeral) == 0

@@ -1,4 +1,4 @@
-"""Artifacts of known results: which of them are gone, or were changed since."""
+"""Test the detection of cached results whose artifacts were deleted or modified."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ffd.daemon.stale_artifacts import lost_artifacts
 
 
 def row(path: Path, at_ms: int, task: str = "t") -> bytes:
-    """Of a result, as the store has it."""
+    """Encode a cached result as a store row."""
     result = Result(
         Origin(1, "w.1", task, 0, 1, at_ms), {"loss": 1, "m": {"uri": str(path), "size": 1}, "u": {"uri": "s3://b"}}
     )
@@ -24,49 +24,53 @@ def row(path: Path, at_ms: int, task: str = "t") -> bytes:
 
 
 @pytest.fixture
-def made(tmp_path: Path) -> tuple[Path, int]:
-    """A file and a directory with another in it, and when they were there."""
+def artifacts(tmp_path: Path) -> tuple[Path, int]:
+    """Create a file and a directory tree. Return their parent directory and the time of the last change."""
     (tmp_path / "file").write_text("x")
-    (tmp_path / "folder" / "deep").mkdir(parents=True)
-    (tmp_path / "folder" / "deep" / "file").write_text("x")
+    (tmp_path / "directory" / "deep").mkdir(parents=True)
+    (tmp_path / "directory" / "deep" / "file").write_text("x")
     changed_ns = max(path.stat().st_ctime_ns for path in (tmp_path, *tmp_path.rglob("*")))
-    while time.time_ns() < changed_ns + 20_000_000:  # clocks of files are coarse
+    while time.time_ns() < changed_ns + 20_000_000:  # file timestamps have a coarse resolution
         pass
     return tmp_path, changed_ns // 1_000_000
 
 
 @pytest.mark.parametrize(
-    ("name", "change", "is_gone"),
+    ("name", "change", "is_deleted"),
     [
         ("file", lambda path: path.unlink(), True),
         ("file", lambda path: (path.write_text("y"), os.utime(path, (1, 1))), False),
-        ("folder", lambda path: (path / "deep" / "file").write_text("y"), False),
-        ("folder", lambda path: (path / "deep" / "file").unlink(), False),
-        ("folder", lambda path: path.rename(path.with_name("other")), True),
+        ("directory", lambda path: (path / "deep" / "file").write_text("y"), False),
+        ("directory", lambda path: (path / "deep" / "file").unlink(), False),
+        ("directory", lambda path: path.rename(path.with_name("other")), True),
     ],
 )
-def test_what_was_changed_since_is_lost(
-    made: tuple[Path, int], name: str, change: Callable[[Path], object], is_gone: bool
+def test_modified_or_deleted_artifact_is_stale(
+    artifacts: tuple[Path, int], name: str, change: Callable[[Path], object], is_deleted: bool
 ) -> None:
-    folder, at_ms = made
-    path = folder / name
+    directory, at_ms = artifacts
+    path = directory / name
     assert lost_artifacts([row(path, at_ms)], ["t"]) == {}
     change(path)
-    found = lost_artifacts([row(path, at_ms)], ["t"])
-    assert list(found) == [str(path)]
-    assert (found[str(path)] == "") == is_gone
+    stale = lost_artifacts([row(path, at_ms)], ["t"])
+    assert list(stale) == [str(path)]
+    assert (stale[str(path)] == "") == is_deleted
     assert lost_artifacts([row(path, at_ms, "other")], ["t"]) == {}
 
 
 @pytest.mark.parametrize("uri", [["a"], {"a": 1}, 5, None, "a\0b"])
-def test_an_output_may_look_like_an_artifact(uri: object) -> None:
+def test_output_that_only_resembles_an_artifact_is_tolerated(uri: object) -> None:
     result = Result(Origin(1, "w.1", "t", 0, 1, 1), {"x": {"uri": uri, "size": 1}})
-    found = lost_artifacts([msgspec.msgpack.encode((1, result))], ["t"])
-    assert found == ({uri: ""} if isinstance(uri, str) else {})
+    stale = lost_artifacts([msgspec.msgpack.encode((1, result))], ["t"])
+    assert stale == ({uri: ""} if isinstance(uri, str) else {})
 
 
-def test_of_too_many_only_the_newest_result_is_told(made: tuple[Path, int], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_stale_paths_collapse_to_one_cutoff_timestamp(
+    artifacts: tuple[Path, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(stale_artifacts, "MAX_STALE_PATHS", 3)
-    rows = [row(made[0] / f"gone-{number}", 1) for number in range(5)]
-    assert lost_artifacts(rows[:3], ["t"]) == {str(made[0] / f"gone-{number}"): "" for number in range(3)}
-    assert lost_artifacts([*rows, row(made[0] / "gone", 7), row(made[0] / "file", made[1])], ["t"]) == {"/": "8"}
+    rows = [row(artifacts[0] / f"gone-{number}", 1) for number in range(5)]
+    assert lost_artifacts(rows[:3], ["t"]) == {str(artifacts[0] / f"gone-{number}"): "" for number in range(3)}
+    assert lost_artifacts([*rows, row(artifacts[0] / "gone", 7), row(artifacts[0] / "file", artifacts[1])], ["t"]) == {
+        "/": "8"
+    }

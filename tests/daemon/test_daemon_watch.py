@@ -1,4 +1,8 @@
-"""Watching: ordered, unique, atomic per commit, resumable, or an explicit gap (S19); one workflow only (S23)."""
+"""Test watch streams.
+
+Events arrive once, in order and in whole commits. A stream is resumable and marks any gap (S19). It contains only the
+watched workflow or projects (S23).
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,7 @@ from typing import Any
 import anyio
 import anyio.lowlevel
 import pytest
-from world import SimClock, World, ended, failing, lasting, pages, reign_of, run, submit, task
+from world import SimClock, World, ended, failing, lasting, leader_term, pages, run, submit, task
 
 from ffd.core import events as ev
 from ffd.core.commands import Cancel, Retry
@@ -20,42 +24,43 @@ from ffd.protocol.shapes import WatchPage
 from ffd.settings import Limits
 
 
-def flat(found: list[WatchPage]) -> list[tuple[int, int, str]]:
-    return [(event.number, event.index, event.kind) for page in found for event in page.events]
+def flat(received: list[WatchPage]) -> list[tuple[int, int, str]]:
+    return [(event.number, event.index, event.kind) for page in received for event in page.events]
 
 
-async def everything(daemon: Daemon, workflow: int, token: str = "0.0") -> list[WatchPage]:
+async def watch_to_end(daemon: Daemon, workflow: int, token: str = "0.0") -> list[WatchPage]:
     return [page async for page in daemon.engine.watch(workflow, token)]
 
 
 @run
 async def test_a_watcher_sees_every_event_of_its_workflow_once_and_in_order() -> None:
     async with World().daemon() as daemon:
-        answer = await submit(daemon, task("a"), task("b", "a"), lasting("c", "5s", "b"))
+        accepted = await submit(daemon, task("a"), task("b", "a"), lasting("c", "5s", "b"))
         other = await submit(daemon, lasting("x", "2s"), name="other")
-        found = await everything(daemon, answer.workflow)
-        events = flat(found)
+        received = await watch_to_end(daemon, accepted.workflow)
+        events = flat(received)
         assert events == sorted(set(events))
         assert events[0][2] == "WorkflowAccepted"
         assert [kind for _, _, kind in events][-2:] == ["WorkflowEnded", "WorkflowForgotten"]
-        assert {event.workflow for page in found for event in page.events} == {answer.workflow}
-        assert {event.handle for page in found for event in page.events} == {"wf.1"}
+        assert {event.workflow for page in received for event in page.events} == {accepted.workflow}
+        assert {event.handle for page in received for event in page.events} == {"wf.1"}
         assert await ended(daemon, other.workflow) == "succeeded"
-        assert flat(await everything(daemon, answer.workflow)) == events  # from the story, the same
-        story = await daemon.engine.story(answer.workflow, "0.0", limit=10_000)
-        assert flat([story]) == events
-        assert (await daemon.engine.story(answer.workflow, story.token)).events == ()
+        # replaying the event log gives the same events
+        assert flat(await watch_to_end(daemon, accepted.workflow)) == events
+        event_log = await daemon.engine.story(accepted.workflow, "0.0", limit=10_000)
+        assert flat([event_log]) == events
+        assert (await daemon.engine.story(accepted.workflow, event_log.token)).events == ()
 
 
 @run
 async def test_a_commit_is_never_split_between_pages() -> None:
     async with World().daemon() as daemon:
-        answer = await submit(daemon, *[task(f"t{number}") for number in range(50)])
-        live = await everything(daemon, answer.workflow)
-        again = await everything(daemon, answer.workflow)
-        assert flat(live) == flat(again)
-        for found in (live, again):
-            numbers = [number for page in found for number in sorted({event.number for event in page.events})]
+        accepted = await submit(daemon, *[task(f"t{number}") for number in range(50)])
+        live = await watch_to_end(daemon, accepted.workflow)
+        replayed = await watch_to_end(daemon, accepted.workflow)
+        assert flat(live) == flat(replayed)
+        for received in (live, replayed):
+            numbers = [number for page in received for number in sorted({event.number for event in page.events})]
             assert len(numbers) == len(set(numbers))
 
 
@@ -66,20 +71,22 @@ def commit(number: int, *events: ev.AnyEvent) -> Commit:
 READY = ev.ItemReady(AttemptId(1, "t", 0, 1))
 
 
-async def told(subscription: Subscription, found: list[tuple[float, list[int]]], clock: SimClock) -> None:
-    """What a watcher gets, and when."""
+async def record_deliveries(
+    subscription: Subscription, received: list[tuple[float, list[int]]], clock: SimClock
+) -> None:
+    """Record the delivery time and commit numbers of each batch that a watcher receives."""
     while True:
         await subscription.wait()
-        found.append((clock.monotonic_ms(), [commit.number for commit in subscription.pop()]))
+        received.append((clock.monotonic_ms(), [commit.number for commit in subscription.pop()]))
 
 
 @run
-async def test_the_first_commit_after_a_pause_is_told_at_once_and_what_follows_together() -> None:
-    clock, found = SimClock(), list[tuple[float, list[int]]]()
+async def test_first_commit_after_a_pause_is_sent_immediately_and_later_ones_are_batched() -> None:
+    clock, received = SimClock(), list[tuple[float, list[int]]]()
     subscription = Subscription(Scope(1), 0, 1_000, clock)
     start_ms = clock.monotonic_ms()
     async with anyio.create_task_group() as group:
-        group.start_soon(told, subscription, found, clock)
+        group.start_soon(record_deliveries, subscription, received, clock)
         for number in range(1, 26):
             subscription.push(commit(number, READY))
             await clock.sleep_ms(1)
@@ -87,36 +94,36 @@ async def test_the_first_commit_after_a_pause_is_told_at_once_and_what_follows_t
         subscription.push(commit(26, READY))
         await clock.sleep_ms(100)
         group.cancel_scope.cancel()
-    assert [numbers for _, numbers in found] == [[1], [*range(2, 11)], [*range(11, 21)], [*range(21, 26)], [26]]
-    assert [round(at_ms - start_ms) for at_ms, _ in found] == [0, 10, 20, 30, 125]
+    assert [numbers for _, numbers in received] == [[1], [*range(2, 11)], [*range(11, 21)], [*range(21, 26)], [26]]
+    assert [round(at_ms - start_ms) for at_ms, _ in received] == [0, 10, 20, 30, 125]
 
 
 @run
-async def test_the_end_of_a_workflow_is_told_at_once() -> None:
-    clock, found = SimClock(), list[tuple[float, list[int]]]()
+async def test_workflow_end_is_sent_immediately() -> None:
+    clock, received = SimClock(), list[tuple[float, list[int]]]()
     subscription = Subscription(Scope(1), 0, 1_000, clock)
     start_ms = clock.monotonic_ms()
     async with anyio.create_task_group() as group:
-        group.start_soon(told, subscription, found, clock)
+        group.start_soon(record_deliveries, subscription, received, clock)
         for number in range(1, 4):
             subscription.push(commit(number, READY))
             await clock.sleep_ms(1)
         subscription.push(commit(4, READY, ev.WorkflowEnded(1, "succeeded", None)))
         await clock.sleep_ms(100)
         group.cancel_scope.cancel()
-    assert [(round(at_ms - start_ms), numbers) for at_ms, numbers in found] == [(0, [1]), (3, [2, 3, 4])]
+    assert [(round(at_ms - start_ms), numbers) for at_ms, numbers in received] == [(0, [1]), (3, [2, 3, 4])]
 
 
 @run
-async def test_a_page_is_bounded_and_a_large_commit_is_a_page_of_its_own() -> None:
+async def test_page_size_is_limited_and_a_large_commit_gets_a_separate_page() -> None:
     subscription = Subscription(Scope(1), 0, 10 * PAGE_EVENTS_COUNT, SimClock())
     for number, count in ((1, 10), (2, PAGE_EVENTS_COUNT - 10), (3, 1), (4, PAGE_EVENTS_COUNT + 1), (5, 1)):
         subscription.push(commit(number, *[READY] * count))
-    found = []
+    received = []
     for _ in range(4):
-        await subscription.wait()  # what is left needs no pause
-        found.append([commit.number for commit in subscription.pop()])
-    assert found == [[1, 2], [3], [4], [5]]
+        await subscription.wait()  # the remaining commits are delivered without delay
+        received.append([commit.number for commit in subscription.pop()])
+    assert received == [[1, 2], [3], [4], [5]]
     assert subscription.pop() == []
 
 
@@ -124,38 +131,40 @@ async def test_a_page_is_bounded_and_a_large_commit_is_a_page_of_its_own() -> No
 async def test_every_token_resumes_without_gap_or_duplicate() -> None:
     world = World()
     async with world.daemon() as daemon:
-        answer = await submit(daemon, lasting("a", "1s"), lasting("b", "1s", "a"), lasting("c", "1s", "b"))
-        whole = await everything(daemon, answer.workflow)
+        accepted = await submit(daemon, lasting("a", "1s"), lasting("b", "1s", "a"), lasting("c", "1s", "b"))
+        all_pages = await watch_to_end(daemon, accepted.workflow)
     async with world.daemon(owner="two") as daemon:
-        for position, page in enumerate(whole):
-            rest = await everything(daemon, answer.workflow, page.token)
-            assert flat(rest) == flat(whole[position + 1 :])
+        for position, page in enumerate(all_pages):
+            rest = await watch_to_end(daemon, accepted.workflow, page.token)
+            assert flat(rest) == flat(all_pages[position + 1 :])
 
 
 @run
-async def test_resuming_while_commits_go_on_loses_nothing() -> None:
+async def test_resuming_during_ongoing_commits_loses_no_events() -> None:
     async with World().daemon() as daemon:
-        answer = await submit(daemon, lasting("t0", "1s"), *[lasting(f"t{n}", "1s", f"t{n - 1}") for n in range(1, 30)])
-        found: list[WatchPage] = []
-        token, is_over = "0.0", False
-        while not is_over:
-            async for page in daemon.engine.watch(answer.workflow, token):
-                found.append(page)
+        accepted = await submit(
+            daemon, lasting("t0", "1s"), *[lasting(f"t{n}", "1s", f"t{n - 1}") for n in range(1, 30)]
+        )
+        received: list[WatchPage] = []
+        token, is_done = "0.0", False
+        while not is_done:
+            async for page in daemon.engine.watch(accepted.workflow, token):
+                received.append(page)
                 token = page.token
                 if any(event.kind == "TaskEnded" for event in page.events):
-                    break  # the connection is lost
-            is_over = any(event.kind == "WorkflowForgotten" for event in found[-1].events)
-        assert flat(found) == flat(await everything(daemon, answer.workflow))
+                    break  # simulate a lost connection
+            is_done = any(event.kind == "WorkflowForgotten" for event in received[-1].events)
+        assert flat(received) == flat(await watch_to_end(daemon, accepted.workflow))
 
 
 @run
-async def test_a_slow_watcher_gets_one_gap_and_goes_on() -> None:
+async def test_slow_watcher_gets_one_gap_and_continues() -> None:
     async with World().daemon(limits=Limits(watch_backlog_count=4)) as daemon:
         stream = daemon.engine.watch(0)
         first = await submit(daemon, name="first")
         with anyio.move_on_after(1):
-            await anext(stream)  # subscribes; nothing happens meanwhile
-        stream = daemon.engine.watch(0, str(reign_of(daemon).publisher.number))
+            await anext(stream)  # subscribes, but receives no events
+        stream = daemon.engine.watch(0, str(leader_term(daemon).publisher.number))
         waiting = anyio.Event()
 
         async def read_one() -> None:
@@ -168,7 +177,7 @@ async def test_a_slow_watcher_gets_one_gap_and_goes_on() -> None:
             await anyio.sleep(1)
             await submit(daemon, name="second")
             await waiting.wait()
-        for number in range(20):  # nobody reads
+        for number in range(20):  # the watcher is not reading
             await ended(daemon, (await submit(daemon, name=f"w{number}")).workflow)
         page = await anext(stream)
         assert page.gap and page.events == ()
@@ -181,11 +190,11 @@ async def test_a_slow_watcher_gets_one_gap_and_goes_on() -> None:
 
 
 @run
-async def test_a_watcher_that_saw_lost_commits_is_told() -> None:
+async def test_watcher_that_saw_lost_commits_gets_a_gap() -> None:
     async with World().daemon() as daemon:
         await submit(daemon)
-        last = reign_of(daemon).publisher.number
-        stream = daemon.engine.watch(0, f"{last + 9}.3")  # it was there before the database was restored
+        last = leader_term(daemon).publisher.number
+        stream = daemon.engine.watch(0, f"{last + 9}.3")  # a token issued before a database restore
         assert await anext(stream) == WatchPage(str(last), gap=True)
         assert (await anext(stream)).events[0].number == last + 1
         await stream.aclose()
@@ -195,21 +204,21 @@ async def test_a_watcher_that_saw_lost_commits_is_told() -> None:
 async def test_a_watcher_that_falls_behind_a_burst_catches_up_without_a_gap() -> None:
     async with World().daemon(limits=Limits(watch_backlog_count=30)) as daemon:
         stream = daemon.engine.watch(0, "0.0")
-        found = [await anext(stream)]
-        for number in range(12):  # nobody reads
+        received = [await anext(stream)]
+        for number in range(12):  # the watcher is not reading
             await ended(daemon, (await submit(daemon, name=f"w{number}")).workflow)
-        last = reign_of(daemon).publisher.number
-        while found[-1].events[-1].number < last:
-            found.append(await anext(stream))
-        assert not any(page.gap for page in found)
-        assert len(flat(found)) > 5 * 30
-        assert flat(found) == flat([await whole(daemon)])
+        last = leader_term(daemon).publisher.number
+        while received[-1].events[-1].number < last:
+            received.append(await anext(stream))
+        assert not any(page.gap for page in received)
+        assert len(flat(received)) > 5 * 30
+        assert flat(received) == flat([await read_event_log(daemon)])
         await stream.aclose()
 
 
 @run
-async def test_a_watcher_of_projects_sees_their_workflows_alone() -> None:
-    """Live and from the event log the same; nothing of other tenants, of nodes or of quotas (S23)."""
+async def test_project_watcher_sees_only_workflows_of_those_projects() -> None:
+    """The live and replayed streams match, and have no events about other tenants, nodes or quotas (S23)."""
     async with World().daemon() as daemon:
         live: list[str] = []
 
@@ -224,38 +233,38 @@ async def test_a_watcher_of_projects_sees_their_workflows_alone() -> None:
                 await ended(daemon, (await submit(daemon, name=name, project=project)).workflow)
             await anyio.sleep(1)
             group.cancel_scope.cancel()
-        again = [page async for page in daemon.engine.events(0, "0.0", projects=("research/",), follow=False)]
-        events = [event for page in again for event in page.events]
+        replayed = [page async for page in daemon.engine.events(0, "0.0", projects=("research/",), follow=False)]
+        events = [event for page in replayed for event in page.events]
         assert {(event.project, event.workflow) for event in events} == {("research/llm", "a.1"), ("research", "c.1")}
         assert [event.id for event in events] == live
         assert events[0].type == "workflow.accepted" and events[-1].type == "workflow.ended"
-        rest = [page async for page in daemon.engine.events(0, again[-1].token, follow=False)]
-        assert [page.events for page in rest] == [()], "the last token is where to go on"
+        rest = [page async for page in daemon.engine.events(0, replayed[-1].token, follow=False)]
+        assert [page.events for page in rest] == [()], "the last token resumes after the last event"
         middle = [page async for page in daemon.engine.events(0, live[3], projects=("research/",), follow=False)]
         assert [event.id for page in middle for event in page.events] == live[4:]
 
 
 @run
-async def test_changes_of_a_workflow_are_told_without_its_events() -> None:
+async def test_change_notifications_are_scoped_to_the_workflow() -> None:
     async with World().daemon() as daemon:
-        answer = await submit(daemon, lasting("a", "10s"))
-        await pages(daemon.engine.watch(answer.workflow, "0.0"), "AttemptRunning")
-        of_it, of_all = daemon.engine.changes(answer.workflow), daemon.engine.changes()
-        number = of_it.number
+        accepted = await submit(daemon, lasting("a", "10s"))
+        await pages(daemon.engine.watch(accepted.workflow, "0.0"), "AttemptRunning")
+        workflow_changes, all_changes = daemon.engine.changes(accepted.workflow), daemon.engine.changes()
+        number = workflow_changes.number
         other = await submit(daemon, name="other")
         await ended(daemon, other.workflow)
-        last = reign_of(daemon).publisher.number
-        assert (of_it.number, await of_all.after(number)) == (number, last)
-        assert await of_it.after(number) > last
-        of_it.close()
-        of_it.close()
-        assert len(reign_of(daemon).publisher) == 1
+        last = leader_term(daemon).publisher.number
+        assert (workflow_changes.number, await all_changes.after(number)) == (number, last)
+        assert await workflow_changes.after(number) > last
+        workflow_changes.close()
+        workflow_changes.close()
+        assert len(leader_term(daemon).publisher) == 1
     with pytest.raises(Unavailable):
-        await of_all.after(1 << 60)
+        await all_changes.after(1 << 60)
 
 
 @run
-async def test_workflows_that_have_not_ended_come_in_any_order() -> None:
+async def test_live_workflows_can_be_sorted_and_filtered() -> None:
     async with World().daemon() as daemon:
         for name, project, priority in (("b", "x", 3), ("c", "y", 9), ("a", "x/z", 9), ("d", "x", 1)):
             await submit(daemon, lasting("t", "1h"), name=name, project=project, priority=priority)
@@ -274,9 +283,9 @@ async def test_workflows_that_have_not_ended_come_in_any_order() -> None:
         assert await names("oldest", name="a") == "a"
 
 
-async def whole(daemon: Daemon) -> WatchPage:
-    """The story of everything."""
-    return await reign_of(daemon).publisher.read_event_log(WatchPage, Scope(), (0, 0), 1_000_000)
+async def read_event_log(daemon: Daemon) -> WatchPage:
+    """Return the entire event log as one page."""
+    return await leader_term(daemon).publisher.read_event_log(WatchPage, Scope(), (0, 0), 1_000_000)
 
 
 @run
@@ -284,74 +293,74 @@ async def test_one_commit_larger_than_the_backlog_is_still_seen() -> None:
     subscription = Subscription(Scope(1), 0, limit_count=3, clock=SimClock())
     subscription.push(commit(1, *[READY] * 9))
     assert subscription.lost is None
-    (found,) = subscription.pop()
-    assert len(found.events) == 9
+    (received,) = subscription.pop()
+    assert len(received.events) == 9
 
 
 @run
-async def test_watching_an_ended_workflow_ends() -> None:
+async def test_watch_of_an_ended_workflow_terminates() -> None:
     async with World().daemon() as daemon:
-        answer = await submit(daemon)
-        await ended(daemon, answer.workflow)
-        assert await everything(daemon, answer.workflow, "") == []
-        last = (await everything(daemon, answer.workflow))[-1]
-        assert await everything(daemon, answer.workflow, last.token) == []
+        accepted = await submit(daemon)
+        await ended(daemon, accepted.workflow)
+        assert await watch_to_end(daemon, accepted.workflow, "") == []
+        last = (await watch_to_end(daemon, accepted.workflow))[-1]
+        assert await watch_to_end(daemon, accepted.workflow, last.token) == []
 
 
 @run
 async def test_a_retried_workflow_is_watched_to_its_second_end() -> None:
     async with World().daemon() as daemon:
-        answer = await submit(daemon, failing("a"))
-        first = await everything(daemon, answer.workflow)
-        await daemon.engine.ask(Retry(workflow=answer.workflow))
-        second = await everything(daemon, answer.workflow)
+        accepted = await submit(daemon, failing("a"))
+        first = await watch_to_end(daemon, accepted.workflow)
+        await daemon.engine.ask(Retry(workflow=accepted.workflow))
+        second = await watch_to_end(daemon, accepted.workflow)
         kinds = [kind for _, _, kind in flat(second)]
         assert kinds.count("WorkflowForgotten") == 2 and kinds[-1] == "WorkflowForgotten"
         assert flat(second)[: len(flat(first))] == flat(first)
 
 
 @run
-async def test_the_end_that_is_decided_but_not_durable_is_not_missed() -> None:
-    """A watcher that comes while the commit with the end is under way must still get it."""
+async def test_watcher_does_not_miss_a_workflow_end_that_is_being_committed() -> None:
+    """A watcher that subscribes while the final commit is in flight must still receive that commit."""
     world = World()
-    parts = world.parts()
-    async with world.daemon(parts) as daemon:
-        answer = await submit(daemon, lasting("a", "1h"))
-        await pages(daemon.engine.watch(answer.workflow, "0.0"), "AttemptRunning")
+    deps = world.deps()
+    async with world.daemon(deps) as daemon:
+        accepted = await submit(daemon, lasting("a", "1h"))
+        await pages(daemon.engine.watch(accepted.workflow, "0.0"), "AttemptRunning")
         gate, reached = anyio.Event(), anyio.Event()
 
         async def hold() -> None:
             reached.set()
             await gate.wait()
 
-        parts.failpoints.arm("commit.after", hold)
-        token = f"{reign_of(daemon).publisher.number}"
-        found: list[WatchPage] = []
+        deps.failpoints.arm("commit.after", hold)
+        token = f"{leader_term(daemon).publisher.number}"
+        received: list[WatchPage] = []
 
         async def watch() -> None:
-            found.extend(await everything(daemon, answer.workflow, token))
+            received.extend(await watch_to_end(daemon, accepted.workflow, token))
 
         async with anyio.create_task_group() as group:
-            group.start_soon(daemon.engine.ask, Cancel(workflow=answer.workflow, now=True))
+            group.start_soon(daemon.engine.ask, Cancel(workflow=accepted.workflow, now=True))
             await reached.wait()
             group.start_soon(watch)
             await anyio.sleep(60)
-            assert found == []
-            parts.failpoints.disarm("commit.after")
+            assert received == []
+            deps.failpoints.disarm("commit.after")
             gate.set()
-        assert flat(found)[-1][2] == "WorkflowForgotten"
+        assert flat(received)[-1][2] == "WorkflowForgotten"
 
 
 @run
-async def test_watchers_are_told_when_the_leader_steps_down() -> None:
+async def test_watchers_are_notified_when_the_leader_steps_down() -> None:
     world = World()
     outcome: list[str] = []
     async with world.daemon() as daemon:
-        answer = await submit(daemon, lasting("a", "1h"))
+        accepted = await submit(daemon, lasting("a", "1h"))
 
         async def watch() -> None:
             try:
-                await everything(daemon, answer.workflow)
+                await watch_to_end(daemon, accepted.workflow)
             except Unavailable as error:
                 outcome.append(error.code)
 
@@ -360,33 +369,33 @@ async def test_watchers_are_told_when_the_leader_steps_down() -> None:
             await anyio.sleep(1)
             daemon.stop()
     assert outcome == ["unavailable"]
-    assert len(reign_count(daemon)) == 0
+    assert len(active_terms(daemon)) == 0
 
 
-def reign_count(daemon: Daemon) -> list[object]:
+def active_terms(daemon: Daemon) -> list[object]:
     return [daemon.engine.term] if daemon.engine.term else []
 
 
 @run
-async def test_a_watcher_that_leaves_is_forgotten() -> None:
+async def test_closing_a_stream_unsubscribes_the_watcher() -> None:
     async with World().daemon() as daemon:
-        answer = await submit(daemon, lasting("a", "1h"))
-        stream = daemon.engine.watch(answer.workflow, "0.0")
+        accepted = await submit(daemon, lasting("a", "1h"))
+        stream = daemon.engine.watch(accepted.workflow, "0.0")
         await anext(stream)
-        assert len(reign_of(daemon).publisher) == 1
+        assert len(leader_term(daemon).publisher) == 1
         await stream.aclose()
-        assert len(reign_of(daemon).publisher) == 0
+        assert len(leader_term(daemon).publisher) == 0
 
 
 @run
-async def test_a_wrong_token_is_refused_before_a_stream_begins() -> None:
-    """Over HTTP it is a status then, and no stream that a browser would open again and again."""
+async def test_invalid_token_is_rejected_before_the_stream_starts() -> None:
+    """An early error becomes an HTTP error status. If the stream failed later, a browser would keep reconnecting."""
     async with World().daemon() as daemon:
         with pytest.raises(Refusal):
             daemon.engine.watch(0, "x")
 
 
-def test_tokens() -> None:
+def test_token_parsing() -> None:
     assert position_of("") is None
     assert position_of("0.0") == (0, 0)
     assert position_of("12.3") == (12, 3)

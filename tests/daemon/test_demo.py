@@ -1,4 +1,4 @@
-"""The cluster of `ffd demo`, in virtual time: busy from the first moment, the same for the same seed, and bounded."""
+"""Test, in virtual time, that the `ffd demo` cluster starts busy, is deterministic and does not grow without bound."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import anyio
 import msgspec
-from world import SimClock, World, reign_of, run
+from world import SimClock, World, leader_term, run
 
 from ffd.core.model import AttemptId
 from ffd.daemon import fsck
@@ -17,22 +17,22 @@ from ffd.demo.serve import MAX_PENDING_TASKS, Demo, DemoOptions
 from ffd.plugins.ports import ListQuery, LogStore
 from ffd.settings import Limits
 
-HOUR_S = 6  # of the workload, 600 times as fast
+HOUR_S = 6  # seconds per workload hour at 600x speed
 SMALL = DemoOptions(nodes_count=100, seed=3)
 
 
 @asynccontextmanager
-async def demo_of(world: World, asked: DemoOptions = SMALL) -> AsyncIterator[tuple[Demo, Daemon]]:
-    demo = Demo(asked, SimClock())
-    given = msgspec.structs.replace(world.parts(), settings=demo.settings(Path("/nowhere")))
-    async with world.daemon(await demo.prepare(given)) as daemon, anyio.create_task_group() as group:
+async def demo_of(world: World, options: DemoOptions = SMALL) -> AsyncIterator[tuple[Demo, Daemon]]:
+    demo = Demo(options, SimClock())
+    deps = msgspec.structs.replace(world.deps(), settings=demo.settings(Path("/nowhere")))
+    async with world.daemon(await demo.prepare(deps)) as daemon, anyio.create_task_group() as group:
         group.start_soon(demo.run, daemon.engine)
         yield demo, daemon
         group.cancel_scope.cancel()
 
 
 @run
-async def test_whoever_looks_finds_a_busy_cluster() -> None:
+async def test_cluster_is_busy_from_the_start() -> None:
     async with demo_of(World()) as (demo, daemon):
         engine = daemon.engine
         (gpus,) = await engine.gpus()
@@ -40,51 +40,51 @@ async def test_whoever_looks_finds_a_busy_cluster() -> None:
         assert len([quota for quota in await engine.quotas() if quota.used]) >= 4
         ended = await engine.workflows(ListQuery(states=("succeeded", "failed")))
         assert {"succeeded", "failed"} == {page.state for page in ended}
-        assert any("a fan" in node.why for node in await engine.nodes())
+        assert any("fan replacement" in node.why for node in await engine.nodes())
         oldest = (await engine.live_workflows(ListQuery(limit=1), (), "oldest", 0))[0]
         assert demo.ticks.now_ms() - oldest.accepted_at_ms > 60_000
 
 
 @run
-async def test_it_goes_on_and_stays_within_bounds() -> None:
+async def test_demo_keeps_submitting_and_its_state_stays_bounded() -> None:
     world = World()
     async with demo_of(world, DemoOptions(speed=600, nodes_count=32)) as (_, daemon):
         sizes = []
-        for _ in range(3):  # ended workflows stay for five hours of the workload
+        for _ in range(3):  # ended workflows are retained for five workload hours
             await anyio.sleep(6 * HOUR_S)
             sizes.append(len(world.database.entries))
-            assert reign_of(daemon).ready_count() < MAX_PENDING_TASKS + 100
+            assert leader_term(daemon).ready_count() < MAX_PENDING_TASKS + 100
         newest = (await daemon.engine.workflows(ListQuery(limit=1)))[0]
         assert newest.accepted_at_ms > world.clock.wall_ms() - HOUR_S * 1_000
         assert max(sizes) < 2 * min(sizes)
 
 
 @run
-async def test_what_is_stored_of_the_past_is_as_a_daemon_would_have_stored_it() -> None:
+async def test_generated_history_is_deterministic_and_passes_fsck() -> None:
     heads = []
     for _ in range(2):
         world = World()
         demo = Demo(SMALL, SimClock())
-        parts = world.parts()
-        await demo.prepare(parts)
-        assert await fsck.check(parts.store, Limits()) == []
-        heads.append(await parts.store.head())
+        deps = world.deps()
+        await demo.prepare(deps)
+        assert await fsck.check(deps.store, Limits()) == []
+        heads.append(await deps.store.head())
     assert heads[0] == heads[1]
 
 
-async def whole(logs: LogStore, attempt: AttemptId, size: int) -> bytes:
-    """A log, read in pieces of `size`."""
-    found, offset = b"", 0
+async def read_log(logs: LogStore, attempt: AttemptId, size: int) -> bytes:
+    """Read an entire log in chunks of `size` bytes."""
+    data, offset = b"", 0
     while True:
         chunk = await logs.read(attempt, 0, offset, size)
         assert chunk.offset == offset
-        found, offset = found + chunk.data, chunk.next_offset
+        data, offset = data + chunk.data, chunk.next_offset
         if chunk.eof:
-            return found
+            return data
 
 
 @run
-async def test_a_log_is_the_same_in_pieces_and_ends_with_what_went_wrong() -> None:
+async def test_log_is_independent_of_chunk_size_and_ends_with_the_error() -> None:
     async with demo_of(World()) as (demo, daemon):
         failed = next(
             page
@@ -93,8 +93,8 @@ async def test_a_log_is_the_same_in_pieces_and_ends_with_what_went_wrong() -> No
         )
         assert failed.cause is not None
         (attempt, *_) = await daemon.engine.attempts(failed.id, failed.cause.task, 0)
-        text = await whole(demo.logs, attempt, 1 << 20)
+        text = await read_log(demo.logs, attempt, 1 << 20)
         for size in (1, 71, 72, 1_000):
-            assert await whole(demo.logs, attempt, size) == text
+            assert await read_log(demo.logs, attempt, size) == text
         assert text.endswith(failed.cause.tail.encode())
         assert (await demo.logs.read(attempt, 0, -10, 100)).data == text[-10:]

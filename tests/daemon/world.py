@@ -1,6 +1,7 @@
-"""A small world for tests of the shell: virtual time, a cluster, a database, and daemons that share them.
+"""Test harness for daemons that share a virtual clock, a virtual cluster and an in-memory database.
 
-Every test runs in `ffd.testing.simloop`: time moves only when nothing else can happen, so nothing ever sleeps for real.
+Tests run in `ffd.testing.simloop`, which advances the clock only when every coroutine is blocked. Sleeping therefore
+takes no real time.
 """
 
 from __future__ import annotations
@@ -33,7 +34,11 @@ TTL_MS = 10_000
 
 
 class SimClock:
-    """The virtual time of the running SimLoop. `wall_shift_ms`: how far its wall clock was moved."""
+    """A clock that reads the virtual time of the running SimLoop.
+
+    Attributes:
+        wall_shift_ms: An offset added to the wall clock to simulate a clock jump.
+    """
 
     def __init__(self) -> None:
         self.wall_shift_ms = 0
@@ -42,7 +47,7 @@ class SimClock:
         return _loop().now_ms() + self.wall_shift_ms
 
     def monotonic_ms(self) -> float:
-        return round(_loop().time() * 1000, 6)  # what was asked for in ms comes back as it was, or timers spin
+        return round(_loop().time() * 1000, 6)  # without rounding, float error makes timers busy-loop
 
     def call_at(self, monotonic_ms: float, call: Callable[[], None]) -> Alarm:
         return _loop().call_at(monotonic_ms / 1000, call)
@@ -58,14 +63,14 @@ def _loop() -> SimLoop:
 
 
 class SimEntropy:
-    """No chance at all."""
+    """An entropy source that always returns zeros."""
 
     def random_bytes(self, count: int) -> bytes:
         return bytes(count)
 
 
 class FaultyStore(MemoryStore):
-    """The memory store, with a hook before each commit: what it raises, the commit raises."""
+    """A memory store that calls a hook before each commit. The hook can delay the commit, or raise to fail it."""
 
     def __init__(self, database: MemoryDatabase) -> None:
         super().__init__(database)
@@ -81,21 +86,21 @@ class FaultyStore(MemoryStore):
 
 
 class World:
-    """One database and one cluster; any number of daemons."""
+    """A database and a cluster shared by any number of daemons."""
 
     def __init__(self, node_slots: int = 1_000, gpu_count: int = 0) -> None:
         self.clock = SimClock()
         self.database = MemoryDatabase()
         self.cluster = VirtualCluster((Node("n0", cpu_millis=64_000, slot_count=node_slots, gpu_count=gpu_count),))
         self.cluster.on_start = self._on_start
-        self.started_count = 0  # replicas ever started
+        self.started_count = 0  # total number of replicas started
         self.logs = MemoryLogs()
         self.log = structlog.testing.CapturingLogger()
 
-    def _on_start(self, order: Launch, rank: int) -> None:
+    def _on_start(self, request: Launch, rank: int) -> None:
         self.started_count += 1
 
-    def parts(
+    def deps(
         self,
         store: Store | None = None,
         limits: Limits | None = None,
@@ -117,9 +122,9 @@ class World:
         )
 
     @asynccontextmanager
-    async def daemon(self, parts: Dependencies | None = None, **more: Any) -> AsyncIterator[Daemon]:
-        """One that leads or stands by; stopped at the end of the block."""
-        daemon = Daemon(parts or self.parts(**more))
+    async def daemon(self, deps: Dependencies | None = None, **kwargs: Any) -> AsyncIterator[Daemon]:
+        """Start a daemon, yield it once it is the leader or a standby, and stop it on exit."""
+        daemon = Daemon(deps or self.deps(**kwargs))
         async with anyio.create_task_group() as group:
             group.start_soon(daemon.run)
             await daemon.settled.wait()
@@ -127,67 +132,67 @@ class World:
             daemon.stop()
 
     def messages(self) -> list[str]:
-        """What the daemons logged."""
+        """Return the messages that the daemons logged."""
         return [call.args[0] for call in self.log.calls]
 
 
 def run(test: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], None]:
-    """Makes a plain test of an asynchronous one, in virtual time; it may take a day of that."""
+    """Wrap an async test in a synchronous one that runs in virtual time, with a timeout of one virtual day."""
 
-    def plain() -> None:
+    def wrapper() -> None:
         async def bounded() -> None:
             with anyio.fail_after(86_400):
                 await test()
 
         simulate(bounded())
 
-    plain.__name__, plain.__doc__ = test.__name__, test.__doc__
-    return plain
+    wrapper.__name__, wrapper.__doc__ = test.__name__, test.__doc__
+    return wrapper
 
 
 # ------------------------------------------------------------------------------------------------------- workflows
 
 
-def task(name: str, *needs: str, **more: Any) -> Task:
-    return Task(name=name, kind="command", argv=("true",), needs=tuple(Need(need) for need in needs), **more)
+def task(name: str, *needs: str, **kwargs: Any) -> Task:
+    return Task(name=name, kind="command", argv=("true",), needs=tuple(Need(need) for need in needs), **kwargs)
 
 
-def lasting(name: str, duration: str, *needs: str, **more: Any) -> Task:
-    return task(name, *needs, env={"VIRTUAL_DURATION": duration}, **more)
+def lasting(name: str, duration: str, *needs: str, **kwargs: Any) -> Task:
+    return task(name, *needs, env={"VIRTUAL_DURATION": duration}, **kwargs)
 
 
 def failing(name: str, *needs: str) -> Task:
     return task(name, *needs, env={"VIRTUAL_EXIT": "3"})
 
 
-def submit_of(*tasks: Task, name: str = "wf", digest: str = "", **more: Any) -> Submit:
+def submit_of(*tasks: Task, name: str = "wf", digest: str = "", **kwargs: Any) -> Submit:
     spec = Spec(name=name, tasks=tasks or (task("a"), task("b", "a")))
-    return Submit(spec=spec, spec_digest=digest or repr(spec), **more)
+    return Submit(spec=spec, spec_digest=digest or repr(spec), **kwargs)
 
 
-async def submit(daemon: Daemon, *tasks: Task, **more: Any) -> Accepted:
-    answer = await daemon.engine.ask(submit_of(*tasks, **more))
-    assert isinstance(answer, Accepted)
-    return answer
+async def submit(daemon: Daemon, *tasks: Task, **kwargs: Any) -> Accepted:
+    accepted = await daemon.engine.ask(submit_of(*tasks, **kwargs))
+    assert isinstance(accepted, Accepted)
+    return accepted
 
 
 async def ended(daemon: Daemon, workflow: int) -> str:
-    """Wait for its end; returns its state."""
+    """Wait for the workflow to end and return its final state."""
     async for _ in daemon.engine.watch(workflow, "0.0"):
         pass
     return (await daemon.engine.workflow(workflow)).state
 
 
 async def pages(stream: AsyncIterator[WatchPage], kind: str) -> list[WatchPage]:
-    """Pages up to the one that has an event of this kind."""
-    found = []
+    """Collect pages up to and including the first one that contains an event of `kind`."""
+    collected = []
     async for page in stream:
-        found.append(page)
+        collected.append(page)
         if any(event.kind == kind for event in page.events):
             break
-    return found
+    return collected
 
 
-def reign_of(daemon: Daemon) -> LeaderTerm:
+def leader_term(daemon: Daemon) -> LeaderTerm:
     assert daemon.engine.term is not None
     return daemon.engine.term

@@ -1,4 +1,4 @@
-"""The real shell and core over a simulated world: seeded faults, then quiet, and nothing may be broken."""
+"""Run the real daemon in a simulation that injects seeded faults, lets it recover, and checks the invariants."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ MANY_SEEDS = range(1_000, 1_400)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_nothing_is_broken_by_faults(seed: int) -> None:
+def test_invariants_hold_under_fault_injection(seed: int) -> None:
     assert play(seed) == []
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_nothing_is_broken_without_faults(seed: int) -> None:
+def test_invariants_hold_without_fault_injection(seed: int) -> None:
     assert play(seed, faults=False) == []
 
 
-def test_the_same_seed_plays_the_same_history() -> None:
+def test_same_seed_produces_the_same_commits() -> None:
     first, second, other = commit_digests(7), commit_digests(7), commit_digests(8)
     assert first == second
     assert first != other
 
 
-def test_some_make_room_for_others() -> None:
+def test_simulation_exercises_preemption() -> None:
     assert sum(map(preempted, (19, 42))) > 0
 
 
