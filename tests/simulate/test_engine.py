@@ -1,4 +1,4 @@
-"""The simulated world: order within an instant, determinism, what each effect does, going on from a snapshot."""
+"""Test the simulation engine: ordering of simultaneous events, determinism, effects and resuming from a snapshot."""
 
 from __future__ import annotations
 
@@ -30,141 +30,141 @@ ROOT = Path(__file__).parents[2]
 S = 1_000  # ms
 
 
-def lasts(order: Launch, tag: Any) -> Behaviour:
-    """The tag is the duration, or one for each task."""
-    return Behaviour(duration_ms=tag[order.attempt.task] if isinstance(tag, dict) else tag or S)
+def lasts(request: Launch, tag: Any) -> Behaviour:
+    """Return a behavior whose duration comes from `tag`, which is a duration or a mapping of tasks to durations."""
+    return Behaviour(duration_ms=tag[request.attempt.task] if isinstance(tag, dict) else tag or S)
 
 
-class Story:
-    """All events with their instants."""
+class EventLog:
+    """A record of all events and their timestamps."""
 
     def __init__(self, world: World) -> None:
-        self.lines: list[tuple[int, ev.AnyEvent]] = []
+        self.entries: list[tuple[int, ev.AnyEvent]] = []
         self.world = world
         for kind in get_args(ev.AnyEvent):
-            world.on(kind, self.hear)
+            world.on(kind, self.record)
 
-    def hear(self, at_ms: int, event: ev.AnyEvent) -> None:
-        self.lines.append((at_ms, event))
+    def record(self, at_ms: int, event: ev.AnyEvent) -> None:
+        self.entries.append((at_ms, event))
 
     def of(self, kind: type) -> list[tuple[int, Any]]:
-        return [(at_ms, event) for at_ms, event in self.lines if isinstance(event, kind)]
+        return [(at_ms, event) for at_ms, event in self.entries if isinstance(event, kind)]
 
     def starts(self) -> list[tuple[int, int]]:
-        """(instant, workflow) of each admission."""
+        """Return the timestamp and workflow ID of each admission."""
         return [(at_ms, event.attempt.workflow) for at_ms, event in self.of(ev.ItemAdmitted)]
 
     def ends(self) -> list[tuple[int, int, str]]:
         return [(at_ms, event.workflow, event.state) for at_ms, event in self.of(ev.WorkflowEnded)]
 
 
-def world_of(gpu_count: int = 8, count: int = 1, *, limits: Limits = UNBOUNDED) -> tuple[World, Story]:
+def world_of(gpu_count: int = 8, count: int = 1, *, limits: Limits = UNBOUNDED) -> tuple[World, EventLog]:
     world = World(State(limits), lasts, check_every_count=1)
     world.send(InventoryReported(nodes(count, gpu_count=gpu_count, gpu_type="H100")))
-    return world, Story(world)
+    return world, EventLog(world)
 
 
 def job(gpu_count: int = 1, replicas: int = 1, **fields: Any) -> Spec:
     return spec(task("a", resources=gpus(gpu_count), replicas=replicas, **fields))
 
 
-def test_exits_of_an_instant_come_before_submits_and_one_pass_follows() -> None:
-    world, story = world_of(gpu_count=1)
+def test_simultaneous_exits_precede_submits_and_scheduling_runs_last() -> None:
+    world, log = world_of(gpu_count=1)
     world.feed([(0, submit(job()), 10 * S), (10 * S, submit(job()), 10 * S)])
     world.run(until_ms=10 * S)
-    kinds = [type(event).__name__ for at_ms, event in story.lines if at_ms == 10 * S]
+    kinds = [type(event).__name__ for at_ms, event in log.entries if at_ms == 10 * S]
     order = [kinds.index(kind) for kind in ("AttemptEnded", "WorkflowEnded", "WorkflowAccepted", "ItemAdmitted")]
     assert order == sorted(order)
-    assert story.starts() == [(0, 1), (10 * S, 2)]
+    assert log.starts() == [(0, 1), (10 * S, 2)]
 
 
-def test_a_submit_of_the_instant_in_which_space_is_free_may_overtake_nobody_before_it() -> None:
-    world, story = world_of(gpu_count=1)
+def test_submit_at_the_moment_capacity_is_freed_does_not_jump_the_queue() -> None:
+    world, log = world_of(gpu_count=1)
     world.feed((at_ms, submit(job()), 10 * S) for at_ms in (0, 5 * S, 10 * S))
     assert world.run() is False
-    assert story.starts() == [(0, 1), (10 * S, 2), (20 * S, 3)]
-    assert story.ends() == [(10 * S, 1, "succeeded"), (20 * S, 2, "succeeded"), (30 * S, 3, "succeeded")]
+    assert log.starts() == [(0, 1), (10 * S, 2), (20 * S, 3)]
+    assert log.ends() == [(10 * S, 1, "succeeded"), (20 * S, 2, "succeeded"), (30 * S, 3, "succeeded")]
     assert world.now_ms == 30 * S and not world.tags
 
 
 def test_feeds_are_merged_and_changes_come_before_submits() -> None:
-    world, story = world_of(gpu_count=1)
+    world, log = world_of(gpu_count=1)
     world.feed([(5 * S, submit(job()), S), (5 * S, submit(job(2)), S)])
-    more = InventoryReported(nodes(1, gpu_count=2, gpu_type="H100"))
-    world.feed([(5 * S, more, None)])
+    larger_inventory = InventoryReported(nodes(1, gpu_count=2, gpu_type="H100"))
+    world.feed([(5 * S, larger_inventory, None)])
     world.run()
-    kinds = [type(event).__name__ for at_ms, event in story.lines if at_ms == 5 * S]
+    kinds = [type(event).__name__ for at_ms, event in log.entries if at_ms == 5 * S]
     assert kinds.index("NodesChanged") < kinds.index("WorkflowAccepted")
-    assert story.starts() == [(5 * S, 1), (6 * S, 2)]
+    assert log.starts() == [(5 * S, 1), (6 * S, 2)]
 
 
 def test_tasks_that_take_no_time_do_not_move_the_clock() -> None:
-    world, story = world_of()
+    world, log = world_of()
     world.feed([(7, submit(spec(task("a"), task("b", "a"), task("c", "b"))), {"a": 0, "b": 0, "c": 0})])
     world.run()
-    assert story.ends() == [(7, 1, "succeeded")]
+    assert log.ends() == [(7, 1, "succeeded")]
 
 
-def test_a_failing_gang_ends_as_a_whole_and_is_tried_again() -> None:
-    world, story = world_of(count=2)
-    world.behave = lambda order, tag: Behaviour(duration_ms=S, exit_code=3 if order.attempt.attempt == 1 else 0)
+def test_failing_gang_ends_as_a_unit_and_is_retried() -> None:
+    world, log = world_of(count=2)
+    world.behave = lambda request, tag: Behaviour(duration_ms=S, exit_code=3 if request.attempt.attempt == 1 else 0)
     world.feed([(0, submit(job(8, replicas=2, retries=1)), None)])
     world.run()
-    ended = [(event.outcome, event.cause and event.cause.exit_code) for _, event in story.of(ev.AttemptEnded)]
+    ended = [(event.outcome, event.cause and event.cause.exit_code) for _, event in log.of(ev.AttemptEnded)]
     assert ended == [("failed", 3), ("succeeded", None)]
-    assert story.ends()[0][2] == "succeeded"
+    assert log.ends()[0][2] == "succeeded"
 
 
-def test_a_cancelled_gang_dies_at_once_and_its_timers_with_it() -> None:
-    world, story = world_of(count=2)
+def test_cancel_stops_the_gang_immediately_and_clears_its_timers() -> None:
+    world, log = world_of(count=2)
     slow = job(8, replicas=2, timeouts=Timeouts(run_ms=3_600 * S))
     world.feed([(0, submit(slow), 100 * S), (30 * S, Cancel(workflow=1), None)])
     world.run()
-    assert story.ends() == [(30 * S, 1, "cancelled")]
-    assert world.now_ms == 30 * S  # nothing is left to happen
+    assert log.ends() == [(30 * S, 1, "cancelled")]
+    assert world.now_ms == 30 * S  # no timer remains to advance the clock
 
 
-def test_what_a_checkpoint_saved_is_not_done_again() -> None:
-    world, story = world_of()
-    document = job(timeouts=Timeouts(run_ms=60 * S), retries=1, checkpoint=Checkpoint(grace_ms=5 * S))
-    world.feed([(0, submit(document), 100 * S)])
+def test_checkpointed_work_is_not_repeated() -> None:
+    world, log = world_of()
+    workflow = job(timeouts=Timeouts(run_ms=60 * S), retries=1, checkpoint=Checkpoint(grace_ms=5 * S))
+    world.feed([(0, submit(workflow), 100 * S)])
     world.run()
-    (started_ms, _), (again_ms, _) = story.starts()
-    (stopped_ms, _), (ended_ms, ended) = story.of(ev.AttemptEnded)
-    assert stopped_ms - started_ms == 65 * S  # the whole grace is for saving
-    assert (ended_ms - again_ms, ended.outcome) == (40 * S, "succeeded")
+    (started_ms, _), (retried_ms, _) = log.starts()
+    (stopped_ms, _), (ended_ms, ended) = log.of(ev.AttemptEnded)
+    assert stopped_ms - started_ms == 65 * S  # checkpointing takes the entire grace period
+    assert (ended_ms - retried_ms, ended.outcome) == (40 * S, "succeeded")
 
 
-def test_what_ignores_the_notice_lives_until_its_grace_is_over() -> None:
-    world, story = world_of(limits=msgspec.structs.replace(UNBOUNDED, stop_grace_ms=7 * S))
-    world.behave = lambda order, tag: Behaviour(duration_ms=100 * S, ignores_term=True)
+def test_task_that_ignores_sigterm_runs_until_the_grace_period_ends() -> None:
+    world, log = world_of(limits=msgspec.structs.replace(UNBOUNDED, stop_grace_ms=7 * S))
+    world.behave = lambda request, tag: Behaviour(duration_ms=100 * S, ignores_term=True)
     world.feed([(0, submit(job()), None), (10 * S, Cancel(workflow=1), None)])
     world.run()
-    assert story.ends() == [(17 * S, 1, "cancelled")]
+    assert log.ends() == [(17 * S, 1, "cancelled")]
 
 
-def test_a_lost_node_takes_the_whole_gang_with_it() -> None:
-    world, story = world_of(count=3)
+def test_node_loss_fails_the_whole_gang() -> None:
+    world, log = world_of(count=3)
     world.feed([(0, submit(job(8, replicas=2)), 100 * S)])
     lost = InventoryReported(tuple(node for node in nodes(3, gpu_count=8, gpu_type="H100") if node.name != "n1"))
     world.feed([(40 * S, lost, None)])
     world.run()
-    (at_ms, first), (_, second) = story.of(ev.AttemptEnded)
+    (at_ms, first), (_, second) = log.of(ev.AttemptEnded)
     assert (at_ms, first.cause.kind) == (40 * S, "node-lost")
     assert second.outcome == "succeeded"
-    places = [[place.node for place in event.places] for _, event in story.of(ev.ItemAdmitted)]
-    assert "n1" in places[0] and places[1] == ["n2", "n3"]
+    placements = [[place.node for place in event.places] for _, event in log.of(ev.ItemAdmitted)]
+    assert "n1" in placements[0] and placements[1] == ["n2", "n3"]
 
 
-def test_a_document_that_makes_no_sense_to_the_runtime_fails() -> None:
-    world, story = world_of()
-    world.behave = lambda order, tag: Behaviour(launch_fault="no such duration")
+def test_launch_error_fails_the_workflow() -> None:
+    world, log = world_of()
+    world.behave = lambda request, tag: Behaviour(launch_fault="no such duration")
     world.feed([(0, submit(job()), None)])
     world.run()
-    assert story.ends() == [(0, 1, "failed")]
+    assert log.ends() == [(0, 1, "failed")]
 
 
-def test_what_is_refused_is_counted_and_the_first_are_kept() -> None:
+def test_all_rejections_are_counted_and_the_first_20_are_kept() -> None:
     world, _ = world_of(limits=Limits(live_workflows_count=1))
     world.feed((0, submit(job()), S) for _ in range(30))
     world.run()
@@ -174,50 +174,50 @@ def test_what_is_refused_is_counted_and_the_first_are_kept() -> None:
     assert len(world.refusals) == 20
 
 
-def test_a_run_may_be_cut_into_pieces() -> None:
-    whole, whole_story = world_of(gpu_count=2)
-    pieces, pieces_story = world_of(gpu_count=2)
-    for world in (whole, pieces):
+def test_running_in_increments_produces_the_same_events() -> None:
+    continuous, continuous_log = world_of(gpu_count=2)
+    incremental, incremental_log = world_of(gpu_count=2)
+    for world in (continuous, incremental):
         world.feed((k * S, submit(job()), 3 * S) for k in range(20))
-    assert whole.run() is False
+    assert continuous.run() is False
     rounds = 1
-    while pieces.run(steps_count=3):
+    while incremental.run(steps_count=3):
         rounds += 1
     assert rounds > 5
-    assert pieces_story.lines == whole_story.lines
+    assert incremental_log.entries == continuous_log.entries
 
 
-def test_a_broken_invariant_is_told() -> None:
+def test_invariant_violation_is_raised() -> None:
     world, _ = world_of()
     world.feed([(0, submit(job()), 10 * S), (5 * S, submit(job()), 10 * S)])
     world.run(until_ms=S)
     world.state.allocations.clear()
-    with pytest.raises(InvariantViolation, match="S7 holders"):
+    with pytest.raises(InvariantViolation, match="S7 the allocation index"):
         world.run()
 
 
-def test_every_effect_has_somebody_who_performs_it() -> None:
+def test_every_effect_has_a_handler() -> None:
     world, _ = world_of()
-    assert set(world._perform) == set(get_args(ef.AnyEffect))
+    assert set(world._effect_handlers) == set(get_args(ef.AnyEffect))
 
 
-# ---------------------------------------------------------------------------------------------------- going on, again
+# ------------------------------------------------------------------------------------------ snapshots and determinism
 
 
-def test_it_goes_on_from_the_rows_of_another() -> None:
-    """A snapshot: what runs goes on with what is left of its duration, what waits waits on."""
+def test_simulation_resumes_from_a_snapshot() -> None:
+    """Running tasks continue for their remaining duration, and pending tasks stay queued."""
     first = Cluster(nodes(1, gpu_count=1, gpu_type="H100"), lambda attempt, rank: Runs(start_ms=0, run_ms=10 * S))
     for _ in range(3):
         first.send(submit(job()))
     first.run(14 * S)
     state = State.load(first.ledger.loadable(), UNBOUNDED)
-    world = World(state, lambda order, tag: Behaviour(duration_ms=10 * S), now_ms=14 * S, check_every_count=1)
+    world = World(state, lambda request, tag: Behaviour(duration_ms=10 * S), now_ms=14 * S, check_every_count=1)
     world.send(Recovered(tuple((attempt, 0) for attempt, _, _ in state.active_attempts())))
-    story, count = Story(world), len(first.event_log)
+    log, count = EventLog(world), len(first.event_log)
     first.run()
     world.run()
-    assert story.lines == first.event_log[count:]
-    assert story.ends() == [(20 * S, 2, "succeeded"), (30 * S, 3, "succeeded")]
+    assert log.entries == first.event_log[count:]
+    assert log.ends() == [(20 * S, 2, "succeeded"), (30 * S, 3, "succeeded")]
 
 
 SCRIPT = """
@@ -227,27 +227,27 @@ print(digest())
 
 
 def digest() -> str:
-    """Of all events of a run with gangs, failures, a lost node and a cancel."""
-    world, story = world_of(count=4)
-    world.behave = lambda order, tag: Behaviour(duration_ms=tag, exit_code=order.attempt.workflow % 7 == 0)
+    """Hash all events of a simulation that includes gangs, failures, node loss and a cancellation."""
+    world, log = world_of(count=4)
+    world.behave = lambda request, tag: Behaviour(duration_ms=tag, exit_code=request.attempt.workflow % 7 == 0)
     sizes = [1, 3, 2, 5, 8, 1, 4]
     world.feed(
         (k * S, submit(job(sizes[k % 7], replicas=1 + k % 3, retries=1)), (1 + k * 37 % 29) * S) for k in range(60)
     )
-    some = nodes(4, gpu_count=8, gpu_type="H100")
-    world.feed([(20 * S, InventoryReported(some[:2]), None), (40 * S, InventoryReported(some), None)])
+    inventory = nodes(4, gpu_count=8, gpu_type="H100")
+    world.feed([(20 * S, InventoryReported(inventory[:2]), None), (40 * S, InventoryReported(inventory), None)])
     world.feed([(25 * S, Cancel(workflow=9), None)])
     world.run()
-    assert len(story.ends()) == 60
-    return hashlib.sha256(repr(story.lines).encode()).hexdigest()
+    assert len(log.ends()) == 60
+    return hashlib.sha256(repr(log.entries).encode()).hexdigest()
 
 
-def test_the_same_inputs_give_the_same_events_whatever_the_hash_seed() -> None:
-    told = {
+def test_events_do_not_depend_on_the_hash_seed() -> None:
+    digests = {
         subprocess.run(
             [sys.executable, "-c", SCRIPT], cwd=ROOT, capture_output=True, text=True, check=True, timeout=60,
             env={"PYTHONPATH": str(ROOT), "PYTHONHASHSEED": seed},
         ).stdout.strip()
         for seed in ("0", "1", "77")
     }  # fmt: skip
-    assert told == {digest()}
+    assert digests == {digest()}

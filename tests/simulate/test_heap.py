@@ -1,4 +1,4 @@
-"""The heap of a simulation: what is set is set back, and what grew goes to large pages where the system has some."""
+"""Test the simulator's heap tuning: garbage collector thresholds and transparent huge pages."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ import pytest
 from ffd.simulate import heap as simulate_heap
 from ffd.simulate.heap import COLLAPSE, GROWN_BYTES, Heap
 
-LARGE = Path("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size")
+HUGE_PAGE_SIZE_FILE = Path("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size")
 
 
-def large_bytes() -> int:
-    """Memory of this process that lies on large pages."""
-    found = re.search(r"^AnonHugePages: +(\d+) kB$", Path("/proc/self/smaps_rollup").read_text(), re.MULTILINE)
-    assert found is not None
-    return int(found[1]) << 10
+def huge_page_bytes() -> int:
+    """Return how many bytes of this process's memory are backed by huge pages."""
+    result = re.search(r"^AnonHugePages: +(\d+) kB$", Path("/proc/self/smaps_rollup").read_text(), re.MULTILINE)
+    assert result is not None
+    return int(result[1]) << 10
 
 
-def test_the_collector_is_as_before_afterwards() -> None:
+def test_gc_thresholds_are_restored_on_exit() -> None:
     before = gc.get_threshold()
     with Heap():
         assert gc.get_threshold()[0] > before[0]
@@ -31,32 +31,32 @@ def test_the_collector_is_as_before_afterwards() -> None:
 
 
 def can_collapse() -> bool:
-    """Does this system move memory to large pages when asked?"""
-    if not LARGE.exists():
+    """Return whether this system can collapse memory into huge pages on request."""
+    if not HUGE_PAGE_SIZE_FILE.exists():
         return False
-    page_bytes = int(LARGE.read_text())
+    page_bytes = int(HUGE_PAGE_SIZE_FILE.read_text())
     with mmap.mmap(-1, 2 * page_bytes, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS) as area:
         area.write(bytes(2 * page_bytes))
         first = ctypes.c_char.from_buffer(area)
         start = -(-ctypes.addressof(first) // page_bytes) * page_bytes
-        found = simulate_heap._libc().madvise(start, page_bytes, COLLAPSE)
-        del first  # it would keep the area open
-    return bool(found == 0)
+        result = simulate_heap._libc().madvise(start, page_bytes, COLLAPSE)
+        del first  # the mapping cannot be closed while this pointer exists
+    return bool(result == 0)
 
 
-@pytest.mark.skipif(not can_collapse(), reason="this system moves nothing to large pages when asked (Linux 6.1 does)")
-def test_what_grew_goes_to_large_pages() -> None:
+@pytest.mark.skipif(not can_collapse(), reason="requires MADV_COLLAPSE (Linux 6.1 or later)")
+def test_heap_growth_is_moved_to_huge_pages() -> None:
     with Heap() as heap:
         heap.follow()
-        before = large_bytes()
+        before = huge_page_bytes()
         objects = [bytes(64) for _ in range(3 * GROWN_BYTES // 100)]
         heap.follow()
-        assert large_bytes() > before
-        assert all(one == bytes(64) for one in objects)
+        assert huge_page_bytes() > before
+        assert all(value == bytes(64) for value in objects)
 
 
-def test_where_there_are_none_nothing_happens(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(simulate_heap, "_page_bytes", lambda: 0)
-    monkeypatch.setattr(simulate_heap, "_areas", lambda page_bytes: pytest.fail("it looked for some"))
+def test_memory_is_not_scanned_without_huge_page_support(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(simulate_heap, "_huge_page_bytes", lambda: 0)
+    monkeypatch.setattr(simulate_heap, "_anonymous_ranges", lambda page_bytes: pytest.fail("unexpected memory scan"))
     with Heap() as heap:
         heap.follow()

@@ -1,4 +1,4 @@
-"""Each policy that can be asked for runs a mixed workload with quotas to its end, with every invariant checked."""
+"""Run a mixed workload with quotas to completion under each policy preset, checking all invariants."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ failures: {rate: 0.05}
 
 
 @pytest.mark.parametrize("name", PRESETS)
-def test_each_policy_ends_what_it_began(name: str, tmp_path: Path) -> None:
+def test_each_policy_completes_the_workload(name: str, tmp_path: Path) -> None:
     (tmp_path / "w.yaml").write_text(WORKLOAD)
     workload = read_workload(str(tmp_path / "w.yaml"))
     policy = policy_of(Scheduling(), PRESETS[name], [])

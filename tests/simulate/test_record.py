@@ -1,4 +1,4 @@
-"""What is told of a run: waits, integrals, lost work; distributions and series against plain sums."""
+"""Test simulation statistics (wait times, usage, lost work), and check the aggregates against direct computation."""
 
 from __future__ import annotations
 
@@ -24,32 +24,32 @@ from ffd.testing.cluster import Behaviour as Runs
 from ffd.testing.cluster import Cluster
 
 
-def test_quantiles_are_exact_then_near() -> None:
-    chance = random.Random(1)
-    values = [chance.randrange(10 ** (1 + k % 9)) for k in range(5_000)]
-    exact, near = Distribution(), Distribution()
+def test_quantiles_are_exact_for_small_samples_and_approximate_for_large_ones() -> None:
+    rng = random.Random(1)
+    values = [rng.randrange(10 ** (1 + k % 9)) for k in range(5_000)]
+    exact, approximate = Distribution(), Distribution()
     before, measure.EXACT_COUNT = measure.EXACT_COUNT, 1_000
     try:
         for value in values:
-            near.add(value)
+            approximate.add(value)
     finally:
         measure.EXACT_COUNT = before
     for value in values:
         exact.add(value)
     for share in (0.01, 0.5, 0.9, 0.99, 1.0):
-        wanted = sorted(values)[round(len(values) * share) - 1]
-        assert exact.quantile(share) == wanted
-        assert wanted * (1 - 1 / 64) <= near.quantile(share) <= wanted
-    assert (exact.mean, exact.max) == (near.mean, near.max) == (sum(values) / len(values), max(values))
+        expected = sorted(values)[round(len(values) * share) - 1]
+        assert exact.quantile(share) == expected
+        assert expected * (1 - 1 / 64) <= approximate.quantile(share) <= expected
+    assert (exact.mean, exact.max) == (approximate.mean, approximate.max) == (sum(values) / len(values), max(values))
     assert Distribution().quantile(0.5) == 0
 
 
-def test_a_series_is_exact_however_time_outgrows_its_bins() -> None:
-    chance, series = random.Random(7), Series(500)
+def test_series_stays_exact_when_its_bins_are_merged() -> None:
+    rng, series = random.Random(7), Series(500)
     at_ms, level, integral = 500, 0, 0
     changes = [(500, 0)]
     for _ in range(400):
-        step_ms, change = chance.randrange(60_000), chance.randrange(-level, 9)
+        step_ms, change = rng.randrange(60_000), rng.randrange(-level, 9)
         integral += level * step_ms
         at_ms, level = at_ms + step_ms, level + change
         series.add(at_ms, change)
@@ -73,14 +73,14 @@ def recorded(gpu_count: int = 1, count: int = 1) -> tuple[World, Recorder, list[
     return world, Recorder(world, lambda *gang: gangs.append(gang)), gangs
 
 
-def test_waits_and_use_of_each_tenant() -> None:
+def test_wait_times_and_usage_per_tenant() -> None:
     world, recorder, gangs = recorded()
-    who = ["a", "b", "a", "b"]
-    world.feed((k * S, submit(job(), project=who[k]), 10 * S) for k in range(4))
+    projects = ["a", "b", "a", "b"]
+    world.feed((k * S, submit(job(), project=projects[k]), 10 * S) for k in range(4))
     world.run()
     result = result_of(recorder, "fifo")
     a, b = result.tenants
-    assert [round(one.wait.mean_s, 6) for one in (a, b)] == [9.0, 18.0]
+    assert [round(tenant.wait.mean_s, 6) for tenant in (a, b)] == [9.0, 18.0]
     assert (a.wait.max_s, b.wait.p50_s, b.wait.p99_s) == (18.0, 9.0, 27.0)
     assert (a.used_hours, b.used_hours) == (20 / 3600, 20 / 3600)
     assert (result.total.utilisation, result.makespan_s, result.unit, result.capacity) == (1.0, 40.0, "GPU", 1.0)
@@ -90,27 +90,27 @@ def test_waits_and_use_of_each_tenant() -> None:
     assert result.plot.lines[1].waiting[:12] == [0, 1, 1, 2, 2, 2, 2, 2, 2, 2, 1, 1]
 
 
-def test_lost_work_and_all_waits_of_a_gang_that_was_tried_again() -> None:
+def test_lost_work_and_wait_time_of_a_retried_gang() -> None:
     world, recorder, gangs = recorded(count=2)
-    world.behave = lambda order, tag: Behaviour(duration_ms=10 * S, exit_code=order.attempt.attempt == 1)
+    world.behave = lambda request, tag: Behaviour(duration_ms=10 * S, exit_code=request.attempt.attempt == 1)
     world.feed([(0, submit(job(1, replicas=2, retries=1)), None)])
     world.run()
     result = result_of(recorder)
     assert result.total.lost_hours == 20 / 3600
     assert (result.total.started, result.total.succeeded, result.total.preemptions) == (1, 1, 0)
     assert [bar.outcome for bar in result.gantt] == ["failed", "succeeded"]
-    assert gangs[0][0].waited_ms == 0  # backing off is not waiting for the scheduler
+    assert gangs[0][0].waited_ms == 0  # retry backoff does not count as queue time
 
 
-def test_what_a_checkpoint_saved_is_not_lost() -> None:
+def test_checkpointed_work_is_not_counted_as_lost() -> None:
     world, recorder, _ = recorded()
-    document = job(timeouts=Timeouts(run_ms=60 * S), retries=1, checkpoint=Checkpoint(grace_ms=5 * S))
-    world.feed([(0, submit(document), 100 * S)])
+    workflow = job(timeouts=Timeouts(run_ms=60 * S), retries=1, checkpoint=Checkpoint(grace_ms=5 * S))
+    world.feed([(0, submit(workflow), 100 * S)])
     world.run()
     assert result_of(recorder).total.lost_hours == 5 / 3600
 
 
-def test_what_is_not_settled_is_told_apart() -> None:
+def test_pending_and_running_gangs_are_counted_separately() -> None:
     world, recorder, _ = recorded()
     world.feed((0, submit(job(), project="p"), 100 * S) for _ in range(3))
     world.feed([(50 * S, Cancel(workflow=2), None)])
@@ -122,8 +122,8 @@ def test_what_is_not_settled_is_told_apart() -> None:
 
 def test_dags_and_fanouts_count_items() -> None:
     world, recorder, _ = recorded(gpu_count=8)
-    document = spec(task("a", foreach=(1, 2, 3)), task("b", "a", resources=gpus(8)), task("c", "a", when="false"))
-    world.feed([(0, submit(document), {"a": S, "b": S, "c": S})])
+    workflow = spec(task("a", foreach=(1, 2, 3)), task("b", "a", resources=gpus(8)), task("c", "a", when="false"))
+    world.feed([(0, submit(workflow), {"a": S, "b": S, "c": S})])
     world.run()
     result = result_of(recorder)
     assert (result.total.gangs, result.total.succeeded, result.total.workflows) == (4, 4, 1)
@@ -131,28 +131,28 @@ def test_dags_and_fanouts_count_items() -> None:
     assert sorted(bar.name for bar in result.gantt) == ["demo.1/a[0]", "demo.1/a[1]", "demo.1/a[2]", "demo.1/b"]
 
 
-def test_a_snapshot_counts_what_is_there() -> None:
+def test_gangs_from_a_snapshot_are_counted() -> None:
     first = Cluster(nodes(1, gpu_count=1, gpu_type="H100"), lambda attempt, rank: Runs(start_ms=0, run_ms=10 * S))
     for _ in range(3):
         first.send(submit(job()))
     first.run(14 * S)
     state = State.load(first.ledger.loadable(), UNBOUNDED)
     world = World(state, lasts, now_ms=14 * S)
-    world.behave = lambda order, tag: Behaviour(duration_ms=10 * S)
+    world.behave = lambda request, tag: Behaviour(duration_ms=10 * S)
     recorder = Recorder(world)
     world.send(Recovered(tuple((attempt, 0) for attempt, _, _ in state.active_attempts())))
     world.run()
     result = result_of(recorder)
     assert (result.total.gangs, result.total.started, result.total.succeeded) == (2, 1, 2)
-    assert result.total.wait.mean_s == 20.0  # it waited since its submit, not since the snapshot
+    assert result.total.wait.mean_s == 20.0  # measured from submission, not from the snapshot
     assert result.total.used_hours == 16 / 3600
 
 
-def test_memory_goes_with_what_is_live() -> None:
+def test_recorder_keeps_only_live_workflows_in_memory() -> None:
     world, recorder, _ = recorded()
-    kinds: list[Any] = []
-    world.on(ev.WorkflowEnded, lambda at_ms, event: kinds.append(len(recorder._flows) + len(recorder.running)))
+    sizes: list[Any] = []
+    world.on(ev.WorkflowEnded, lambda at_ms, event: sizes.append(len(recorder._workflows) + len(recorder.running)))
     world.feed((k * 10 * S, submit(job(), project="p"), 5 * S) for k in range(50))
     world.feed([(7 * S, InventoryReported(()), None), (8 * S, InventoryReported(nodes(1, gpu_count=1)), None)])
     world.run()
-    assert max(kinds) <= 2 and not recorder.running and not recorder._flows
+    assert max(sizes) <= 2 and not recorder.running and not recorder._workflows

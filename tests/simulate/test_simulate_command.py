@@ -1,4 +1,4 @@
-"""`ffd simulate` as a person calls it: output, exit codes, faults without a trace, ctrl+c."""
+"""Test the `ffd simulate` command: output, exit codes, error messages and Ctrl+C."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def trace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
         ("quota", ["trace.csv", "--nodes", "2x8:H100", "--quota", "team-a:gpus=8"], 0),
         ("no_such_duration", ["trace.csv", "--nodes", "2x8", "--for", "1 h"], 2),
         ("bad_config", ["trace.csv", "--nodes", "2x8", "--config", "bad.toml"], 2),
-        ("faults", ["bad.csv", "--nodes", "2x8"], 3),
+        ("invalid_trace", ["bad.csv", "--nodes", "2x8"], 3),
     ],
 )
 def test_transcripts(trace: str, name: str, arguments: list[str], code: int) -> None:
@@ -70,42 +70,49 @@ def test_transcripts(trace: str, name: str, arguments: list[str], code: int) -> 
     Path("graphs.jsonl").write_text(
         '{"at_s": 0, "tasks": {"a": {"duration_s": 60}, "b": {"duration_s": 60, "needs": ["a"]}}}\n'
     )
-    done = ffd(*arguments)
-    told = f"$ ffd simulate {' '.join(arguments)}\n{done.stdout}--- stderr, exit {done.exit_code}\n{done.stderr}"
-    golden = GOLDEN / f"verb_{name}.txt"
+    result = ffd(*arguments)
+    transcript = (
+        f"$ ffd simulate {' '.join(arguments)}\n{result.stdout}--- stderr, exit {result.exit_code}\n{result.stderr}"
+    )
+    golden = GOLDEN / f"command_{name}.txt"
     if os.environ.get("FFD_GOLDEN") == "write":
-        golden.write_text(told)
-    assert told == golden.read_text()
-    assert done.exit_code == code
+        golden.write_text(transcript)
+    assert transcript == golden.read_text()
+    assert result.exit_code == code
 
 
-def test_json_holds_every_figure(trace: str) -> None:
-    found = json.loads(ffd(trace, "--nodes", "2x8:H100", "-o", "json").stdout)
-    assert (found["unit"], found["capacity"], found["total"]["gangs"], found["total"]["waiting"]) == ("GPU", 16, 4, 1)
-    assert found["tenants"][1]["wait"]["max_s"] == 3540.0
-    assert found["gantt"][0]["name"] == "train.1/job"
+def test_json_output_contains_the_full_result(trace: str) -> None:
+    report = json.loads(ffd(trace, "--nodes", "2x8:H100", "-o", "json").stdout)
+    assert (report["unit"], report["capacity"], report["total"]["gangs"], report["total"]["waiting"]) == (
+        "GPU",
+        16,
+        4,
+        1,
+    )
+    assert report["tenants"][1]["wait"]["max_s"] == 3540.0
+    assert report["gantt"][0]["name"] == "train.1/job"
     both = json.loads(ffd(trace, "--nodes", "2x8:H100", "--baseline", "fifo", "-o", "json").stdout)
-    assert [one["label"] for one in both] == ["default", "fifo"]
+    assert [entry["label"] for entry in both] == ["default", "fifo"]
 
 
-def test_a_page_is_written_where_it_can_be(trace: str, tmp_path: Path) -> None:
-    done = ffd(trace, "--nodes", "2x8:H100", "--html", "out.html")
-    assert "wrote out.html" in done.stderr and Path("out.html").read_text().startswith("<!DOCTYPE html>")
-    refused = ffd(trace, "--nodes", "2x8:H100", "--html", str(tmp_path / "no" / "out.html"))
-    assert "No such file" in refused.stderr and refused.exit_code != 0
+def test_html_option_writes_a_report_or_reports_the_write_error(trace: str, tmp_path: Path) -> None:
+    result = ffd(trace, "--nodes", "2x8:H100", "--html", "out.html")
+    assert "wrote out.html" in result.stderr and Path("out.html").read_text().startswith("<!DOCTYPE html>")
+    failed = ffd(trace, "--nodes", "2x8:H100", "--html", str(tmp_path / "no" / "out.html"))
+    assert "No such file" in failed.stderr and failed.exit_code != 0
 
 
-def test_ctrl_c_ends_early_and_shows_what_there_is(tmp_path: Path) -> None:
+def test_ctrl_c_stops_early_and_prints_partial_results(tmp_path: Path) -> None:
     rows = "".join(f"{k},30,1\n" for k in range(200_000))
     (tmp_path / "long.csv").write_text("submit_s,duration_s,gpus\n" + rows)
     command = [sys.executable, "-c", INTERRUPTED, str(tmp_path / "long.csv")]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120)
-    assert done.returncode == 130, done.stderr
-    assert "note: interrupted: simulated up to" in done.stderr and "(all)" in done.stdout
-    assert "Traceback" not in done.stderr
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120)
+    assert result.returncode == 130, result.stderr
+    assert "note: interrupted: simulated up to" in result.stderr and "(all)" in result.stdout
+    assert "Traceback" not in result.stderr
 
 
-# Presses ctrl+c when the simulation has made its first steps.
+# This script sends itself SIGINT after the first 1,000 simulation steps.
 INTERRUPTED = f"""
 import os, sys
 from ffd.cli import simulate
@@ -126,16 +133,16 @@ main(["simulate", sys.argv[1], "--nodes", "8x8:H100"])
 # ----------------------------------------------------------------------------------------------------------- --live
 
 
-class Snapshots:
-    """A daemon that gives a snapshot and nothing else."""
+class SnapshotClient:
+    """A fake daemon client that only serves a snapshot."""
 
     def __init__(self, head: SnapshotHead, rows: Rows) -> None:
         self.head, self.rows = head, rows
 
-    async def connect(self, config: object) -> Snapshots:
+    async def connect(self, config: object) -> SnapshotClient:
         return self
 
-    async def __aenter__(self) -> Snapshots:
+    async def __aenter__(self) -> SnapshotClient:
         return self
 
     async def __aexit__(self, *error: object) -> None:
@@ -146,14 +153,14 @@ class Snapshots:
 
 
 def live(*arguments: str, version: str = ffd_version) -> Result:
-    """Of a daemon with two nodes, where one gang runs since 14 s and two wait."""
+    """Run `ffd simulate --live` against two nodes, where one gang has run for 14 s and two are pending."""
     cluster = Cluster(nodes(2, gpu_count=8, gpu_type="H100"), lambda attempt, rank: Runs(start_ms=0, run_ms=10**9))
     for name in ("one", "two", "three"):
-        document = spec(task("train", resources=gpus(8), replicas=2), name=name)
-        cluster.send(submit(document, project="research/llm"))
+        workflow = spec(task("train", resources=gpus(8), replicas=2), name=name)
+        cluster.send(submit(workflow, project="research/llm"))
     cluster.run(14_000)
     policy, limits = msgspec.msgpack.encode(Scheduling()), msgspec.msgpack.encode(Limits())
-    daemon = Snapshots(SnapshotHead(version, 9, 14_000, policy, limits), cluster.ledger.loadable())
+    daemon = SnapshotClient(SnapshotHead(version, 9, 14_000, policy, limits), cluster.ledger.loadable())
     session = Session(cast(Connect, daemon.connect))
     return CliRunner().invoke(main.main, ["simulate", "--live", *arguments], obj=session)
 
@@ -165,46 +172,49 @@ def live(*arguments: str, version: str = ffd_version) -> Result:
         ("live_changed", ["--assume", "30m", "--for", "1h", "--add-nodes", "2x8:H100", "--submit", "doc.yaml"], 0),
         ("live_quota", ["--quota", "research:gpus=+8"], 2),
         ("live_drain", ["--drain", "n3"], 2),
-        ("live_document", ["--submit", "bad.yaml"], 3),
+        ("live_invalid_workflow", ["--submit", "bad.yaml"], 3),
         ("live_params", ["--submit", "doc.yaml", "-p", "ns=1"], 2),
     ],
 )
 def test_live_transcripts(trace: str, name: str, arguments: list[str], code: int) -> None:
     Path("doc.yaml").write_text("params: {n: 1}\ntasks: {eval: {run: x, resources: {gpus: 1}, timeout: 5m}}\n")
     Path("bad.yaml").write_text("tasks: {eval: {runn: x}}\n")
-    done = live(*arguments)
-    told = f"$ ffd simulate --live {' '.join(arguments)}\n{done.stdout}--- stderr, exit {done.exit_code}\n{done.stderr}"
-    golden = GOLDEN / f"verb_{name}.txt"
+    result = live(*arguments)
+    transcript = (
+        f"$ ffd simulate --live {' '.join(arguments)}\n"
+        f"{result.stdout}--- stderr, exit {result.exit_code}\n{result.stderr}"
+    )
+    golden = GOLDEN / f"command_{name}.txt"
     if os.environ.get("FFD_GOLDEN") == "write":
-        golden.write_text(told)
-    assert told == golden.read_text()
-    assert done.exit_code == code
+        golden.write_text(transcript)
+    assert transcript == golden.read_text()
+    assert result.exit_code == code
 
 
-def test_a_daemon_of_another_version_is_refused() -> None:
-    done = live(version="9.9")
-    assert "the daemon is ffd 9.9" in done.stderr and done.exit_code == 7
+def test_daemon_version_mismatch_is_rejected() -> None:
+    result = live(version="9.9")
+    assert "the daemon is ffd 9.9" in result.stderr and result.exit_code == 7
 
 
 @pytest.mark.parametrize(
-    ("arguments", "words"),
+    ("arguments", "message"),
     [
-        (["trace.csv"], "name the cluster to simulate"),
+        (["trace.csv"], "specify the cluster to simulate"),
         (["--nodes", "2x8"], "nothing to simulate"),
-        (["--live", "--nodes", "2x8"], "use --add-nodes to add more"),
+        (["--live", "--nodes", "2x8"], "use --add-nodes to add nodes"),
         (["--nodes", "2x8", "--submit", "nothing.yaml"], "nothing.yaml"),
     ],
 )
-def test_what_does_not_go_together(trace: str, arguments: list[str], words: str) -> None:
-    done = ffd(*arguments)
-    assert words in done.stderr and done.exit_code == 2
+def test_invalid_argument_combinations_are_rejected(trace: str, arguments: list[str], message: str) -> None:
+    result = ffd(*arguments)
+    assert message in result.stderr and result.exit_code == 2
 
 
-def test_documents_on_a_cluster_that_is_not_there(trace: str) -> None:
+def test_workflow_file_can_be_simulated_on_a_hypothetical_cluster(trace: str) -> None:
     Path("doc.yaml").write_text("tasks: {a: {run: x, resources: {gpus: 8}, gang: 4, timeout: 5m}}\n")
-    found = json.loads(ffd("--nodes", "4x8:H100", "--submit", "doc.yaml", "-o", "json").stdout)
-    assert found["starts"] == [
+    report = json.loads(ffd("--nodes", "4x8:H100", "--submit", "doc.yaml", "-o", "json").stdout)
+    assert report["starts"] == [
         {"name": "doc.1/a", "tenant": "default", "in_s": 0.0, "waited_s": 0.0,
          "nodes": "node-0000, node-0001, node-0002, node-0003"}
     ]  # fmt: skip
-    assert found["notes"] == ["durations of attempts: 1 by their timeout.run"]
+    assert report["notes"] == ["attempt durations: 1 estimated from timeout.run"]

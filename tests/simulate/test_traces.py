@@ -1,4 +1,4 @@
-"""Traces as people, spreadsheets and schedulers save them: each gives the jobs that it means."""
+"""Test the parsing of traces that were written by hand or exported by spreadsheets and other schedulers."""
 
 from __future__ import annotations
 
@@ -26,126 +26,128 @@ from ffd.simulate.workload import Workload
 EXAMPLES = Path(__file__).parents[2] / "config" / "examples" / "simulate"
 NODES = read_nodes("2x8:H100")
 PLAIN = "submit_s,duration_s,gpus,project,name\n0,7200.5,16,llm,prétrain\n600,60,1,vision,notebook\n"
-WANTED = [(0, 7_200_500, 2, 8, "llm", "prétrain"), (600_000, 60_000, 1, 1, "vision", "notebook")]
+EXPECTED_JOBS = [(0, 7_200_500, 2, 8, "llm", "prétrain"), (600_000, 60_000, 1, 1, "vision", "notebook")]
 
 
-def read(folder: Path, data: str | bytes, name: str = "trace.csv", **more: Any) -> Workload:
-    (folder / name).write_bytes(data.encode() if isinstance(data, str) else data)
-    return read_workload(str(folder / name), nodes=NODES, **more)
+def read(directory: Path, data: str | bytes, name: str = "trace.csv", **options: Any) -> Workload:
+    (directory / name).write_bytes(data.encode() if isinstance(data, str) else data)
+    return read_workload(str(directory / name), nodes=NODES, **options)
 
 
 def jobs(workload: Workload) -> list[tuple[Any, ...]]:
-    """Instant, length, replicas, GPUs of each, project, name."""
-    found = []
+    """Return each job's submit time, duration, replica count, GPUs per replica, project and name."""
+    actual = []
     for at_ms, submit, tag in workload.feed(begin_ms=workload.begin_ms()):
         task = submit.spec.tasks[0]  # type: ignore[union-attr]
         gpus = task.resources.gpu_count * task.resources.gpu_millis / 1_000
-        length_ms = tag.duration_ms if isinstance(tag, Behaviour) else tag
-        found.append((at_ms, length_ms, task.gang.replicas, gpus, submit.project, submit.spec.name))  # type: ignore[union-attr]
-    return found
+        duration_ms = tag.duration_ms if isinstance(tag, Behaviour) else tag
+        actual.append((at_ms, duration_ms, task.gang.replicas, gpus, submit.project, submit.spec.name))  # type: ignore[union-attr]
+    return actual
 
 
 def specs(workload: Workload) -> list[Spec]:
     return [submit.spec for _, submit, _ in workload.feed()]  # type: ignore[union-attr]
 
 
-# ------------------------------------------------------------------------------------------------------ as it is saved
+# -------------------------------------------------------------------------------------------------------- CSV variants
 
-SAVED: dict[str, str | bytes] = {
+CSV_VARIANTS: dict[str, str | bytes] = {
     "semicolons and decimal commas": PLAIN.replace(",", ";").replace("7200.5", "7200,5"),
     "tabs": PLAIN.replace(",", "\t"),
-    "the first line is for Excel": "sep=;\r\n" + PLAIN.replace(",", ";").replace("\n", "\r\n"),
-    "Unicode text of Excel": PLAIN.replace(",", "\t").encode("utf-16"),
+    "Excel separator line": "sep=;\r\n" + PLAIN.replace(",", ";").replace("\n", "\r\n"),
+    "Excel UTF-16 text": PLAIN.replace(",", "\t").encode("utf-16"),
     "a byte-order mark": b"\xef\xbb\xbf" + PLAIN.encode(),
     "a title above the header": "Jobs of March,,,,\n,,,,\n" + PLAIN,
     "comments above the header": "# exported 2026-03-02\n" + PLAIN,
-    "capitals and blanks in the header": PLAIN.replace("submit_s,duration_s", "Submit S, DURATION_S "),
-    "rows without a value": PLAIN + ",,,,\n   \n,,,,\n",
+    "uppercase and spaces in the header": PLAIN.replace("submit_s,duration_s", "Submit S, DURATION_S "),
+    "empty rows": PLAIN + ",,,,\n   \n,,,,\n",
     "a column without a name": PLAIN.replace("\n", ",\n"),
     "the index of a data frame": re.sub("^", "7,", PLAIN, flags=re.M).replace("7,", ",", 1).removesuffix("7,"),
-    "whole numbers with a point": PLAIN.replace("600,60,1,", "600.0,60.0,1.0,").replace(",16,", ",16.0,"),
-    "a column that is not for us": PLAIN.replace("name\n", "name,Remarks\n")
+    "integers with a decimal point": PLAIN.replace("600,60,1,", "600.0,60.0,1.0,").replace(",16,", ",16.0,"),
+    "an unknown column": PLAIN.replace("name\n", "name,Remarks\n")
     .replace("in\n", "in,ok\n").replace("ook\n", "ook,\n"),
-    "seconds since 1970": PLAIN.replace("\n0,", "\n1772438400,").replace("\n600,", "\n1772439000,"),
+    "Unix timestamps": PLAIN.replace("\n0,", "\n1772438400,").replace("\n600,", "\n1772439000,"),
     "dates": PLAIN.replace("\n0,", "\n2026-03-02 08:00:00,").replace("\n600,", "\n2026-03-02 08:10:00,"),
-    "one more second": PLAIN.replace("\n0,", "\n864000,").replace("\n600,", "\n864600,"),
-    "decomposed letters": PLAIN.replace("é", "e\N{COMBINING ACUTE ACCENT}"),
-    "packed": gzip.compress(PLAIN.encode()),
+    "a nonzero start time": PLAIN.replace("\n0,", "\n864000,").replace("\n600,", "\n864600,"),
+    "decomposed Unicode": PLAIN.replace("é", "e\N{COMBINING ACUTE ACCENT}"),
+    "gzip": gzip.compress(PLAIN.encode()),
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("how", SAVED)
+@pytest.mark.parametrize("variant", CSV_VARIANTS)
 @pytest.mark.parametrize("name", ["trace.csv", "TRACE.CSV", "trace.txt"])
-def test_the_same_jobs_however_they_are_saved(tmp_path: Path, how: str, name: str) -> None:
-    assert jobs(read(tmp_path, SAVED[how], name)) == WANTED
+def test_all_csv_variants_produce_the_same_jobs(tmp_path: Path, variant: str, name: str) -> None:
+    assert jobs(read(tmp_path, CSV_VARIANTS[variant], name)) == EXPECTED_JOBS
 
 
-def test_what_comes_through_a_pipe_is_recognised_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_format_is_detected_on_stdin(monkeypatch: pytest.MonkeyPatch) -> None:
     for data in (PLAIN.encode(), gzip.compress(PLAIN.encode())):
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BufferedReader(io.BytesIO(data))))  # type: ignore[arg-type]
-        assert jobs(read_workload("-", nodes=NODES)) == WANTED
+        assert jobs(read_workload("-", nodes=NODES)) == EXPECTED_JOBS
 
 
-def test_columns_that_are_not_for_us_are_named(tmp_path: Path) -> None:
+def test_ignored_columns_are_listed_in_a_note(tmp_path: Path) -> None:
     notes = read(tmp_path, "submit_s,duration_s,Remarks\n0,1,x\n").notes
-    assert notes == ["columns of the trace that say nothing here: Remarks"]
+    assert notes == ["ignored unknown columns in the trace: Remarks"]
 
 
-def test_another_encoding_is_pointed_at(tmp_path: Path) -> None:
+def test_encoding_error_reports_its_location(tmp_path: Path) -> None:
     with pytest.raises(InvalidInput) as caught:
         read(tmp_path, PLAIN.encode("cp1252"))
-    (fault,) = caught.value.faults
-    assert (fault.line, fault.column, fault.hint) == (2, 19, "save the file as UTF-8 (in Excel: CSV UTF-8)")
+    (error,) = caught.value.faults
+    assert (error.line, error.column, error.hint) == (2, 19, "save the file as UTF-8 (in Excel: CSV UTF-8)")
 
 
-def test_a_point_between_thousands_is_not_taken_for_a_decimal_one(tmp_path: Path) -> None:
+def test_ambiguous_thousands_separator_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(InvalidInput) as caught:
         read(tmp_path, "submit_s;duration_s\n0;7.200\n")
-    (fault,) = caught.value.faults
-    assert (fault.line, fault.column, fault.message) == (2, 3, "this may be 7,200 or 7.2")
+    (error,) = caught.value.faults
+    assert (error.line, error.column, error.message) == (2, 3, "the number is ambiguous: it could mean 7,200 or 7.2")
     assert jobs(read(tmp_path, "submit_s;duration_s\n0;7200.125\n"))[0][1] == 7_200_125
 
 
-def test_a_row_of_another_time_is_pointed_at(tmp_path: Path) -> None:
+def test_outlying_timestamp_reports_its_row(tmp_path: Path) -> None:
     with pytest.raises(InvalidInput) as caught:
         read(tmp_path, "submit_s,duration_s\n1772438400,1\n600,1\n")
-    assert [(fault.line, fault.message) for fault in caught.value.faults] == [
-        (3, "600 is more than ten years from the first row")
+    assert [(error.line, error.message) for error in caught.value.faults] == [
+        (3, "600 is more than ten years away from the first row's submission time")
     ]
 
 
 @pytest.mark.parametrize(
-    ("cells", "wanted"),
+    ("cells", "expected"),
     [("0.25,,", (1, 0.25)), ("0.5,2,", (2, 0.25)), (",3,0.5", (3, 0.5)), ("1,,0.5", (2, 0.5)), ("1.0,,", (1, 1))],
 )
-def test_a_job_may_hold_parts_of_gpus(tmp_path: Path, cells: str, wanted: tuple[int, float]) -> None:
-    ((_, _, *found, _, _),) = jobs(read(tmp_path, f"submit_s,duration_s,gpus,replicas,gpus_per_replica\n0,1,{cells}\n"))
-    assert tuple(found) == wanted
+def test_job_can_request_fractional_gpus(tmp_path: Path, cells: str, expected: tuple[int, float]) -> None:
+    ((_, _, *actual, _, _),) = jobs(
+        read(tmp_path, f"submit_s,duration_s,gpus,replicas,gpus_per_replica\n0,1,{cells}\n")
+    )
+    assert tuple(actual) == expected
 
 
-def test_names_do_not_change_the_figures(tmp_path: Path) -> None:
-    """Jobs of one name share learnt durations, jobs of different names do not, whatever their letters."""
+def test_renaming_jobs_does_not_change_the_results(tmp_path: Path) -> None:
+    """Jobs share duration estimates only if their names are equal, even for long or non-ASCII names."""
     kinds = [("pretrain", 36_000, 8), ("evaluation", 600, 1), ("training", 3_600, 4)]
     rows = [(60 * k, *kinds[k % 3]) for k in range(60)]
-    found = []
+    actual = []
     for names in (
         {},
         {"pretrain": "预训练", "evaluation": "评估", "training": "训练"},
         {name: "x" * 80 + name for name, _, _ in kinds},
     ):
-        text = "".join(f"{at},{length},{gpus},{names.get(name, name)}\n" for at, name, length, gpus in rows)
+        text = "".join(f"{at},{duration},{gpus},{names.get(name, name)}\n" for at, name, duration, gpus in rows)
         run = start(Scenario(nodes=NODES, workload=read(tmp_path, "submit_s,duration_s,gpus,name\n" + text)))
         run.world.run()
         result = result_of(run.recorder)
-        found.append(replace(result.total, workflows=0))
+        actual.append(replace(result.total, workflows=0))
         assert result.gantt[0].name.startswith(names.get("pretrain", "pretrain"))
-    assert found[0] == found[1] == found[2]
+    assert actual[0] == actual[1] == actual[2]
 
 
-# ------------------------------------------------------------------------------------------- as other schedulers write
+# ---------------------------------------------------------------------------------------------------- other schedulers
 
 
-def test_slurm_says_what_ran(tmp_path: Path) -> None:
+def test_slurm_trace_includes_only_gpu_jobs_that_ran(tmp_path: Path) -> None:
     text = (EXAMPLES / "slurm.txt").read_text()
     workload = read(tmp_path, text, "jobs.log")
     assert jobs(workload) == [
@@ -155,11 +157,11 @@ def test_slurm_says_what_ran(tmp_path: Path) -> None:
         (1_200_000, 1_800_000, 1, 1, "vision", "notebook"),
     ]
     assert workload.notes == [
-        "left out of the trace: steps of jobs (1), jobs that never started (1), jobs without GPUs (1)"
+        "skipped rows in the trace: job steps (1), jobs that never started (1), jobs without GPUs (1)"
     ]
     assert [spec.tasks[0].resources.gpu_types for spec in specs(workload)] == [("H100",)] * 4
     limits = [spec.tasks[0].timeouts.run_ms for spec in specs(workload)]
-    assert limits == [4 * 3_600_000, 86_400_000, 1_441 * 60_000, 0]  # the third ran 27 s beyond its day
+    assert limits == [4 * 3_600_000, 86_400_000, 1_441 * 60_000, 0]  # the third job exceeded its one-day limit by 27 s
     codes = [tag.exit_code if isinstance(tag, Behaviour) else 0 for _, _, tag in workload.feed()]
     assert codes == [0, 1, 1, 0]
 
@@ -173,22 +175,25 @@ def test_slurm_without_quotes_and_with_its_separator_in_a_name(tmp_path: Path) -
     assert tag == Behaviour(60_000, 137)
     with pytest.raises(InvalidInput) as caught:
         read(tmp_path, "JobID|JobName|State\n1|a|COMPLETED\n")
-    assert caught.value.faults[0].message == "no column submit, elapsed or elapsedraw or end, alloctres or reqtres"
+    assert (
+        caught.value.faults[0].message
+        == "missing required columns: submit, elapsed or elapsedraw or end, alloctres or reqtres"
+    )
     assert "--format=JobID,JobName,Account,Submit" in caught.value.faults[0].hint
     with pytest.raises(InvalidInput) as caught:
         read(tmp_path, "JobID           JobName  Partition\n------------ ---------- ----------\n", "jobs.txt")
     assert "--parsable2" in caught.value.faults[0].hint
 
 
-def test_slurm_records_that_a_spreadsheet_saved(tmp_path: Path) -> None:
-    """In quotes they are the same. Dates that became days since 1900 must not pass for seconds."""
+def test_slurm_trace_saved_by_a_spreadsheet(tmp_path: Path) -> None:
+    """Quoting makes no difference. Dates converted to days since 1900 must not be read as seconds."""
     text = (EXAMPLES / "slurm.txt").read_text()
     quoted = re.sub(r"[^|\n]+", lambda cell: f'"{cell[0]}"', text)
     assert jobs(read(tmp_path, quoted)) == jobs(read(tmp_path, text))
     with pytest.raises(InvalidInput) as caught:
         read(tmp_path, text.replace("2026-03-02T08:10:00", "46083.3402777778"))
     assert caught.value.faults[0].message == "expected a date, got `46083.3402777778`"
-    with pytest.raises(InvalidInput, match="1 fault"):
+    with pytest.raises(InvalidInput, match="1 error"):
         read(tmp_path, "submit_s,duration_s\n")
 
 
@@ -208,13 +213,13 @@ def test_the_standard_workload_format(tmp_path: Path) -> None:
 
 def test_the_alibaba_trace(tmp_path: Path) -> None:
     workload = read(tmp_path, (EXAMPLES / "alibaba.csv").read_bytes())
-    assert [(at, length, gpus) for at, length, _, gpus, _, _ in jobs(workload)] == [
+    assert [(at, duration, gpus) for at, duration, _, gpus, _, _ in jobs(workload)] == [
         (0, 1_332_357_000, 8), (241_678_000, 294_651_000, 0.22), (529_561_000, 1_512_000, 1),
     ]  # fmt: skip
-    assert workload.notes[-1] == "the cluster has no GPUs of a model that jobs had (V100M16, V100M32): they take any"
+    assert workload.notes[-1] == "ignored requests for GPU models that the cluster does not have: V100M16, V100M32"
 
 
-def test_a_format_that_is_named_wins(tmp_path: Path) -> None:
+def test_explicit_format_overrides_detection(tmp_path: Path) -> None:
     assert set(OFFERED) == {*FORMATS, *TRACE_FORMATS}
-    with pytest.raises(Refusal, match="fault"):
+    with pytest.raises(Refusal, match="3 errors"):
         read(tmp_path, PLAIN, form="swf")
