@@ -1,11 +1,12 @@
-"""Golden transcripts: what `ffd why` says. One file per reason; from `told:` on it is what came out.
+"""Golden tests for `ffd why`, with one file for each reason that a task can be waiting.
 
-`FFD_GOLDEN=write pytest tests/golden/test_explain.py` writes it anew: read every changed line before you commit it.
+Each file describes a scenario, followed by its output under `expected:`. To regenerate the output, run
+`FFD_GOLDEN=write pytest tests/golden/test_explain.py`. Review every changed line before you commit it.
 
-    nodes: [{count: 2, gpus: 8, model: H100, rack: r1}]   # names n1, n2, ...; more: cpus, taints
+    nodes: [{count: 2, gpus: 8, model: H100, rack: r1}]   # named n1, n2, ...; other keys: cpus, taints
     policy: {preempt: "off"}
-    run: {"a": {run: 2s, exit: 1}}                        # how replicas behave; default: they run for an hour
-    do:                                                   # in order, see ACTIONS
+    run: {"a": {run: 2s, exit: 1}}                        # replica behavior; default: run for an hour
+    do:                                                   # steps to run in order; see ACTIONS
       - submit: {name: one, project: p, tasks: {a: {gang: 2, resources: {gpus: 8}, run: work}}}
       - quota: {p: {gpus: 8, borrow: 0}}
       - wait: 2s
@@ -36,52 +37,53 @@ from ffd.source import parse_source
 from ffd.testing.builders import submit
 from ffd.testing.cluster import Behaviour, Cluster
 
-FOLDER = Path(__file__).parent / "explain"
-CUT = "\ntold:\n"
-NAMES = sorted(path.stem for path in FOLDER.glob("*.yaml"))
+DIRECTORY = Path(__file__).parent / "explain"
+SEPARATOR = "\nexpected:\n"
+NAMES = sorted(path.stem for path in DIRECTORY.glob("*.yaml"))
 HOUR_MS = 3_600_000
 
 
 @pytest.mark.parametrize("name", NAMES)
 def test_explanation(name: str) -> None:
-    path = FOLDER / f"{name}.yaml"
-    head, _, told = path.read_text().partition(CUT)
-    found = "\n".join(f"  {line}".rstrip() for line in World(head).told()) + "\n"
+    path = DIRECTORY / f"{name}.yaml"
+    head, _, expected = path.read_text().partition(SEPARATOR)
+    actual = "\n".join(f"  {line}".rstrip() for line in World(head).transcript()) + "\n"
     if os.environ.get("FFD_GOLDEN") == "write":
-        path.write_text(head + CUT + found)
+        path.write_text(head + SEPARATOR + actual)
         return
-    changes = difflib.unified_diff(told.splitlines(), found.splitlines(), "as written", "as it is", lineterm="", n=2)
-    assert found == told, f"golden {name}:\n" + "\n".join(changes)
+    changes = difflib.unified_diff(expected.splitlines(), actual.splitlines(), "expected", "actual", lineterm="", n=2)
+    assert actual == expected, f"golden {name}:\n" + "\n".join(changes)
 
 
 class World:
-    """One file, played."""
+    """The simulated cluster and the queries that one golden file describes."""
 
     def __init__(self, head: str) -> None:
-        found = parse_source(head.encode(), "golden.yaml")
-        assert found.is_readable and not found.faults, found.faults
-        given = found.mapping
-        self.asked = given["ask"]
+        parsed = parse_source(head.encode(), "golden.yaml")
+        assert parsed.is_readable and not parsed.faults, parsed.faults
+        scenario = parsed.mapping
+        self.queries = scenario["ask"]
         self.handles: dict[str, int] = {}
-        behaviours = {name: _behaviour(fields) for name, fields in given.get("run", {}).items()}
+        behaviors = {name: _behavior(fields) for name, fields in scenario.get("run", {}).items()}
         policy = {
-            key: duration_ms(value) if key.endswith("_ms") else value for key, value in given.get("policy", {}).items()
+            key: duration_ms(value) if key.endswith("_ms") else value
+            for key, value in scenario.get("policy", {}).items()
         }
         self.cluster = Cluster(
-            _nodes(given["nodes"]),
-            lambda attempt, rank: behaviours.get(attempt.task, Behaviour(run_ms=HOUR_MS, stop_ms=30_000)),
+            _nodes(scenario["nodes"]),
+            lambda attempt, rank: behaviors.get(attempt.task, Behaviour(run_ms=HOUR_MS, stop_ms=30_000)),
             policy=Policy(**policy),
         )
-        for step in given["do"]:
-            for word, value in step.items():
-                ACTIONS[word](self, value)
+        for step in scenario["do"]:
+            for action, value in step.items():
+                ACTIONS[action](self, value)
 
     def submit(self, fields: dict[str, Any]) -> None:
         document = {key: value for key, value in fields.items() if key not in ("project", "priority")}
         compiled = compile_document(document, default_name="demo")
         assert compiled.spec is not None, compiled.faults
-        more = {"priority": fields["priority"]} if "priority" in fields else {}
-        (answer,) = self.cluster.send(submit(compiled.spec, project=fields.get("project", "default"), **more))
+        options = {"priority": fields["priority"]} if "priority" in fields else {}
+        (answer,) = self.cluster.send(submit(compiled.spec, project=fields.get("project", "default"), **options))
         self.handles[answer.handle] = answer.workflow  # type: ignore[union-attr]
 
     def quota(self, tenants: dict[str, dict[str, Any]]) -> None:
@@ -94,24 +96,24 @@ class World:
             }
             self.cluster.send(SetQuota(tenant=tenant.strip("/"), changes={"gpus": row}, by="root"))
 
-    def ask(self, kind: Callable[..., Any], handle: str, **fields: Any) -> None:
+    def send(self, kind: Callable[..., Any], handle: str, **fields: Any) -> None:
         self.cluster.send(kind(workflow=self.handles[handle], by="ann", **fields))
 
-    def told(self) -> list[str]:
+    def transcript(self) -> list[str]:
         lines: list[str] = []
-        for asked in self.asked:
-            options = "".join(f" --what-if {text}" for text in asked.get("what_if", ()))
-            seen = f"   # by one who sees {', '.join(asked['sees'])}" if "sees" in asked else ""
-            lines += ["" if lines else None, f"$ ffd why {asked['why']}{options}{seen}", *self._answer(asked)]  # type: ignore[list-item]
+        for query in self.queries:
+            options = "".join(f" --what-if {text}" for text in query.get("what_if", ()))
+            viewer = f"   # as a user who can see only {', '.join(query['sees'])}" if "sees" in query else ""
+            lines += ["" if lines else None, f"$ ffd why {query['why']}{options}{viewer}", *self._answer(query)]  # type: ignore[list-item]
         return [line for line in lines if line is not None]
 
-    def _answer(self, asked: dict[str, Any]) -> list[str]:
-        target = parse(asked["why"])
+    def _answer(self, query: dict[str, Any]) -> list[str]:
+        target = parse(query["why"])
         workflow = self.handles[target.workflow]
         state = self.cluster.state
         if workflow not in state.workflows:
             state = State.load(self.cluster.ledger.rows_of(workflow))
-        projects = frozenset(asked["sees"]) if "sees" in asked else None
+        projects = frozenset(query["sees"]) if "sees" in query else None
         try:
             page = explain(
                 state,
@@ -120,10 +122,10 @@ class World:
                 target.item,
                 self.cluster.now_ms,
                 projects,
-                tuple(asked.get("what_if", ())),
+                tuple(query.get("what_if", ())),
             )
         except Refusal as refusal:
-            return [f"refused: {refusal.message} ({refusal.hint})"]
+            return [f"error: {refusal.message} ({refusal.hint})"]
         return text(page).rstrip("\n").split("\n")
 
 
@@ -132,14 +134,15 @@ ACTIONS: dict[str, Callable[[World, Any], Any]] = {
     "quota": World.quota,
     "wait": lambda world, value: world.cluster.run(duration_ms(value)),
     "disable": lambda world, value: world.cluster.send(SetTenant(tenant=value, enabled=False, by="root")),
-    "suspend": lambda world, value: world.ask(Suspend, value),
-    "cancel": lambda world, value: world.ask(Cancel, value),
-    "retry": lambda world, value: world.ask(Retry, value),
-    "priority": lambda world, value: [world.ask(SetPriority, who, priority=most) for who, most in value.items()],
+    "suspend": lambda world, value: world.send(Suspend, value),
+    "cancel": lambda world, value: world.send(Cancel, value),
+    "retry": lambda world, value: world.send(Retry, value),
+    "priority": lambda world, value: [world.send(SetPriority, name, priority=level) for name, level in value.items()],
     "cordon": lambda world, value: world.cluster.send(Cordon(nodes=tuple(value), by="ann", why="disk")),
     "drain": lambda world, value: world.cluster.send(Drain(nodes=tuple(value), by="ann", why="disk")),
-    "learnt": lambda world, value: [
-        world.cluster.state.duration_estimates.learn(*name.rsplit("/", 1), duration_ms(span)) for name, span in value.items()
+    "past_durations": lambda world, value: [
+        world.cluster.state.duration_estimates.learn(*name.rsplit("/", 1), duration_ms(span))
+        for name, span in value.items()
     ],
 }  # fmt: skip
 
@@ -159,6 +162,6 @@ def _nodes(groups: list[dict[str, Any]]) -> tuple[Node, ...]:
     return tuple(found)
 
 
-def _behaviour(fields: dict[str, Any]) -> Behaviour:
-    given = {name + "_ms": duration_ms(fields[name]) for name in ("run", "stop") if name in fields}
-    return Behaviour(exit_code=fields.get("exit", 0), tail=fields.get("tail", ""), **{"run_ms": HOUR_MS, **given})
+def _behavior(fields: dict[str, Any]) -> Behaviour:
+    durations = {name + "_ms": duration_ms(fields[name]) for name in ("run", "stop") if name in fields}
+    return Behaviour(exit_code=fields.get("exit", 0), tail=fields.get("tail", ""), **{"run_ms": HOUR_MS, **durations})

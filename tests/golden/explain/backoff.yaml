@@ -5,9 +5,9 @@ do:
   - wait: 5s
 ask: [{why: one.1/a}]
 
-told:
+expected:
   $ ffd why one.1/a
-  one.1/a is in backoff: attempt 1 failed: exit code 3; the next starts in 58.8 s
+  one.1/a is in backoff: attempt 1 failed: exit code 3; retrying in 58.8 s
 
   previous attempt: on n1: exit code 3
   full log:  ffd logs one.1/a

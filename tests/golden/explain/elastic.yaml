@@ -5,39 +5,39 @@ do:
   - wait: 1m
 ask: [{why: one.1/a}, {why: one.1/a, what_if: [gang.min=2]}]
 
-told:
+expected:
   $ ffd why one.1/a
-  one.1/a is queued: needs 3 x (8 GPUs): 2 of 3 replicas fit now; no room for 1 (8 GPUs); closest: n1 has 0 GPUs free, 8 needed; accepts 2 in 9m. It is next in line.
+  one.1/a is queued: needs 3 x (8 GPUs): 2 of 3 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed; in 9m it will accept as few as 2 replicas. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
     order         pass    next in line
     cluster       pass    3 of 3 nodes could host a replica
-    space         wait    needs 3 x (8 GPUs): 2 of 3 replicas fit now; no room for 1 (8 GPUs); closest: n1 has 0 GPUs free, 8 needed; accepts 2 in 9m
-    reservation   pass    it has one on n1, n2, n3: no estimate: it is not known how long full.1/a will take; after 16 more starts its place is reserved
-    preemption    pass    nothing may be stopped for it: none of its guaranteed quota is lent out, nothing in its project has a lower priority
+    space         wait    needs 3 x (8 GPUs): 2 of 3 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed; in 9m it will accept as few as 2 replicas
+    reservation   pass    has a reservation on n1, n2, n3; start time unknown (no duration estimate for full.1/a); at most 16 more gangs may overtake it
+    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
 
   - would start now with gang.replicas=2, on n2, n3
   - would start now with gpus=4, on n2, n3
   - would start now with nodes=+1x8:H100, on n2, n3
-  - full.1/a uses what it needs on n1: no estimate yet of when it ends
+  - full.1/a is using the required resources on n1 and has no estimated end time
 
   $ ffd why one.1/a --what-if gang.min=2
-  one.1/a is queued: needs 3 x (8 GPUs): 2 of 3 replicas fit now; no room for 1 (8 GPUs); closest: n1 has 0 GPUs free, 8 needed; accepts 2 in 9m. It is next in line.
+  one.1/a is queued: needs 3 x (8 GPUs): 2 of 3 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed; in 9m it will accept as few as 2 replicas. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
     order         pass    next in line
     cluster       pass    3 of 3 nodes could host a replica
-    space         wait    needs 3 x (8 GPUs): 2 of 3 replicas fit now; no room for 1 (8 GPUs); closest: n1 has 0 GPUs free, 8 needed; accepts 2 in 9m
-    reservation   pass    it has one on n1, n2, n3: no estimate: it is not known how long full.1/a will take; after 16 more starts its place is reserved
-    preemption    pass    nothing may be stopped for it: none of its guaranteed quota is lent out, nothing in its project has a lower priority
+    space         wait    needs 3 x (8 GPUs): 2 of 3 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed; in 9m it will accept as few as 2 replicas
+    reservation   pass    has a reservation on n1, n2, n3; start time unknown (no duration estimate for full.1/a); at most 16 more gangs may overtake it
+    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
 
   - would start now with gang.min=2, on n2, n3
-  - full.1/a uses what it needs on n1: no estimate yet of when it ends
+  - full.1/a is using the required resources on n1 and has no estimated end time

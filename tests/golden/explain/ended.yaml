@@ -5,7 +5,7 @@ do:
   - wait: 5s
 ask: [{why: one.1}, {why: one.1/a}, {why: one.1/b}]
 
-told:
+expected:
   $ ffd why one.1
   one.1 failed: a: exit code 3
 

@@ -7,31 +7,31 @@ do:
   - wait: 1m
 ask: [{why: one.1/a}, {why: one.1/a, sees: [mine]}]
 
-told:
+expected:
   $ ffd why one.1/a
-  one.1/a is queued: held back: on the free nodes it would delay big.1/a of other, which is to start in 29m, by 1h31m. It is number 2 in line.
+  one.1/a is queued: held back: starting it now would delay big.1/a of other (due to start in 29m) by 1h31m. It is number 2 in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant mine may start work
-    quota         pass    no quota limits its tenant
-    order         wait    ahead of it: tenant other (has 16.7% of the cluster for its weight; mine has 33.3%)
+    tenant        pass    tenant mine is enabled
+    quota         pass    no quota applies
+    order         wait    ahead in the queue: tenant other (weighted share of 16.7%, compared with 33.3% for mine)
     cluster       pass    3 of 3 nodes could host a replica
     space         pass    fits now on n3
-    reservation   wait    held back: on the free nodes it would delay big.1/a of other, which is to start in 29m, by 1h31m
+    reservation   wait    held back: starting it now would delay big.1/a of other (due to start in 29m) by 1h31m
     preemption    pass    not needed
 
-  $ ffd why one.1/a   # by one who sees mine
-  one.1/a is queued: held back: on the free nodes it would delay a gang of another tenant, which is to start in 29m, by 1h31m. It is number 2 in line.
+  $ ffd why one.1/a   # as a user who can see only mine
+  one.1/a is queued: held back: starting it now would delay another tenant's gang (due to start in 29m) by 1h31m. It is number 2 in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant mine may start work
-    quota         pass    no quota limits its tenant
-    order         wait    ahead of it: 1 other tenant with a lower share, or less borrowed
+    tenant        pass    tenant mine is enabled
+    quota         pass    no quota applies
+    order         wait    ahead in the queue: 1 other tenant with a lower share or unused nominal quota
     cluster       pass    3 of 3 nodes could host a replica
     space         pass    fits now on n3
-    reservation   wait    held back: on the free nodes it would delay a gang of another tenant, which is to start in 29m, by 1h31m
+    reservation   wait    held back: starting it now would delay another tenant's gang (due to start in 29m) by 1h31m
     preemption    pass    not needed

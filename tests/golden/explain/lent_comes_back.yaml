@@ -6,35 +6,35 @@ do:
   - submit: {name: one, project: org/a, tasks: {a: {gang: 1, resources: {gpus: 8}, run: work}}}
 ask: [{why: one.1/a}, {why: one.1/a, sees: [org/a]}]
 
-told:
+expected:
   $ ffd why one.1/a
-  one.1/a is queued: 1 gang is being stopped to make room for it (full.1/a[0] of org/b): it starts in 10s. It is next in line.
+  one.1/a is queued: 1 gang is being preempted for it (full.1/a[0] of org/b), so it starts in 10s. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant org/a may start work
-    quota         wait    quota of org: 16 of 16 gpus used, 8 more needed; org/a itself uses 0 of its 8: the rest is lent: the pool of org is used up
+    tenant        pass    tenant org/a is enabled
+    quota         wait    quota of org: 16 of 16 gpus used, 8 more needed; org/a uses 0 of its nominal quota of 8 and has lent the rest; the shared pool of org is exhausted
     order         pass    next in line
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n3
-    reservation   pass    it has one on n1: it starts in 10s at the latest, when what is being stopped for it has ended
-    preemption    wait    1 gang is being stopped to make room for it (full.1/a[0] of org/b): it starts in 10s
+    reservation   pass    has a reservation on n1; starts in 10s at the latest, once the preempted gangs have stopped
+    preemption    wait    1 gang is being preempted for it (full.1/a[0] of org/b), so it starts in 10s
 
-  - full.1/a[0] of org/b uses what it needs on n1: should end in 10s (it is being stopped)
+  - full.1/a[0] of org/b is using the required resources on n1 and should end in 10s (it is being stopped)
 
-  $ ffd why one.1/a   # by one who sees org/a
-  one.1/a is queued: 1 gang is being stopped to make room for it (a gang of another tenant): it starts in 10s. It is next in line.
+  $ ffd why one.1/a   # as a user who can see only org/a
+  one.1/a is queued: 1 gang is being preempted for it (another tenant's gang), so it starts in 10s. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant org/a may start work
-    quota         wait    quota of org: 16 of 16 gpus used, 8 more needed; org/a itself uses 0 of its 8: the rest is lent: the pool of org is used up
+    tenant        pass    tenant org/a is enabled
+    quota         wait    quota of org: 16 of 16 gpus used, 8 more needed; org/a uses 0 of its nominal quota of 8 and has lent the rest; the shared pool of org is exhausted
     order         pass    next in line
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n3
-    reservation   pass    it has one on n1: it starts in 10s at the latest, when what is being stopped for it has ended
-    preemption    wait    1 gang is being stopped to make room for it (a gang of another tenant): it starts in 10s
+    reservation   pass    has a reservation on n1; starts in 10s at the latest, once the preempted gangs have stopped
+    preemption    wait    1 gang is being preempted for it (another tenant's gang), so it starts in 10s
 
-  - 1 gang of other tenants uses what it needs
+  - 1 gang from other tenants is using the required resources

@@ -3,30 +3,30 @@ do:
   - submit: {name: one, tasks: {a: {matrix: {x: [1, 2, 3]}, max_parallel: 2, resources: {gpus: 1}, run: work}}}
 ask: [{why: "one.1/a[2]"}, {why: one.1}]
 
-told:
+expected:
   $ ffd why one.1/a[2]
-  one.1/a[2] is queued: at most 2 of the task at once, and a[0], a[1] run
+  one.1/a[2] is queued: the task is at its max_parallel limit of 2: a[0], a[1] are running
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
-    max_parallel  wait    at most 2 of the task at once, and a[0], a[1] run
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
+    max_parallel  wait    the task is at its max_parallel limit of 2: a[0], a[1] are running
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
     order         pass    it is not in the queue
     cluster       pass    1 of 1 node could host a replica
     space         pass    fits now on n1
 
   $ ffd why one.1
-  one.1 is running: a[2]: at most 2 of the task at once, and a[0], a[1] run
+  one.1 is running: a[2]: the task is at its max_parallel limit of 2: a[0], a[1] are running
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
-    max_parallel  wait    at most 2 of the task at once, and a[0], a[1] run
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
+    max_parallel  wait    the task is at its max_parallel limit of 2: a[0], a[1] are running
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
     order         pass    it is not in the queue
     cluster       pass    1 of 1 node could host a replica
     space         pass    fits now on n1
 
     TASK  ITEMS  WAITS FOR     DETAIL
-    a         1  max_parallel  at most 2 of the task at once, and a[0], a[1] run
+    a         1  max_parallel  the task is at its max_parallel limit of 2: a[0], a[1] are running

@@ -4,29 +4,29 @@ do:
   - wait: 1s
 ask: [{why: one.1/big}, {why: one.1/next}]
 
-told:
+expected:
   $ ffd why one.1/big
   one.1/big is queued: will never run here: every node has H100
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
-    max_parallel  pass    it takes no place: it can never run here
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
+    max_parallel  pass    not counted toward the limit, because it cannot run with the current nodes and quotas
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
     order         pass    next in line
     cluster       fail    will never run here: every node has H100
-    space         wait    needs 1 A100, and no node has room
+    space         wait    needs 1 A100, but no node has enough free resources
 
   - would start now with gpu_type=H100, on n1
 
   $ ffd why one.1/next
-  one.1/next is queued: at most 1 of the workflow at once, and small runs
+  one.1/next is queued: the workflow is at its max_parallel limit of 1: small is running
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
-    max_parallel  wait    at most 1 of the workflow at once, and small runs
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
+    max_parallel  wait    the workflow is at its max_parallel limit of 1: small is running
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
     order         pass    it is not in the queue
     cluster       pass    1 of 1 node could host a replica
     space         pass    fits now on n1

@@ -3,16 +3,16 @@ do:
   - submit: {name: one, tasks: {a: {run: work}, b: {run: work}, c: {needs: [a, b], run: work}}}
 ask: [{why: one.1/c}, {why: one.1}]
 
-told:
+expected:
   $ ffd why one.1/c
-  one.1/c is waiting: waits for a, b
+  one.1/c is waiting for a, b
 
     CHECK    RESULT  DETAIL
-    needs a  wait    it must succeed, and is launching
-    needs b  wait    it must succeed, and is launching
+    needs a  wait    a must succeed (current state: launching)
+    needs b  wait    b must succeed (current state: launching)
 
   $ ffd why one.1
   one.1 is running: a: launching on n1
 
     TASK  ITEMS  WAITS FOR  DETAIL
-    c         1  needs      waits for a, b
+    c         1  needs      waiting for a, b

@@ -5,18 +5,18 @@ do:
   - submit: {name: huge, tasks: {a: {gang: 20000, resources: {gpus: 8}, run: work}}}
 ask: [{why: one.1/a}, {why: two.1/a}, {why: huge.1/a}]
 
-told:
+expected:
   $ ffd why one.1/a
-  one.1/a is queued: will never run here: it needs 5 replicas at once, and all nodes together have room for 2
+  one.1/a is queued: will never run here: the gang needs 5 replicas at once, and the whole cluster can hold 2
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
     order         pass    next in line
-    cluster       fail    will never run here: it needs 5 replicas at once, and all nodes together have room for 2
-    space         wait    needs 5 x (8 GPUs): 2 of 5 replicas fit now; no room for 3 (24 GPUs)
+    cluster       fail    will never run here: the gang needs 5 replicas at once, and the whole cluster can hold 2
+    space         wait    needs 5 x (8 GPUs): 2 of 5 replicas fit now; short by 3 replicas (24 GPUs)
 
   - would start now with gang.replicas=2, on n1, n2
   - would start now with nodes=+4x8:H100, on n1
@@ -27,24 +27,24 @@ told:
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
-    order         wait    ahead of it: 1 gang of its project with the same priority, submitted earlier
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
+    order         wait    ahead in the queue: 1 gang in this project with the same priority, submitted earlier
     cluster       fail    will never run here: every node has H100
-    space         wait    needs 8 B200, and no node has room
+    space         wait    needs 8 B200, but no node has enough free resources
 
   - would start now with gpu_type=H100, on n1
 
   $ ffd why huge.1/a
-  huge.1/a is queued: will never run here: it needs 20000 replicas at once, and all nodes together have room for 2
+  huge.1/a is queued: will never run here: the gang needs 20000 replicas at once, and the whole cluster can hold 2
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
-    order         wait    ahead of it: 2 gangs of its project with the same priority, submitted earlier
-    cluster       fail    will never run here: it needs 20000 replicas at once, and all nodes together have room for 2
-    space         wait    needs 20000 x (8 GPUs): 2 of 20000 replicas fit now; no room for 19998 (159984 GPUs)
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
+    order         wait    ahead in the queue: 2 gangs in this project with the same priority, submitted earlier
+    cluster       fail    will never run here: the gang needs 20000 replicas at once, and the whole cluster can hold 2
+    space         wait    needs 20000 x (8 GPUs): 2 of 20000 replicas fit now; short by 19998 replicas (159984 GPUs)
 
   - would start now with gang.replicas=2, on n1, n2

@@ -4,15 +4,15 @@ do:
   - submit: {name: one, project: team, tasks: {a: {gang: 2, resources: {gpus: 8}, run: work}}}
 ask: [{why: one.1/a}]
 
-told:
+expected:
   $ ffd why one.1/a
-  one.1/a is queued: will never run here: quota of team: 0 of 12 gpus used, 16 more needed
+  one.1/a is queued: requests more than its quota can ever allow (quota of team: 0 of 12 gpus used, 16 more needed)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant team may start work
-    quota         fail    will never run here: quota of team: 0 of 12 gpus used, 16 more needed
+    tenant        pass    tenant team is enabled
+    quota         fail    requests more than its quota can ever allow (quota of team: 0 of 12 gpus used, 16 more needed)
     order         pass    next in line
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n1, n2

@@ -4,41 +4,41 @@ do:
   - submit: {name: one, project: mine, tasks: {a: {gang: 2, resources: {gpus: 8}, run: work}}}
 ask: [{why: one.1/a}, {why: one.1/a, sees: [mine]}]
 
-told:
+expected:
   $ ffd why one.1/a
-  one.1/a is queued: needs 2 x (8 GPUs): 1 of 2 replicas fit now; no room for 1 (8 GPUs); closest: n1 has 0 GPUs free, 8 needed. It is next in line.
+  one.1/a is queued: needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant mine may start work
-    quota         pass    no quota limits its tenant
+    tenant        pass    tenant mine is enabled
+    quota         pass    no quota applies
     order         pass    next in line
     cluster       pass    2 of 2 nodes could host a replica
-    space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; no room for 1 (8 GPUs); closest: n1 has 0 GPUs free, 8 needed
-    reservation   pass    none: nothing else waits that could overtake it; no estimate: it is not known how long full.1/a of other will take
-    preemption    pass    nothing may be stopped for it: none of its guaranteed quota is lent out, nothing in its project has a lower priority
+    space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
+    reservation   pass    no reservation, because no other pending work could overtake it; start time unknown (no duration estimate for full.1/a of other)
+    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
 
   - would start now with gang.replicas=1, on n2
   - would start now with gpus=4, on n2
   - would start now with nodes=+1x8:H100, on n2
-  - full.1/a of other uses what it needs on n1: no estimate yet of when it ends
+  - full.1/a of other is using the required resources on n1 and has no estimated end time
 
-  $ ffd why one.1/a   # by one who sees mine
-  one.1/a is queued: needs 2 x (8 GPUs): 1 of 2 replicas fit now; no room for 1 (8 GPUs); closest: n1 has 0 GPUs free, 8 needed. It is next in line.
+  $ ffd why one.1/a   # as a user who can see only mine
+  one.1/a is queued: needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant mine may start work
-    quota         pass    no quota limits its tenant
+    tenant        pass    tenant mine is enabled
+    quota         pass    no quota applies
     order         pass    next in line
     cluster       pass    2 of 2 nodes could host a replica
-    space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; no room for 1 (8 GPUs); closest: n1 has 0 GPUs free, 8 needed
-    reservation   pass    none: nothing else waits that could overtake it; no estimate: it is not known how long a gang of another tenant will take
-    preemption    pass    nothing may be stopped for it: none of its guaranteed quota is lent out, nothing in its project has a lower priority
+    space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
+    reservation   pass    no reservation, because no other pending work could overtake it; start time unknown (no duration estimate for another tenant's gang)
+    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
 
   - would start now with gang.replicas=1, on n2
   - would start now with gpus=4, on n2
   - would start now with nodes=+1x8:H100, on n2
-  - 1 gang of other tenants uses what it needs
+  - 1 gang from other tenants is using the required resources

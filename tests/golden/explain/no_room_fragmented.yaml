@@ -4,21 +4,21 @@ do:
   - submit: {name: one, tasks: {a: {gang: 2, resources: {gpus: 4}, run: work}}}
 ask: [{why: one.1/a}]
 
-told:
+expected:
   $ ffd why one.1/a
-  one.1/a is queued: needs 2 x (4 GPUs): 0 of 2 replicas fit now; no room for 2 (8 GPUs); 9 GPUs are free, but too few on each node; closest: n1 has 3 GPUs free, 4 needed. It is next in line.
+  one.1/a is queued: needs 2 x (4 GPUs): 0 of 2 replicas fit now; short by 2 replicas (8 GPUs); 9 GPUs are free on nodes that cannot fit a replica; closest fit: n1 has 3 GPUs free, 4 needed. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
     order         pass    next in line
     cluster       pass    3 of 3 nodes could host a replica
-    space         wait    needs 2 x (4 GPUs): 0 of 2 replicas fit now; no room for 2 (8 GPUs); 9 GPUs are free, but too few on each node; closest: n1 has 3 GPUs free, 4 needed
-    reservation   pass    none: nothing else waits that could overtake it; no estimate: it is not known how long bits.1/a will take
-    preemption    pass    nothing may be stopped for it: none of its guaranteed quota is lent out, nothing in its project has a lower priority
+    space         wait    needs 2 x (4 GPUs): 0 of 2 replicas fit now; short by 2 replicas (8 GPUs); 9 GPUs are free on nodes that cannot fit a replica; closest fit: n1 has 3 GPUs free, 4 needed
+    reservation   pass    no reservation, because no other pending work could overtake it; start time unknown (no duration estimate for bits.1/a)
+    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
 
   - would start now with gpus=2, on n1, n2
   - would start now with nodes=+1x8:H100
-  - bits.1/a uses what it needs on n1, n2, n3: no estimate yet of when it ends
+  - bits.1/a is using the required resources on n1, n2, n3 and has no estimated end time

@@ -6,17 +6,17 @@ do:
   - submit: {name: one, tasks: {a: {gang: 1, resources: {gpus: 8}, run: work}}}
 ask: [{why: one.1/a}]
 
-told:
+expected:
   $ ffd why one.1/a
-  one.1/a is queued: ahead of it: 1 gang of its project with the same priority, submitted earlier. It is number 2 in line.
+  one.1/a is queued: ahead in the queue: 1 gang in this project with the same priority, submitted earlier. It is number 2 in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
-    order         wait    ahead of it: 1 gang of its project with the same priority, submitted earlier
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
+    order         wait    ahead in the queue: 1 gang in this project with the same priority, submitted earlier
     cluster       pass    2 of 2 nodes could host a replica
     space         pass    fits now on n2
-    reservation   pass    it delays no reservation
+    reservation   pass    would not delay any reservation
     preemption    pass    not needed

@@ -11,39 +11,39 @@ do:
   - wait: 31s
 ask: [{why: be.1/a}, {why: be.2/a}]
 
-told:
+expected:
   $ ffd why be.1/a
-  be.1/a is queued: needs 8 GPUs, and no node has room; closest: n1 has 0 GPUs free, 8 needed. It is next in line.
+  be.1/a is queued: needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant be may start work
-    quota         pass    be uses 0 gpus of 0 (may borrow more)
+    tenant        pass    tenant be is enabled
+    quota         pass    be uses 0 gpus of its quota of 0 (may borrow more)
     order         pass    next in line
     cluster       pass    2 of 2 nodes could host a replica
-    space         wait    needs 8 GPUs, and no node has room; closest: n1 has 0 GPUs free, 8 needed
-    reservation   pass    it has one on n1: no estimate: it is not known how long wide.1/a of guar will take; after 16 more starts its place is reserved
-    preemption    pass    nothing may be stopped for it: none of its guaranteed quota is lent out, nothing in its project has a lower priority
+    space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
+    reservation   pass    has a reservation on n1; start time unknown (no duration estimate for wide.1/a of guar); at most 16 more gangs may overtake it
+    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
 
-  previous attempt: preempted: it makes room for a gang that goes first
+  previous attempt: preempted: stopped to free resources for a gang that takes precedence
 
   - would start now with nodes=+1x8:H100
-  - wide.1/a of guar uses what it needs on n1, n2: no estimate yet of when it ends
+  - wide.1/a of guar is using the required resources on n1, n2 and has no estimated end time
 
   $ ffd why be.2/a
-  be.2/a is queued: needs 8 GPUs, and no node has room; closest: n1 has 0 GPUs free, 8 needed. It is number 2 in line.
+  be.2/a is queued: needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed. It is number 2 in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant be may start work
-    quota         pass    be uses 0 gpus of 0 (may borrow more)
-    order         wait    ahead of it: 1 gang of its project with the same priority, submitted earlier
+    tenant        pass    tenant be is enabled
+    quota         pass    be uses 0 gpus of its quota of 0 (may borrow more)
+    order         wait    ahead in the queue: 1 gang in this project with the same priority, submitted earlier
     cluster       pass    2 of 2 nodes could host a replica
-    space         wait    needs 8 GPUs, and no node has room; closest: n1 has 0 GPUs free, 8 needed
-    reservation   pass    none: that of its kind is for be.1/a, which is ahead of it; no estimate: it is not known how long wide.1/a of guar will take
-    preemption    pass    nothing may be stopped for it: none of its guaranteed quota is lent out, nothing in its project has a lower priority
+    space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
+    reservation   pass    no reservation, because be.1/a is ahead of it with the same resource request; start time unknown (no duration estimate for wide.1/a of guar)
+    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
 
   - would start now with nodes=+2x8:H100
-  - wide.1/a of guar uses what it needs on n1, n2: no estimate yet of when it ends
+  - wide.1/a of guar is using the required resources on n1, n2 and has no estimated end time

@@ -6,37 +6,37 @@ do:
   - submit: {name: one, project: org/a, tasks: {a: {gang: 1, resources: {gpus: 8}, run: work}}}
 ask: [{why: one.1/a}, {why: one.1/a, sees: [org/a]}]
 
-told:
+expected:
   $ ffd why one.1/a
-  one.1/a is queued: quota of org: 16 of 16 gpus used, 8 more needed; org/a itself uses 0 of its 8: the rest is lent: the pool of org is used up. It is next in line.
+  one.1/a is queued: quota of org: 16 of 16 gpus used, 8 more needed; org/a uses 0 of its nominal quota of 8 and has lent the rest; the shared pool of org is exhausted. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant org/a may start work
-    quota         wait    quota of org: 16 of 16 gpus used, 8 more needed; org/a itself uses 0 of its 8: the rest is lent: the pool of org is used up
+    tenant        pass    tenant org/a is enabled
+    quota         wait    quota of org: 16 of 16 gpus used, 8 more needed; org/a uses 0 of its nominal quota of 8 and has lent the rest; the shared pool of org is exhausted
     order         pass    next in line
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n3
-    reservation   pass    none: its quota does not allow one
-    preemption    pass    switched off
+    reservation   pass    no reservation while it is waiting for quota
+    preemption    pass    preemption is disabled
 
   - would start now with quota.gpus=+8, on n3
-  - full.1/a of org/b uses what it needs on n1, n2: no estimate yet of when it ends
+  - full.1/a of org/b is using the required resources on n1, n2 and has no estimated end time
 
-  $ ffd why one.1/a   # by one who sees org/a
-  one.1/a is queued: quota of org: 16 of 16 gpus used, 8 more needed; org/a itself uses 0 of its 8: the rest is lent: the pool of org is used up. It is next in line.
+  $ ffd why one.1/a   # as a user who can see only org/a
+  one.1/a is queued: quota of org: 16 of 16 gpus used, 8 more needed; org/a uses 0 of its nominal quota of 8 and has lent the rest; the shared pool of org is exhausted. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant org/a may start work
-    quota         wait    quota of org: 16 of 16 gpus used, 8 more needed; org/a itself uses 0 of its 8: the rest is lent: the pool of org is used up
+    tenant        pass    tenant org/a is enabled
+    quota         wait    quota of org: 16 of 16 gpus used, 8 more needed; org/a uses 0 of its nominal quota of 8 and has lent the rest; the shared pool of org is exhausted
     order         pass    next in line
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n3
-    reservation   pass    none: its quota does not allow one
-    preemption    pass    switched off
+    reservation   pass    no reservation while it is waiting for quota
+    preemption    pass    preemption is disabled
 
   - would start now with quota.gpus=+8, on n3
-  - 1 gang of other tenants uses what it needs
+  - 1 gang from other tenants is using the required resources

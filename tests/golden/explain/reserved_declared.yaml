@@ -7,36 +7,36 @@ do:
   - wait: 1m
 ask: [{why: one.1/a}, {why: long.1/a}]
 
-told:
+expected:
   $ ffd why one.1/a
-  one.1/a is queued: needs 2 x (8 GPUs): 0 of 2 replicas fit now; no room for 2 (16 GPUs); 6 GPUs are free, but too few on each node; closest: n2 has 6 GPUs free, 8 needed. It is next in line.
+  one.1/a is queued: needs 2 x (8 GPUs): 0 of 2 replicas fit now; short by 2 replicas (16 GPUs); 6 GPUs are free on nodes that cannot fit a replica; closest fit: n2 has 6 GPUs free, 8 needed. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
     order         pass    next in line
     cluster       pass    2 of 2 nodes could host a replica
-    space         wait    needs 2 x (8 GPUs): 0 of 2 replicas fit now; no room for 2 (16 GPUs); 6 GPUs are free, but too few on each node; closest: n2 has 6 GPUs free, 8 needed
-    reservation   pass    it has one on n1, n2: expected start in 29m, when full.1/a ends (declared durations)
-    preemption    pass    nothing may be stopped for it: none of its guaranteed quota is lent out, nothing in its project has a lower priority
+    space         wait    needs 2 x (8 GPUs): 0 of 2 replicas fit now; short by 2 replicas (16 GPUs); 6 GPUs are free on nodes that cannot fit a replica; closest fit: n2 has 6 GPUs free, 8 needed
+    reservation   pass    has a reservation on n1, n2; expected to start in 29m, when full.1/a ends (based on declared durations)
+    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
 
   - would start now with nodes=+2x8:H100
-  - full.1/a uses what it needs on n1: should end in 29m (declared)
+  - full.1/a is using the required resources on n1 and should end in 29m (based on its declared duration)
 
   $ ffd why long.1/a
-  long.1/a is queued: held back: on the free nodes it would delay one.1/a, which is to start in 29m, by 1h31m. It is number 2 in line.
+  long.1/a is queued: held back: starting it now would delay one.1/a (due to start in 29m) by 1h31m. It is number 2 in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
-    order         wait    ahead of it: 1 gang of its project with the same priority, submitted earlier
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
+    order         wait    ahead in the queue: 1 gang in this project with the same priority, submitted earlier
     cluster       pass    2 of 2 nodes could host a replica
     space         pass    fits now on n2
-    reservation   wait    held back: on the free nodes it would delay one.1/a, which is to start in 29m, by 1h31m
+    reservation   wait    held back: starting it now would delay one.1/a (due to start in 29m) by 1h31m
     preemption    pass    not needed
 
   - would start now with priority=501, on n2

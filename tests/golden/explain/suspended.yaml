@@ -5,29 +5,29 @@ do:
   - suspend: one.1
 ask: [{why: one.1/a}, {why: one.1/a, what_if: [nodes=+1x8]}]
 
-told:
+expected:
   $ ffd why one.1/a
-  one.1/a is queued: the workflow is suspended: `ffd resume` continues it
+  one.1/a is queued: the workflow is suspended (run `ffd resume` to continue)
 
     CHECK         RESULT  DETAIL
-    workflow      wait    the workflow is suspended: `ffd resume` continues it
+    workflow      wait    the workflow is suspended (run `ffd resume` to continue)
     max_parallel  pass    no limit
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
     order         pass    it is not in the queue
     cluster       pass    1 of 1 node could host a replica
-    space         wait    needs 8 GPUs, and no node has room; closest: n1 has 0 GPUs free, 8 needed
+    space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
 
   $ ffd why one.1/a --what-if nodes=+1x8
-  one.1/a is queued: the workflow is suspended: `ffd resume` continues it
+  one.1/a is queued: the workflow is suspended (run `ffd resume` to continue)
 
     CHECK         RESULT  DETAIL
-    workflow      wait    the workflow is suspended: `ffd resume` continues it
+    workflow      wait    the workflow is suspended (run `ffd resume` to continue)
     max_parallel  pass    no limit
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
     order         pass    it is not in the queue
     cluster       pass    1 of 1 node could host a replica
-    space         wait    needs 8 GPUs, and no node has room; closest: n1 has 0 GPUs free, 8 needed
+    space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
 
-  - with nodes=+1x8 it still waits (workflow): the workflow is suspended: `ffd resume` continues it
+  - with nodes=+1x8 it would still wait (workflow): the workflow is suspended (run `ffd resume` to continue)

@@ -4,20 +4,20 @@ do:
   - submit: {name: one, tasks: {a: {gang: 2, resources: {gpus: 8}, run: work}}}
 ask: [{why: one.1/a}, {why: one.1/a, what_if: [uncordon=n2]}]
 
-told:
+expected:
   $ ffd why one.1/a
-  one.1/a is queued: only on nodes that take no new work (n2 cordoned by ann: disk): it needs 2 replicas at once, and all nodes together have room for 1; of 3 nodes, 1 has the taint maintenance, 1 is cordoned. It is next in line.
+  one.1/a is queued: needs nodes that are not accepting work (n2 cordoned by ann: disk); the other nodes are not enough (the gang needs 2 replicas at once, and the whole cluster can hold 1); of 3 nodes, 1 has the taint maintenance, 1 is cordoned. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
     order         pass    next in line
-    cluster       wait    only on nodes that take no new work (n2 cordoned by ann: disk): it needs 2 replicas at once, and all nodes together have room for 1; of 3 nodes, 1 has the taint maintenance, 1 is cordoned
-    space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; no room for 1 (8 GPUs); take no new work: n2 cordoned by ann: disk
-    reservation   pass    none: nothing else waits that could overtake it; no estimate
-    preemption    pass    nothing may be stopped for it: none of its guaranteed quota is lent out, nothing in its project has a lower priority
+    cluster       wait    needs nodes that are not accepting work (n2 cordoned by ann: disk); the other nodes are not enough (the gang needs 2 replicas at once, and the whole cluster can hold 1); of 3 nodes, 1 has the taint maintenance, 1 is cordoned
+    space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); nodes not accepting work: n2 cordoned by ann: disk
+    reservation   pass    no reservation, because no other pending work could overtake it; start time unknown
+    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
 
   - would start now with gang.replicas=1, on n1
   - would start now with gpus=4, on n1
@@ -25,17 +25,17 @@ told:
   - would start now with nodes=+1x8:H100, on n1
 
   $ ffd why one.1/a --what-if uncordon=n2
-  one.1/a is queued: only on nodes that take no new work (n2 cordoned by ann: disk): it needs 2 replicas at once, and all nodes together have room for 1; of 3 nodes, 1 has the taint maintenance, 1 is cordoned. It is next in line.
+  one.1/a is queued: needs nodes that are not accepting work (n2 cordoned by ann: disk); the other nodes are not enough (the gang needs 2 replicas at once, and the whole cluster can hold 1); of 3 nodes, 1 has the taint maintenance, 1 is cordoned. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
     order         pass    next in line
-    cluster       wait    only on nodes that take no new work (n2 cordoned by ann: disk): it needs 2 replicas at once, and all nodes together have room for 1; of 3 nodes, 1 has the taint maintenance, 1 is cordoned
-    space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; no room for 1 (8 GPUs); take no new work: n2 cordoned by ann: disk
-    reservation   pass    none: nothing else waits that could overtake it; no estimate
-    preemption    pass    nothing may be stopped for it: none of its guaranteed quota is lent out, nothing in its project has a lower priority
+    cluster       wait    needs nodes that are not accepting work (n2 cordoned by ann: disk); the other nodes are not enough (the gang needs 2 replicas at once, and the whole cluster can hold 1); of 3 nodes, 1 has the taint maintenance, 1 is cordoned
+    space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); nodes not accepting work: n2 cordoned by ann: disk
+    reservation   pass    no reservation, because no other pending work could overtake it; start time unknown
+    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
 
   - would start now with uncordon=n2, on n1, n2

@@ -5,15 +5,15 @@ do:
   - disable: team
 ask: [{why: one.1/a}]
 
-told:
+expected:
   $ ffd why one.1/a
-  one.1/a is queued: tenant team is disabled: `ffd tenant set team --enable` continues its work
+  one.1/a is queued: tenant team is disabled (enable it with `ffd tenant set team --enable`)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        wait    tenant team is disabled: `ffd tenant set team --enable` continues its work
-    quota         pass    no quota limits its tenant
+    tenant        wait    tenant team is disabled (enable it with `ffd tenant set team --enable`)
+    quota         pass    no quota applies
     order         pass    it is not in the queue
     cluster       pass    1 of 1 node could host a replica
-    space         wait    needs 8 GPUs, and no node has room; closest: n1 has 0 GPUs free, 8 needed
+    space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed

@@ -9,26 +9,26 @@ do:
         d: {needs: [a], run: work}
 ask: [{why: one.1}]
 
-told:
+expected:
   $ ffd why one.1
-  one.1 is running: b[0]: needs 4 GPUs, and no node has room; closest: n1 has 0 GPUs free, 4 needed. It is next in line.
+  one.1 is running: b[0]: needs 4 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 4 needed. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
-    tenant        pass    tenant default may start work
-    quota         pass    no quota limits its tenant
+    tenant        pass    tenant default is enabled
+    quota         pass    no quota applies
     order         pass    next in line
     cluster       pass    1 of 1 node could host a replica
-    space         wait    needs 4 GPUs, and no node has room; closest: n1 has 0 GPUs free, 4 needed
-    reservation   pass    it has one on n1: no estimate: it is not known how long one.1/a will take; after 16 more starts its place is reserved
-    preemption    pass    nothing may be stopped for it: none of its guaranteed quota is lent out, nothing in its project has a lower priority
+    space         wait    needs 4 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 4 needed
+    reservation   pass    has a reservation on n1; start time unknown (no duration estimate for one.1/a); at most 16 more gangs may overtake it
+    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
 
     TASK  ITEMS  WAITS FOR     DETAIL
-    b         3  space         needs 4 GPUs, and no node has room; closest: n1 has 0 GPUs free, 4 needed
-    c         1  space         needs 2 GPUs, and no node has room; closest: n1 has 0 GPUs free, 2 needed
-    c         2  max_parallel  at most 1 of the task at once, and c[0] waits for room
-    d         1  needs         waits for a
+    b         3  space         needs 4 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 4 needed
+    c         1  space         needs 2 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 2 needed
+    c         2  max_parallel  the task is at its max_parallel limit of 1: c[0] is waiting for resources
+    d         1  needs         waiting for a
 
   - would start now with nodes=+1x8:H100
-  - one.1/a uses what it needs on n1: no estimate yet of when it ends
+  - one.1/a is using the required resources on n1 and has no estimated end time

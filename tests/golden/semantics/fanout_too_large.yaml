@@ -1,15 +1,15 @@
-# Full means a visible refusal that names the limit.
+# A fan-out with too many items fails with an error that names the limit.
 document:
   tasks:
     many: {run: work, foreach: "${{ range(1000) }}"}
-outside:
+scenario:
   limits: {fanout_items_count: 100}
 
-story:
+expected:
       0.000  accepted as demo.1
       0.000  started
-      0.000  many failed: expression: 1000 items, limits.fanout_items_count leaves room for 100
-      0.000  failed: many expression: 1000 items, limits.fanout_items_count leaves room for 100
+      0.000  many failed: expression: the task has 1000 items, but limits.fanout_items_count allows only 100
+      0.000  failed: many expression: the task has 1000 items, but limits.fanout_items_count allows only 100
 
-  workflow 1 failed, many expression: 1000 items, limits.fanout_items_count leaves room for 100
+  workflow 1 failed, many expression: the task has 1000 items, but limits.fanout_items_count allows only 100
     many failed

@@ -1,10 +1,10 @@
-# A node goes away with what ran on it, and comes back. The gang was on two nodes: all of it is tried again, where there
-# is room. The stale replica that shows up later is stopped.
+# A node is lost and later returns. A gang that spanned this node and another one is retried in full wherever it fits.
+# The stale replica that reappears later is stopped.
 document:
   tasks:
     gang: {run: train, gang: 2, retry: {backoff: 1s, jitter: 0}}
     other: {run: work}
-outside:
+scenario:
   nodes: {count: 3, slots: 1}
   replicas:
     gang: {run: 5s}
@@ -15,11 +15,11 @@ outside:
     - 6s: started gang#1 rank 0
     - 7s: exited gang#1 rank 0 code 0
 
-story:
+expected:
       0.000  accepted as demo.1
       0.000  started
-      0.000  gang opened with 1 item
-      0.000  other opened with 1 item
+      0.000  gang is ready with 1 item
+      0.000  other is ready with 1 item
       0.000  gang[0]#1 admitted to n1, n2
       0.000  other[0]#1 admitted to n3
       0.000  gang[0]#1 launching
@@ -28,10 +28,10 @@ story:
       0.100  gang[0]#1 running
       0.100  other[0]#1 running
       1.000  > lose n1
-      1.000  gang[0]#1 rank 0 is gone
+      1.000  gang[0]#1 rank 0 ended without an exit code
       1.000  gang[0]#1 stopping: node-lost: n1 is gone
       1.200  gang[0]#1 rank 1 ended with code 143
-      1.200  gang[0]#1 ended failed: node-lost: n1 is gone
+      1.200  gang[0]#1 ended as failed: node-lost: n1 is gone
       1.200  n1 failed: node-lost
       1.200  gang[0]#1 will be retried
       2.200  gang[0]#1 ready again
@@ -44,10 +44,10 @@ story:
       7.000  > exited gang#1 rank 0 code 0: Settled 1/gang[0]#1
       9.100  gang[0]#2 rank 0 ended with code 0
       9.100  gang[0]#2 rank 1 ended with code 0
-      9.100  gang[0]#2 ended succeeded
+      9.100  gang[0]#2 ended as succeeded
       9.100  gang[0]#2 succeeded
       9.100  gang succeeded
-     20.100  other[0]#1 ended succeeded
+     20.100  other[0]#1 ended as succeeded
      20.100  other[0]#1 succeeded
      20.100  other succeeded
      20.100  succeeded

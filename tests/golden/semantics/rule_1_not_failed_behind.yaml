@@ -1,6 +1,6 @@
-# Rule 1. `not-failed` sees a failure however far back. `train` is skipped: what it needs was skipped because `fetch` failed.
-# `check` was skipped by its own `when`, and yet a failure is behind it: so is `use`. `join` is skipped only once `slow` has
-# ended, as it cannot be known before whether `after` may run: it may not.
+# Rule 1. `not-failed` detects a failure anywhere upstream. `train` is skipped because the failure of `fetch` skipped
+# its dependency. `check` is skipped by its own `when`, but it has an upstream failure, so `use` is skipped too. `join`
+# is skipped only after `slow` ends, because only then is it known that `after` must not run.
 document:
   fail_fast: false
   tasks:
@@ -14,36 +14,36 @@ document:
     slow: {run: "false"}
     join: {run: "true", needs: [off, slow]}
     after: {run: "true", needs: {join: not-failed}}
-outside:
+scenario:
   replicas:
     fetch: {exit: 1}
     slow: {exit: 2, run: 5s}
 
-story:
+expected:
       0.000  accepted as demo.1
       0.000  started
-      0.000  fetch opened with 1 item
-      0.000  off skipped: expression: when is false: false
-      0.000  slow opened with 1 item
+      0.000  fetch is ready with 1 item
+      0.000  off skipped: expression: the `when` condition is false: false
+      0.000  slow is ready with 1 item
       0.000  fetch[0]#1 admitted to n1
       0.000  slow[0]#1 admitted to n1
       0.000  fetch[0]#1 launching
       0.000  slow[0]#1 launching
       0.100  fetch[0]#1 running
       0.100  slow[0]#1 running
-      1.100  fetch[0]#1 ended failed: error: exit code 1
+      1.100  fetch[0]#1 ended as failed: error: exit code 1
       1.100  fetch[0]#1 failed: error: exit code 1
       1.100  fetch failed: error: exit code 1
-      1.100  unpack skipped: need: fetch failed, success was needed
-      1.100  check skipped: expression: when is false: false
-      1.100  index skipped: need: unpack skipped after a failure, success was needed
-      1.100  use skipped: need: check skipped after a failure, not-failed was needed
-      1.100  train skipped: need: index skipped after a failure, not-failed was needed
-      5.100  slow[0]#1 ended failed: error: exit code 2
+      1.100  unpack skipped: need: fetch failed, but the required outcome is success
+      1.100  check skipped: expression: the `when` condition is false: false
+      1.100  index skipped: need: unpack skipped after a failure, but the required outcome is success
+      1.100  use skipped: need: check skipped after a failure, but the required outcome is not-failed
+      1.100  train skipped: need: index skipped after a failure, but the required outcome is not-failed
+      5.100  slow[0]#1 ended as failed: error: exit code 2
       5.100  slow[0]#1 failed: error: exit code 2
       5.100  slow failed: error: exit code 2
-      5.100  join skipped: need: off skipped, success was needed
-      5.100  after skipped: need: join skipped after a failure, not-failed was needed
+      5.100  join skipped: need: off skipped, but the required outcome is success
+      5.100  after skipped: need: join skipped after a failure, but the required outcome is not-failed
       5.100  failed: fetch[0]#1 error: exit code 1
 
   workflow 1 failed, fetch[0]#1 error: exit code 1

@@ -1,5 +1,5 @@
-# Rule 7. Retry from failure keeps what succeeded (`a`, items 0 and 2 of `shard`) and runs the rest again, as new attempts
-# of the same workflow. `behind` and `notify` start over. The second round succeeds.
+# Rule 7. A retry keeps the successful results (`a`, and items 0 and 2 of `shard`) and reruns the rest as new attempts
+# in the same workflow. `behind` and `notify` start over. The second round succeeds.
 document:
   tasks:
     a: {run: "true"}
@@ -7,7 +7,7 @@ document:
     behind: {run: "true", needs: [shard]}
   finally:
     notify: {run: notify, env: {STATE: "${{ run.state }}", ROUND: "${{ run.attempt }}"}}
-outside:
+scenario:
   replicas:
     shard[1]#1: {exit: 1, run: 2s}
   then:
@@ -15,18 +15,18 @@ outside:
     - 10s: retry
     - 20s: retry
 
-story:
+expected:
       0.000  accepted as demo.1
       0.000  started
-      0.000  a opened with 1 item
+      0.000  a is ready with 1 item
       0.000  a[0]#1 admitted to n1
       0.000  a[0]#1 launching
       0.100  a[0]#1 running
-      1.000  > retry: conflict, demo.1 is running: only an ended workflow can be retried
-      1.100  a[0]#1 ended succeeded
+      1.000  > retry: conflict, demo.1 is running: only a finished workflow can be retried
+      1.100  a[0]#1 ended as succeeded
       1.100  a[0]#1 succeeded
       1.100  a succeeded
-      1.100  shard opened with 3 items
+      1.100  shard is ready with 3 items
       1.100  shard[0]#1 admitted to n1
       1.100  shard[1]#1 admitted to n1
       1.100  shard[2]#1 admitted to n1
@@ -36,21 +36,21 @@ story:
       1.200  shard[0]#1 running
       1.200  shard[1]#1 running
       1.200  shard[2]#1 running
-      2.200  shard[0]#1 ended succeeded
+      2.200  shard[0]#1 ended as succeeded
       2.200  shard[0]#1 succeeded
-      2.200  shard[2]#1 ended succeeded
+      2.200  shard[2]#1 ended as succeeded
       2.200  shard[2]#1 succeeded
-      3.200  shard[1]#1 ended failed: error: exit code 1
+      3.200  shard[1]#1 ended as failed: error: exit code 1
       3.200  shard[1]#1 failed: error: exit code 1
-      3.200  will end failed: shard[1]#1 error: exit code 1
+      3.200  will end as failed: shard[1]#1 error: exit code 1
       3.200  shard failed: error: exit code 1
       3.200  behind cancelled: fail-fast: shard failed: exit code 1
-      3.200  main tasks failed, finally tasks start
-      3.200  notify opened with 1 item
+      3.200  main tasks failed, starting any finally tasks
+      3.200  notify is ready with 1 item
       3.200  notify[0]#1 admitted to n1
       3.200  notify[0]#1 launching with STATE=failed, ROUND=1
       3.300  notify[0]#1 running
-      4.300  notify[0]#1 ended succeeded
+      4.300  notify[0]#1 ended as succeeded
       4.300  notify[0]#1 succeeded
       4.300  notify succeeded
       4.300  failed: shard[1]#1 error: exit code 1
@@ -59,22 +59,22 @@ story:
      10.000  shard[1]#2 admitted to n1
      10.000  shard[1]#2 launching
      10.100  shard[1]#2 running
-     11.100  shard[1]#2 ended succeeded
+     11.100  shard[1]#2 ended as succeeded
      11.100  shard[1]#2 succeeded
      11.100  shard succeeded
-     11.100  behind opened with 1 item
+     11.100  behind is ready with 1 item
      11.100  behind[0]#1 admitted to n1
      11.100  behind[0]#1 launching
      11.200  behind[0]#1 running
-     12.200  behind[0]#1 ended succeeded
+     12.200  behind[0]#1 ended as succeeded
      12.200  behind[0]#1 succeeded
      12.200  behind succeeded
-     12.200  main tasks succeeded, finally tasks start
-     12.200  notify opened with 1 item
+     12.200  main tasks succeeded, starting any finally tasks
+     12.200  notify is ready with 1 item
      12.200  notify[0]#2 admitted to n1
      12.200  notify[0]#2 launching with STATE=succeeded, ROUND=2
      12.300  notify[0]#2 running
-     13.300  notify[0]#2 ended succeeded
+     13.300  notify[0]#2 ended as succeeded
      13.300  notify[0]#2 succeeded
      13.300  notify succeeded
      13.300  succeeded

@@ -1,9 +1,10 @@
-# `lent` borrowed what `due` left idle. When `due` asks, whole gangs of `lent` stop, those with the least to lose, with
-# their checkpoint grace; `due` starts, and what was stopped goes on from its checkpoint when there is room again.
+# Tenant `lent` borrows the idle quota of tenant `due`. When `due` needs its quota, the gangs of `lent` that lose the
+# least work are preempted, with their checkpoint grace period. They resume from their checkpoints when capacity is free
+# again.
 document:
   tasks:
     t: {run: work, gang: 2, resources: {gpus: 1}, checkpoint: {grace: 3s}}
-outside:
+scenario:
   nodes: {gpu_count: 4, gpu_type: H100}
   replicas: {t: {run: 10s, stop: 2s, checkpoint: {step: 5}}}
   then:
@@ -13,20 +14,20 @@ outside:
     - 1s: submit project=lent
     - 6s: submit project=due
 
-story:
+expected:
       0.000  1 accepted as demo.1
       0.000  1 started
-      0.000  1 t opened with 1 item
+      0.000  1 t is ready with 1 item
       0.000  1 t[0]#1 admitted to n1
       0.000  1 t[0]#1 launching
       0.010  > quota lent gpus=1
-      0.010  0 tenant lent gpus 1
+      0.010  0 tenant lent has a quota of 1 gpus
       0.010  > quota due gpus=3
-      0.010  0 tenant due gpus 3
+      0.010  0 tenant due has a quota of 3 gpus
       0.020  > submit project=lent
       0.020  2 accepted as demo.1
       0.020  2 started
-      0.020  2 t opened with 1 item
+      0.020  2 t is ready with 1 item
       0.020  2 t[0]#1 admitted to n1
       0.020  2 t[0]#1 launching
       0.100  1 t[0]#1 rank 0 started
@@ -36,7 +37,7 @@ story:
       1.000  > submit project=lent
       1.000  3 accepted as demo.2
       1.000  3 started
-      1.000  3 t opened with 1 item
+      1.000  3 t is ready with 1 item
       5.100  1 t[0]#1 saved a checkpoint
       5.100  1 t[0]#1 saved a checkpoint
       5.120  2 t[0]#1 saved a checkpoint
@@ -44,11 +45,11 @@ story:
       6.000  > submit project=due
       6.000  4 accepted as demo.1
       6.000  4 started
-      6.000  4 t opened with 1 item
-      6.000  2 t[0]#1 stopping: preempted: it makes room for a gang that goes first
+      6.000  4 t is ready with 1 item
+      6.000  2 t[0]#1 stopping: preempted: stopped to free resources for a gang that takes precedence
       8.000  2 t[0]#1 rank 0 ended with code 143
       8.000  2 t[0]#1 rank 1 ended with code 143
-      8.000  2 t[0]#1 ended failed: preempted: it makes room for a gang that goes first
+      8.000  2 t[0]#1 ended as failed: preempted: stopped to free resources for a gang that takes precedence
       8.000  2 t[0]#1 ready again
       8.000  4 t[0]#1 admitted to n1
       8.000  4 t[0]#1 launching
@@ -56,7 +57,7 @@ story:
       8.100  4 t[0]#1 running
      10.100  1 t[0]#1 rank 0 ended with code 0
      10.100  1 t[0]#1 rank 1 ended with code 0
-     10.100  1 t[0]#1 ended succeeded
+     10.100  1 t[0]#1 ended as succeeded
      10.100  1 t[0]#1 succeeded
      10.100  1 t succeeded
      10.100  1 succeeded
@@ -70,7 +71,7 @@ story:
      15.200  2 t[0]#2 saved a checkpoint
      18.100  4 t[0]#1 rank 0 ended with code 0
      18.100  4 t[0]#1 rank 1 ended with code 0
-     18.100  4 t[0]#1 ended succeeded
+     18.100  4 t[0]#1 ended as succeeded
      18.100  4 t[0]#1 succeeded
      18.100  4 t succeeded
      18.100  4 succeeded
@@ -80,7 +81,7 @@ story:
      18.200  3 t[0]#1 running
      20.200  2 t[0]#2 rank 0 ended with code 0
      20.200  2 t[0]#2 rank 1 ended with code 0
-     20.200  2 t[0]#2 ended succeeded
+     20.200  2 t[0]#2 ended as succeeded
      20.200  2 t[0]#2 succeeded
      20.200  2 t succeeded
      20.200  2 succeeded
@@ -88,7 +89,7 @@ story:
      23.200  3 t[0]#1 saved a checkpoint
      28.200  3 t[0]#1 rank 0 ended with code 0
      28.200  3 t[0]#1 rank 1 ended with code 0
-     28.200  3 t[0]#1 ended succeeded
+     28.200  3 t[0]#1 ended as succeeded
      28.200  3 t[0]#1 succeeded
      28.200  3 t succeeded
      28.200  3 succeeded

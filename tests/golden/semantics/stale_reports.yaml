@@ -1,9 +1,9 @@
-# Reports of another attempt, twice, or of a rank that is not there change nothing.
+# The state does not change on duplicate reports, or on reports for another attempt or a nonexistent rank.
 document:
   tasks:
     a: {run: work, retry: {max: 1, backoff: 1s, jitter: 0}}
     g: {run: work, gang: 3}
-outside:
+scenario:
   replicas:
     a#1: {exit: 1}
     a#2: {run: 5s}
@@ -18,11 +18,11 @@ outside:
     - 3s: started g#1 rank 0
     - 3s: started g#1 rank 0
 
-story:
+expected:
       0.000  accepted as demo.1
       0.000  started
-      0.000  a opened with 1 item
-      0.000  g opened with 1 item
+      0.000  a is ready with 1 item
+      0.000  g is ready with 1 item
       0.000  a[0]#1 admitted to n1
       0.000  g[0]#1 admitted to n1
       0.000  a[0]#1 launching
@@ -30,7 +30,7 @@ story:
       0.100  a[0]#1 running
       0.100  g[0]#1 rank 0 started
       0.100  g[0]#1 rank 1 started
-      1.100  a[0]#1 ended failed: error: exit code 1
+      1.100  a[0]#1 ended as failed: error: exit code 1
       1.100  a[0]#1 will be retried
       2.100  a[0]#1 ready again
       2.100  a[0]#2 admitted to n1
@@ -47,10 +47,10 @@ story:
       6.000  g[0]#1 rank 2 ended with code 0
       6.100  g[0]#1 rank 0 ended with code 0
       6.100  g[0]#1 rank 1 ended with code 0
-      6.100  g[0]#1 ended succeeded
+      6.100  g[0]#1 ended as succeeded
       6.100  g[0]#1 succeeded
       6.100  g succeeded
-      7.200  a[0]#2 ended succeeded
+      7.200  a[0]#2 ended as succeeded
       7.200  a[0]#2 succeeded
       7.200  a succeeded
       7.200  succeeded

@@ -1,22 +1,23 @@
-# `idle`: no sign of life. The toy shell knows none, so it counts from the start.
+# `timeout.idle` limits the time without a heartbeat. The test cluster sends no heartbeats, so the time counts from the
+# start.
 document:
   tasks:
     a: {run: work, timeout: {idle: 4s}}
-outside:
+scenario:
   replicas:
     a: {run: 1h}
 
-story:
+expected:
       0.000  accepted as demo.1
       0.000  started
-      0.000  a opened with 1 item
+      0.000  a is ready with 1 item
       0.000  a[0]#1 admitted to n1
       0.000  a[0]#1 launching
       0.100  a[0]#1 running
       4.100  a[0]#1 stopping: timeout: no log line, progress or heartbeat for 4s
-      4.300  a[0]#1 ended failed: timeout: no log line, progress or heartbeat for 4s
+      4.300  a[0]#1 ended as failed: timeout: no log line, progress or heartbeat for 4s
       4.300  a[0]#1 failed: timeout: no log line, progress or heartbeat for 4s
-      4.300  will end failed: a[0]#1 timeout: no log line, progress or heartbeat for 4s
+      4.300  will end as failed: a[0]#1 timeout: no log line, progress or heartbeat for 4s
       4.300  a failed: timeout: no log line, progress or heartbeat for 4s
       4.300  failed: a[0]#1 timeout: no log line, progress or heartbeat for 4s
 

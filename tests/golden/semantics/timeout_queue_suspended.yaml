@@ -1,9 +1,9 @@
-# While the workflow is suspended no time counts for `queue`, whatever else happens: `waits` fails after 3 s without it.
+# Suspended time never counts toward `timeout.queue`. `waits` fails after 3 s of unsuspended time in the queue.
 document:
   tasks:
     holder: {run: work}
     waits: {run: work, timeout: {queue: 3s}}
-outside:
+scenario:
   nodes: {slots: 1}
   replicas:
     holder: {run: 1m}
@@ -14,11 +14,11 @@ outside:
     - 12200ms: priority 1 700
     - 12500ms: restart
 
-story:
+expected:
       0.000  accepted as demo.1
       0.000  started
-      0.000  holder opened with 1 item
-      0.000  waits opened with 1 item
+      0.000  holder is ready with 1 item
+      0.000  waits is ready with 1 item
       0.000  holder[0]#1 admitted to n1
       0.000  holder[0]#1 launching
       0.100  holder[0]#1 running
@@ -28,17 +28,17 @@ story:
      12.000  > resume
      12.000  resumed by ann
      12.200  > priority 1 700
-     12.200  priority 700
+     12.200  priority set to 700
      12.500  > restart
-     13.000  waits[0] failed: queue-timeout: not admitted within 3s
-     13.000  will end failed: waits[0] queue-timeout: not admitted within 3s
-     13.000  waits failed: queue-timeout: not admitted within 3s
-     13.000  holder[0]#1 stopping: fail-fast: waits failed: not admitted within 3s
-     13.200  holder[0]#1 ended cancelled: fail-fast: waits failed: not admitted within 3s
-     13.200  holder[0]#1 cancelled: fail-fast: waits failed: not admitted within 3s
-     13.200  holder cancelled: fail-fast: waits failed: not admitted within 3s
-     13.200  failed: waits[0] queue-timeout: not admitted within 3s
+     13.000  waits[0] failed: queue-timeout: not scheduled within 3s
+     13.000  will end as failed: waits[0] queue-timeout: not scheduled within 3s
+     13.000  waits failed: queue-timeout: not scheduled within 3s
+     13.000  holder[0]#1 stopping: fail-fast: waits failed: not scheduled within 3s
+     13.200  holder[0]#1 ended as cancelled: fail-fast: waits failed: not scheduled within 3s
+     13.200  holder[0]#1 cancelled: fail-fast: waits failed: not scheduled within 3s
+     13.200  holder cancelled: fail-fast: waits failed: not scheduled within 3s
+     13.200  failed: waits[0] queue-timeout: not scheduled within 3s
 
-  workflow 1 failed, waits[0] queue-timeout: not admitted within 3s
+  workflow 1 failed, waits[0] queue-timeout: not scheduled within 3s
     holder cancelled
     waits failed

@@ -1,4 +1,4 @@
-# A fan-out over a workflow has a copy for each item, and none waits for another. Its outputs are lists, in item order.
+# A fan-out over a sub-workflow creates an independent copy for each item. The outputs are lists in item order.
 document:
   tasks:
     sweep:
@@ -10,49 +10,49 @@ document:
           test: {needs: [fit], run: test}
       with: {lr: "${{ matrix.lr }}"}
     best: {command: [best, "${{ min(tasks.sweep.outputs.loss) }}"]}
-outside:
+scenario:
   replicas:
     sweep_0__fit#1: {run: 5s, outputs: {loss: 7}}
     sweep_1__fit#1: {outputs: {loss: 4}}
 
-story:
+expected:
       0.000  accepted as demo.1
       0.000  started
-      0.000  sweep_0__fit opened with 1 item
-      0.000  sweep_1__fit opened with 1 item
+      0.000  sweep_0__fit is ready with 1 item
+      0.000  sweep_1__fit is ready with 1 item
       0.000  sweep_0__fit[0]#1 admitted to n1
       0.000  sweep_1__fit[0]#1 admitted to n1
       0.000  sweep_0__fit[0]#1 launching with argv=fit 1
       0.000  sweep_1__fit[0]#1 launching with argv=fit 2
       0.100  sweep_0__fit[0]#1 running
       0.100  sweep_1__fit[0]#1 running
-      1.100  sweep_1__fit[0]#1 ended succeeded
+      1.100  sweep_1__fit[0]#1 ended as succeeded
       1.100  sweep_1__fit[0]#1 succeeded
       1.100  sweep_1__fit succeeded
-      1.100  sweep_1__test opened with 1 item
+      1.100  sweep_1__test is ready with 1 item
       1.100  sweep_1__test[0]#1 admitted to n1
       1.100  sweep_1__test[0]#1 launching
       1.200  sweep_1__test[0]#1 running
-      2.200  sweep_1__test[0]#1 ended succeeded
+      2.200  sweep_1__test[0]#1 ended as succeeded
       2.200  sweep_1__test[0]#1 succeeded
       2.200  sweep_1__test succeeded
-      5.100  sweep_0__fit[0]#1 ended succeeded
+      5.100  sweep_0__fit[0]#1 ended as succeeded
       5.100  sweep_0__fit[0]#1 succeeded
       5.100  sweep_0__fit succeeded
-      5.100  sweep_0__test opened with 1 item
+      5.100  sweep_0__test is ready with 1 item
       5.100  sweep_0__test[0]#1 admitted to n1
       5.100  sweep_0__test[0]#1 launching
       5.200  sweep_0__test[0]#1 running
-      6.200  sweep_0__test[0]#1 ended succeeded
+      6.200  sweep_0__test[0]#1 ended as succeeded
       6.200  sweep_0__test[0]#1 succeeded
       6.200  sweep_0__test succeeded
-      6.200  sweep opened with 0 items
+      6.200  sweep is ready with 0 items
       6.200  sweep succeeded
-      6.200  best opened with 1 item
+      6.200  best is ready with 1 item
       6.200  best[0]#1 admitted to n1
       6.200  best[0]#1 launching with argv=best 4
       6.300  best[0]#1 running
-      7.300  best[0]#1 ended succeeded
+      7.300  best[0]#1 ended as succeeded
       7.300  best[0]#1 succeeded
       7.300  best succeeded
       7.300  succeeded

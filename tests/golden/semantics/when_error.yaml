@@ -1,4 +1,4 @@
-# A `when` that cannot be evaluated (an output that was never set; a division by zero) fails its task.
+# A task fails if its `when` cannot be evaluated, here because of an unset output or a division by zero.
 document:
   fail_fast: false
   params: {zero: 0}
@@ -8,23 +8,23 @@ document:
     divide: {run: work, when: 1 / params.zero > 1}
     after: {run: work, needs: {divide: failed}}
 
-story:
+expected:
       0.000  accepted as demo.1
       0.000  started
-      0.000  eval opened with 1 item
+      0.000  eval is ready with 1 item
       0.000  divide failed: expression: `1 / params.zero > 1` failed: divide by zero
-      0.000  after opened with 1 item
+      0.000  after is ready with 1 item
       0.000  eval[0]#1 admitted to n1
       0.000  after[0]#1 admitted to n1
       0.000  eval[0]#1 launching
       0.000  after[0]#1 launching
       0.100  eval[0]#1 running
       0.100  after[0]#1 running
-      1.100  eval[0]#1 ended succeeded; warning: output acc is declared, but was not set
+      1.100  eval[0]#1 ended as succeeded; warning: output acc is declared, but was not set
       1.100  eval[0]#1 succeeded
       1.100  eval succeeded
       1.100  publish failed: expression: `tasks.eval.outputs.acc` has no value: output acc is declared, but was not set
-      1.100  after[0]#1 ended succeeded
+      1.100  after[0]#1 ended as succeeded
       1.100  after[0]#1 succeeded
       1.100  after succeeded
       1.100  failed: divide expression: `1 / params.zero > 1` failed: divide by zero
