@@ -1,4 +1,4 @@
-"""Random documents and clusters for the property tests of the core. Small on purpose: five tasks meet every rule."""
+"""Hypothesis strategies for workflows and clusters. They stay small, because five tasks can exercise every rule."""
 
 from __future__ import annotations
 
@@ -61,16 +61,17 @@ FANOUTS = (
     {"foreach": (1, "two", 3)},
     {"matrix": {"x": (1, 2), "y": ("u", "v")}},
     {"foreach": Template(("", "range(2)", ""))},
-    {"foreach": Template(("", "range(9)", ""))},  # more than the limit
+    {"foreach": Template(("", "range(9)", ""))},  # Exceeds the fan-out limit.
 )
 CACHES = (None, None, Cache(), Cache(key=("k",)), Cache(ttl_ms=3_000))
 APPROVERS = ((), (), (), (), ("user:ann", "group:leads"))
-WHENS = ("", "", "", "true", "false", "size(params.words) > 1", "1 / (size(params.words) - 2) > 0")  # the last fails
+# The last condition divides by zero.
+WHENS = ("", "", "", "true", "false", "size(params.words) > 1", "1 / (size(params.words) - 2) > 0")
 
 
 @st.composite
 def tasks(draw: st.DrawFn, name: str, parents: tuple[str, ...]) -> Task:
-    """One task that may need any of `parents`, each with outputs {x: int}."""
+    """Generate a task that may depend on any of `parents`. Every task declares an integer output `x`."""
     needs = [
         Need(parent, draw(st.sampled_from(("success", "success", "not-failed", "failed", "done"))))
         for parent in parents
@@ -86,7 +87,7 @@ def tasks(draw: st.DrawFn, name: str, parents: tuple[str, ...]) -> Task:
         fanout = {"foreach": Template(("", f"[tasks.{reads[0]}.outputs.x, 1]", ""))}
     resources, gang = draw(st.sampled_from(RESOURCES)), draw(st.sampled_from(GANGS))
     if gang.topology == "same-node" and resources.gpu_count > 1:
-        gang = Gang()  # no node is that large
+        gang = Gang()  # No node could fit the whole gang.
     return Task(
         name, "run", needs=tuple(needs), script="work", when=when, bindings=bindings, outputs={"x": "int"},
         resources=resources, gang=gang, retry=draw(st.sampled_from(RETRIES)),
@@ -101,7 +102,7 @@ def tasks(draw: st.DrawFn, name: str, parents: tuple[str, ...]) -> Task:
 
 @st.composite
 def specs(draw: st.DrawFn) -> Spec:
-    """A valid document: needs go to earlier tasks only, so there is no cycle."""
+    """Generate a valid spec. Tasks depend only on earlier tasks, so there are no cycles."""
     names = NAMES[: draw(st.integers(1, 5))]
     main = tuple(draw(tasks(name, names[:index])) for index, name in enumerate(names))
     last = ("y", "z")[: draw(st.sampled_from((0, 0, 1, 2)))]
@@ -116,12 +117,12 @@ def specs(draw: st.DrawFn) -> Spec:
 
 @st.composite
 def inventories(draw: st.DrawFn) -> tuple[Node, ...]:
-    """Some of the nodes, some of them shrunk: machines that went away or were changed."""
-    found = []
+    """Generate a variant of `INVENTORY` in which some nodes are missing or smaller."""
+    nodes = []
     for node in INVENTORY:
         kind = draw(st.sampled_from(("same", "same", "gone", "shrunk")))
         if kind == "same":
-            found.append(node)
+            nodes.append(node)
         elif kind == "shrunk":
-            found.append(Node(node.name, node.gpu_type, 1, 0, 1_000, slot_count=1, labels=node.labels))
-    return tuple(found)
+            nodes.append(Node(node.name, node.gpu_type, 1, 0, 1_000, slot_count=1, labels=node.labels))
+    return tuple(nodes)

@@ -1,4 +1,4 @@
-"""`approve`: who may let a task start, what a retry asks again, and what waits for a person while time goes on."""
+"""Tests for `approve`: permissions, timeouts while a task awaits approval, and approval after a retry."""
 
 from __future__ import annotations
 
@@ -21,28 +21,30 @@ from ffd.testing.builders import nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster
 
 
-def document(text: str) -> Spec:
-    found = compile_source(text.encode(), "w.yaml")
-    assert found.spec is not None, found.faults
-    return found.spec
+def compile_spec(text: str) -> Spec:
+    result = compile_source(text.encode(), "w.yaml")
+    assert result.spec is not None, result.faults
+    return result.spec
 
 
-ONE = document("tasks: {t: {run: a, approve: [user:anna, group:leads]}}")
+SINGLE_TASK = compile_spec("tasks: {t: {run: a, approve: [user:anna, group:leads]}}")
 
 
-def waiting(spec: Spec = ONE, script: dict[str, Behaviour] | None = None, **limits: Any) -> Cluster:
+def cluster_awaiting_approval(
+    spec: Spec = SINGLE_TASK, script: dict[str, Behaviour] | None = None, **limits: Any
+) -> Cluster:
     cluster = Cluster(nodes(), script, limits=Limits(**limits))
     cluster.send(submit(spec))
     cluster.run()
     return cluster
 
 
-def ask(cluster: Cluster, task: str = "t", by: str = "anna", **more: Any) -> Any:
+def approve(cluster: Cluster, task: str = "t", by: str = "anna", **more: Any) -> Any:
     return cluster.send(Approve(workflow=1, task=task, by=by, **more))[0]
 
 
 @pytest.mark.parametrize(
-    ("who", "may"),
+    ("caller", "is_allowed"),
     [
         ({"by": "anna"}, True),
         ({"by": "bob", "groups": ("ops", "leads")}, True),
@@ -54,64 +56,67 @@ def ask(cluster: Cluster, task: str = "t", by: str = "anna", **more: Any) -> Any
         ({"by": ""}, False),
     ],
 )
-def test_who_may(who: dict[str, Any], may: bool) -> None:
-    cluster = waiting()
+def test_only_listed_approvers_and_admins_can_approve(caller: dict[str, Any], is_allowed: bool) -> None:
+    cluster = cluster_awaiting_approval()
     for reject in (False, True):
-        answer = ask(cluster, reject=reject, **who)
-        if not may:
-            assert isinstance(answer, Refusal) and answer.code == "forbidden"
-            assert answer.hint == "user:anna or group:leads may, and administrators"
+        response = approve(cluster, reject=reject, **caller)
+        if not is_allowed:
+            assert isinstance(response, Refusal) and response.code == "forbidden"
+            assert response.hint == "ask user:anna, group:leads or an administrator"
             assert cluster.states()["t"] == "unapproved"
         elif not reject:
-            assert isinstance(answer, Done) and cluster.of(ev.TaskApproved)[0].by == who["by"]
+            assert isinstance(response, Done) and cluster.of(ev.TaskApproved)[0].by == caller["by"]
 
 
-def test_which_task() -> None:
-    cluster = waiting()
-    assert ask(cluster, "").hint == "name one: w.1/t"
-    assert (ask(cluster, "u").code, ask(cluster, "u").hint) == ("not_found", "it has: t")
+def test_missing_or_unknown_task_name_lists_the_choices() -> None:
+    cluster = cluster_awaiting_approval()
+    assert approve(cluster, "").hint == "choose one of: w.1/t"
+    assert (approve(cluster, "u").code, approve(cluster, "u").hint) == ("not_found", "available tasks: t")
 
 
-def test_what_is_shown() -> None:
-    cluster = waiting()
+def test_views_and_explanations_show_the_approval_status() -> None:
+    cluster = cluster_awaiting_approval()
     (page,) = task_pages(cluster.state, 1)
-    assert (page.state, page.reason) == ("unapproved", "waits for the approval of user:anna or group:leads")
-    assert page.approval is not None and (page.approval.by, page.approval.approvers) == ("", ONE.tasks[0].approve)
+    assert (page.state, page.reason) == ("unapproved", "waiting for approval from user:anna or group:leads")
+    assert page.approval is not None and (page.approval.by, page.approval.approvers) == (
+        "",
+        SINGLE_TASK.tasks[0].approve,
+    )
     assert workflow_page(cluster.state, 1).counts == {"unapproved": 1}
-    found = explain(cluster.state, 1, "t", -1, cluster.now_ms)
-    assert found.reason == "approval" and "`ffd approve w.1/t`" in found.hints[0]
+    explanation = explain(cluster.state, 1, "t", -1, cluster.now_ms)
+    assert explanation.reason == "approval" and "`ffd approve w.1/t`" in explanation.hints[0]
     assert explain(cluster.state, 1, "", -1, cluster.now_ms).groups[0].reason == "approval"
-    ask(cluster, reason="fine")
+    approve(cluster, reason="fine")
     (page,) = task_pages(cluster.state, 1)
     assert page.approval is not None and (page.approval.by, page.approval.reason) == ("anna", "fine")
 
 
-def test_one_that_waits_costs_no_room_and_no_time() -> None:
-    """Others take the only place of `max_parallel`, and the only slot; its `timeout.queue` begins when it may start."""
-    spec = document("""
+def test_unapproved_task_uses_no_capacity_or_queue_time() -> None:
+    """Other tasks can use the only `max_parallel` slot, and `timeout.queue` starts only after the approval."""
+    spec = compile_spec("""
 max_parallel: 1
 tasks:
   t: {run: a, approve: [user:anna], timeout: {queue: 5s}}
   other: {run: b, timeout: {queue: 5s}}
 """)
-    cluster = waiting(spec)
+    cluster = cluster_awaiting_approval(spec)
     assert cluster.states()["other"] == "succeeded"
     cluster.now_ms += 3_600_000
     cluster.send(Suspend(workflow=1), SetPriority(workflow=1, priority=700))
-    assert isinstance(ask(cluster), Done) and cluster.states()["t"] == "open", "approved while suspended"
+    assert isinstance(approve(cluster), Done) and cluster.states()["t"] == "open", "approved while suspended"
     cluster.run()
     assert cluster.states()["t"] == "open"
 
 
-def test_the_timeout_of_the_workflow_goes_on() -> None:
-    cluster = waiting(document("timeout: 1h\ntasks: {t: {run: a, approve: [user:anna]}}"))
+def test_workflow_timeout_applies_while_awaiting_approval() -> None:
+    cluster = cluster_awaiting_approval(compile_spec("timeout: 1h\ntasks: {t: {run: a, approve: [user:anna]}}"))
     assert cluster.states() == {"t": "cancelled", "": "failed"} and cluster.now_ms == 3_600_000
 
 
-def test_a_known_result_needs_the_approval_as_well() -> None:
-    spec = document("tasks: {t: {run: a, cache: true, approve: [user:anna]}}")
-    cluster = waiting(spec)
-    ask(cluster)
+def test_cache_hit_still_requires_approval() -> None:
+    spec = compile_spec("tasks: {t: {run: a, cache: true, approve: [user:anna]}}")
+    cluster = cluster_awaiting_approval(spec)
+    approve(cluster)
     cluster.run()
     cluster.send(submit(spec))
     assert cluster.states(2)["t"] == "unapproved"
@@ -121,17 +126,17 @@ def test_a_known_result_needs_the_approval_as_well() -> None:
 
 # --------------------------------------------------------------------------------------------------------- retries
 
-SWEEP = document("""
+SWEEP = compile_spec("""
 fail_fast: false
 tasks: {t: {run: a, foreach: "${{ range(9) }}", approve: [user:anna], checkpoint: true}}
 """)
 FAILS = {"t[2]#1": Behaviour(exit_code=1, checkpoint={"step": 7}), "t[7]#1": Behaviour(exit_code=1)}
 
 
-def failed(**limits: Any) -> Cluster:
-    """Two of its items failed, and a retry asks for another approval."""
-    cluster = waiting(SWEEP, FAILS, **limits)
-    ask(cluster)
+def cluster_after_retry(**limits: Any) -> Cluster:
+    """Return a cluster in which two items failed and the retried task awaits a new approval."""
+    cluster = cluster_awaiting_approval(SWEEP, FAILS, **limits)
+    approve(cluster)
     cluster.run()
     assert cluster.states()["t"] == "failed"
     cluster.send(Retry(workflow=1))
@@ -141,59 +146,63 @@ def failed(**limits: Any) -> Cluster:
 
 
 @pytest.mark.parametrize("portion_count", [3, 1_000])
-def test_a_retry_asks_again_and_keeps_what_succeeded(portion_count: int) -> None:
-    cluster = failed(portion_count=portion_count)
+def test_retry_requires_new_approval_and_keeps_succeeded_items(portion_count: int) -> None:
+    cluster = cluster_after_retry(portion_count=portion_count)
     assert workflow_page(cluster.state, 1).counts == {"succeeded": 7, "unapproved": 2}
     cluster.restart()
     assert workflow_page(cluster.state, 1).counts == {"succeeded": 7, "unapproved": 2}
     before = len(cluster.launch_requests)
-    ask(cluster)
+    approve(cluster)
     cluster.restart()
     cluster.run()
-    again = list(cluster.launch_requests.values())[before:]
-    assert [(order.attempt.item, order.restored) for order in again] == [(2, {"step": 7}), (7, None)]
+    retried = list(cluster.launch_requests.values())[before:]
+    assert [(request.attempt.item, request.restored) for request in retried] == [(2, {"step": 7}), (7, None)]
     assert cluster.states()["t"] == "succeeded"
 
 
 @pytest.mark.parametrize("end", ["rejected by anna: no", "cancelled by ann"])
-def test_a_retried_task_that_does_not_start(end: str) -> None:
-    """It says why, and the next retry asks again, still with what had succeeded."""
-    cluster = failed()
+def test_rejected_or_cancelled_retry_keeps_succeeded_items(end: str) -> None:
+    """The task records why it ended, and the next retry requires approval again."""
+    cluster = cluster_after_retry()
     if end.startswith("rejected"):
-        ask(cluster, reject=True, reason="no")
+        approve(cluster, reject=True, reason="no")
     else:
         cluster.send(Cancel(workflow=1, by="ann"))
     assert cluster.of(ev.TaskEnded)[-1].cause.message == end
     rows = cluster.ledger.rows_of(1)
     cluster.send(Retry(workflow=1, rows=rows))
     assert workflow_page(cluster.state, 1).counts == {"succeeded": 7, "unapproved": 2}
-    ask(cluster)
+    approve(cluster)
     cluster.run()
     assert cluster.states()["t"] == "succeeded" and len(cluster.launch_requests) == 11
 
 
-def test_why_one_was_rejected_although_it_has_items() -> None:
-    spec = document("fail_fast: false\ntasks: {t: {run: a, approve: [user:anna]}, u: {run: a, approve: [user:anna]}}")
-    cluster = waiting(spec, {"t#1": Behaviour(exit_code=1), "u#1": Behaviour(exit_code=1)})
-    ask(cluster), ask(cluster, "u")
+def test_explanation_shows_the_rejection_of_a_task_with_earlier_attempts() -> None:
+    spec = compile_spec(
+        "fail_fast: false\ntasks: {t: {run: a, approve: [user:anna]}, u: {run: a, approve: [user:anna]}}"
+    )
+    cluster = cluster_awaiting_approval(spec, {"t#1": Behaviour(exit_code=1), "u#1": Behaviour(exit_code=1)})
+    approve(cluster), approve(cluster, "u")
     cluster.run()
     cluster.send(Retry(workflow=1))
-    ask(cluster, reject=True)
-    found = explain(cluster.state, 1, "t", -1, cluster.now_ms)
-    assert (found.state, found.headline) == ("failed", "failed: rejected by anna")
-    assert ask(cluster, reject=True).state == "running" and ask(cluster).code == "conflict"
+    approve(cluster, reject=True)
+    explanation = explain(cluster.state, 1, "t", -1, cluster.now_ms)
+    assert (explanation.state, explanation.headline) == ("failed", "failed: rejected by anna")
+    assert approve(cluster, reject=True).state == "running" and approve(cluster).code == "conflict"
 
 
 @pytest.mark.parametrize(("before", "after"), [("", ", approve: [user:anna]"), (", approve: [user:anna]", "")])
-def test_a_mended_document_says_whether_it_asks(before: str, after: str) -> None:
-    cluster = waiting(document(f"tasks: {{t: {{run: a{before}}}}}"), {"t#1": Behaviour(exit_code=1)})
+def test_updated_workflow_file_determines_whether_a_retry_needs_approval(before: str, after: str) -> None:
+    cluster = cluster_awaiting_approval(
+        compile_spec(f"tasks: {{t: {{run: a{before}}}}}"), {"t#1": Behaviour(exit_code=1)}
+    )
     if before:
-        ask(cluster)
+        approve(cluster)
         cluster.run()
-    cluster.send(Retry(workflow=1, mended=document(f"tasks: {{t: {{run: a{after}}}}}")))
+    cluster.send(Retry(workflow=1, mended=compile_spec(f"tasks: {{t: {{run: a{after}}}}}")))
     assert cluster.states()["t"] == ("unapproved" if after else "open")
     if after:
-        ask(cluster)
+        approve(cluster)
     cluster.run()
     assert cluster.states()["t"] == "succeeded"
 
@@ -201,13 +210,13 @@ def test_a_mended_document_says_whether_it_asks(before: str, after: str) -> None
 # ------------------------------------------------------------------------------------------------------ simulations
 
 
-def test_a_simulation_waits_for_nobody() -> None:
-    """Neither for what is submitted, nor for what waited when it began."""
-    cluster = waiting()
-    world = World(cluster.state, lambda order, tag: simulated_task.Behaviour(10))
+def test_simulation_approves_tasks_automatically() -> None:
+    """This applies to new submissions and to tasks that were already awaiting approval."""
+    cluster = cluster_awaiting_approval()
+    world = World(cluster.state, lambda request, tag: simulated_task.Behaviour(10))
     ended: list[int] = []
     world.on(ev.WorkflowEnded, lambda at_ms, event: ended.append(event.workflow))
-    world.send(*changes_of(cluster.state, cluster.state.nodes, Change())[1], submit(ONE))
+    world.send(*changes_of(cluster.state, cluster.state.nodes, Change())[1], submit(SINGLE_TASK))
     while world.run(steps_count=100):
         pass
     assert ended == [1, 2]

@@ -1,4 +1,4 @@
-"""Attempts as the event log has them."""
+"""Tests for reconstructing attempt histories from the event log."""
 
 from __future__ import annotations
 
@@ -19,18 +19,20 @@ def with_history(cluster: Cluster, name: str, items: range = range(10)) -> list[
     return [histories.added_to(ItemPage(workflow="w.1", task=name, item=item, state="")) for item in items]
 
 
-def test_an_ended_item_has_its_attempts_with_node_times_and_cause() -> None:
+def test_ended_item_lists_attempts_with_nodes_times_and_cause() -> None:
     cluster = Cluster(nodes(1), {"a#1": Behaviour(run_ms=2_000, exit_code=3), "a#2": Behaviour(run_ms=5_000)})
     cluster.send(submit(spec(task("a", retries=1))))
     cluster.run()
     page = with_history(cluster, "a")[0]
-    told = [(each.attempt, each.state, each.ended_at_ms - each.started_at_ms, each.nodes) for each in page.attempts]
-    assert told == [(1, "failed", 2_000, ("n1",)), (2, "succeeded", 5_000, ("n1",))]
+    attempts = [
+        (entry.attempt, entry.state, entry.ended_at_ms - entry.started_at_ms, entry.nodes) for entry in page.attempts
+    ]
+    assert attempts == [(1, "failed", 2_000, ("n1",)), (2, "succeeded", 5_000, ("n1",))]
     assert page.attempts[0].cause is not None and page.attempts[0].cause.exit_code == 3
     assert page.nodes == ("n1",)
 
 
-def test_an_ended_item_keeps_what_it_reported_last() -> None:
+def test_ended_item_keeps_its_last_reported_metrics() -> None:
     cluster = Cluster(nodes(1))
     cluster.send(submit(spec(task("a"))))
     cluster.run()
@@ -42,7 +44,7 @@ def test_an_ended_item_keeps_what_it_reported_last() -> None:
     assert page.progress == page.attempts[0].progress == {"loss": 0.25}
 
 
-def test_attempts_of_other_tasks_and_items_are_left_out() -> None:
+def test_history_excludes_other_tasks_and_items() -> None:
     cluster = Cluster(nodes(1))
     cluster.send(submit(spec(task("a", foreach=(1, 2, 3)), task("b"))))
     cluster.run()
@@ -50,7 +52,7 @@ def test_attempts_of_other_tasks_and_items_are_left_out() -> None:
     assert [(page.item, len(page.attempts)) for page in pages] == [(1, 1)]
 
 
-def test_an_item_knows_its_values() -> None:
+def test_item_page_includes_matrix_and_foreach_values() -> None:
     cluster = Cluster(nodes(1))
     cluster.send(submit(spec(task("a", foreach=("x", "y"), matrix={"lr": (0.1, 0.2)}))))
     values = [page.values for page in item_pages(cluster.state, 1, "a")]

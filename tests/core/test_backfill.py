@@ -1,6 +1,6 @@
-"""Reservations: for whom room is kept, since when, and who need not wait for it any more.
+"""Tests for backfill: which gangs get reservations, and when the gangs that they block are admitted.
 
-Each step of a toy cluster is held against L2: when no cycle is due, a cycle would do nothing.
+The test cluster checks invariant L2 after every step: if no scheduling cycle is due, running one would change nothing.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from ffd.testing.cluster import Behaviour, Cluster
 
 
 def admitted(cluster: Cluster) -> list[int]:
-    """Workflows whose gangs were admitted, in order."""
+    """Return the workflow ID of each admitted gang, in admission order."""
     return [event.attempt.workflow for event in cluster.of(ev.ItemAdmitted)]
 
 
-def test_who_was_kept_back_goes_when_another_reservation_takes_the_only_one() -> None:
-    """A gang of A's has it, and one more A would delay that; then a more urgent gang of B's comes."""
+def test_blocked_gang_is_admitted_when_the_only_reservation_moves() -> None:
+    """A reservation for model A blocks a smaller gang until a higher-priority gang on model B takes the reservation."""
     inventory = (Node("a", gpu_type="A", gpu_count=4), Node("b", gpu_type="B", gpu_count=4))
     cluster = Cluster(inventory, policy=Policy(project_reservations_count=1, overtakes_count=0, preempt="off"))
     for model, count in (("A", 1), ("B", 1), ("A", 4), ("A", 2)):
@@ -31,9 +31,11 @@ def test_who_was_kept_back_goes_when_another_reservation_takes_the_only_one() ->
     assert admitted(cluster) == [1, 2, 4]
 
 
-def test_who_was_kept_back_goes_when_an_admission_changed_the_order() -> None:
-    """`less` comes first with a gang that must wait, and with a small one. When that is admitted `more` comes before
-    the waiting one, so it need not keep its room free."""
+def test_blocked_gang_is_admitted_when_an_admission_changes_the_queue_order() -> None:
+    """Project `less` is first in the queue, with a large gang that must wait and a small gang that fits.
+
+    Admitting the small gang moves project `more` to the front, so the large gang's reservation no longer blocks `more`.
+    """
     cluster = Cluster(nodes(1, gpu_count=8), policy=Policy(overtakes_count=0, preempt="off"))
     for project, count in (("more", 3), ("less", 2)):
         cluster.send(submit(spec(task("t", resources=gpus(count))), project=project))
@@ -42,22 +44,22 @@ def test_who_was_kept_back_goes_when_an_admission_changed_the_order() -> None:
     assert admitted(cluster) == [1, 2, 4, 5]
 
 
-def test_a_gang_that_is_hopeless_beside_one_place_may_have_a_reservation_beside_another() -> None:
-    """It follows `lead`, which runs in a rack that could never hold it, and fails there."""
+def test_colocated_gang_gets_a_reservation_once_it_becomes_feasible() -> None:
+    """The gang must share a rack with `lead`, which first runs and fails in a rack that is too small for the gang."""
     inventory = (*rack("red", ["a"], gpu_count=1), *rack("blue", ["b1", "b2"], gpu_count=4))
-    lasting = {"long": Behaviour(run_ms=60_000), "lead": Behaviour(exit_code=1)}
-    cluster = Cluster(inventory, lasting, policy=Policy(preempt="off"))
+    script = {"long": Behaviour(run_ms=60_000), "lead": Behaviour(exit_code=1)}
+    cluster = Cluster(inventory, script, policy=Policy(preempt="off"))
     gang = Gang(replicas=2, topology="same-rack", topology_with=("lead",))
     lead, near = task("lead", resources=gpus(1), retries=1), task("near", resources=gpus(4), gang=gang)
     cluster.send(submit(spec(task("long", resources=gpus(4)))), submit(spec(lead, near)))
     cluster.send(submit(spec(task("never", resources=gpus(4), replicas=3))))
-    assert starts(cluster) == []
+    assert reserved_start_times(cluster) == []
     cluster.run(1_500)
-    assert starts(cluster) == [FOREVER_MS]
+    assert reserved_start_times(cluster) == [FOREVER_MS]
 
 
-def test_a_start_that_nobody_knew_is_known_when_what_it_waits_for_is_stopped() -> None:
-    """Then whoever would delay it must wait."""
+def test_reservation_gets_a_start_time_when_the_blocking_task_is_stopped() -> None:
+    """Once the start time is known, gangs that would delay it must wait."""
     cluster = Cluster(
         nodes(1, gpu_count=4),
         {"a": Behaviour(run_ms=60_000, stop_ms=5_000)},
@@ -65,15 +67,17 @@ def test_a_start_that_nobody_knew_is_known_when_what_it_waits_for_is_stopped() -
     )
     for count in (3, 4, 2):
         cluster.send(submit(spec(task("a", resources=gpus(count)))))
-    assert starts(cluster) == [FOREVER_MS]
+    assert reserved_start_times(cluster) == [FOREVER_MS]
     cluster.run(1_000)
     cluster.send(Cancel(workflow=1))
-    assert starts(cluster) == [11_000]
+    assert reserved_start_times(cluster) == [11_000]
 
 
-def test_a_gang_keeps_its_nodes_when_what_runs_there_takes_longer_than_expected() -> None:
-    """Jobs take 10 s as a rule, and one of these an hour. Some that are thought to be short go ahead of the gang; then
-    nobody does, however often its start is postponed."""
+def test_a_gang_keeps_its_nodes_when_running_tasks_exceed_their_estimates() -> None:
+    """Jobs are estimated at 10 s, but one takes an hour.
+
+    A few short tasks overtake the gang. After that none can, however often the gang's start is postponed.
+    """
     cluster = Cluster(
         nodes(2, gpu_count=2),
         {"job[0]": Behaviour(run_ms=3_600_000), "job[2]": Behaviour(run_ms=900_000), "job": Behaviour(run_ms=10_000)},
@@ -85,12 +89,12 @@ def test_a_gang_keeps_its_nodes_when_what_runs_there_takes_longer_than_expected(
     for _ in range(40):
         cluster.send(submit(spec(task("short", resources=gpus(1)), name="short")))
         cluster.run(30_000)
-    begun = [event.attempt.task for event in cluster.of(ev.ItemAdmitted)]
-    assert begun.index("gang") <= 4 + 3, begun
+    started = [event.attempt.task for event in cluster.of(ev.ItemAdmitted)]
+    assert started.index("gang") <= 4 + 3, started
 
 
-def test_who_was_kept_back_goes_when_an_elastic_gang_waits_for_less() -> None:
-    """It waits for all 8 GPUs, and after a second for 4 of them: one more may be taken by somebody else."""
+def test_blocked_gang_is_admitted_when_an_elastic_reservation_shrinks() -> None:
+    """The elastic gang reserves all 8 GPUs, but only 4 after one second, which lets the small task start."""
     policy = Policy(overtakes_count=0, preempt="off")
     cluster = Cluster(nodes(1, gpu_count=8), {"long": Behaviour(run_ms=60_000)}, policy=policy)
     cluster.send(submit(spec(task("long", resources=gpus(5)))))
@@ -101,6 +105,6 @@ def test_who_was_kept_back_goes_when_an_elastic_gang_waits_for_less() -> None:
     assert admitted(cluster) == [1, 3]
 
 
-def starts(cluster: Cluster) -> list[int]:
-    """When gangs with a reservation start."""
-    return [found.start_at_ms for found in cluster.state.reservations.values()]
+def reserved_start_times(cluster: Cluster) -> list[int]:
+    """Return the start time of each reservation."""
+    return [reservation.start_at_ms for reservation in cluster.state.reservations.values()]

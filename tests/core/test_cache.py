@@ -1,4 +1,4 @@
-"""`cache`: what counts as the same, when it is looked up, and how long results are known."""
+"""Tests for `cache`: the contents of the cache key, lookups, expiry and eviction."""
 
 from __future__ import annotations
 
@@ -19,43 +19,43 @@ from ffd.testing.builders import from_yaml, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster
 
 
-def gives(value: Any) -> Callable[[AttemptId, int], Behaviour]:
-    """All that runs has this output."""
+def script_with_output(value: Any) -> Callable[[AttemptId, int], Behaviour]:
+    """Return a script in which every attempt sets output `x` to `value`."""
     return lambda attempt, rank: Behaviour(outputs={"x": value})
 
 
-GIVES = gives(1)
+SCRIPT = script_with_output(1)
 
 
 def run(cluster: Cluster, document: Spec, params: dict[str, Any] | None = None, **fields: Any) -> list[str]:
-    """Submit, go on to the end; the items that did run."""
+    """Submit a workflow, run it to completion, and return the items that were executed."""
     before = len(cluster.event_log)
     cluster.send(submit(document, params, **fields))
     cluster.run()
-    return ran(cluster, before)
+    return executed_items(cluster, before)
 
 
-def ran(cluster: Cluster, before: int = 0) -> list[str]:
+def executed_items(cluster: Cluster, before: int = 0) -> list[str]:
     admitted = [event.attempt for _, event in cluster.event_log[before:] if isinstance(event, ev.ItemAdmitted)]
     return [f"{attempt.task}{attempt.item or ''}" for attempt in admitted]
 
 
 def task(fields: str, before: str = "") -> Spec:
-    """Of one task `t` with `cache`."""
+    """Build a spec with a single cached task, `t`."""
     return from_yaml(f"{before}\ntasks:\n  t: {{cache: true, {fields}}}\n")
 
 
-# ------------------------------------------------------------------------------------------------ what is the same
+# ------------------------------------------------------------------------------------------------------ cache keys
 
-SAME = {  # what may change
+SAME_KEY = {  # Changes that keep the cache key.
     "resources": ("run: a", "run: a, resources: {cpus: 1}"),
     "retry": ("run: a", "run: a, retry: 3, timeout: 1h"),
     "grace": ("run: a, checkpoint: true", "run: a, checkpoint: {grace: 1s}"),
     "order of variables": ("run: a, env: {A: b, C: d}", "run: a, env: {C: d, A: b}"),
-    "items that join": ('run: "a ${{ item }}", foreach: [x]', 'run: "a ${{ item }}", foreach: [x]'),
+    "same item": ('run: "a ${{ item }}", foreach: [x]', 'run: "a ${{ item }}", foreach: [x]'),
     "failure": ("run: a", "run: a, allow_failure: true"),
 }
-OTHER = {  # what leads to another result
+DIFFERENT_KEY = {  # Changes that produce a different cache key.
     "script": ("run: a", "run: b"),
     "environment": ("run: a, env: {A: b}", "run: a, env: {A: c}"),
     "argument": ("command: [a, b]", "command: [a, c]"),
@@ -67,64 +67,74 @@ OTHER = {  # what leads to another result
     "secret": ("run: a, secrets: {K: a}", "run: a, secrets: {K: b}"),
     "directory": ("run: a, workdir: /a", "run: a, workdir: /b"),
     "checkpoint": ("run: a, checkpoint: {path: /a}", "run: a, checkpoint: {path: /b}"),
-    "value of an item": ('run: "a ${{ item }}", foreach: [x]', 'run: "a ${{ item }}", foreach: [y]'),
-    "value of an item that the script reads itself": ("run: a, foreach: [x]", "run: a, foreach: [y]"),
-    "place of an item": ('run: "a ${{ item }} $FFD_ITEM", foreach: [x]', 'run: "a ${{ item }}", foreach: [x]'),
+    "item value": ('run: "a ${{ item }}", foreach: [x]', 'run: "a ${{ item }}", foreach: [y]'),
+    "item value without an expression": ("run: a, foreach: [x]", "run: a, foreach: [y]"),
+    "item index": ('run: "a ${{ item }} $FFD_ITEM", foreach: [x]', 'run: "a ${{ item }}", foreach: [x]'),
 }
 
 
-@pytest.mark.parametrize("what", SAME)
-def test_how_it_runs_may_change(what: str) -> None:
-    first, second = SAME[what]
-    cluster = Cluster(nodes(), GIVES)
+@pytest.mark.parametrize("case", SAME_KEY)
+def test_execution_settings_do_not_affect_the_cache_key(case: str) -> None:
+    first, second = SAME_KEY[case]
+    cluster = Cluster(nodes(), SCRIPT)
     assert run(cluster, task(first)) and not run(cluster, task(second))
 
 
-@pytest.mark.parametrize("what", OTHER)
-def test_what_it_does_counts(what: str) -> None:
-    first, second = OTHER[what]
-    cluster = Cluster(nodes(3), GIVES)
+@pytest.mark.parametrize("case", DIFFERENT_KEY)
+def test_task_definition_affects_the_cache_key(case: str) -> None:
+    first, second = DIFFERENT_KEY[case]
+    cluster = Cluster(nodes(3), SCRIPT)
     assert run(cluster, task(first)) and run(cluster, task(second))
-    assert not run(cluster, task(first)), "both are known"
+    assert not run(cluster, task(first)), "both results are cached"
 
 
-def test_each_field_of_a_task_is_compared_or_left_out_on_purpose() -> None:
-    """A new field belongs into `deed.DOES`, into its texts, or here."""
-    texts = {"argv", "with_", "env", "files", "file_names", "workdir", "bindings", "checkpoint"}
-    beside = {"gang", "needs", "foreach", "matrix", "cache"}  # in part, or by what follows from them
-    how = {"when", "resources", "max_parallel", "retry", "timeouts", "line", "allow_failure", "template", "approve"}
-    assert set(Task.__struct_fields__) == {*HASHED_FIELDS, *texts, *beside, *how}
+def test_every_task_field_is_hashed_or_explicitly_excluded() -> None:
+    """Add each new field to `HASHED_FIELDS` or to one of the sets below."""
+    rendered = {"argv", "with_", "env", "files", "file_names", "workdir", "bindings", "checkpoint"}
+    indirect = {"gang", "needs", "foreach", "matrix", "cache"}  # Hashed in part, or through derived values.
+    excluded = {
+        "when",
+        "resources",
+        "max_parallel",
+        "retry",
+        "timeouts",
+        "line",
+        "allow_failure",
+        "template",
+        "approve",
+    }
+    assert set(Task.__struct_fields__) == {*HASHED_FIELDS, *rendered, *indirect, *excluded}
 
 
-def test_items_that_move_keep_their_results() -> None:
-    cluster = Cluster(nodes(), GIVES)
+def test_items_keep_cached_results_when_their_index_changes() -> None:
+    cluster = Cluster(nodes(), SCRIPT)
     document = task('run: "a ${{ item }}", foreach: "${{ params.of }}"', "params: {of: [b, c]}")
     assert run(cluster, document) == ["t", "t1"]
     assert run(cluster, document, {"of": ["a", "b", "c"]}) == ["t"]
 
 
-def test_only_the_same_project_and_directory() -> None:
-    cluster = Cluster(nodes(), GIVES)
+def test_cache_is_scoped_to_project_and_directory() -> None:
+    cluster = Cluster(nodes(), SCRIPT)
     assert run(cluster, task("run: a"), base_dir="/a")
     assert run(cluster, task("run: a"), base_dir="/b") and run(cluster, task("run: a"), base_dir="/a", project="other")
     assert not run(cluster, task("run: a"), base_dir="/a")
 
 
-def test_files_count_by_what_they_hold_and_without_that_it_runs() -> None:
-    cluster = Cluster(nodes(), GIVES)
+def test_files_are_keyed_by_digest_and_a_missing_digest_is_a_miss() -> None:
+    cluster = Cluster(nodes(), SCRIPT)
     document = from_yaml("tasks: {t: {run: python train.py, cache: {files: [train.py]}}}")
     assert run(cluster, document, file_digests={"train.py": "1"}) and run(cluster, document)
     assert not run(cluster, document, file_digests={"train.py": "1"})
     assert run(cluster, document, file_digests={"train.py": "2"}) and run(cluster, document)
 
 
-def test_a_key_stands_for_the_rest_in_workflows_of_one_name() -> None:
+def test_explicit_key_replaces_the_definition_within_one_workflow_name() -> None:
     def named(name: str, script: str) -> Spec:
         return from_yaml(
             f"name: {name}\nparams: {{v: 1}}\ntasks: {{t: {{run: {script}, cache: {{key: ['${{{{ params.v }}}}']}}}}}}"
         )
 
-    cluster = Cluster(nodes(), GIVES)
+    cluster = Cluster(nodes(), SCRIPT)
     assert run(cluster, named("one", "a")) and not run(cluster, named("one", "b"))
     assert run(cluster, named("one", "b"), {"v": 2}) and run(cluster, named("two", "a"))
 
@@ -137,55 +147,55 @@ tasks:
 
 
 @pytest.mark.parametrize(
-    ("first", "kind", "use", "again"),
+    ("first", "kind", "use", "rerun"),
     [
-        (", cache: true", "int", "", []),  # it has the same result before it
-        ("", "int", "", ["a", "b"]),  # `a` runs each time, and who knows what it left for `b`
-        ("", "int", "${{ tasks.a.outputs.x }}", ["a"]),  # all that it has of `a` is a value
-        ("", "uri", "${{ tasks.a.outputs.x }}", ["a", "b"]),  # the same place may hold something else
-        (", cache: {ttl: 1ms}", "int", "${{ tasks.a.outputs.x }}", ["a", "b"]),  # another result
+        (", cache: true", "int", "", []),  # The upstream result is also a cache hit.
+        ("", "int", "", ["a", "b"]),  # `a` runs every time and may have side effects that `b` relies on.
+        ("", "int", "${{ tasks.a.outputs.x }}", ["a"]),  # `b` uses only an output value of `a`.
+        ("", "uri", "${{ tasks.a.outputs.x }}", ["a", "b"]),  # The content at the URI may have changed.
+        (", cache: {ttl: 1ms}", "int", "${{ tasks.a.outputs.x }}", ["a", "b"]),  # The upstream result expired.
     ],
 )
-def test_what_it_needs_counts(first: str, kind: str, use: str, again: list[str]) -> None:
-    cluster = Cluster(nodes(), gives("1" if kind == "uri" else 1))
+def test_dependencies_affect_the_cache_key(first: str, kind: str, use: str, rerun: list[str]) -> None:
+    cluster = Cluster(nodes(), script_with_output("1" if kind == "uri" else 1))
     document = from_yaml(NEEDS.replace("FIRST", first).replace("KIND", kind).replace("USE", use))
     assert run(cluster, document) == ["a", "b"]
-    assert run(cluster, document) == again
+    assert run(cluster, document) == rerun
 
 
-def test_what_a_task_leaves_in_the_directory_of_its_workflow_is_there_for_no_other() -> None:
-    cluster = Cluster(nodes(), GIVES)
+def test_task_that_uses_the_run_directory_is_not_reused_by_other_workflows() -> None:
+    cluster = Cluster(nodes(), SCRIPT)
     document = task("run: a > $FFD_RUN_DIR/a")
     assert run(cluster, document) and run(cluster, document)
 
 
-def test_all_that_a_program_may_have_asked_for_counts() -> None:
-    """`ffd.params()` and `ffd.get_input()` stand in no document."""
-    cluster = Cluster(nodes(), GIVES)
+def test_reading_inputs_through_the_sdk_adds_them_to_the_cache_key() -> None:
+    """Calls to `ffd.params()` and `ffd.get_input()` are not visible in the workflow file."""
+    cluster = Cluster(nodes(), SCRIPT)
     document = task("run: a", "params: {lr: 1, other: x}")
     cluster.send(submit(document))
     cluster.send(InputsRead(AttemptId(1, "t", 0, 1)))
     cluster.run()
     assert not run(cluster, document) and run(cluster, document, {"lr": 2})
-    assert not run(cluster, document, {"lr": 3}), "the last program did not ask"
+    assert not run(cluster, document, {"lr": 3}), "the previous run did not read its inputs"
 
 
-# -------------------------------------------------------------------------------------------------------- when, where
+# ------------------------------------------------------------------------------------------------------------ lookups
 
 
-def test_it_takes_no_room_and_waits_for_nobody() -> None:
-    """Where nothing fits, behind a `max_parallel`, and in a workflow that is suspended meanwhile."""
+def test_cache_hit_needs_no_capacity() -> None:
+    """Cache hits complete even when the cluster is full, and are not limited by `max_parallel`."""
     document = task('run: "a ${{ item }}", foreach: [1, 2, 3], max_parallel: 1, resources: {gpus: 1}')
-    cluster = Cluster((Node("n1", gpu_count=1, slot_count=9),), GIVES)
+    cluster = Cluster((Node("n1", gpu_count=1, slot_count=9),), SCRIPT)
     assert len(run(cluster, document)) == 3
     cluster.send(submit(task("run: b, resources: {gpus: 1}")), submit(document))
-    assert cluster.final_states[3]["t"] == "succeeded", "at once, while the other holds the GPU"
+    assert cluster.final_states[3]["t"] == "succeeded", "the cache hit does not wait for the GPU"
 
 
-def test_in_portions_and_over_restarts() -> None:
-    """Items of which a result may be known are nowhere else until that is looked up."""
+def test_batched_lookups_survive_restarts() -> None:
+    """An item is not queued until its cache lookup has finished."""
     document = task('run: "a ${{ item }}", foreach: "${{ range(params.n) }}", max_parallel: 2', "params: {n: 9}")
-    cluster = Cluster(nodes(), GIVES, limits=Limits(portion_count=4))
+    cluster = Cluster(nodes(), SCRIPT, limits=Limits(portion_count=4))
     assert len(run(cluster, document)) == 9
     before = len(cluster.event_log)
     cluster.send(submit(document, {"n": 30}))
@@ -194,20 +204,20 @@ def test_in_portions_and_over_restarts() -> None:
     cluster.restart()
     cluster.send(Resume(workflow=2))
     cluster.run()
-    assert sorted(ran(cluster, before)) == sorted(f"t{number}" for number in range(9, 30))
+    assert sorted(executed_items(cluster, before)) == sorted(f"t{number}" for number in range(9, 30))
     assert cluster.states(2)["t"] == "succeeded"
 
 
-def test_cancelled_before_it_was_looked_up() -> None:
+def test_workflow_can_be_cancelled_before_its_cache_lookups() -> None:
     document = task('run: "a ${{ item }}", foreach: "${{ range(20) }}"')
-    cluster = Cluster(nodes(), GIVES, limits=Limits(portion_count=4))
+    cluster = Cluster(nodes(), SCRIPT, limits=Limits(portion_count=4))
     run(cluster, document)
     cluster.send(submit(document), Cancel(workflow=2))
     cluster.run()
     assert cluster.states(2)[""] == "cancelled"
 
 
-def test_a_retry_keeps_what_it_has_and_looks_the_rest_up() -> None:
+def test_retry_keeps_succeeded_tasks_and_looks_up_the_rest() -> None:
     document = from_yaml("""
 defaults: {cache: true}
 tasks:
@@ -221,30 +231,30 @@ tasks:
     before = len(cluster.event_log)
     cluster.send(Retry(workflow=2))
     cluster.run()
-    assert ran(cluster, before) == ["b", "c"]
+    assert executed_items(cluster, before) == ["b", "c"]
     before = len(cluster.event_log)
     cluster.send(Retry(workflow=1))
     cluster.run()
-    assert ran(cluster, before) == [], "the second workflow made all that was missing"
+    assert executed_items(cluster, before) == [], "the second workflow cached the missing results"
 
 
-# ---------------------------------------------------------------------------------------------------------- how long
+# ----------------------------------------------------------------------------------------------- expiry and eviction
 
 
-def test_a_result_is_too_old_after_its_time() -> None:
-    cluster = Cluster(nodes(), GIVES)
+def test_cached_result_expires_after_its_ttl() -> None:
+    cluster = Cluster(nodes(), SCRIPT)
     document = from_yaml("tasks: {t: {run: a, cache: {ttl: 1h}}}")
     assert run(cluster, document)
     cluster.now_ms += 3_500_000
     assert not run(cluster, document)
     cluster.now_ms += 3_500_000
-    assert run(cluster, document), "its age counts from when it was made, not from when it was used"
+    assert run(cluster, document), "a cache hit does not extend the TTL"
     assert not run(cluster, document)
 
 
 @pytest.mark.parametrize("limits", [Limits(results_count=2), Limits(results_bytes=700)])
-def test_the_oldest_make_room(limits: Limits) -> None:
-    cluster = Cluster(nodes(), gives("y" * 200), limits=limits)
+def test_oldest_results_are_evicted_first(limits: Limits) -> None:
+    cluster = Cluster(nodes(), script_with_output("y" * 200), limits=limits)
     for name in "abc":
         assert run(cluster, task(f"run: {name}"))
     assert not run(cluster, task("run: c")) and not run(cluster, task("run: b"))
@@ -253,8 +263,8 @@ def test_the_oldest_make_room(limits: Limits) -> None:
     assert cluster.ledger.compare(cluster.state) == []
 
 
-def test_a_result_that_is_larger_than_all_room_is_not_kept() -> None:
-    cluster = Cluster(nodes(), gives("y" * 500), limits=Limits(results_bytes=300))
+def test_result_larger_than_the_cache_is_not_stored() -> None:
+    cluster = Cluster(nodes(), script_with_output("y" * 500), limits=Limits(results_bytes=300))
     assert run(cluster, task("run: a, outputs: {x: string}")) and run(cluster, task("run: a, outputs: {x: string}"))
     assert not len(cluster.state.result_cache)
 
@@ -264,23 +274,23 @@ def test_a_result_that_is_larger_than_all_room_is_not_kept() -> None:
     [
         ({}, False),
         ({"/other": ""}, False),
-        ({"/m": "0"}, False),  # long before this result
+        ({"/m": "0"}, False),  # The change concerns only much older results.
         ({"/m": ""}, True),
         ({"/m": "99999999999999"}, True),
-        ({"/": "1"}, False),  # too many of older results to be named
+        ({"/": "1"}, False),  # "/" is used when older results have too many artifacts to list.
         ({"/": "99999999999999"}, True),
         ({"/": ""}, True),
     ],
 )
-def test_a_result_whose_artifact_is_gone_or_changed_is_none(changed: dict[str, str], runs: bool) -> None:
-    cluster = Cluster(nodes(), gives({"uri": "/m", "size": 1, "sha256": "0"}))
+def test_deleted_or_modified_artifact_invalidates_the_cached_result(changed: dict[str, str], runs: bool) -> None:
+    cluster = Cluster(nodes(), script_with_output({"uri": "/m", "size": 1, "sha256": "0"}))
     document = task("run: a, artifacts: {x: {path: /m}}")
     assert run(cluster, document)
     assert bool(run(cluster, document, file_digests=changed)) == runs
 
 
 @pytest.mark.parametrize("value", [{"uri": "s3://b/x", "size": 1}, {"uri": ["s3://b/x"], "size": 1}])
-def test_an_output_that_looks_like_an_artifact_cannot_be_lost(value: Any) -> None:
+def test_json_output_that_resembles_an_artifact_does_not_invalidate_the_result(value: Any) -> None:
     outputs = {"x": value, "m": {"uri": "/m", "size": 1, "sha256": "0"}}
     cluster = Cluster(nodes(), lambda attempt, rank: Behaviour(outputs=outputs))
     document = task("run: a, outputs: {x: json}, artifacts: {m: {path: /m}}")
@@ -288,21 +298,21 @@ def test_an_output_that_looks_like_an_artifact_cannot_be_lost(value: Any) -> Non
     assert not run(cluster, document, file_digests={"s3://b/x": ""})
 
 
-def test_who_reads_where_an_artifact_is_needs_the_same_result() -> None:
-    cluster = Cluster(nodes(), gives({"uri": "/m", "size": 1, "sha256": "0"}))
+def test_reading_an_artifact_uri_ties_the_cache_key_to_the_upstream_result() -> None:
+    cluster = Cluster(nodes(), script_with_output({"uri": "/m", "size": 1, "sha256": "0"}))
     needs = """
 tasks:
   a: {run: a, artifacts: {x: {path: /m}}}
   b: {run: "b ${{ tasks.a.artifacts.x.uri }}", cache: CACHE}
 """
-    for cache, again in (("true", ["a", "b"]), ("{key: ['${{ tasks.a.artifacts.x.sha256 }}']}", ["a"])):
+    for cache, rerun in (("true", ["a", "b"]), ("{key: ['${{ tasks.a.artifacts.x.sha256 }}']}", ["a"])):
         document = from_yaml(needs.replace("CACHE", cache))
         assert run(cluster, document) == ["a", "b"]
-        assert run(cluster, document) == again
+        assert run(cluster, document) == rerun
 
 
-def test_nothing_is_noted_of_tasks_without_it() -> None:
-    cluster = Cluster(nodes(), GIVES)
+def test_results_of_uncached_tasks_are_not_stored() -> None:
+    cluster = Cluster(nodes(), SCRIPT)
     run(cluster, msgspec.structs.replace(task("run: a"), tasks=(Task("t", "run", script="a"),)))
     assert not [event for _, event in cluster.event_log if isinstance(event, ev.ResultKept)]
     assert Cache() == Cache(key=(), files=(), ttl_ms=0)

@@ -1,4 +1,4 @@
-"""The books of free space: exact after any takes and gives, and without a trace of what was only tried."""
+"""Tests that the capacity index stays exact through allocations and releases, and that trials are rolled back."""
 
 from __future__ import annotations
 
@@ -16,149 +16,159 @@ from ffd.core.scheduler.placement import find_places
 from ffd.core.spec import Gang, Resources
 from ffd.testing.builders import gpus, nodes
 
-Held = list[tuple[tuple[Place, ...], Resources]]
+Allocations = list[tuple[tuple[Place, ...], Resources]]
 property_test = settings(max_examples=100, deadline=None, derandomize=True, print_blob=True, phases=PHASES)
 
 
-def told(space: ClusterCapacity) -> Any:
-    """All that can be asked of the books."""
-    return [one.snapshot() for one in space.order], space.version, dict(space.closed)
+def snapshot(capacity: ClusterCapacity) -> Any:
+    """Return all observable state of the capacity index."""
+    return [node.snapshot() for node in capacity.order], capacity.version, dict(capacity.closed)
 
 
-def busy(draw: Any, space: ClusterCapacity, held: Held, depth: int = 0) -> None:
-    """Random takes, gives, closings, openings, and trials of the same."""
+def apply_random_changes(draw: Any, capacity: ClusterCapacity, allocations: Allocations, depth: int = 0) -> None:
+    """Allocate, release, close and open at random, including inside nested trials."""
     for _ in range(draw(st.integers(0, 5))):
-        what = draw(st.sampled_from(("take", "take", "give", "close", "open", "trial")))
-        if what == "take":
-            ask, gang = draw(requests()), draw(gangs())
-            places = find_places(space, ask, gang, gang.replicas)
+        action = draw(st.sampled_from(("take", "take", "give", "close", "open", "trial")))
+        if action == "take":
+            resources, gang = draw(requests()), draw(gangs())
+            places = find_places(capacity, resources, gang, gang.replicas)
             if places is not None:
-                space.take(places, ask)
-                held.append((places, ask))
-        elif what == "give" and held:
-            space.give(*held.pop(draw(st.integers(0, len(held) - 1))))
-        elif what == "close":
-            space.close(draw(st.sampled_from(("n0", "n1", "elsewhere"))), "test")
-        elif what == "open":
-            space.open(draw(st.sampled_from(("n0", "n1"))))
-        elif what == "trial" and depth < 2:
-            before = told(space)
-            with space.trial():
-                busy(draw, space, list(held), depth + 1)
-            assert told(space) == before
+                capacity.take(places, resources)
+                allocations.append((places, resources))
+        elif action == "give" and allocations:
+            capacity.give(*allocations.pop(draw(st.integers(0, len(allocations) - 1))))
+        elif action == "close":
+            capacity.close(draw(st.sampled_from(("n0", "n1", "elsewhere"))), "test")
+        elif action == "open":
+            capacity.open(draw(st.sampled_from(("n0", "n1"))))
+        elif action == "trial" and depth < 2:
+            before = snapshot(capacity)
+            with capacity.trial():
+                apply_random_changes(draw, capacity, list(allocations), depth + 1)
+            assert snapshot(capacity) == before
 
 
 @property_test
-@given(there=clusters(), data=st.data())
-def test_the_books_equal_their_recomputation_and_trials_leave_no_trace(
-    there: tuple[Node, ...], data: st.DataObject
-) -> None:
-    space, held = ClusterCapacity(), Held()
-    space.replace(there)
-    busy(data.draw, space, held)
+@given(inventory=clusters(), data=st.data())
+def test_index_matches_a_rebuild_and_trials_roll_back(inventory: tuple[Node, ...], data: st.DataObject) -> None:
+    capacity, allocations = ClusterCapacity(), Allocations()
+    capacity.replace(inventory)
+    apply_random_changes(data.draw, capacity, allocations)
     fresh = ClusterCapacity()
-    fresh.closed = dict(space.closed)
-    fresh.replace(there)
-    for places, ask in held:
-        fresh.take(places, ask)
-    assert [one.snapshot() for one in space.order] == [one.snapshot() for one in fresh.order]
-    for one in space.order:
-        assert one.gpus == [k for k, free in enumerate(one.gpu_millis) if free == 1000]
-        assert one.whole_count == len(one.gpus) and min(one.gpu_millis, default=0) >= 0 and one.slots >= 0
-    for ask in (gpus(1), Resources(gpu_count=1, gpu_millis=300), Resources()):
+    fresh.closed = dict(capacity.closed)
+    fresh.replace(inventory)
+    for places, resources in allocations:
+        fresh.take(places, resources)
+    assert [node.snapshot() for node in capacity.order] == [node.snapshot() for node in fresh.order]
+    for node in capacity.order:
+        assert node.gpus == [k for k, free in enumerate(node.gpu_millis) if free == 1000]
+        assert node.whole_count == len(node.gpus) and min(node.gpu_millis, default=0) >= 0 and node.slots >= 0
+    for resources in (gpus(1), Resources(gpu_count=1, gpu_millis=300), Resources()):
         gang = Gang(replicas=2)
-        assert find_places(space, ask, gang, 2) == find_places(fresh, ask, gang, 2), "a trace of what was tried"
+        assert find_places(capacity, resources, gang, 2) == find_places(fresh, resources, gang, 2), (
+            "a trial was not rolled back"
+        )
 
 
-def test_a_trial_is_undone_also_when_it_fails() -> None:
-    space = ClusterCapacity()
-    space.replace(nodes(2, gpu_count=2, mig={"1g": 2}))
-    before = told(space)
-    with pytest.raises(ZeroDivisionError), space.trial() as trial:
+def test_trial_rolls_back_after_an_exception() -> None:
+    capacity = ClusterCapacity()
+    capacity.replace(nodes(2, gpu_count=2, mig={"1g": 2}))
+    before = snapshot(capacity)
+    with pytest.raises(ZeroDivisionError), capacity.trial() as trial:
         trial.take((Place("n1", (0,), 400), Place("n2", mig=(1,))), Resources(mig_profile="1g"))
         trial.close("n2", "what if")
         trial.give((Place("n1", (0,), 100),), Resources())
         _ = 1 / 0
-    assert told(space) == before
+    assert snapshot(capacity) == before
 
 
-def test_changes_are_told_to_those_who_follow_as_long_as_they_are_remembered() -> None:
-    space = ClusterCapacity()
-    space.replace(nodes(2))
-    start = space.change_count
-    space.take((Place("n2"),), Resources())
-    assert space.changed_since(start) == [1] and space.changed_since(space.change_count) == []
+def test_changed_since_lists_changes_until_the_history_is_truncated() -> None:
+    capacity = ClusterCapacity()
+    capacity.replace(nodes(2))
+    start = capacity.change_count
+    capacity.take((Place("n2"),), Resources())
+    assert capacity.changed_since(start) == [1] and capacity.changed_since(capacity.change_count) == []
     for _ in range(5_000):
-        space.take((Place("n1"),), Resources())
-    assert space.changed_since(start) is None
-    space.replace(nodes(1))
-    assert space.changed_since(space.change_count) == []
+        capacity.take((Place("n1"),), Resources())
+    assert capacity.changed_since(start) is None
+    capacity.replace(nodes(1))
+    assert capacity.changed_since(capacity.change_count) == []
 
 
 @pytest.mark.parametrize(
-    ("places", "ask", "why"),
+    ("places", "resources", "reason"),
     [
         ((Place("n1", (0,)),), gpus(1), ""),
         ((Place("n1", (0,)), Place("n1", (1,))), gpus(1), ""),
         ((Place("n1", (0,)), Place("n1", (0,))), gpus(1), "n1 has GPU 0 in use"),
         ((Place("n1", (2,)),), gpus(1), "n1 has GPU 2 in use"),
-        ((Place("n1", (0,)),), Resources(), "n1 is asked for GPUs (0,) and slices (): not what a replica gets"),
-        ((Place("n1", (0, 0)),), gpus(2), "n1 is asked for GPUs (0, 0) and slices (): not what a replica gets"),
-        ((Place("n1", (0,), 500),), gpus(1), "n1 is asked for 500 thousandths of a GPU where a replica gets 1000"),
+        (
+            (Place("n1", (0,)),),
+            Resources(),
+            "n1 cannot assign GPUs (0,) and slices (): the counts do not match the request",
+        ),
+        (
+            (Place("n1", (0, 0)),),
+            gpus(2),
+            "n1 cannot assign GPUs (0, 0) and slices (): the counts do not match the request",
+        ),
+        ((Place("n1", (0,), 500),), gpus(1), "n1 cannot assign 500 thousandths of a GPU: the replica requests 1000"),
         ((Place("n1", (2,), 400),), Resources(gpu_count=1, gpu_millis=400), ""),
         ((Place("n1", (2,), 600),), Resources(gpu_count=1, gpu_millis=600), "n1 has GPU 2 in use"),
         ((Place("n1", mig=(1,)),), Resources(mig_profile="1g", mig_count=1), ""),
         ((Place("n1", mig=(7,)),), Resources(mig_profile="1g", mig_count=1), "n1 has slice 7 of 1g in use"),
         ((Place("n9"),), Resources(), "n9 is not in the inventory"),
-        ((Place("n2"),), Resources(), "n2 takes nothing new"),
-        ((Place("n1"),) * 2, Resources(cpu_millis=3_000), "n1 has 5000 of cpu free, 6000 are asked"),
-        ((Place("n1"),) * 9, Resources(), "n1 has 7 of slots free, 9 are asked"),
-        ((Place("n1"),), Resources(shm_bytes=9), "n1 has 8 of memory free, 9 are asked"),
+        ((Place("n2"),), Resources(), "n2 is not accepting new work"),
+        ((Place("n1"),) * 2, Resources(cpu_millis=3_000), "n1 has insufficient cpu: 5000 free, 6000 requested"),
+        ((Place("n1"),) * 9, Resources(), "n1 has insufficient slots: 7 free, 9 requested"),
+        ((Place("n1"),), Resources(shm_bytes=9), "n1 has insufficient memory: 8 free, 9 requested"),
         ((Place("n1"),), Resources(memory_bytes=5, shm_bytes=3), ""),
         ((Place("n3"),), Resources(), "n3 has the taint spot"),
         ((Place("n3"),), Resources(tolerate=("spot",), node_labels=(("disk", "fast"),)), "n3 has no label disk=fast"),
         ((Place("n3"),), Resources(tolerate=("other", "spot")), ""),
     ],
 )
-def test_what_does_not_fit_is_said(places: tuple[Place, ...], ask: Resources, why: str) -> None:
-    space = ClusterCapacity()
-    one = Node("n1", gpu_count=4, cpu_millis=5_000, memory_bytes=8, slot_count=8, mig={"1g": 3})
-    space.replace((one, Node("n2"), Node("n3", taints=("spot",))))
-    space.take((Place("n1", (2,), 500),), Resources(gpu_count=1, gpu_millis=500))
-    space.close("n2", "maintenance")
-    assert space.placement_error(places, ask) == why
+def test_placement_error_explains_why_a_placement_does_not_fit(
+    places: tuple[Place, ...], resources: Resources, reason: str
+) -> None:
+    capacity = ClusterCapacity()
+    node = Node("n1", gpu_count=4, cpu_millis=5_000, memory_bytes=8, slot_count=8, mig={"1g": 3})
+    capacity.replace((node, Node("n2"), Node("n3", taints=("spot",))))
+    capacity.take((Place("n1", (2,), 500),), Resources(gpu_count=1, gpu_millis=500))
+    capacity.close("n2", "maintenance")
+    assert capacity.placement_error(places, resources) == reason
 
 
-def test_a_closed_node_keeps_what_it_holds_and_takes_nothing_new_also_after_a_new_inventory() -> None:
-    space, compact = ClusterCapacity(), Gang(replicas=2)
-    space.replace(nodes(2, gpu_count=1))
-    space.take((Place("n1", (0,)),), gpus(1))
-    space.close("n1", "drained")
-    version = space.version
-    space.give((Place("n1", (0,)),), gpus(1))
-    assert space.version > version and find_places(space, gpus(1), compact, 2) is None
-    space.replace(nodes(2, gpu_count=1))
-    assert find_places(space, gpus(1), compact, 2) is None
-    version = space.version
-    space.open("n1")
-    assert space.version > version and find_places(space, gpus(1), compact, 2) is not None
+def test_closed_node_stays_closed_after_releases_and_inventory_updates() -> None:
+    capacity, compact = ClusterCapacity(), Gang(replicas=2)
+    capacity.replace(nodes(2, gpu_count=1))
+    capacity.take((Place("n1", (0,)),), gpus(1))
+    capacity.close("n1", "drained")
+    version = capacity.version
+    capacity.give((Place("n1", (0,)),), gpus(1))
+    assert capacity.version > version and find_places(capacity, gpus(1), compact, 2) is None
+    capacity.replace(nodes(2, gpu_count=1))
+    assert find_places(capacity, gpus(1), compact, 2) is None
+    version = capacity.version
+    capacity.open("n1")
+    assert capacity.version > version and find_places(capacity, gpus(1), compact, 2) is not None
 
 
-def test_a_node_that_came_back_smaller_gets_back_only_what_it_has() -> None:
-    space, ask = ClusterCapacity(), Resources(gpu_count=2)
-    space.replace(nodes(1, gpu_count=1, mig={"1g": 1}))
+def test_release_ignores_devices_that_the_node_no_longer_has() -> None:
+    capacity, resources = ClusterCapacity(), Resources(gpu_count=2)
+    capacity.replace(nodes(1, gpu_count=1, mig={"1g": 1}))
     places = (Place("n1", (0, 5)),)
-    space.take(places, ask)
-    assert space.nodes["n1"].gpu_millis == [0]
-    space.give(places, ask)
-    assert space.nodes["n1"].gpus == [0]
+    capacity.take(places, resources)
+    assert capacity.nodes["n1"].gpu_millis == [0]
+    capacity.give(places, resources)
+    assert capacity.nodes["n1"].gpus == [0]
     slices = Resources(mig_profile="1g", mig_count=2)
-    space.take((Place("n1", mig=(0, 4)),), slices)
-    space.give((Place("n1", mig=(0, 4)),), slices)
-    assert space.nodes["n1"].mig == {"1g": [0]}
+    capacity.take((Place("n1", mig=(0, 4)),), slices)
+    capacity.give((Place("n1", mig=(0, 4)),), slices)
+    assert capacity.nodes["n1"].mig == {"1g": [0]}
 
 
-def test_slices_that_a_node_offers_too_few_of() -> None:
-    ask = Resources(mig_profile="1g", mig_count=4)
-    assert mismatch_reason(Node("n", mig={"1g": 3}), ask) == "offers too few slices 1g"
-    assert mismatch_reason(Node("n"), ask) == "offers no MIG profiles"
+def test_mismatch_reason_reports_missing_mig_slices() -> None:
+    resources = Resources(mig_profile="1g", mig_count=4)
+    assert mismatch_reason(Node("n", mig={"1g": 3}), resources) == "offers too few slices 1g"
+    assert mismatch_reason(Node("n"), resources) == "offers no MIG profiles"

@@ -1,4 +1,4 @@
-"""Large workflows are worked off in portions: nobody waits for them, and a crash between two portions loses nothing."""
+"""Tests that large workflows are processed in batches, without blocking other workflows or losing work in a crash."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from ffd.core.step import step
 from ffd.testing.builders import nodes, spec, submit, task
 from ffd.testing.ledger import Ledger
 
-PORTION_COUNT = 5
+BATCH_SIZE = 5
 Failing = Callable[[AttemptId], bool]
-LIMITS = Limits(portion_count=PORTION_COUNT, cycle_work_count=4)
+LIMITS = Limits(portion_count=BATCH_SIZE, cycle_work_count=4)
 MANY = tuple(range(40))
 
 
 class World:
-    """A state, and a store that has what it decided."""
+    """The core state together with a store that records its decisions."""
 
     def __init__(self) -> None:
         self.state, self.ledger = State(LIMITS), Ledger(LIMITS)
@@ -40,32 +40,35 @@ class World:
         return decision.events
 
     def retry(self, *, is_loaded: bool = False) -> list[ev.AnyEvent]:
-        """`is_loaded`: as the daemon does it for large ones."""
+        """Retry workflow 1. With `is_loaded`, decode its rows first, as the daemon does for large workflows."""
         rows = self.ledger.rows_of(1)
         return self.send(Retry(workflow=1, rows=load_ended(rows, LIMITS) if is_loaded else rows))
 
     def end_all(self, failing: Failing = lambda attempt: False, *, is_crashing: bool = False) -> list[AttemptId]:
-        """Whatever starts ends, until no workflow is left. Returns what had started."""
+        """End every attempt that starts until no workflow is left, and return those attempts."""
         started = []
         while self.state.workflows:
             if is_crashing:
                 self.crash()
-            held = [attempt for attempt, _, _ in self.state.active_attempts()]
-            started += held
-            self.send(Poke(), *[ReplicaExited(one, 0, exit_code=int(failing(one))) for one in held])
+            active = [attempt for attempt, _, _ in self.state.active_attempts()]
+            started += active
+            self.send(Poke(), *[ReplicaExited(attempt, 0, exit_code=int(failing(attempt))) for attempt in active])
         return started
 
     def stored(self, name: str) -> list[Item]:
-        """Items of an ended workflow."""
+        """Return the stored items of a task in workflow 1, which must have ended."""
         return list(load_ended(self.ledger.rows_of(1), LIMITS).workflows[1].tasks[name].items)
 
     def crash(self) -> None:
         self.state = State.load(self.ledger.loadable(), LIMITS)
         self.send(Recovered(()))
 
-    def work_off(self, *, is_crashing: bool = False) -> None:
-        """Until nothing is left for later steps. A new memory makes its queue anew, so crashes come first."""
-        while any(left.retries or left.evaluations or left.finalize_from for left in self.state.deferred_work.values()):
+    def finish_deferred_work(self, *, is_crashing: bool = False) -> None:
+        """Step until no deferred work remains.
+
+        Every restart rebuilds the queue, so crashes are injected only while other kinds of deferred work remain.
+        """
+        while any(work.retries or work.evaluations or work.finalize_from for work in self.state.deferred_work.values()):
             if is_crashing:
                 self.crash()
             self.send(Poke())
@@ -73,28 +76,28 @@ class World:
             self.send(Poke())
 
 
-def ended(events: list[ev.AnyEvent], kind: type) -> int:
+def count_events(events: list[ev.AnyEvent], kind: type) -> int:
     return sum(isinstance(event, kind) for event in events)
 
 
 @pytest.mark.parametrize("is_crashing", [False, True])
-def test_a_large_workflow_is_opened_and_cancelled_in_portions(is_crashing: bool) -> None:
+def test_large_workflow_is_opened_and_cancelled_in_batches(is_crashing: bool) -> None:
     world = World()
     fans = [task(f"fan{number}", foreach=MANY) for number in range(4)]
     world.send(submit(spec(*fans, *[task(f"t{number}") for number in range(20)], task("last", "t0"))))
-    world.work_off(is_crashing=is_crashing)
+    world.finish_deferred_work(is_crashing=is_crashing)
     live = world.state.workflows[1]
-    assert [name for name, one in live.tasks.items() if one.row.state == "waiting"] == ["last"]
+    assert [name for name, entry in live.tasks.items() if entry.row.state == "waiting"] == ["last"]
     assert sum(lane.count for lane in world.state.ready_queue.lanes.values()) >= 4 * 40 + 20 - 2
 
     events = world.send(Cancel(workflow=1))
-    assert ended(events, ev.ItemEnded) <= 2 * PORTION_COUNT and ended(events, ev.AttemptStopping) == 2
-    world.work_off(is_crashing=is_crashing)
+    assert count_events(events, ev.ItemEnded) <= 2 * BATCH_SIZE and count_events(events, ev.AttemptStopping) == 2
+    world.finish_deferred_work(is_crashing=is_crashing)
     live = world.state.workflows[1]
     assert live.summary().counts == {"cancelled": 4 * 40 + 20 + 1 - 2, "stopping": 2}
 
 
-def test_a_small_workflow_beside_a_large_one_has_its_turn_in_the_next_steps() -> None:
+def test_large_workflow_does_not_block_a_small_one() -> None:
     world = World()
     world.send(submit(spec(*[task(f"t{number}") for number in range(100)])))
     world.send(submit(spec(task("small"))))
@@ -104,7 +107,7 @@ def test_a_small_workflow_beside_a_large_one_has_its_turn_in_the_next_steps() ->
     assert world.state.workflows[1].tasks["t99"].row.state == "waiting"
 
 
-def test_what_left_memory_is_freed_in_portions() -> None:
+def test_unloaded_workflow_is_freed_in_batches() -> None:
     world = World()
     many = [task(f"t{number}", when="false") for number in range(1_500)]
     world.state.limits = Limits()
@@ -114,10 +117,10 @@ def test_what_left_memory_is_freed_in_portions() -> None:
     assert not world.state.workflows and not world.state.dags
 
 
-def test_many_untouched_items_are_one_object_until_something_happens_to_one() -> None:
+def test_unmodified_items_share_one_object() -> None:
     world = World()
     world.send(submit(spec(task("fan", foreach=MANY))))
-    world.work_off()
+    world.finish_deferred_work()
     items = world.state.workflows[1].tasks["fan"].items
     assert len({id(item) for item in items}) == 3 and [item.state for item in items[:3]] == ["launching"] * 2 + [
         "ready"
@@ -125,31 +128,31 @@ def test_many_untouched_items_are_one_object_until_something_happens_to_one() ->
 
 
 @pytest.mark.parametrize("is_crashing", [False, True])
-def test_a_retry_comes_to_the_items_of_large_tasks_in_portions(is_crashing: bool) -> None:
+def test_retry_resets_items_of_large_tasks_in_batches(is_crashing: bool) -> None:
     world = World()
-    world.send(submit(spec(task("fan", foreach=MANY), task("behind", "fan"), task("small"))))
+    world.send(submit(spec(task("fan", foreach=MANY), task("downstream", "fan"), task("small"))))
     world.send(Cancel(workflow=1))
     world.end_all()
 
     events = world.retry()
     (opened,) = [event for event in events if isinstance(event, ev.WorkflowReopened)]
-    assert (opened.waiting, opened.later) == (("behind",), ("fan",))
-    assert 0 < ended(events, ev.ItemReady) <= PORTION_COUNT
+    assert (opened.waiting, opened.later) == (("downstream",), ("fan",))
+    assert 0 < count_events(events, ev.ItemReady) <= BATCH_SIZE
     assert world.state.workflows[1].tasks["fan"].counts() == {"ready": len(MANY) - 1, "launching": 1}
-    world.work_off(is_crashing=is_crashing)
+    world.finish_deferred_work(is_crashing=is_crashing)
     assert {item.state for item in world.state.workflows[1].tasks["fan"].items} == {"ready", "launching"}
     world.end_all()
     assert world.ends[1] == "succeeded"
 
 
 @pytest.mark.parametrize("is_loaded", [False, True])
-def test_of_a_large_task_only_what_had_not_succeeded_runs_again(is_loaded: bool) -> None:
-    """Items that succeeded, that failed and that were cancelled are mixed; a crash comes between any two steps."""
+def test_retry_of_a_large_task_reruns_only_unsuccessful_items(is_loaded: bool) -> None:
+    """The task has succeeded, failed and cancelled items, and the daemon crashes before every step."""
     world = World()
-    world.send(submit(spec(task("fan", foreach=MANY), task("behind", "fan"), fail_fast=False)))
+    world.send(submit(spec(task("fan", foreach=MANY), task("downstream", "fan"), fail_fast=False)))
     while world.state.workflows[1].tasks["fan"].left > 10:
-        held = [attempt for attempt, _, _ in world.state.active_attempts()]
-        world.send(Poke(), *[ReplicaExited(one, 0, exit_code=int(one.item % 3 == 0)) for one in held])
+        active = [attempt for attempt, _, _ in world.state.active_attempts()]
+        world.send(Poke(), *[ReplicaExited(attempt, 0, exit_code=int(attempt.item % 3 == 0)) for attempt in active])
     world.send(Cancel(workflow=1))
     world.end_all()
 
@@ -157,94 +160,96 @@ def test_of_a_large_task_only_what_had_not_succeeded_runs_again(is_loaded: bool)
     assert {item.state for item in before} == {"succeeded", "failed", "cancelled"}
     world.retry(is_loaded=is_loaded)
     started = world.end_all(is_crashing=True)
-    again = sorted(one.item for one in started if one.task == "fan")
-    assert again == [number for number, item in enumerate(before) if item.state != "succeeded"]
-    assert all(one.attempt == before[one.item].number + 1 for one in started if one.task == "fan"), "none is used twice"
+    retried = sorted(attempt.item for attempt in started if attempt.task == "fan")
+    assert retried == [number for number, item in enumerate(before) if item.state != "succeeded"]
+    assert all(attempt.attempt == before[attempt.item].number + 1 for attempt in started if attempt.task == "fan"), (
+        "an attempt number was reused"
+    )
     assert world.ends[1] == "succeeded"
 
 
 @pytest.mark.parametrize("is_crashing", [False, True])
-def test_a_retry_may_fail_be_retried_and_start_over(is_crashing: bool) -> None:
-    """Three rounds, with the same large task: it goes on, it goes on again, and it starts over with what it needs."""
+def test_failed_retry_can_be_retried(is_crashing: bool) -> None:
+    """The first retry reruns the whole large task along with its dependency. The second reruns only the failed item."""
     world = World()
     world.send(submit(spec(task("first"), task("fan", {"first": "done"}, foreach=MANY), fail_fast=False)))
-    world.end_all(lambda one: one.task == "first" or one.item % 2 == 1)
+    world.end_all(lambda attempt: attempt.task == "first" or attempt.item % 2 == 1)
     assert world.ends[1] == "failed"
-    for failing, count in ((lambda one: one.item == 7, 1 + 40), (lambda one: False, 1)):
+    for failing, count in ((lambda attempt: attempt.item == 7, 1 + 40), (lambda attempt: False, 1)):
         world.retry()
         assert len(world.end_all(failing, is_crashing=is_crashing)) == count
     assert world.ends[1] == "succeeded"
 
 
-def test_who_cancels_a_retry_that_is_under_way_gets_all_of_it_cancelled() -> None:
+def test_cancel_during_a_batched_retry_cancels_all_items() -> None:
     world = World()
-    world.send(submit(spec(task("fan", foreach=MANY), task("behind", "fan"))))
+    world.send(submit(spec(task("fan", foreach=MANY), task("downstream", "fan"))))
     world.send(Cancel(workflow=1))
     world.end_all()
     world.retry()
     world.send(Cancel(workflow=1))
     world.end_all()
     assert world.ends[1] == "cancelled"
-    assert ended(world.retry(), ev.WorkflowReopened) == 1
+    assert count_events(world.retry(), ev.WorkflowReopened) == 1
 
 
 @pytest.mark.parametrize("is_crashing", [False, True])
-def test_a_retry_that_is_suspended_at_once_goes_on_when_it_is_resumed(is_crashing: bool) -> None:
+def test_retry_suspended_immediately_continues_after_resume(is_crashing: bool) -> None:
     world = World()
     world.send(submit(spec(task("fan", foreach=MANY))))
     world.send(Cancel(workflow=1))
     world.end_all()
     world.retry()
     world.send(Suspend(workflow=1))
-    held = [attempt for attempt, _, _ in world.state.active_attempts()]
-    world.work_off(is_crashing=is_crashing)
-    assert [attempt for attempt, _, _ in world.state.active_attempts()] == held, "nothing new starts"
-    assert world.state.workflows[1].tasks["fan"].counts()["ready"] == len(MANY) - len(held)
+    active = [attempt for attempt, _, _ in world.state.active_attempts()]
+    world.finish_deferred_work(is_crashing=is_crashing)
+    assert [attempt for attempt, _, _ in world.state.active_attempts()] == active, "nothing new starts"
+    assert world.state.workflows[1].tasks["fan"].counts()["ready"] == len(MANY) - len(active)
     world.send(Resume(workflow=1))
     assert len(world.end_all(is_crashing=is_crashing)) == len(MANY)
     assert world.ends[1] == "succeeded"
 
 
-def test_what_items_left_before_their_task_started_over_is_void() -> None:
+def test_restarting_a_task_discards_its_old_item_rows() -> None:
     world = World()
     fails = task("first", "other", retries=0)
     world.send(submit(spec(task("other"), fails, task("fan", {"first": "done"}, foreach=MANY))))
-    world.end_all(lambda one: one.task == "first")
+    world.end_all(lambda attempt: attempt.task == "first")
     assert world.ends[1] == "failed"
-    assert ended(world.retry(), ev.WorkflowReopened) == 1
+    assert count_events(world.retry(), ev.WorkflowReopened) == 1
     world.end_all(is_crashing=True)
     assert world.ends[1] == "succeeded"
 
 
-def test_a_retry_of_an_earlier_version_folds_to_the_rows_that_it_stored() -> None:
-    """It named all items, and wrote the rows of those anew whose task started over."""
+def test_retry_event_from_an_older_version_replays_to_the_same_rows() -> None:
+    """Older versions listed every item in the event and rewrote the item rows of restarted tasks."""
     world = World()
     world.send(submit(spec(task("first"), task("fan", {"first": "done"}, foreach=(1, 2)))))
-    world.end_all(lambda one: one.task == "first")
+    world.end_all(lambda attempt: attempt.task == "first")
     state = State.load(world.ledger.rows_of(1), LIMITS)
     state.apply(ev.WorkflowReopened(1, 2, ("fan",), (("first", 0),), "me", forgets=True), 2_000)
     rows, _ = state.take_rows()
-    found = {name: msgspec.msgpack.decode(blob) for (_, name), blob in rows.tasks.items()}
-    assert found["fan"] == {"attempts_before": 1, "forgotten_count": 1}
-    assert found["first"] == {"state": "open", "item_count": 1, "opened_at_ms": 2_000}
+    task_rows = {name: msgspec.msgpack.decode(blob) for (_, name), blob in rows.tasks.items()}
+    assert task_rows["fan"] == {"attempts_before": 1, "forgotten_count": 1}
+    assert task_rows["first"] == {"state": "open", "item_count": 1, "opened_at_ms": 2_000}
 
 
-def test_what_runs_after_a_failure_keeps_its_place_in_a_long_queue() -> None:
-    """Of a long lane what has stopped is dropped by whole workflows: not what runs because one did."""
+def test_failure_handler_keeps_its_position_in_a_long_queue() -> None:
+    """A long lane drops the entries of a failing workflow in bulk, but must keep its failure handlers."""
     world = World()
     world.state.limits = world.ledger.limits = Limits()
     world.send(submit(spec(task("bad"), task("handler", {"bad": "failed"}, foreach=(1, 2, 3)))))
     world.send(submit(spec(task("many", foreach=tuple(range(20_000))))))
     bad = next(attempt for attempt, _, _ in world.state.active_attempts() if attempt.task == "bad")
     world.send(ReplicaExited(bad, 0, exit_code=1))
-    world.work_off()
+    world.finish_deferred_work()
     assert sum(lane.count for lane in world.state.ready_queue.lanes.values()) > 19_000
     for _ in range(3):
-        world.send(*[ReplicaExited(one, 0, exit_code=0) for one, _, _ in world.state.active_attempts()])
+        world.send(*[ReplicaExited(attempt, 0, exit_code=0) for attempt, _, _ in world.state.active_attempts()])
     assert world.ends == {1: "failed"}
 
 
-def test_a_large_document_is_read_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_spec_is_decoded_task_by_task(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World()
     last = task("c", needs=("b",))
     world.send(
@@ -258,15 +263,15 @@ def test_a_large_document_is_read_in_pieces(monkeypatch: pytest.MonkeyPatch) -> 
     assert pieces.dag.spec == whole.dag.spec and pieces.dag.names == ("a", "b", "c")
 
 
-def test_one_item_that_is_to_run_again_counts_as_ready() -> None:
+def test_single_item_awaiting_retry_is_counted_as_ready() -> None:
     world = World()
-    world.send(submit(spec(*(task(f"t{number}", foreach=[0]) for number in range(3 * PORTION_COUNT)), fail_fast=False)))
+    world.send(submit(spec(*(task(f"t{number}", foreach=[0]) for number in range(3 * BATCH_SIZE)), fail_fast=False)))
     world.end_all(lambda attempt: True)
     world.retry()
     live = world.state.workflows[1]
-    assert any(found.awaits_retry(found.items[0]) for found in live.tasks.values())
+    assert any(live_task.awaits_retry(live_task.items[0]) for live_task in live.tasks.values())
     counts: dict[str, int] = {}
-    for found in live.tasks.values():
-        for state, count in found.counts().items():
+    for live_task in live.tasks.values():
+        for state, count in live_task.counts().items():
             counts[state] = counts.get(state, 0) + count
     assert live.summary().counts == counts and "failed" not in counts

@@ -1,4 +1,4 @@
-"""From a mapping to a Spec: short forms, merging, inference, sharing, size."""
+"""Tests for compiling a mapping into a Spec: short forms, defaults, inferred dependencies and size limits."""
 
 from __future__ import annotations
 
@@ -26,20 +26,20 @@ def task(fields: dict[str, Any], **document: Any) -> Task:
     return compiled({"a": {"run": "echo", **fields}}, **document).tasks[0]
 
 
-def messages(document: Any, **how: Any) -> list[str]:
-    result = compile_document(document, **how)
+def messages(document: Any, **options: Any) -> list[str]:
+    result = compile_document(document, **options)
     assert result.spec is None
-    return [f"{fault.path}: {fault.message}" for fault in result.faults]
+    return [f"{error.path}: {error.message}" for error in result.faults]
 
 
-def test_the_least_document() -> None:
+def test_minimal_workflow() -> None:
     spec = compiled({"hi": {"run": "echo hi"}})
     assert spec == Spec(
         name="workflow", tasks=(Task(name="hi", kind="run", script="echo hi"),), rules=SEMANTICS_VERSION
     )
 
 
-def test_all_of_the_header() -> None:
+def test_top_level_fields() -> None:
     spec = compiled(
         version="ffd/v1",
         name="my-run",
@@ -156,24 +156,24 @@ def test_fields(fields: dict[str, Any], field: str, expected: object) -> None:
 
 
 def test_command_and_args_are_one_argv() -> None:
-    found = compiled({"a": {"command": ["echo", 1, "a ${{ run.id }}"], "args": ["${{ run.id }}", True]}}).tasks[0]
-    assert found.argv == ("echo", "1", Template(("a ", "run.id", "")), Template(("", "run.id", "")), "true")
+    actual = compiled({"a": {"command": ["echo", 1, "a ${{ run.id }}"], "args": ["${{ run.id }}", True]}}).tasks[0]
+    assert actual.argv == ("echo", "1", Template(("a ", "run.id", "")), Template(("", "run.id", "")), "true")
 
 
 def test_call_keeps_plain_values_and_marks_expressions() -> None:
-    given_with = {"n": 1, "deep": [{"x": "${{ run.id }}"}, "plain"], "none": None}
-    found = compiled({"a": {"call": "pkg.mod:fn.inner", "with": given_with}}).tasks[0]
-    assert found.function == "pkg.mod:fn.inner"
-    assert found.with_ == {"n": 1, "deep": [{"x": {"$cel": ["", "run.id", ""]}}, "plain"], "none": None}
+    arguments = {"n": 1, "deep": [{"x": "${{ run.id }}"}, "plain"], "none": None}
+    actual = compiled({"a": {"call": "pkg.mod:fn.inner", "with": arguments}}).tasks[0]
+    assert actual.function == "pkg.mod:fn.inner"
+    assert actual.with_ == {"n": 1, "deep": [{"x": {"$cel": ["", "run.id", ""]}}, "plain"], "none": None}
 
 
-def test_scripts_hold_variables_instead_of_values() -> None:
-    found = task({"run": 'echo "${{ run.id }}" ${{ run.name }} ${{run.id}}'})
-    assert found.script == 'echo "${FFD_EXPR_0}" ${FFD_EXPR_1} ${FFD_EXPR_0}'
-    assert found.bindings == {"FFD_EXPR_0": "run.id", "FFD_EXPR_1": "run.name"}
+def test_script_expressions_become_variables() -> None:
+    actual = task({"run": 'echo "${{ run.id }}" ${{ run.name }} ${{run.id}}'})
+    assert actual.script == 'echo "${FFD_EXPR_0}" ${FFD_EXPR_1} ${FFD_EXPR_0}'
+    assert actual.bindings == {"FFD_EXPR_0": "run.id", "FFD_EXPR_1": "run.name"}
 
 
-def test_needs_are_declared_and_inferred_each_parent_once() -> None:
+def test_declared_and_inferred_dependencies_are_deduplicated() -> None:
     spec = compiled(
         {
             "a": {"run": "echo", "outputs": {"n": "int"}},
@@ -191,7 +191,7 @@ def test_needs_are_declared_and_inferred_each_parent_once() -> None:
     assert spec.tasks[3].needs == (Need("a"),)
 
 
-def test_final_tasks_read_main_tasks_without_an_edge() -> None:
+def test_finally_tasks_read_main_tasks_without_a_dependency() -> None:
     spec = compiled(
         {"a": {"run": "echo"}},
         **{
@@ -229,14 +229,14 @@ def test_defaults_merge_maps_deeply_and_replace_the_rest() -> None:
         defaults=defaults,
         **{"finally": {"last": {"retry": {"causes": [1]}}}},
     )
-    plain, over = spec.tasks
+    plain, overriding = spec.tasks
     assert (plain.script, plain.retry, plain.gang) == ("echo default", Retry(3, causes=("oom",)), Gang(2))
-    assert (over.kind, over.script, over.argv) == ("command", "", ("x",))
-    assert over.retry == Retry(5, causes=("oom",))
-    assert over.gang == Gang(2, min_replicas=1)
-    assert over.timeouts == Timeouts(run_ms=3_600_000, idle_ms=60_000)
-    assert over.env == {"A": "1", "B": "3"}
-    assert over.resources == Resources(gpu_count=8, gpu_types=("A100",), memory_bytes=1 << 30)
+    assert (overriding.kind, overriding.script, overriding.argv) == ("command", "", ("x",))
+    assert overriding.retry == Retry(5, causes=("oom",))
+    assert overriding.gang == Gang(2, min_replicas=1)
+    assert overriding.timeouts == Timeouts(run_ms=3_600_000, idle_ms=60_000)
+    assert overriding.env == {"A": "1", "B": "3"}
+    assert overriding.resources == Resources(gpu_count=8, gpu_types=("A100",), memory_bytes=1 << 30)
     assert spec.finally_tasks[0].retry == Retry(3, causes=("1",))
 
 
@@ -248,13 +248,13 @@ def test_defaults_merge_maps_deeply_and_replace_the_rest() -> None:
         ({"mig": {"profile": "1g.10gb"}}, {"gpus": 1}, Resources(cpu_millis=2000, gpu_count=1)),
     ],
 )
-def test_a_task_with_other_gpus_drops_what_the_defaults_say_of_theirs(default: Any, own: Any, expected: Any) -> None:
-    """Else one task without a GPU could not stand in a document whose defaults name a model."""
+def test_task_gpu_request_drops_conflicting_gpu_defaults(default: Any, own: Any, expected: Any) -> None:
+    """Otherwise a workflow with a default GPU model could not contain a CPU-only task."""
     task = {"run": "echo", "resources": own}
     assert compiled({"a": task}, defaults={"resources": {**default, "cpus": 2}}).tasks[0].resources == expected
 
 
-def test_the_mapping_is_not_changed() -> None:
+def test_input_mapping_is_not_modified() -> None:
     document = {"defaults": {"env": {"A": "1"}}, "tasks": {"a": {"run": "echo ${{ run.id }}", "env": {"B": "2"}}}}
     before = msgspec.json.encode(document)
     compile_document(document)
@@ -277,8 +277,8 @@ def test_equal_parts_are_shared_and_a_plain_task_is_small() -> None:
     assert spec.tasks[1].resources is spec.tasks[2].resources
     assert spec.tasks[1].retry is spec.tasks[2].retry
     assert spec.tasks[1].env is spec.tasks[2].env
-    one = spec.tasks[7]
-    own = [one, one.needs, one.argv, one.argv[0], one.needs[0]]
+    sample = spec.tasks[7]
+    own = [sample, sample.needs, sample.argv, sample.argv[0], sample.needs[0]]
     assert sum(map(sys.getsizeof, own)) < 600
 
 
@@ -288,27 +288,27 @@ def test_a_long_chain_and_a_long_cycle_do_not_recurse() -> None:
     assert len(compiled(chain).tasks) == count
     chain["t0"]["needs"] = [f"t{count - 1}"]
     (message,) = messages({"tasks": chain})
-    assert message.startswith(f"tasks.t0: the tasks wait for each other: t0 -> t{count - 1} -> ")
+    assert message.startswith(f"tasks.t0: dependency cycle: t0 -> t{count - 1} -> ")
     assert message.endswith("-> t0")
     assert len(message) < 500
 
 
-def test_independent_cycles_are_each_reported_and_what_is_behind_them_is_not() -> None:
-    needs = {"a": ["b"], "b": ["a"], "behind": ["a"], "c": ["d"], "d": ["e"], "e": ["c"], "free": []}
-    found = messages({"tasks": {name: {"run": "echo", "needs": parents} for name, parents in needs.items()}})
-    assert [message.partition(": the")[0] for message in found] == ["tasks.a", "tasks.c"]
+def test_each_cycle_is_reported_without_its_downstream_tasks() -> None:
+    needs = {"a": ["b"], "b": ["a"], "downstream": ["a"], "c": ["d"], "d": ["e"], "e": ["c"], "free": []}
+    actual = messages({"tasks": {name: {"run": "echo", "needs": parents} for name, parents in needs.items()}})
+    assert [message.partition(": dependency cycle")[0] for message in actual] == ["tasks.a", "tasks.c"]
 
 
-def test_a_need_of_a_broken_task_is_not_unknown() -> None:
+def test_dependency_on_an_invalid_task_is_not_reported_as_unknown() -> None:
     assert messages({"tasks": {"a": 5, "b": {"run": "echo", "needs": ["a"]}}}) == ["tasks.a: expected a map, got 5"]
 
 
-def test_every_fault_is_reported_up_to_the_limit() -> None:
+def test_every_error_is_reported_up_to_the_limit() -> None:
     tasks = {f"t{i}": {"run": "echo", "timeout": i} for i in range(30)}
     assert len(compile_document({"tasks": tasks}).faults) == 30
-    found = compile_document({"tasks": tasks}, limits=DocumentLimits(faults_count=10)).faults
-    assert [fault.code for fault in found[:2]] == ["invalid", "invalid"]
-    assert found[-1].message == "and at least 20 more faults"
+    actual = compile_document({"tasks": tasks}, limits=DocumentLimits(faults_count=10)).faults
+    assert [error.code for error in actual[:2]] == ["invalid", "invalid"]
+    assert actual[-1].message == "and at least 20 more errors"
 
 
 @pytest.mark.parametrize(
@@ -333,20 +333,20 @@ def test_every_fault_is_reported_up_to_the_limit() -> None:
         ({"replicas_count": 1}, {"tasks": {"a": {"run": "x", "gang": {"replicas": 2}}}}, "replicas_count"),
     ],
 )
-def test_limits_are_named(limits: dict[str, int], document: Any, named: str) -> None:
+def test_limit_errors_name_the_limit(limits: dict[str, int], document: Any, named: str) -> None:
     result = compile_document(document, limits=DocumentLimits(**limits))
-    assert [fault.code for fault in result.faults] == ["limit"]
+    assert [error.code for error in result.faults] == ["limit"]
     assert named in result.faults[0].message
 
 
-def test_a_number_that_cannot_be_stored_is_a_fault() -> None:
+def test_integers_over_64_bits_are_rejected() -> None:
     for field in ({"gang": 2**63}, {"gang": {"min": 2**63}}, {"foreach": [1], "max_parallel": 2**63}, {"retry": 2**63}):
         assert any(
-            "expected a whole number of at most 64 bits" in m for m in messages({"tasks": {"a": {"run": "x", **field}}})
+            "expected an integer that fits in 64 bits" in m for m in messages({"tasks": {"a": {"run": "x", **field}}})
         )
 
 
-def test_values_that_are_not_json_are_refused() -> None:
+def test_non_json_values_are_rejected() -> None:
     deep: Any = 1
     for _ in range(100):
         deep = [deep]
@@ -359,11 +359,11 @@ def test_values_that_are_not_json_are_refused() -> None:
         assert messages({"params": {"p": {"type": "json", "default": bad}}, "tasks": {"a": {"run": "x"}}})
 
 
-def test_a_label_that_holds_a_nul_is_a_fault_with_a_place() -> None:
+def test_nul_in_a_label_is_reported_with_its_path() -> None:
     assert messages({"labels": {"x": "\0"}, "tasks": {"a": {"run": "x"}}}) == [
-        "labels.x: the text holds a NUL character, which no process can be given"
+        "labels.x: the string contains a NUL character, which cannot be passed to a process"
     ]
-    assert task({"resources": {"labels": {"x": "\0"}}}).resources.node_labels == (("x", "\0"),)  # no node has it
+    assert task({"resources": {"labels": {"x": "\0"}}}).resources.node_labels == (("x", "\0"),)  # Matches no node.
 
 
 JSON = st.recursive(
@@ -444,14 +444,14 @@ DOCUMENT = st.fixed_dictionaries(
 
 
 @given(JSON | DOCUMENT)
-def test_any_mapping_yields_a_spec_or_faults(document: Any) -> None:
+def test_any_mapping_produces_a_spec_or_errors(document: Any) -> None:
     result = compile_document(document)
     assert isinstance(result, Compiled)
     assert (result.spec is None) == bool(result.faults)
     if result.spec is not None:
         assert msgspec.msgpack.decode(msgspec.msgpack.encode(result.spec), type=Spec) == result.spec
-    for fault in (*result.faults, *result.warnings):
-        assert fault.message
+    for error in (*result.faults, *result.warnings):
+        assert error.message
 
 
 @given(st.lists(st.tuples(st.integers(0, 200), st.sampled_from(["d", "h", "m", "s", "ms"])), min_size=1, max_size=4))
@@ -464,7 +464,7 @@ def test_durations_add_up(parts: list[tuple[int, str]]) -> None:
 @pytest.mark.parametrize(
     "text", ["", "1", "1x", "h", "-1s", "1s ", "1 s", "1h30", "20y", "99999999d", 5, None, True, 1.5, [], "١s"]
 )
-def test_wrong_durations(text: object) -> None:
+def test_invalid_durations(text: object) -> None:
     with pytest.raises(InvalidScalar, match="expected a duration"):
         duration_ms(text)
 
@@ -477,12 +477,12 @@ def test_sizes(text: str, expected: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "64", 64, "Gi", "1gi", "-1G", "1 G", None, True, "9999999P"])
-def test_wrong_sizes(text: object) -> None:
+def test_invalid_sizes(text: object) -> None:
     with pytest.raises(InvalidScalar, match="expected a size"):
         size_bytes(text)
 
 
-def test_processors_and_gpus() -> None:
+def test_cpu_and_gpu_counts() -> None:
     assert [cpu_millis(value) for value in (4, 0.5, "500m", "2")] == [4000, 500, 500, 2000]
     assert [gpus(value) for value in (8, "H100:8", "MI300X:1")] == [(8, ""), (8, "H100"), (1, "MI300X")]
     for bad in (True, -1, "H100", "H100:x", ":8", "8:H100", "", None):
@@ -493,7 +493,7 @@ def test_processors_and_gpus() -> None:
             cpu_millis(bad)
 
 
-def test_a_request_for_gpus_is_whole_or_a_part_of_one() -> None:
+def test_gpu_request_is_an_integer_or_a_fraction_below_one() -> None:
     assert [gpu_request(value) for value in (8, 8.0, "H100:8", 0.5, 0.001, "H100:0.25")] == [
         (8, 1_000, ""), (8, 1_000, ""), (8, 1_000, "H100"), (1, 500, ""), (1, 1, ""), (1, 250, "H100"),
     ]  # fmt: skip
@@ -502,8 +502,8 @@ def test_a_request_for_gpus_is_whole_or_a_part_of_one() -> None:
             gpu_request(bad)
 
 
-def test_a_flood_of_faults_is_cut_short() -> None:
-    """The work for a hint (finding the nearest name) is done for listed faults only."""
+def test_long_error_list_is_truncated() -> None:
+    """The expensive search for a similar name runs only for the errors that are listed."""
     tasks = {
         f"task_{i}": {"run": "echo ${{ params.wrong }}", "needs": [f"tusk_{i}"], "retry": {"causes": ["om"]}}
         for i in range(20_000)
@@ -515,22 +515,22 @@ def test_a_flood_of_faults_is_cut_short() -> None:
 
 def test_a_setting_without_effect_is_a_warning() -> None:
     result = compile_document({"tasks": {"a": {"run": "echo", "max_parallel": 2}}})
-    assert [fault.path for fault in result.warnings] == ["tasks.a.max_parallel"]
+    assert [error.path for error in result.warnings] == ["tasks.a.max_parallel"]
     shared = compile_document({"defaults": {"max_parallel": 2}, "tasks": {"a": {"run": "echo"}}})
     assert (shared.faults, shared.warnings) == ((), ())
 
 
-def test_expressions_are_counted() -> None:
+def test_expression_count_is_limited() -> None:
     document = {"tasks": {"a": {"command": ["${{ run.id }}"] * 5}}}
     result = compile_document(document, limits=DocumentLimits(expressions_count=3))
-    assert [(fault.path, fault.code) for fault in result.faults] == [
+    assert [(error.path, error.code) for error in result.faults] == [
         ("tasks.a.command[3]", "limit"),
         ("tasks.a.command[4]", "limit"),
     ]
 
 
-def test_too_many_faults_end_the_search() -> None:
+def test_validation_stops_after_too_many_errors() -> None:
     tasks = {f"t{i}": {"run": "echo", "timeout": i} for i in range(5_000)}
-    found = compile_document({"tasks": tasks}, limits=DocumentLimits(faults_count=10)).faults
-    assert len(found) == 11
-    assert found[-1].message == "and at least 101 more faults"
+    actual = compile_document({"tasks": tasks}, limits=DocumentLimits(faults_count=10)).faults
+    assert len(actual) == 11
+    assert actual[-1].message == "and at least 101 more errors"

@@ -1,6 +1,6 @@
-"""Every field of a document evaluates `${{ }}` or refuses it: none keeps it as plain text. The reference says which do.
+"""Tests that every workflow field evaluates or rejects `${{ }}`, as documented, and never keeps it as plain text.
 
-The samples are those of `test_document_fields`, with an expression for each value in them.
+The samples come from `test_document_fields`, with each value replaced by an expression.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import msgspec
 import pytest
 from jsonschema import Draft7Validator
 from msgspec.structs import replace
-from test_document_fields import INSTEAD, LEVELS, PLACES
+from test_document_fields import EXCLUDES, LEVELS, NESTED_FIELDS
 
 from ffd.core.document import Given, compile_document, json_schema
 from ffd.core.document.raw import RawDocument, RawTask
@@ -23,66 +23,67 @@ from ffd.source import compile_source
 
 PAGE = (Path(__file__).parents[2] / "docs/reference/parts/document.md").read_text()
 ROWS = [re.findall(r"`([a-z_.]+)`", row.split("|")[2]) for row in PAGE.splitlines() if "| `params`" in row]
-WHOLE: dict[str, Any] = {"when": True, "foreach": [1]}  # the field is one expression, and these are its values
-MORE: dict[str, dict[str, Any]] = {  # fields of tasks that stand beside others
+# Sample values of fields that are a single expression.
+SINGLE_EXPRESSION: dict[str, Any] = {"when": True, "foreach": [1]}
+DEPENDENT_FIELDS: dict[str, dict[str, Any]] = {  # Task fields that are valid only together with another field.
     "args": {"command": ["ls"], "args": ["x"]}, "with": {"call": "m:f", "with": {"deep": ["x"]}},
     "checkpoint.path": {"run": "true", "checkpoint": {"path": "x"}},
     "cache.key": {"run": "true", "cache": {"key": ["x"]}},
 }  # fmt: skip
-CONTAINERS = ("tasks", "defaults", "finally", "on_exit")  # what stands in them is tried as fields of tasks
+CONTAINERS = ("tasks", "defaults", "finally", "on_exit")  # Their contents are tested as task fields.
 
 
 class Expressions:
-    """Puts `${{ params.v0 }}` and so on for values, and remembers what they stand for."""
+    """A builder that replaces values with expressions like `${{ params.v0 }}` and collects the parameters."""
 
     def __init__(self) -> None:
         self.params: dict[str, Any] = {}
 
-    def of(self, value: Any) -> Any:
+    def substitute(self, value: Any) -> Any:
         if isinstance(value, dict):
-            return {key: self.of(child) for key, child in value.items()}
+            return {key: self.substitute(child) for key, child in value.items()}
         if isinstance(value, list):
-            return [self.of(child) for child in value]
-        return self.whole(value)
+            return [self.substitute(child) for child in value]
+        return self.as_param(value)
 
-    def whole(self, value: Any) -> str:
+    def as_param(self, value: Any) -> str:
         name = f"v{len(self.params)}"
         self.params[name] = {"type": "json", "default": value}
         return f"${{{{ params.{name} }}}}"
 
 
-def documents() -> list[Any]:
-    """(listed as, how it is written with values, and with expressions) of each field."""
-    found = []
-    for shape, (samples, _, beside) in LEVELS.items():
+def field_cases() -> list[Any]:
+    """Return one test case per field, including the name under which the reference lists the field."""
+    cases = []
+    for shape, (samples, _, siblings) in LEVELS.items():
         for field, (value, _) in samples.items():
-            beside = {name: given for name, given in beside.items() if name != INSTEAD.get(field)}
+            siblings = {name: sibling for name, sibling in siblings.items() if name != EXCLUDES.get(field)}
             if field in CONTAINERS:
                 continue
-            listed = PLACES[shape][0] if shape in PLACES else field
-            found.append(pytest.param(shape, listed, field, beside, value, id=f"{shape.__name__}.{field}"))
-    return found
+            listed = NESTED_FIELDS[shape][0] if shape in NESTED_FIELDS else field
+            cases.append(pytest.param(shape, listed, field, siblings, value, id=f"{shape.__name__}.{field}"))
+    return cases
 
 
-def document(shape: type, field: str, beside: dict[str, Any], value: Any, params: dict[str, Any]) -> dict[str, Any]:
+def document(shape: type, field: str, siblings: dict[str, Any], value: Any, params: dict[str, Any]) -> dict[str, Any]:
     if shape is RawDocument:
         return {"name": "w", "params": params, "tasks": {"a": {"run": "true"}}, field: value}
-    task = {field: value} if shape is RawTask else {PLACES[shape][0]: {**beside, field: value}}
+    task = {field: value} if shape is RawTask else {NESTED_FIELDS[shape][0]: {**siblings, field: value}}
     action = {} if field in ("command", "call") else {"run": "true"}
     return {"name": "w", "params": params, "tasks": {"a": {**action, **task}, "other": {"run": "true"}}}
 
 
-def plain_texts(value: Any) -> list[str]:
-    """All strings of a Spec but expressions and the parts of templates; paths of files are kept as written."""
+def literal_strings(value: Any) -> list[str]:
+    """Return the literal strings in a Spec, except for expressions, template parts and the paths in `files`."""
     if isinstance(value, str):
         return [value]
     if isinstance(value, dict):
         kept = {key: child for key, child in value.items() if key not in ("parts", "$cel", "file_names", "params")}
         files = kept.pop("files", {})
-        return [text for key, child in kept.items() for text in (key, *plain_texts(child))] + plain_texts(
+        return [text for key, child in kept.items() for text in (key, *literal_strings(child))] + literal_strings(
             [*files.values()]
         )
-    return [text for child in value for text in plain_texts(child)] if isinstance(value, list | tuple) else []
+    return [text for child in value for text in literal_strings(child)] if isinstance(value, list | tuple) else []
 
 
 def without_params(spec: Spec | None) -> Spec:
@@ -90,42 +91,44 @@ def without_params(spec: Spec | None) -> Spec:
     return replace(spec, params=())
 
 
-@pytest.mark.parametrize(("shape", "listed", "field", "beside", "value"), documents())
-def test_each_field_evaluates_or_refuses(
-    shape: type, listed: str, field: str, beside: dict[str, Any], value: Any
+@pytest.mark.parametrize(("shape", "listed", "field", "siblings", "value"), field_cases())
+def test_each_field_evaluates_or_rejects_expressions(
+    shape: type, listed: str, field: str, siblings: dict[str, Any], value: Any
 ) -> None:
-    made = Expressions()
-    written = made.whole(WHOLE[field]) if field in WHOLE else made.of(value)
-    found = compile_document(document(shape, field, beside, written, made.params))
-    settled, *later = ROWS
+    expressions = Expressions()
+    written = (
+        expressions.as_param(SINGLE_EXPRESSION[field]) if field in SINGLE_EXPRESSION else expressions.substitute(value)
+    )
+    result = compile_document(document(shape, field, siblings, written, expressions.params))
+    at_submit, *later = ROWS
     assert len(later) == 2
     if listed in (DOCUMENT_FIELDS if shape is RawDocument else TASK_FIELDS):
-        assert listed in settled and found.by_params
-        plain = compile_document(document(shape, field, beside, value, made.params))
-        assert without_params(found.spec) == without_params(plain.spec)
-        assert Draft7Validator(json_schema()).is_valid(document(shape, field, beside, written, made.params))
+        assert listed in at_submit and result.by_params
+        plain = compile_document(document(shape, field, siblings, value, expressions.params))
+        assert without_params(result.spec) == without_params(plain.spec)
+        assert Draft7Validator(json_schema()).is_valid(document(shape, field, siblings, written, expressions.params))
     elif (field if shape is RawTask else f"{listed}.{field}") in (*later[0], *later[1]):
-        assert found.spec is not None, found.faults
-        assert not any("${{" in text for text in plain_texts(msgspec.to_builtins(found.spec)))
+        assert result.spec is not None, result.faults
+        assert not any("${{" in text for text in literal_strings(msgspec.to_builtins(result.spec)))
     else:
-        assert found.faults and all(field in fault.path for fault in found.faults)
+        assert result.faults and all(field in error.path for error in result.faults)
 
 
-def test_the_reference_lists_no_more() -> None:
-    settled, once, started = ROWS
-    assert list(dict.fromkeys(settled)) == list(dict.fromkeys((*DOCUMENT_FIELDS, *TASK_FIELDS)))
-    assert set(once) == set(WHOLE)
-    assert set(started) == {"run", "command", "env", "files", "workdir", "artifacts", *MORE}
+def test_reference_lists_exactly_the_fields_that_accept_expressions() -> None:
+    at_submit, once_per_task, at_launch = ROWS
+    assert list(dict.fromkeys(at_submit)) == list(dict.fromkeys((*DOCUMENT_FIELDS, *TASK_FIELDS)))
+    assert set(once_per_task) == set(SINGLE_EXPRESSION)
+    assert set(at_launch) == {"run", "command", "env", "files", "workdir", "artifacts", *DEPENDENT_FIELDS}
 
 
-@pytest.mark.parametrize("field", MORE)
-def test_fields_beside_others_evaluate(field: str) -> None:
-    made = Expressions()
+@pytest.mark.parametrize("field", DEPENDENT_FIELDS)
+def test_dependent_fields_evaluate_expressions(field: str) -> None:
+    expressions = Expressions()
     name = field.partition(".")[0]
-    task = {**MORE[field], name: made.of(MORE[field][name])}
-    found = compile_document({"params": made.params, "tasks": {"a": task}})
-    assert found.spec is not None
-    assert not any("${{" in text for text in plain_texts(msgspec.to_builtins(found.spec)))
+    task = {**DEPENDENT_FIELDS[field], name: expressions.substitute(DEPENDENT_FIELDS[field][name])}
+    result = compile_document({"params": expressions.params, "tasks": {"a": task}})
+    assert result.spec is not None
+    assert not any("${{" in text for text in literal_strings(msgspec.to_builtins(result.spec)))
 
 
 GPUS = b"""
@@ -134,34 +137,34 @@ tasks: {a: {run: "true", resources: {gpus: "${{ params.model }}:${{ params.count
 """
 
 
-def test_what_was_given_decides() -> None:
-    for given in (Given({"model": "H100", "count": 4}), Given(texts={"model": "H100", "count": "4"})):
-        spec = compile_source(GPUS, given=given).spec
+def test_submitted_parameters_determine_resources() -> None:
+    for params in (Given({"model": "H100", "count": 4}), Given(texts={"model": "H100", "count": "4"})):
+        spec = compile_source(GPUS, given=params).spec
         assert spec is not None and (spec.tasks[0].resources.gpu_types, spec.tasks[0].resources.gpu_count) == (
             ("H100",),
             4,
         )
 
 
-def test_without_a_value_the_field_is_left_out_and_its_expressions_are_checked() -> None:
+def test_field_with_an_unset_parameter_is_omitted_but_still_validated() -> None:
     spec = compile_source(GPUS).spec
     assert spec is not None and not spec.tasks[0].resources.has_gpus
-    (fault,) = compile_source(GPUS.replace(b"params.count", b"tasks.b.state")).faults
-    assert "settled when the workflow is submitted" in fault.message and fault.line == 3
+    (error,) = compile_source(GPUS.replace(b"params.count", b"tasks.b.state")).faults
+    assert "evaluated at submit time" in error.message and error.line == 3
 
 
-def test_a_value_that_does_not_fit_is_shown_at_its_place() -> None:
-    (fault,) = compile_source(GPUS, given=Given({"model": "8", "count": 0})).faults
-    assert (fault.path, fault.line) == ("tasks.a.resources.gpus", 3) and "8:0" in fault.message
+def test_invalid_evaluated_value_is_reported_at_its_field() -> None:
+    (error,) = compile_source(GPUS, given=Given({"model": "8", "count": 0})).faults
+    assert (error.path, error.line) == ("tasks.a.resources.gpus", 3) and "8:0" in error.message
 
 
-def test_a_value_is_never_read_as_an_expression() -> None:
+def test_parameter_value_is_never_evaluated_as_an_expression() -> None:
     source = b'params: {a: ""}\ntasks: {a: {run: "true"}}\nlabels: {exp: "${{ params.a }}"}\n'
     spec = compile_source(source, given=Given({"a": "${{ params.a }}"})).spec
     assert spec is not None and spec.labels == {"exp": "${{ params.a }}"}
 
 
-def test_json_is_settled_as_yaml_is() -> None:
+def test_json_files_evaluate_submit_time_expressions() -> None:
     source = msgspec.json.encode(
         {"params": {"a": "x"}, "labels": {"l": "${{ params.a }}"}, "tasks": {"t": {"run": "true"}}}
     )

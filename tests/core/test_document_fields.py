@@ -1,6 +1,6 @@
-"""Each field that a document may have changes the field of the Spec that it is for, and no other.
+"""Tests that each workflow field changes its own Spec fields and no others.
 
-A new field of `raw.py` needs a line here: (what is written, the fields of the Spec that it may change).
+Each new field in `raw.py` needs an entry here: (sample value, Spec fields that it may change).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from ffd.core.spec import Spec, Task
 Samples = dict[str, tuple[Any, set[str]]]
 
 DOCUMENT: Samples = {
-    "version": ("ffd/v1", set()),  # says which format this is
+    "version": ("ffd/v1", set()),  # Only identifies the format.
     "name": ("other", {"name"}),
     "description": ("text", {"description"}),
     "labels": ({"a": "b"}, {"labels"}),
@@ -58,9 +58,9 @@ TASK: Samples = {
     "secrets": ({"KEY": "wandb"}, {"secrets"}),
     "cache": (True, {"cache"}),
     "approve": (["user:ann", "group:leads"], {"approve"}),
-    "artifacts": ({"m": {"path": "m.bin"}}, {"env", "outputs"}),  # a variable that says where, and what it has
+    "artifacts": ({"m": {"path": "m.bin"}}, {"env", "outputs"}),  # Adds a path variable and an output.
 }
-BESIDE = {"args": "command", "with": "call"}  # mean nothing alone
+REQUIRES = {"args": "command", "with": "call"}  # Each key is valid only together with its value.
 RESOURCES: Samples = {
     "gpus": (2, {"gpu_count"}),
     "gpu_type": ("H100", {"gpu_types"}),
@@ -81,7 +81,7 @@ GANG: Samples = {
         "topology", "topology_required", "topology_with",
     }),
     "launcher": ("torchrun", {"launcher"}),
-    "on_failure": ("restart-all", set()),  # the only one there is
+    "on_failure": ("restart-all", set()),  # This is the only supported value.
     "success": ("leader", {"success"}),
     "wait": ("3s", {"wait_ms"}),
 }  # fmt: skip
@@ -104,17 +104,17 @@ TIMEOUT: Samples = {
     "start": ("9s", {"start_ms"}),
     "idle": ("9s", {"idle_ms"}),
 }
-LEVELS = {  # shape of the document -> (its samples, those that stand elsewhere, what each is tried beside)
+LEVELS = {  # Raw struct -> (samples, fields tested elsewhere, sibling fields added to each sample).
     RawDocument: (DOCUMENT, {"tasks"}, {}),
-    RawTask: (TASK, {*BESIDE, "use"}, {"run": "true"}),  # `use` makes other tasks: see test_subworkflow.py
+    RawTask: (TASK, {*REQUIRES, "use"}, {"run": "true"}),  # `use` adds tasks; see test_subworkflow.py.
     RawResources: (RESOURCES, set(), {"gpus": 1}),
     RawGang: (GANG, set(), {"replicas": 4}),
     RawRetry: (RETRY, set(), {}),
     RawTimeout: (TIMEOUT, set(), {}),
     RawCache: (CACHE, set(), {}),
 }
-INSTEAD = {"command": "run", "call": "run", "mig": "gpus"}  # a field -> the one beside which it is refused
-PLACES = {  # where in a task the inner shapes stand -> the field of `spec.Task`
+EXCLUDES = {"command": "run", "call": "run", "mig": "gpus"}  # Field -> the field that it excludes.
+NESTED_FIELDS = {  # Nested raw struct -> (key in the workflow file, attribute of `spec.Task`).
     RawResources: ("resources", "resources"),
     RawGang: ("gang", "gang"),
     RawRetry: ("retry", "retry"),
@@ -125,25 +125,25 @@ PLACES = {  # where in a task the inner shapes stand -> the field of `spec.Task`
 
 def compiled(task: dict[str, Any], **header: Any) -> Spec:
     tasks = {"a": task if {"command", "call"} & set(task) else {"run": "true", **task}, "other": {"run": "true"}}
-    found = compile_document({"name": "w", "params": {"n": 1}, "tasks": tasks, **header})
-    assert not found.faults, found.faults
-    assert found.spec is not None
-    return found.spec
+    result = compile_document({"name": "w", "params": {"n": 1}, "tasks": tasks, **header})
+    assert not result.faults, result.faults
+    assert result.spec is not None
+    return result.spec
 
 
-def read(shape: type, fields: dict[str, Any]) -> msgspec.Struct:
-    """The struct of the Spec that a document of this shape becomes."""
+def compile_part(shape: type, fields: dict[str, Any]) -> msgspec.Struct:
+    """Compile `fields` at the level of `shape` and return the corresponding part of the Spec."""
     if shape is RawDocument:
         return compiled({}, **fields)
     if shape is RawTask:
         return compiled(fields).tasks[0]
-    written, kept = PLACES[shape]
-    wanted: Task = compiled({written: fields}).tasks[0]
-    return getattr(wanted, kept)
+    key, attribute = NESTED_FIELDS[shape]
+    task: Task = compiled({key: fields}).tasks[0]
+    return getattr(task, attribute)
 
 
 @pytest.mark.parametrize("shape", LEVELS)
-def test_no_field_is_missing_here(shape: type) -> None:
+def test_every_field_has_a_sample(shape: type) -> None:
     samples, elsewhere, _ = LEVELS[shape]
     assert {field.encode_name for field in msgspec.structs.fields(shape)} == set(samples) | elsewhere
 
@@ -151,11 +151,11 @@ def test_no_field_is_missing_here(shape: type) -> None:
 @pytest.mark.parametrize(
     ("shape", "field"), [(shape, field) for shape, (samples, _, _) in LEVELS.items() for field in samples]
 )
-def test_a_field_reaches_the_spec(shape: type, field: str) -> None:
-    samples, _, beside = LEVELS[shape]
-    value, wanted = samples[field]
-    beside = {name: given for name, given in beside.items() if name != INSTEAD.get(field)}
-    plain = read(shape, beside)
-    changed = read(shape, {**beside, field: value})
+def test_field_changes_only_its_own_spec_fields(shape: type, field: str) -> None:
+    samples, _, siblings = LEVELS[shape]
+    value, expected = samples[field]
+    siblings = {name: sibling for name, sibling in siblings.items() if name != EXCLUDES.get(field)}
+    plain = compile_part(shape, siblings)
+    changed = compile_part(shape, {**siblings, field: value})
     different = {name for name in plain.__struct_fields__ if getattr(plain, name) != getattr(changed, name)}
-    assert different <= wanted and bool(different) == bool(wanted)
+    assert different <= expected and bool(different) == bool(expected)

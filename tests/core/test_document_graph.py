@@ -1,4 +1,4 @@
-"""The text graph and the figures above it."""
+"""Tests for the text rendering of a workflow graph and its summary statistics."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ def graph(tasks: dict[str, Any], **fields: Any) -> list[str]:
 
 
 def test_a_diamond() -> None:
-    found = graph({"a": {}, "b": {"needs": ["a"]}, "c": {"needs": ["a"]}, "d": {"needs": ["b", "c"]}})
-    assert found == [
+    lines = graph({"a": {}, "b": {"needs": ["a"]}, "c": {"needs": ["a"]}, "d": {"needs": ["b", "c"]}})
+    assert lines == [
         "w: 4 tasks, 4 edges, 3 layers",
         "",
         "●  a",
@@ -32,11 +32,11 @@ def test_a_diamond() -> None:
     ]
 
 
-def test_tasks_that_have_nothing_to_do_with_each_other_stand_apart() -> None:
+def test_independent_tasks_are_separated_by_a_blank_line() -> None:
     assert graph({"a": {}, "b": {}})[2:] == ["●  a", "", "●  b"]
 
 
-def test_an_edge_over_other_lanes() -> None:
+def test_edge_spans_other_columns() -> None:
     tasks = {"a": {}, "b": {"needs": ["a"]}, "c": {"needs": ["a"]}, "d": {"needs": ["a"]}, "e": {"needs": ["b", "d"]}}
     assert graph(tasks)[2:] == ["●  a", "├─┬─╮", "● │ │  b", "│ ●  c", "● │  d", "●  e"] or graph(tasks)[2:] == [
         "●  a",
@@ -49,7 +49,7 @@ def test_an_edge_over_other_lanes() -> None:
     ]
 
 
-def test_labels_tell_what_a_task_is() -> None:
+def test_labels_describe_each_task() -> None:
     tasks = {
         "many": {"foreach": "range(64)", "outputs": {"n": "int"}},
         "dyn": {"foreach": "tasks.many.outputs.n"},
@@ -79,9 +79,9 @@ def test_a_thousand_tasks_stay_readable() -> None:
     for i in range(500):
         ring[f"a{i}"] = {"needs": [f"b{i - 1}"] if i else []}
         ring[f"b{i}"] = {"needs": [f"a{i}"]}
-    found = graph(ring)
-    assert found[2] == "layer    1        1 task: a0"
-    assert len(found) < 110
+    lines = graph(ring)
+    assert lines[2] == "layer    1        1 task: a0"
+    assert len(lines) < 110
 
 
 def test_ascii() -> None:
@@ -89,8 +89,8 @@ def test_ascii() -> None:
     assert text.isascii()
 
 
-def test_figures() -> None:
-    found = summary(
+def test_summary_statistics() -> None:
+    stats = summary(
         spec(
             {
                 "a": {"matrix": {"k": [1, 2], "j": [1, 2, 3]}, "resources": {"gpus": 1}},
@@ -100,9 +100,9 @@ def test_figures() -> None:
             **{"finally": {"z": {"run": "x"}}},
         )
     )
-    assert (found.tasks_count, found.finally_count, found.edges_count, found.depth_count) == (3, 1, 2, 3)
-    assert (found.items_count, found.gpus_count, found.is_exact) == (9, 6 + 32, True)
-    assert (found.largest_gang_task, found.largest_gang_replicas_count, found.largest_gang_gpus_count) == ("b", 4, 32)
+    assert (stats.tasks_count, stats.finally_count, stats.edges_count, stats.depth_count) == (3, 1, 2, 3)
+    assert (stats.items_count, stats.gpus_count, stats.is_exact) == (9, 6 + 32, True)
+    assert (stats.largest_gang_task, stats.largest_gang_replicas_count, stats.largest_gang_gpus_count) == ("b", 4, 32)
     assert summary(spec({"a": {"foreach": "params.l"}}, params={"l": [1]})).is_exact is False
 
 

@@ -1,4 +1,4 @@
-"""Parameters: declared types, given values, texts from the command line."""
+"""Tests for parameter declarations, submitted values and parsing of command-line strings."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_declarations(declared: Any, expected: Param) -> None:
     assert spec(p=declared).params == (expected,)
 
 
-def test_defaults_apply_and_given_values_are_checked() -> None:
+def test_defaults_apply_and_submitted_values_are_validated() -> None:
     declared = spec(steps={"type": "int", "default": 10, "min": 1}, lr=0.1, data={"type": "string", "required": True})
     assert resolve_params(declared, {"data": "d", "lr": 1}) == {"steps": 10, "lr": 1.0, "data": "d"}
     assert type(resolve_params(declared, {"data": "d", "lr": 1})["lr"]) is float
@@ -56,32 +56,32 @@ def test_defaults_apply_and_given_values_are_checked() -> None:
         ({"type": "json", "default": 1}, '"x"', "x"),
     ],
 )
-def test_texts_are_read_as_the_declared_type(declared: Any, text: str, value: Any) -> None:
-    found = resolve_params(spec(p=declared), {"p": text}, from_text=True)["p"]
-    assert (found, type(found)) == (value, type(value))
+def test_strings_are_parsed_as_the_declared_type(declared: Any, text: str, value: Any) -> None:
+    actual = resolve_params(spec(p=declared), {"p": text}, from_text=True)["p"]
+    assert (actual, type(actual)) == (value, type(value))
 
 
 @pytest.mark.parametrize(
-    ("declared", "given", "reason"),
+    ("declared", "values", "reason"),
     [
         ({"type": "int"}, {}, "required"),
-        (1, {"p": "x"}, "expected a whole number, got `x`"),
-        (1, {"p": True}, "expected a whole number, got true"),
-        (1, {"p": 1.5}, "expected a whole number"),
-        (1, {"p": 2**64}, "at most 64 bits"),
-        ("x", {"p": 5}, "put it in quotes"),
+        (1, {"p": "x"}, "expected an integer, got `x`"),
+        (1, {"p": True}, "expected an integer, got true"),
+        (1, {"p": 1.5}, "expected an integer"),
+        (1, {"p": 2**64}, "fits in 64 bits"),
+        ("x", {"p": 5}, "quote the value"),
         ({"type": "int", "min": 3}, {"p": 2}, "at least 3"),
         ({"type": "int", "max": 3}, {"p": 4}, "at most 3"),
         ({"enum": ["a", "b"]}, {"p": "c"}, "one of `a`, `b`"),
-        ({"type": "string", "pattern": "v[0-9]+"}, {"p": "v1x"}, "text that matches"),
-        ({"type": "string", "pattern": "a|b"}, {"p": "ax"}, "text that matches"),
-        (1, {"p": 1, "q": 2}, "unknown param `q`"),
+        ({"type": "string", "pattern": "v[0-9]+"}, {"p": "v1x"}, "a string that matches"),
+        ({"type": "string", "pattern": "a|b"}, {"p": "ax"}, "a string that matches"),
+        (1, {"p": 1, "q": 2}, "unknown parameter `q`"),
         (1, {"pp": 1}, "did you mean `p`?"),
     ],
 )
-def test_refusals(declared: Any, given: dict[str, Any], reason: str) -> None:
+def test_invalid_values_are_rejected(declared: Any, values: dict[str, Any], reason: str) -> None:
     with pytest.raises(Refusal) as caught:
-        resolve_params(spec(p=declared), given)
+        resolve_params(spec(p=declared), values)
     assert reason in caught.value.message
     assert caught.value.code == "invalid"
 
@@ -89,31 +89,31 @@ def test_refusals(declared: Any, given: dict[str, Any], reason: str) -> None:
 @pytest.mark.parametrize(
     ("declared", "text"), [(1, "1.5"), (1, ""), (True, "yes"), ([1], "a,b"), ([1], "{}"), (0.1, "nan")]
 )
-def test_texts_that_do_not_fit(declared: Any, text: str) -> None:
-    with pytest.raises(Refusal, match="param `p`: expected"):
+def test_strings_of_the_wrong_type_are_rejected(declared: Any, text: str) -> None:
+    with pytest.raises(Refusal, match="parameter `p`: expected"):
         resolve_params(spec(p=declared), {"p": text}, from_text=True)
 
 
-def test_everything_wrong_is_told_at_once() -> None:
+def test_all_parameter_errors_are_reported_together() -> None:
     with pytest.raises(Refusal) as caught:
         resolve_params(spec(a=1, b={"type": "int"}, c="x"), {"a": "x", "d": 1})
     assert [word in caught.value.message for word in ("`a`", "`b`", "`d`")] == [True, True, True]
     assert caught.value.field == "params"
 
 
-def test_values_together_are_bounded() -> None:
+def test_total_parameter_size_is_limited() -> None:
     with pytest.raises(Refusal) as caught:
         resolve_params(spec(a="x"), {"a": "y" * 100}, limits=DocumentLimits(param_bytes=50))
     assert (caught.value.code, caught.value.field) == ("limit", "param_bytes")
 
 
-def test_a_pattern_cannot_run_away() -> None:
+def test_pattern_cannot_cause_catastrophic_backtracking() -> None:
     declared = spec(p={"type": "string", "pattern": "(a+)+b"})
     with pytest.raises(Refusal):
         resolve_params(declared, {"p": "a" * 50_000})
 
 
-def test_a_pattern_holds_for_the_whole_value_whatever_it_contains() -> None:
+def test_pattern_cannot_escape_its_anchors() -> None:
     declared = spec(p={"type": "string", "pattern": "a|b"})
     assert resolve_params(declared, {"p": "b"}) == {"p": "b"}
     result = compile_document(

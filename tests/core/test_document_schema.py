@@ -15,7 +15,7 @@ EXAMPLES = sorted((Path(__file__).parents[2] / "config" / "examples").glob("*.ya
 VALIDATOR = Draft7Validator(json_schema())
 
 
-def test_it_is_a_draft_7_schema() -> None:
+def test_schema_is_valid_draft_7() -> None:
     Draft7Validator.check_schema(json_schema())
     assert json_schema()["$schema"] == "http://json-schema.org/draft-07/schema#"
 
@@ -30,14 +30,14 @@ def test_examples_are_valid(path: Path) -> None:
     assert list(VALIDATOR.iter_errors(parse_source(data, str(path)).mapping)) == []
 
 
-def test_there_are_examples() -> None:
+def test_examples_exist() -> None:
     assert {path.stem for path in EXAMPLES} >= {"hello", "pipeline", "gang", "matrix", "retry", "llm-pretrain"}
 
 
-def test_what_is_not_supported_is_not_in_it() -> None:
+def test_schema_rejects_unsupported_fields() -> None:
     document = {"tasks": {"a": {"run": "x", "artifacts": {"m": {"path": "m", "ttl": "1d"}}}}}
     assert not VALIDATOR.is_valid(document)
-    assert [fault.code for fault in compile_document(document).faults] == ["unsupported"]
+    assert [error.code for error in compile_document(document).faults] == ["unsupported"]
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,7 @@ def test_what_is_not_supported_is_not_in_it() -> None:
         {"tasks": {"a": {"run": "x"}}, "version": "v2"},
     ],
 )
-def test_what_it_refuses_the_validator_refuses(document: Any) -> None:
+def test_schema_and_validator_reject_invalid_workflows(document: Any) -> None:
     assert not VALIDATOR.is_valid(document)
     assert compile_document(document).spec is None
 
@@ -84,7 +84,7 @@ def test_what_it_refuses_the_validator_refuses(document: Any) -> None:
         {"env": {"A": 1, "B": True}},
     ],
 )
-def test_what_the_validator_takes_it_takes(fields: dict[str, Any]) -> None:
+def test_schema_and_validator_accept_valid_workflows(fields: dict[str, Any]) -> None:
     document = {"tasks": {"a": {"run": "x", **fields}}, "params": {"p": [1], "q": {"type": "map", "default": {}}}}
     assert compile_document(document).spec is not None
     assert list(VALIDATOR.iter_errors(document)) == []

@@ -1,4 +1,4 @@
-"""Shell scripts: where an expression stands, and that no value becomes shell."""
+"""Tests for expressions in shell scripts: detecting the quoting context and preventing shell injection."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ffd.core.document.script import compile_script
 
 
 @pytest.mark.parametrize(
-    ("script", "places"),
+    ("script", "contexts"),
     [
         ("echo ${{ a }}", ["bare"]),
         ("echo \"${{ a }}\" '${{ b }}' ${{ c }}", ["double", "single", "bare"]),
@@ -32,11 +32,11 @@ from ffd.core.document.script import compile_script
         ("echo `echo '${{ a }}'` ${{ b }}", ["single", "bare"]),
     ],
 )
-def test_places(script: str, places: list[str]) -> None:
-    assert [use.place for use in compile_script(script).uses] == places
+def test_quoting_context_is_detected(script: str, contexts: list[str]) -> None:
+    assert [use.place for use in compile_script(script).uses] == contexts
 
 
-NASTY = [
+UNSAFE_VALUES = [
     '"; touch pwned; "',
     "'; touch pwned; '",
     "$(touch pwned)",
@@ -48,7 +48,7 @@ NASTY = [
     "${HOME}",
     "é\N{SNOWMAN}",
 ]
-ALL_PLACES = """
+ALL_CONTEXTS = """
 printf '%s|' "${{ params.x }}"
 printf '%s|' "a $(printf '%s' "${{ params.x }}")"
 cat <<EOF
@@ -59,9 +59,9 @@ SHELLS = [shell for shell in ("sh", "bash", "dash") if shutil.which(shell)]
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-@pytest.mark.parametrize("value", NASTY)
-def test_values_never_become_shell(value: str, shell: str, tmp_path: Path) -> None:
-    script = compile_script(ALL_PLACES)
+@pytest.mark.parametrize("value", UNSAFE_VALUES)
+def test_values_are_never_executed_by_the_shell(value: str, shell: str, tmp_path: Path) -> None:
+    script = compile_script(ALL_CONTEXTS)
     assert script.bindings == {"FFD_EXPR_0": "params.x"}
     result = subprocess.run(
         [shutil.which(shell) or shell, "-euc", script.text],

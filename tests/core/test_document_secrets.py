@@ -1,4 +1,4 @@
-"""`secrets`: which variables get which secrets. Their values are known to no document."""
+"""Tests for `secrets`, which maps environment variables to secret names. Workflow files never contain the values."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ def compiled(secrets: dict[str, Any], **more: Any) -> Any:
     return compile_document({"tasks": {"a": {"run": "true", "secrets": secrets, **more}}})
 
 
-def test_a_secret_without_a_key_has_that_of_the_variable() -> None:
+def test_secret_key_defaults_to_the_variable_name() -> None:
     spec = compiled({"WANDB_API_KEY": "wandb", "HF_TOKEN": "hugging/token"}).spec
     assert spec.tasks[0].secrets == {"WANDB_API_KEY": "wandb/WANDB_API_KEY", "HF_TOKEN": "hugging/token"}
 
 
-def test_defaults_give_secrets_to_all_tasks() -> None:
+def test_default_secrets_apply_to_all_tasks() -> None:
     tasks = {"a": {"run": "true"}, "b": {"run": "true", "secrets": {"B": "b"}}}
     spec = compile_document({"defaults": {"secrets": {"A": "a"}}, "tasks": tasks}).spec
     assert spec is not None
@@ -28,17 +28,17 @@ def test_defaults_give_secrets_to_all_tasks() -> None:
 @pytest.mark.parametrize(
     ("secrets", "message"),
     [
-        ({"A": "hf_SoMeThInG"}, "expected the name of a secret, as wandb or wandb/api-key, got `hf_SoMeThInG`"),
+        ({"A": "hf_SoMeThInG"}, "expected the name of a secret, such as wandb or wandb/api-key, got `hf_SoMeThInG`"),
         ({"A": "../state"}, "expected the name of a secret"),
         ({"A": "a/../b"}, "expected the name of a secret"),
         ({"A": "a/.."}, "expected the name of a secret"),
         ({"A": ""}, "expected the name of a secret"),
-        ({"A-B": "a"}, "`A-B` is not a variable name"),
+        ({"A-B": "a"}, "`A-B` is not a valid variable name"),
         ({"FFD_TOKEN": "a"}, "`FFD_TOKEN` is reserved"),
-        ({"TAKEN": "a"}, "`env` sets TAKEN, too"),
+        ({"TAKEN": "a"}, "TAKEN is set in both `env` and `secrets`"),
     ],
     ids=str,
 )
-def test_what_is_no_secret(secrets: dict[str, Any], message: str) -> None:
-    (fault,) = compiled(secrets, env={"TAKEN": "x"}).faults
-    assert fault.message.startswith(message)
+def test_invalid_secrets_are_rejected(secrets: dict[str, Any], message: str) -> None:
+    (error,) = compiled(secrets, env={"TAKEN": "x"}).faults
+    assert error.message.startswith(message)

@@ -1,4 +1,4 @@
-"""Expressions: types, functions, names, errors, laziness, determinism."""
+"""Tests for expression types, functions, name resolution, errors, lazy evaluation and determinism."""
 
 from __future__ import annotations
 
@@ -41,13 +41,13 @@ VALUES: dict[str, Any] = {
 }
 
 
-def value(source: str, values: Mapping[str, Any] = VALUES, **how: Any) -> Any:
-    return evaluate(compile_expr(source, SCOPE, **how), values)
+def value(source: str, values: Mapping[str, Any] = VALUES, **options: Any) -> Any:
+    return evaluate(compile_expr(source, SCOPE, **options), values)
 
 
-def failure(source: str, values: Mapping[str, Any] = VALUES, **how: Any) -> str:
+def failure(source: str, values: Mapping[str, Any] = VALUES, **options: Any) -> str:
     with pytest.raises(ExprError) as caught:
-        value(source, values, **how)
+        value(source, values, **options)
     return caught.value.message
 
 
@@ -71,7 +71,7 @@ def failure(source: str, values: Mapping[str, Any] = VALUES, **how: Any) -> str:
         ("null", None),
         ("[null, {'a': null}]", [None, {"a": None}]),
         ("{'z': 1, 'a': 2}", {"a": 2, "z": 1}),
-        ("tasks.a.outputs.loss < 2.0", True),  # a float output that was set as a whole number
+        ("tasks.a.outputs.loss < 2.0", True),  # A float output that was set to an integer.
         ("double(params.n) / 2.0", 1.5),
     ],
 )
@@ -98,26 +98,26 @@ def test_values(source: str, expected: Any) -> None:
         ("size(params.m)", 2),
         ("[1, 2].map(x, size([x, x]))", [2, 2]),
         ("sum(range(params.n)) + size(range(4))", 7),
-        ("size([]) > 0 && max([]) > 1", False),  # the error is not needed
+        ("size([]) > 0 && max([]) > 1", False),  # Short-circuiting hides the error.
     ],
 )
 def test_list_functions(source: str, expected: Any) -> None:
-    found = value(source)
-    assert found == pytest.approx(expected) if isinstance(expected, float) else found == expected
-    assert type(found) is type(expected)
+    actual = value(source)
+    assert actual == pytest.approx(expected) if isinstance(expected, float) else actual == expected
+    assert type(actual) is type(expected)
 
 
 @pytest.mark.parametrize(
     ("source", "reason"),
     [
-        ("min([])", "`min` of an empty list has no value"),
-        ("max([])", "`max` of an empty list has no value"),
-        ("avg([])", "`avg` of an empty list has no value"),
-        ("range(-1)", "`range` takes a whole number of at least 0"),
-        ("range(100001)", "longer than 100000"),
+        ("min([])", "cannot compute `min` of an empty list"),
+        ("max([])", "cannot compute `max` of an empty list"),
+        ("avg([])", "cannot compute `avg` of an empty list"),
+        ("range(-1)", "`range` takes a non-negative integer"),
+        ("range(100001)", "exceeds the limit of 100000 items"),
         ("sum(params.j)", "`sum` takes a list, not a map"),
         ("sum([1, params.s])", "one item is a string"),
-        ("sum([9223372036854775807, 1])", "64 bits"),
+        ("sum([9223372036854775807, 1])", "overflows a 64-bit integer"),
         ("max([1, params.s])", "numbers or of strings"),
         ("1 / 0", "divide by zero"),
         ("9223372036854775807 + params.n", "integer overflow"),
@@ -127,54 +127,54 @@ def test_list_functions(source: str, expected: Any) -> None:
         ("[duration('1s')]", "not a JSON value"),
         ("{1: 2}", "keys are not strings"),
         ("params.j + 1", "`+` cannot be applied to (map, int)"),
-        ("item.map(k, k)", "lists only"),
+        ("item.map(k, k)", "require a list"),
     ],
 )
-def test_failures_when_it_runs(source: str, reason: str) -> None:
+def test_evaluation_errors(source: str, reason: str) -> None:
     assert reason in failure(source)
 
 
 @pytest.mark.parametrize(
     ("source", "reason"),
     [
-        ("params.nn", "unknown param `nn`"),
+        ("params.nn", "unknown parameter `nn`"),
         ("tasks.b.outputs.x", "unknown task `b`"),
         ("tasks.a.outputs.row", "declares no output `row`"),
-        ("tasks.a.outputs", "followed by a task and what to read"),
-        ("tasks['a'].state", "followed by a task and what to read"),
+        ("tasks.a.outputs", "followed by a task name and one of its attributes"),
+        ("tasks['a'].state", "followed by a task name and one of its attributes"),
         ("params", "followed by a name"),
         ("params.map(params, 1)", "followed by a name"),
-        ("run.state", "only to tasks under `finally`"),
-        ("run.user", "unknown field of `run`"),
+        ("run.state", "only available in tasks under `finally`"),
+        ("run.user", "unknown `run` field"),
         ("env.HOME", "unknown name `env.HOME`"),
-        ("_i0 + 1", "names start with a letter"),
+        ("_i0 + 1", "names must start with a letter"),
         ("params.n + 'a'", "`+` cannot be applied to (int, string)"),
         ("params.x < 1", "`<` cannot be applied to (float, int)"),
-        ("params.n +", "ends too early"),
+        ("params.n +", "unexpected end of expression"),
         ("sum(1)", "`sum` takes a list"),
         ("sum(params.s)", "`sum` takes a list"),
         ("avg(['a'])", "cannot be applied to a list of string"),
-        ("min(1, 2)", "takes one list"),
+        ("min(1, 2)", "takes a single argument"),
         ("sum()", "takes one argument"),
         ("params.l.sum()", "unknown name `sum`"),
         ("[[1]].map(l, sum(l))", "cannot use the loop variable `l`"),
-        ("params.m.map(k, k)", "lists only"),
+        ("params.m.map(k, k)", "require a list"),
         ("duration('1s')", "not a JSON value"),
         ("type(params.n)", "not a JSON value"),
         ("b'a'", "not a JSON value"),
         ("(" * 40 + "1" + ")" * 40, "nested too deeply"),
-        ("[1].all(x, [1].all(y, [1].all(z, true)))", "nested more than 2 deep"),
+        ("[1].all(x, [1].all(y, [1].all(z, true)))", "nested more than 2 levels deep"),
         ("'" + "a" * 5000 + "'", "longer than 4096 bytes"),
         ("'\ud800'", "not valid Unicode"),
     ],
 )
-def test_failures_when_it_is_compiled(source: str, reason: str) -> None:
+def test_compilation_errors(source: str, reason: str) -> None:
     with pytest.raises(ExprError) as caught:
         compile_expr(source, SCOPE)
     assert reason in caught.value.message
 
 
-def test_problems_point_into_the_source() -> None:
+def test_errors_have_source_offsets() -> None:
     source = "params.n > 1 &&\n  params.nn > tasks.a.outputs.row"
     with pytest.raises(ExprError) as caught:
         compile_expr(source, SCOPE)
@@ -184,7 +184,7 @@ def test_problems_point_into_the_source() -> None:
     ]
 
 
-def test_a_type_error_points_at_the_operator_whatever_the_names_before_it() -> None:
+def test_type_error_offset_points_at_the_operator() -> None:
     source = "sum(tasks.a.outputs.rows) > 1 && params.n < 'a'"
     with pytest.raises(ExprError) as caught:
         compile_expr(source, SCOPE)
@@ -194,9 +194,9 @@ def test_a_type_error_points_at_the_operator_whatever_the_names_before_it() -> N
 def test_expected_types() -> None:
     assert value("params.flag", expect="bool") is True
     assert value("params.l", expect="list") == [1, 2.5, 3]
-    assert "yields int" in failure("params.n", expect="bool")
-    assert "yields a map" in failure("params.j", expect="bool")  # only known when it runs
-    assert "yields a map" in failure("params.j", expect="list")
+    assert "returns int" in failure("params.n", expect="bool")
+    assert "returned a map" in failure("params.j", expect="bool")  # The type is known only at run time.
+    assert "returned a map" in failure("params.j", expect="list")
 
 
 def test_a_missing_output_fails_only_where_it_is_read() -> None:
@@ -207,28 +207,28 @@ def test_a_missing_output_fails_only_where_it_is_read() -> None:
     assert failure("size(tasks.a.outputs.uri)") == "`tasks.a.outputs.uri` was never set"
 
 
-def test_only_the_names_of_the_expression_are_looked_up_once() -> None:
-    asked: list[str] = []
+def test_only_referenced_names_are_looked_up_and_only_once() -> None:
+    lookups: list[str] = []
 
     class Recording(Mapping[str, Any]):
         def __getitem__(self, name: str) -> Any:
-            asked.append(name)
+            lookups.append(name)
             return VALUES[name]
 
         def __iter__(self) -> Iterator[str]:
-            raise AssertionError("values are not listed")
+            raise AssertionError("the evaluator must not iterate over the values")
 
         def __len__(self) -> int:
-            raise AssertionError("values are not counted")
+            raise AssertionError("the evaluator must not count the values")
 
     assert value("params.n + params.n + sum(tasks.a.outputs.rows)", Recording()) == 24
-    assert sorted(asked) == ["params.n", "tasks.a.outputs.rows"]
+    assert sorted(lookups) == ["params.n", "tasks.a.outputs.rows"]
 
 
-def test_a_value_of_another_type_than_declared_is_an_error() -> None:
-    assert "should be int" in failure("params.n", {"params.n": "3"})
+def test_value_must_match_its_declared_type() -> None:
+    assert "should have type int" in failure("params.n", {"params.n": "3"})
     assert "params.n" in failure("params.n + 1", {"params.n": "3"})
-    assert "should be list<int>" in failure("tasks.a.outputs.rows", {"tasks.a.outputs.rows": 1})
+    assert "should have type list<int>" in failure("tasks.a.outputs.rows", {"tasks.a.outputs.rows": 1})
 
 
 def test_references() -> None:
@@ -236,7 +236,7 @@ def test_references() -> None:
     assert references(source) == ("tasks.a.outputs.rows", "params.n", "item", "tasks.a.state")
 
 
-def test_strings_and_comments_hold_no_references() -> None:
+def test_references_ignore_strings_and_comments() -> None:
     assert references("""'params.a' + "params.b" + r'\\' + '''params.c''' + b"params.d" // params.e""") == ()
 
 
@@ -244,7 +244,7 @@ def test_equal_expressions_share_a_program() -> None:
     assert compile_expr("params.n + 41", SCOPE) is compile_expr("params.n + 41", SCOPE)
 
 
-def test_a_name_may_have_another_type_in_another_document() -> None:
+def test_same_name_can_have_different_types_in_different_scopes() -> None:
     other = Scope(params={"n": "string"})
     assert evaluate(compile_expr("params.n + params.n", other), {"params.n": "a"}) == "aa"
     assert value("params.n + params.n") == 6
@@ -274,12 +274,12 @@ JSON = st.recursive(
 
 
 @given(JSON)
-def test_any_json_value_survives_the_library(given_value: Any) -> None:
-    assert value("[params.j][0]", {"params.j": given_value}) == given_value
+def test_any_json_value_round_trips_through_cel(json_value: Any) -> None:
+    assert value("[params.j][0]", {"params.j": json_value}) == json_value
 
 
 @given(st.text(max_size=60))
-def test_no_source_can_do_anything_but_yield_or_be_refused(source: str) -> None:
+def test_any_source_evaluates_or_raises_expr_error(source: str) -> None:
     with contextlib.suppress(ExprError):
         value(source)
 
@@ -290,5 +290,5 @@ def test_results_do_not_depend_on_the_process() -> None:
         "p = compile_expr('{\"z\": 1, \"y\": params.m, \"a\": [params.m]}', Scope(params={'m': 'map'}))\n"
         "print(list(evaluate(p, {'params.m': {k: 1 for k in 'qwertyuiop'}}).items()))"
     )
-    found = {subprocess.run([sys.executable, "-c", code], capture_output=True, check=True).stdout for _ in range(3)}
-    assert len(found) == 1
+    actual = {subprocess.run([sys.executable, "-c", code], capture_output=True, check=True).stdout for _ in range(3)}
+    assert len(actual) == 1

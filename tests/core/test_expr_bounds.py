@@ -1,4 +1,4 @@
-"""Expressions that explode are refused or fail, in bounded time and memory; the library's own faults stay its own."""
+"""Tests that expressions use bounded time and memory, and that bugs in the CEL library do not affect the daemon."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def run(source: str, size: int = 0, **limits: Any) -> Any:
     return evaluate(program, values, limits=ExprLimits(**limits))
 
 
-def refused(source: str, size: int = 0, **limits: Any) -> ExprError:
+def error_from(source: str, size: int = 0, **limits: Any) -> ExprError:
     with pytest.raises(ExprError) as caught:
         run(source, size, **limits)
     return caught.value
@@ -41,14 +41,14 @@ def refused(source: str, size: int = 0, **limits: Any) -> ExprError:
         "[params.s].map(x, x + x).map(y, y + y).map(z, z + z + z + z)",
     ],
 )
-def test_what_could_build_too_much_is_refused_before_it_runs(source: str) -> None:
-    error = refused(source, 100_000 if "params.s" in source else 200)
+def test_expensive_expressions_are_rejected_before_evaluation(source: str) -> None:
+    error = error_from(source, 100_000 if "params.s" in source else 200)
     assert error.field in ("loop_work_bytes", "list_loop_items", "input_bytes")
     assert error.code == "limit"
 
 
-def test_one_element_is_taken_of_any_list() -> None:
-    """As each item of a fan-out does: the library would copy the list for each, and hold up the daemon for seconds."""
+def test_indexing_works_on_lists_of_any_size() -> None:
+    """Fan-out items often index one list. The CEL library would copy it each time and block the daemon for seconds."""
     rows = [{"path": {"name": f"f{number}"}, "size": number} for number in range(200_000)]
     values = {
         "params.j": rows,
@@ -57,19 +57,19 @@ def test_one_element_is_taken_of_any_list() -> None:
         "params.l": [None, [1]],
     }
 
-    def found(source: str) -> Any:
+    def value_of(source: str) -> Any:
         return evaluate(compile_expr(source, SCOPE), values)
 
-    assert found("params.j[ 199999 ].path . name") == "f199999"
-    assert found("tasks.a.outputs.rows[7]") == 7
-    assert found("params.l[0]") is None and found("params.l[1]") == [1]  # by the library
-    for wrong in ("params.l[2]", "params.l[-1]", "params.l[1].x", "params.l['a']"):
+    assert value_of("params.j[ 199999 ].path . name") == "f199999"
+    assert value_of("tasks.a.outputs.rows[7]") == 7
+    assert value_of("params.l[0]") is None and value_of("params.l[1]") == [1]  # These fall back to the CEL library.
+    for invalid in ("params.l[2]", "params.l[-1]", "params.l[1].x", "params.l['a']"):
         with pytest.raises(ExprError):
-            found(wrong)
+            value_of(invalid)
 
 
-def test_many_evaluations_have_a_bound_together() -> None:
-    """Each of them is within its limits; those of one step hold up the daemon together."""
+def test_evaluations_share_a_cost_budget() -> None:
+    """Many evaluations in one step can block the daemon even if each is within its own limits."""
     program = compile_expr("range(100000).size() > 0", SCOPE)
     meter = Meter(left_bytes=1_000_000)
     assert evaluate(program, {}, meter=meter) is True
@@ -80,24 +80,24 @@ def test_many_evaluations_have_a_bound_together() -> None:
         evaluate(compile_expr("1 < 2", SCOPE), {}, meter=meter)
 
 
-def test_loops_stop_after_their_steps() -> None:
+def test_loop_steps_are_limited() -> None:
     assert run("tasks.a.outputs.rows.all(x, x >= 0)", 9_000) is True
-    assert refused("tasks.a.outputs.rows.all(x, x >= 0)", 20_000).field == "loop_steps"
-    assert refused("params.l.all(x, params.l.all(y, true))", 110).field == "loop_steps"
+    assert error_from("tasks.a.outputs.rows.all(x, x >= 0)", 20_000).field == "loop_steps"
+    assert error_from("params.l.all(x, params.l.all(y, true))", 110).field == "loop_steps"
 
 
-def test_lists_that_map_copies_are_short() -> None:
+def test_map_input_length_is_limited() -> None:
     assert run("params.l.map(x, x)", 1_000) == list(range(1_000))
-    assert refused("params.l.map(x, x)", 1_001).field == "list_loop_items"
+    assert error_from("params.l.map(x, x)", 1_001).field == "list_loop_items"
 
 
-def test_long_lists_are_fine_where_they_are_cheap() -> None:
+def test_cheap_operations_accept_long_lists() -> None:
     assert run("sum(tasks.a.outputs.rows) + size(tasks.a.outputs.rows)", 100_000) == 4_999_950_000 + 100_000
     assert run("tasks.a.outputs.rows[99999]", 100_000) == 99_999
     assert run("range(100000)") == list(range(100_000))
 
 
-def test_usual_work_over_many_rows_is_allowed() -> None:
+def test_typical_filter_and_map_over_many_rows_is_allowed() -> None:
     rows = [{"name": f"model-{i}", "acc": i / 1000, "loss": 1.0, "more": "x" * 60} for i in range(1_000)]
     source = "params.l.filter(r, r.acc > 0.5 && r.loss < 2.0).map(r, {'n': r.name, 'acc': r.acc})"
     assert len(evaluate(compile_expr(source, SCOPE), {"params.l": rows})) == 499
@@ -105,11 +105,11 @@ def test_usual_work_over_many_rows_is_allowed() -> None:
 
 def test_inputs_are_bounded() -> None:
     assert run("params.s + 'x'", 1_000_000) == "a" * 1_000_000 + "x"
-    assert refused("params.s + params.s", 1_000_000).field == "input_bytes"
+    assert error_from("params.s + params.s", 1_000_000).field == "input_bytes"
 
 
 def test_results_are_bounded() -> None:
-    assert refused("range(1000).map(i, range(500))").field == "result_nodes"
+    assert error_from("range(1000).map(i, range(500))").field == "result_nodes"
 
 
 def test_deep_values_never_reach_the_library() -> None:
@@ -119,12 +119,12 @@ def test_deep_values_never_reach_the_library() -> None:
     with pytest.raises(ExprError) as caught:
         evaluate(compile_expr("params.j == 1", SCOPE), {"params.j": deep})
     assert caught.value.field == "input_depth"
-    while isinstance(deep, list):  # taken apart by hand: freeing it at once would recurse
+    while isinstance(deep, list):  # Unwrap one level at a time, because freeing the whole list would recurse.
         deep = deep.pop()
 
 
 @pytest.mark.parametrize("text", ["a\0b", "\ud800"])
-def test_text_that_the_library_would_cut_or_choke_on(text: str) -> None:
+def test_strings_with_nul_or_surrogates_are_rejected(text: str) -> None:
     program = compile_expr("params.s + 'x'", SCOPE)
     with pytest.raises(ExprError):
         evaluate(program, {"params.s": text})
@@ -152,10 +152,10 @@ print(abs(sys.getrefcount(None) - before))
 """
 
 
-def test_nulls_do_not_wear_out_none() -> None:
-    """For each null it converts, the library drops a reference to None that is not its own: at last Python aborts."""
-    found = subprocess.run([sys.executable, "-c", NULLS], capture_output=True, check=True, text=True)
-    assert int(found.stdout) < 1_000  # of 21,000 evaluations; the garbage collector accounts for some
+def test_null_values_do_not_drain_the_refcount_of_none() -> None:
+    """The CEL library wrongly decrements the reference count of None for each null, which eventually aborts Python."""
+    result = subprocess.run([sys.executable, "-c", NULLS], capture_output=True, check=True, text=True)
+    assert int(result.stdout) < 1_000  # After 21,000 evaluations. Garbage collection causes some drift.
 
 
 LEAK = """
@@ -170,7 +170,7 @@ print(-grow(300) + grow(1500))
 """
 
 
-def test_evaluations_leave_no_memory_behind() -> None:
-    """A function written in Python would leak its arguments in the library: 8 KB per evaluation here, 12 MB in all."""
-    found = subprocess.run([sys.executable, "-c", LEAK], capture_output=True, check=True, text=True)
-    assert int(found.stdout) < 6_000  # KiB
+def test_evaluations_do_not_leak_memory() -> None:
+    """The CEL library leaks the arguments of Python functions. Here that would be 8 KB per evaluation, or 12 MB."""
+    result = subprocess.run([sys.executable, "-c", LEAK], capture_output=True, check=True, text=True)
+    assert int(result.stdout) < 6_000  # KiB

@@ -1,4 +1,4 @@
-"""Values as items get them: what fits into arguments, and what files take."""
+"""Tests for rendering values into an item's command and files, including size limits."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.testing.builders import attempt, from_yaml, nodes, submit
 
-LARGE = ["x" * 100] * 2_000  # more than an argument can carry
+LARGE = ["x" * 100] * 2_000  # Too large for a command-line argument.
 
 
-def after(document: str, outputs: dict[str, Any], params: dict[str, Any] | None = None) -> Any:
-    """What is decided when the task `big` has ended with these outputs."""
+def decision_after(document: str, outputs: dict[str, Any], params: dict[str, Any] | None = None) -> Any:
+    """Return the decision that follows when task `big` ends with these outputs."""
     state = State()
     command = submit(from_yaml(document), params)
     step(state, [rp.InventoryReported(nodes()), command], 1)
@@ -32,8 +32,8 @@ def causes(decision: Any) -> list[str]:
     return [event.cause.message for event in decision.events if isinstance(event, ev.AttemptEnded) and event.cause]
 
 
-def test_a_large_value_reaches_files_of_all_items_as_one_copy() -> None:
-    decision = after(
+def test_items_share_one_copy_of_a_large_file() -> None:
+    decision = decision_after(
         """
         params: {place: here}
         tasks:
@@ -45,37 +45,39 @@ def test_a_large_value_reaches_files_of_all_items_as_one_copy() -> None:
         """,
         {"xs": LARGE},
     )
-    first, second = (order.files for order in launches(decision))
+    first, second = (request.files for request in launches(decision))
     assert set(first) == {"here/a.json", "fixed"} and set(second) == {"here/b.json", "fixed"}
     assert len(first["here/a.json"]) > LIMITS.text_bytes
     assert first["here/a.json"] is second["here/b.json"]
     assert (first["fixed"], second["fixed"]) == ("a", "b")
 
 
-def test_what_no_command_can_carry_is_named_with_what_can() -> None:
+def test_error_for_an_oversized_argument_suggests_alternatives() -> None:
     for field in ('run: "echo ${{ tasks.big.outputs.xs }}"', 'command: [ls, "x=${{ tasks.big.outputs.xs }}"]'):
         document = f"tasks: {{big: {{run: work, outputs: {{xs: json}}}}, use: {{{field}}}}}"
-        (said,) = causes(after(document, {"xs": LARGE}))
-        assert said.startswith("`tasks.big.outputs.xs` is longer than a command")
-        assert all(way in said for way in ("limit text_bytes", "`files`", "`call`", 'ffd.get_input("big.xs")'))
+        (message,) = causes(decision_after(document, {"xs": LARGE}))
+        assert message.startswith("`tasks.big.outputs.xs` is too long for a command")
+        assert all(
+            fragment in message for fragment in ("text_bytes limit", "`files`", "`call`", 'ffd.get_input("big.xs")')
+        )
 
 
-def test_files_have_a_limit_of_their_own() -> None:
+def test_total_file_size_is_limited() -> None:
     half = "${{ tasks.big.outputs.xs }}" * (LIMITS.files_bytes // 200_000 // 2 + 1)
     document = (
         f'tasks: {{big: {{run: work, outputs: {{xs: json}}}}, use: {{run: work, files: {{a: "{half}", b: "{half}"}}}}}}'
     )
-    (said,) = causes(after(document, {"xs": LARGE}))
-    assert "with `b`" in said and "limit files_bytes" in said
+    (message,) = causes(decision_after(document, {"xs": LARGE}))
+    assert "`b` brings the total size above" in message and "files_bytes limit" in message
 
 
-def test_a_path_that_leads_out_of_the_working_directory_starts_nothing() -> None:
+def test_escaping_or_duplicate_file_paths_fail_the_attempt() -> None:
     document = """
         params: {name: a}
         tasks:
           big: {run: work}
           use: {needs: [big], run: work, files: {"${{ params.name }}": x, a: y}}
         """
-    assert "no path inside" in causes(after(document, {}, {"name": "../up"}))[0]
-    assert "two of them" in causes(after(document, {}, {"name": "a"}))[0]
-    assert len(launches(after(document, {}, {"name": "b"}))) == 1
+    assert "not a path inside" in causes(decision_after(document, {}, {"name": "../up"}))[0]
+    assert "two entries evaluate to the same path" in causes(decision_after(document, {}, {"name": "a"}))[0]
+    assert len(launches(decision_after(document, {}, {"name": "b"}))) == 1

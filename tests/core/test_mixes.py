@@ -1,4 +1,4 @@
-"""Random mixes of elastic and plain gangs whose tenants lend each other GPUs: nobody is stopped for ever (L7, L8)."""
+"""Tests that no gang is preempted forever (L7, L8) when tenants with elastic and fixed gangs lend each other GPUs."""
 
 from __future__ import annotations
 
@@ -7,21 +7,21 @@ import pytest
 from ffd.testing.mixes import play
 
 
-def hold(seeds: range) -> None:
-    """Each mix by itself, and what preemption cost and gave in all of them."""
+def check_mixes(seeds: range) -> None:
+    """Check each random mix, then check that preemption gained more time than it lost overall."""
     lost_ms = gained_ms = 0
     for seed in seeds:
-        played = play(seed)
-        assert not played.faults, (seed, played.faults)
-        lost_ms += played.lost_ms
-        gained_ms += played.gained_ms
+        result = play(seed)
+        assert not result.faults, (seed, result.faults)
+        lost_ms += result.lost_ms
+        gained_ms += result.gained_ms
     assert 0 < lost_ms < gained_ms
 
 
-def test_no_gang_is_stopped_for_ever() -> None:
-    hold(range(60))
+def test_no_gang_is_preempted_forever() -> None:
+    check_mixes(range(60))
 
 
 @pytest.mark.slow
-def test_no_gang_is_stopped_for_ever_in_many_mixes() -> None:
-    hold(range(60, 5_000))
+def test_no_gang_is_preempted_forever_in_many_mixes() -> None:
+    check_mixes(range(60, 5_000))

@@ -1,4 +1,4 @@
-"""Node health: the rules on marks, the commands about nodes, and that marks keep work away."""
+"""Tests for node health: quarantine rules, cordon and drain commands, and their effect on scheduling."""
 
 from __future__ import annotations
 
@@ -23,64 +23,68 @@ POLICY = Policy(quarantine_failures_count=3, quarantine_window_ms=100, quarantin
 NODES = ("n1", "n2", "n3", "n4")
 
 
-def failed(*at_ms: int, **fields: Any) -> Health:
-    found = Health()
-    found.set("n1", NodeMark(failures=at_ms, last="gpu-error", **fields))
-    return found
+def health_with_failures(*at_ms: int, **fields: Any) -> Health:
+    health = Health()
+    health.set("n1", NodeMark(failures=at_ms, last="gpu-error", **fields))
+    return health
 
 
-def closed_ms(found: Health, at_ms: int, node: str = "n1") -> int:
-    return node_health.quarantine_ms(found, node, NODES, POLICY, at_ms)
+def quarantine_ms(health: Health, at_ms: int, node: str = "n1") -> int:
+    return node_health.quarantine_ms(health, node, NODES, POLICY, at_ms)
 
 
-def test_failures_count_within_the_window() -> None:
-    assert closed_ms(failed(1, 2), 2) == 0
-    assert closed_ms(failed(1, 2, 3), 3) == 10
-    assert closed_ms(failed(1, 2, 101), 101) == 0, "the first lies 100 ms back"
-    assert closed_ms(failed(2, 3, 101), 101) == 10
+def test_only_failures_within_the_window_are_counted() -> None:
+    assert quarantine_ms(health_with_failures(1, 2), 2) == 0
+    assert quarantine_ms(health_with_failures(1, 2, 3), 3) == 10
+    assert quarantine_ms(health_with_failures(1, 2, 101), 101) == 0, "the first failure is outside the 100 ms window"
+    assert quarantine_ms(health_with_failures(2, 3, 101), 101) == 10
 
 
-def test_a_node_on_probation_goes_back_for_twice_as_long_up_to_a_bound() -> None:
-    times = [closed_ms(failed(1, quarantine="probation", rounds_count=rounds), 1) for rounds in range(4)]
+def test_failure_on_probation_doubles_the_quarantine_up_to_a_limit() -> None:
+    times = [
+        quarantine_ms(health_with_failures(1, quarantine="probation", rounds_count=rounds), 1) for rounds in range(4)
+    ]
     assert times == [10, 20, 35, 35]
-    assert closed_ms(failed(1, 2, 3, quarantine="closed", until_at_ms=50), 3) == 0, "it is closed already"
+    assert quarantine_ms(health_with_failures(1, 2, 3, quarantine="closed", until_at_ms=50), 3) == 0, (
+        "the node is already quarantined"
+    )
 
 
-def test_a_cluster_never_closes_itself() -> None:
-    found = failed(1, 2, 3)
-    found.set("n2", NodeMark(quarantine="closed", until_at_ms=9))
-    assert closed_ms(found, 3) == 10, "two of four"
-    found.set("n3", NodeMark(quarantine="closed", until_at_ms=9))
-    assert closed_ms(found, 3) == 0, "three of four"
-    found.set("n3", UNMARKED)
-    found.set("gone", NodeMark(quarantine="closed", until_at_ms=9))
-    assert closed_ms(found, 3) == 10, "nodes that are not there do not count"
+def test_at_most_half_of_the_nodes_are_quarantined() -> None:
+    health = health_with_failures(1, 2, 3)
+    health.set("n2", NodeMark(quarantine="closed", until_at_ms=9))
+    assert quarantine_ms(health, 3) == 10, "two of four nodes can be quarantined"
+    health.set("n3", NodeMark(quarantine="closed", until_at_ms=9))
+    assert quarantine_ms(health, 3) == 0, "three of four nodes would exceed the limit"
+    health.set("n3", UNMARKED)
+    health.set("gone", NodeMark(quarantine="closed", until_at_ms=9))
+    assert quarantine_ms(health, 3) == 10, "nodes outside the inventory are not counted"
 
 
-def test_a_clock_that_was_set_back_does_not_keep_a_node_closed() -> None:
+def test_clock_moving_backward_does_not_extend_a_quarantine() -> None:
     mark = NodeMark(quarantine="closed", until_at_ms=1_000)
     ends = [node_health.end_at_ms(mark, POLICY, now_ms) for now_ms in (1_001, 1_000, 970, 965, 964)]
     assert ends == [1_000, 1_000, 1_000, 1_000, 964], "no quarantine lasts longer than 35 ms"
 
 
-def test_what_speaks_against_a_node() -> None:
-    found = Health()
+def test_only_node_related_failures_are_blamed_on_the_node() -> None:
+    health = Health()
     attempt = Attempt((Place("n1"), Place("n2")), admitted_at_ms=5)
     blames = {"gpu-error": "n1", "launch": "n1", "error": "", "preempted": "", "evicted": "", "image-pull": ""}
     for kind, blamed in blames.items():
-        assert node_health.blamed_node(found, attempt, Cause(kind, node="n1")) == blamed, kind  # type: ignore[arg-type]
-    assert node_health.blamed_node(found, attempt, Cause("launch")) == "", "nobody knows which node"
+        assert node_health.blamed_node(health, attempt, Cause(kind, node="n1")) == blamed, kind  # type: ignore[arg-type]
+    assert node_health.blamed_node(health, attempt, Cause("launch")) == "", "the failing node is unknown"
 
 
-def test_what_dies_with_a_node_is_one_failure() -> None:
-    found = Health()
+def test_losing_a_node_counts_as_one_failure_for_all_its_attempts() -> None:
+    health = Health()
     lost = Cause("node-lost", node="n1")
-    found.set("n1", node_health.failed(UNMARKED, "node-lost", 10))
-    assert node_health.blamed_node(found, Attempt((Place("n1"),), admitted_at_ms=5), lost) == ""
-    assert node_health.blamed_node(found, Attempt((Place("n1"),), admitted_at_ms=11), lost) == "n1"
+    health.set("n1", node_health.failed(UNMARKED, "node-lost", 10))
+    assert node_health.blamed_node(health, Attempt((Place("n1"),), admitted_at_ms=5), lost) == ""
+    assert node_health.blamed_node(health, Attempt((Place("n1"),), admitted_at_ms=11), lost) == "n1"
 
 
-def test_a_success_forgets_failures_not_what_a_person_said() -> None:
+def test_success_clears_failures_but_keeps_the_cordon() -> None:
     mark = node_health.cordoned(UNMARKED, "ann", "disk", False, 1)
     for at_ms in (2, 3):
         mark = node_health.failed(mark, "gpu-error", at_ms)
@@ -90,14 +94,14 @@ def test_a_success_forgets_failures_not_what_a_person_said() -> None:
     assert node_health.closed_text(proven) == "cordoned by ann: disk"
 
 
-def test_marks_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_health_record_count_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_health, "MAX_HEALTH_RECORDS", 3)
-    found = Health()
-    found.set("cordoned", node_health.cordoned(UNMARKED, "", "", False, 0))
+    health = Health()
+    health.set("cordoned", node_health.cordoned(UNMARKED, "", "", False, 0))
     for at_ms, name in enumerate(("a", "b"), start=1):
-        assert found.set(name, node_health.failed(UNMARKED, "launch", at_ms)) == (name,)
-    assert found.set("c", node_health.failed(UNMARKED, "launch", 3)) == ("c", "a"), "its failure lies furthest back"
-    assert list(found.marks) == ["cordoned", "b", "c"]
+        assert health.set(name, node_health.failed(UNMARKED, "launch", at_ms)) == (name,)
+    assert health.set("c", node_health.failed(UNMARKED, "launch", 3)) == ("c", "a"), "the oldest failure is evicted"
+    assert list(health.marks) == ["cordoned", "b", "c"]
 
 
 # ----------------------------------------------------------------------------------------------------------- commands
@@ -124,25 +128,25 @@ def test_nodes_are_selected_by_name_and_by_label() -> None:
         ({"nodes": ("n1",), "why": "x" * 501}, "limit", "why"),
     ],
 )
-def test_a_refusal_changes_nothing(fields: Any, code: str, field: str) -> None:
+def test_rejected_cordon_changes_nothing(fields: Any, code: str, field: str) -> None:
     world = cluster()
-    (refusal,) = world.send(Cordon(**fields))
-    assert isinstance(refusal, Refusal)
-    assert (refusal.code, refusal.field) == (code, field)
+    (error,) = world.send(Cordon(**fields))
+    assert isinstance(error, Refusal)
+    assert (error.code, error.field) == (code, field)
     assert world.state.health.marks == {}
     assert world.of(ev.NodeCordoned) == []
 
 
-def test_a_repeated_key_changes_nothing() -> None:
+def test_repeated_idempotency_key_changes_nothing() -> None:
     world = cluster()
     command = Cordon(nodes=("n1",), key="k", payload_digest="d")
     assert world.send(command)[0] == NodesMarked(("n1",))
     world.send(Uncordon(nodes=("n1",)))
     assert world.send(command)[0] == NodesMarked(("n1",), duplicate=True)
     assert world.state.health.marks == {}
-    (refusal,) = world.send(Cordon(nodes=("n2",), key="k", payload_digest="e"))
-    assert isinstance(refusal, Refusal)
-    assert refusal.code == "conflict"
+    (error,) = world.send(Cordon(nodes=("n2",), key="k", payload_digest="e"))
+    assert isinstance(error, Refusal)
+    assert error.code == "conflict"
 
 
 def test_a_closed_node_takes_no_work() -> None:
@@ -155,7 +159,7 @@ def test_a_closed_node_takes_no_work() -> None:
     assert {event.places[0].node for event in world.of(ev.ItemAdmitted)[2:]} <= {"n1", "n2"}
 
 
-def test_a_proposal_for_a_closed_node_does_not_hold() -> None:
+def test_proposal_for_a_cordoned_node_fails_verification() -> None:
     world = cluster()
     world.send(Cordon(nodes=NODES))
     world.send(submit(spec(task("a", resources=gpus(1)))))
@@ -166,25 +170,25 @@ def test_a_proposal_for_a_closed_node_does_not_hold() -> None:
     assert verify(world.state, proposal)
 
 
-def test_a_drain_stops_what_its_preview_says() -> None:
+def test_drain_stops_the_attempts_in_its_preview() -> None:
     world = cluster()
     world.send(submit(spec(task("train", replicas=2, resources=gpus(2)), task("other", resources=gpus(1)))))
     world.run(1_000)
     names = tuple(sorted(place.node for place in world.of(ev.ItemAdmitted)[0].places))
     before = [victim.attempt for victim in victims(world.state, names[:1])]
-    (answer,) = world.send(Drain(nodes=names, grace_ms=700))
+    (response,) = world.send(Drain(nodes=names, grace_ms=700))
     stopping = world.of(ev.AttemptStopping)
     assert [event.attempt for event in stopping] == before == [AttemptId(1, "train", 0, 1)]
     assert (stopping[0].cause.kind, stopping[0].grace_ms) == ("preempted", 700)
-    assert answer == NodesMarked(names, stopping_count=1)
-    assert victims(world.state, names) == [], "it goes anyway"
+    assert response == NodesMarked(names, stopping_count=1)
+    assert victims(world.state, names) == [], "the attempt is already stopping"
     world.run(1_000)
     item = world.state.workflows[1].tasks["train"].items[0]
     assert (item.state, item.number, item.user_failures, item.infra_failures) == ("running", 2, 0, 0)
     assert not {place.node for place in world.of(ev.ItemAdmitted)[-1].places} & set(names)
 
 
-def test_the_grace_of_a_drain_survives_a_restart() -> None:
+def test_drain_grace_period_survives_a_restart() -> None:
     world = Cluster(nodes(2, gpu_count=1), {"a": Behaviour(run_ms=60_000)})
     world.send(submit(spec(task("a", resources=gpus(1)))))
     world.run(1_000)
@@ -194,7 +198,7 @@ def test_the_grace_of_a_drain_survives_a_restart() -> None:
     assert [effect.grace_ms for effect in world.effects if isinstance(effect, effects.Stop)][-1] == 700
 
 
-def test_marks_survive_a_restart_and_an_absence() -> None:
+def test_health_records_survive_restart_and_node_loss() -> None:
     world = cluster()
     world.send(Cordon(nodes=("n1",), by="ann", why="disk"), Drain(nodes=("n2",)))
     world.lose("n1")
@@ -206,7 +210,7 @@ def test_marks_survive_a_restart_and_an_absence() -> None:
     assert list(world.state.health.marks) == ["n2"]
 
 
-def test_a_quarantine_goes_on_after_a_restart_and_ends() -> None:
+def test_quarantine_survives_a_restart_and_then_expires() -> None:
     policy = Policy(quarantine_failures_count=1, quarantine_ms=10_000)
     world = Cluster(nodes(2), {"a#1": Behaviour(kind="gpu-error")}, policy=policy)
     world.send(submit(spec(task("a", retries=1))))

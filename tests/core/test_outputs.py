@@ -1,4 +1,4 @@
-"""Outputs of tasks: typed by their declaration, bounded; a slip costs no more than its own word."""
+"""Tests for the types and size limits of task outputs. An invalid output never affects the others."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from ffd.testing.builders import task
 DECLARED = task("t", outputs={"s": "string", "i": "int", "f": "float", "b": "bool", "j": "json", "u": "uri"})
 
 
-def typed(name: str, value: Any, *, is_text: bool = False) -> Any:
-    given, faults = read_outputs(DECLARED, [(name, value)], {}, Limits(), is_text=is_text)
-    assert not faults
-    return given[name]
+def parsed_output(name: str, value: Any, *, is_text: bool = False) -> Any:
+    outputs, errors = read_outputs(DECLARED, [(name, value)], {}, Limits(), is_text=is_text)
+    assert not errors
+    return outputs[name]
 
 
-def fault(name: str, value: Any, *, is_text: bool = False) -> OutputError:
-    """Of a value that is not kept."""
-    given, faults = read_outputs(DECLARED, [(name, value)], {}, Limits(), is_text=is_text)
-    assert not given and set(faults) == {name}
-    return faults[name]
+def output_error(name: str, value: Any, *, is_text: bool = False) -> OutputError:
+    """Assert that the value is discarded, and return its error."""
+    outputs, errors = read_outputs(DECLARED, [(name, value)], {}, Limits(), is_text=is_text)
+    assert not outputs and set(errors) == {name}
+    return errors[name]
 
 
 @pytest.mark.parametrize(
@@ -43,9 +43,9 @@ def fault(name: str, value: Any, *, is_text: bool = False) -> OutputError:
         ("s", "", ""),
     ],
 )
-def test_text_is_read_by_the_declared_type(name: str, text: str, value: Any) -> None:
-    found = typed(name, text, is_text=True)
-    assert found == value and type(found) is type(value)
+def test_strings_are_parsed_as_the_declared_type(name: str, text: str, value: Any) -> None:
+    actual = parsed_output(name, text, is_text=True)
+    assert actual == value and type(actual) is type(value)
 
 
 @pytest.mark.parametrize(
@@ -55,15 +55,15 @@ def test_text_is_read_by_the_declared_type(name: str, text: str, value: Any) -> 
         ("b", "TRUE"), ("b", "1"), ("j", "{"),
     ],
 )  # fmt: skip
-def test_text_that_does_not_read_is_a_slip(name: str, text: str) -> None:
-    found = fault(name, text, is_text=True)
-    assert found.is_warning and str(found).endswith(f"got {text!r}"), "the warning is all that is kept of the value"
+def test_unparsable_string_produces_a_warning(name: str, text: str) -> None:
+    error = output_error(name, text, is_text=True)
+    assert error.is_warning and str(error).endswith(f"got {text!r}"), "the warning must quote the discarded value"
 
 
 @pytest.mark.parametrize("text", ["1" * 30, '{"a": [-9223372036854775809]}', "[" * 940 + "]" * 940, "[" * 9999])
-def test_json_that_no_row_can_hold_is_refused(text: str) -> None:
-    """Else the step that stores it fails, and the exit of its task is never heard."""
-    assert str(fault("j", text, is_text=True)).startswith("output j ")
+def test_json_that_cannot_be_stored_is_rejected(text: str) -> None:
+    """Otherwise the step that stores the output would fail, and the task's exit would never be recorded."""
+    assert str(output_error("j", text, is_text=True)).startswith("output j ")
 
 
 @pytest.mark.parametrize(
@@ -73,59 +73,61 @@ def test_json_that_no_row_can_hold_is_refused(text: str) -> None:
         ("b", 1), ("u", None),
     ],
 )  # fmt: skip
-def test_json_of_another_type_is_a_slip(name: str, value: Any) -> None:
-    found = fault(name, value)
-    assert (found.field, found.code, found.is_warning) == (name, "output", True)
+def test_json_of_the_wrong_type_produces_a_warning(name: str, value: Any) -> None:
+    error = output_error(name, value)
+    assert (error.field, error.code, error.is_warning) == (name, "output", True)
 
 
-def test_a_diverged_training_is_told_why_its_loss_is_not_kept() -> None:
+def test_nan_and_infinity_are_discarded_with_an_explanation() -> None:
     for text in ("nan", "-inf", "NaN"):
-        assert str(fault("f", text, is_text=True)).startswith("output f is not kept: JSON has no NaN")
+        assert str(output_error("f", text, is_text=True)).startswith(
+            "output f was discarded: JSON does not support NaN"
+        )
 
 
-def test_a_json_string_is_not_read_as_text() -> None:
-    assert typed("j", '{"a": 1}') == '{"a": 1}'
+def test_json_string_is_not_parsed_again() -> None:
+    assert parsed_output("j", '{"a": 1}') == '{"a": 1}'
 
 
-def test_a_whole_number_is_a_float_where_one_is_declared() -> None:
-    assert type(typed("f", 7)) is float
+def test_integer_is_converted_for_a_float_output() -> None:
+    assert type(parsed_output("f", 7)) is float
 
 
-def test_an_output_that_is_not_declared_is_kept_as_it_came() -> None:
-    given, faults = read_outputs(DECLARED, [("other", "1"), ("i", "1")], {}, Limits(), is_text=True)
-    assert given == {"other": "1", "i": 1}
-    assert str(faults["other"]).startswith("output other is not declared") and faults["other"].is_warning
+def test_undeclared_output_is_kept_unchanged() -> None:
+    outputs, errors = read_outputs(DECLARED, [("other", "1"), ("i", "1")], {}, Limits(), is_text=True)
+    assert outputs == {"other": "1", "i": 1}
+    assert str(errors["other"]).startswith("output other is not declared") and errors["other"].is_warning
 
 
-def test_a_wrong_output_costs_the_others_nothing() -> None:
-    given, faults = read_outputs(DECLARED, [("i", 1), ("f", "x"), ("s", "y")], {}, Limits())
-    assert given == {"i": 1, "s": "y"} and set(faults) == {"f"}
-    assert set(missing_output_warnings(DECLARED, given)) == {"f", "b", "j", "u"}
+def test_invalid_output_does_not_affect_other_outputs() -> None:
+    outputs, errors = read_outputs(DECLARED, [("i", 1), ("f", "x"), ("s", "y")], {}, Limits())
+    assert outputs == {"i": 1, "s": "y"} and set(errors) == {"f"}
+    assert set(missing_output_warnings(DECLARED, outputs)) == {"f", "b", "j", "u"}
 
 
-def test_the_later_of_two_values_counts() -> None:
+def test_last_value_of_an_output_wins() -> None:
     assert read_outputs(DECLARED, [("i", "one"), ("i", "2")], {}, Limits(), is_text=True) == ({"i": 2}, {})
 
 
 def test_sizes_are_bounded_by_named_limits() -> None:
     limits = Limits(output_value_bytes=10, output_bytes=40)
     assert read_outputs(DECLARED, [("s", "12345678")], {}, limits) == ({"s": "12345678"}, {})
-    given, faults = read_outputs(DECLARED, [("s", "123456789"), ("i", 1)], {}, limits)
-    assert given == {"i": 1}, "what is too large takes no room from what is not"
-    assert (faults["s"].field, faults["s"].code, faults["s"].is_warning) == (
+    outputs, errors = read_outputs(DECLARED, [("s", "123456789"), ("i", 1)], {}, limits)
+    assert outputs == {"i": 1}, "an oversized value does not count toward the total"
+    assert (errors["s"].field, errors["s"].code, errors["s"].is_warning) == (
         "limits.output_value_bytes",
         "limit",
         False,
     )
-    given, faults = read_outputs(DECLARED, [("i", 1)], {"s": "1" * 8, "u": "2" * 8, "j": "3" * 8}, limits)
-    assert not given and (faults["i"].field, faults["i"].code) == ("limits.output_bytes", "limit")
+    outputs, errors = read_outputs(DECLARED, [("i", 1)], {"s": "1" * 8, "u": "2" * 8, "j": "3" * 8}, limits)
+    assert not outputs and (errors["i"].field, errors["i"].code) == ("limits.output_bytes", "limit")
 
 
-def test_any_number_of_outputs_that_nobody_declared_stays_within_the_limit() -> None:
+def test_undeclared_outputs_stay_within_the_size_limit() -> None:
     pairs = [(f"n{number}", number) for number in range(100_000)]
-    given, faults = read_outputs(DECLARED, pairs, {}, Limits(output_bytes=1_000))
-    assert len(msgspec.json.encode(given)) <= 1_000 and len(faults) == 100_000
+    outputs, errors = read_outputs(DECLARED, pairs, {}, Limits(output_bytes=1_000))
+    assert len(msgspec.json.encode(outputs)) <= 1_000 and len(errors) == 100_000
 
 
-def test_a_huge_wrong_value_is_shown_short() -> None:
-    assert len(str(fault("i", "x" * 100_000))) < 250
+def test_long_invalid_value_is_truncated_in_the_error() -> None:
+    assert len(str(output_error("i", "x" * 100_000))) < 250
