@@ -1,4 +1,4 @@
-"""Random clusters, requests and reservations for the tests of placement. Small on purpose, so that all can be tried."""
+"""Hypothesis strategies for clusters, requests and gangs that are small enough to check by brute force."""
 
 from __future__ import annotations
 
@@ -10,23 +10,22 @@ from hypothesis import strategies as st
 from ffd.core.model import Node
 from ffd.core.spec import Gang, Resources
 
-PHASES = (
-    [Phase.explicit, Phase.generate] if os.environ.get("FFD_PLANTED") else list(Phase)
-)  # a planted bug is not shrunk
+# Skip shrinking when the tests run against a planted bug.
+PHASES = [Phase.explicit, Phase.generate] if os.environ.get("FFD_PLANTED") else list(Phase)
 MODELS = ("A100", "H100")
 TOPOLOGIES = ("any", "same-node", "compact", "same-rack", "zone")
 
 
 @st.composite
 def clusters(draw: st.DrawFn) -> tuple[Node, ...]:
-    """One to six nodes: with and without GPUs, labels, slices, taints."""
-    found = []
+    """Generate one to six nodes with varying GPUs, labels, MIG slices and taints."""
+    nodes = []
     for number in range(draw(st.integers(1, 6))):
         gpus = draw(st.sampled_from((0, 2, 4, 4)))
         labels = {"zone": draw(st.sampled_from(("x", "y")))}
         if draw(st.booleans()):
             labels["rack"] = draw(st.sampled_from(("r1", "r2", "r3")))
-        found.append(
+        nodes.append(
             Node(
                 f"n{number}", gpu_type=draw(st.sampled_from(MODELS)) if gpus else "", gpu_count=gpus,
                 cpu_millis=draw(st.sampled_from((4_000, 8_000))), memory_bytes=16, disk_bytes=8,
@@ -35,7 +34,7 @@ def clusters(draw: st.DrawFn) -> tuple[Node, ...]:
                 taints=draw(st.sampled_from(((), (), ("spot",)))),
             )
         )  # fmt: skip
-    return tuple(found)
+    return tuple(nodes)
 
 
 @st.composite

@@ -1,4 +1,4 @@
-"""Small clusters, tenants and gangs for the property tests of the scheduler: whatever it treats differently, in few."""
+"""Hypothesis strategies for small clusters, tenants and gangs that cover the scheduler's distinct cases."""
 
 from __future__ import annotations
 
@@ -50,7 +50,10 @@ CHECKPOINTS = (None, None, Checkpoint(grace_ms=500), Checkpoint(grace_ms=5_000))
 
 
 def fits_empty(task: Task) -> bool:
-    """Does the whole gang fit the empty cluster? A rack has one node of each model, and models are not mixed."""
+    """Return whether the full gang fits on the empty cluster.
+
+    Each rack has one node per GPU model. A gang that requests specific models cannot mix them.
+    """
     gang, gpus = task.gang, task.resources.gpu_count
     in_rack = gang.topology == "same-rack" and gang.topology_required
     nodes = 1 if gang.topology == "same-node" else 2 if in_rack else 4
@@ -61,7 +64,7 @@ def fits_empty(task: Task) -> bool:
 
 @st.composite
 def gang_tasks(draw: st.DrawFn, name: str, parent: str = "") -> Task:
-    """A task of one gang, or a small fan-out of gangs; the second follows the first, after it or beside it."""
+    """Generate a gang task or a small fan-out that depends on `parent` or shares its rack."""
     gang = draw(st.sampled_from(GANGS))
     if parent and draw(st.booleans()):
         gang, parent = Gang(topology="same-rack", topology_with=(parent,)), ""
@@ -75,7 +78,7 @@ def gang_tasks(draw: st.DrawFn, name: str, parent: str = "") -> Task:
 
 @st.composite
 def gang_specs(draw: st.DrawFn) -> Spec:
-    """Of one or two tasks, named so that durations are learnt."""
+    """Generate a workflow with one or two tasks. Names repeat so that the scheduler learns durations."""
     tasks = [draw(gang_tasks("t"))]
     if draw(st.booleans()):
         tasks.append(draw(gang_tasks("u", "t")))
@@ -84,7 +87,7 @@ def gang_specs(draw: st.DrawFn) -> Spec:
 
 @st.composite
 def quotas(draw: st.DrawFn, most_gpus: int = 16) -> SetQuota:
-    """Of GPUs, of one model, or of pods; or none any more."""
+    """Generate a command that sets or removes a quota for GPUs, one GPU model or pods."""
     tenant = draw(st.sampled_from(TENANTS))
     resource, unit = draw(st.sampled_from((("gpus", 1_000), ("gpus", 1_000), ("gpus/H100", 1_000), ("pods", 1))))
     if draw(st.integers(0, 4)) == 0:
@@ -97,7 +100,7 @@ def quotas(draw: st.DrawFn, most_gpus: int = 16) -> SetQuota:
 
 @st.composite
 def tenants(draw: st.DrawFn) -> SetTenant:
-    """Weights, switches and moves; a move that would make a loop is refused."""
+    """Generate a command that reweights, enables, disables or moves a tenant. Some moves are rejected as cycles."""
     tenant = draw(st.sampled_from(TENANTS))
     fields: dict[str, Any] = draw(
         st.sampled_from(
@@ -124,7 +127,7 @@ def policies() -> st.SearchStrategy[Policy]:
 
 
 def behave(attempt: AttemptId, rank: int) -> Behaviour:
-    """What a replica does follows from the name of its attempt: all of a gang much alike."""
+    """Derive a replica's behavior from its attempt ID, so that the replicas of a gang behave similarly."""
     digest = blake2b(attempt.label().encode(), digest_size=3).digest()
     return Behaviour(
         start_ms=(0, 100)[digest[0] % 2],

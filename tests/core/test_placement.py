@@ -1,5 +1,8 @@
-"""Placement against plain readings of what it promises: each answer fits, an answer is found whenever there is one, the
-vectors say what the books say, and the fragmentation is that of the paper."""
+"""Test placement against naive reference implementations.
+
+A placement must be valid and must be found whenever one exists. The fit vectors must match the capacity index, and
+fragmentation must match its definition in the FGD paper.
+"""
 
 from __future__ import annotations
 
@@ -32,188 +35,202 @@ MIXES: tuple[dict[Shape, float], ...] = (
 property_test = settings(max_examples=100, deadline=None, derandomize=True, print_blob=True, phases=PHASES)
 
 
-def space_of(
-    there: tuple[Node, ...], placement: str = "default", mix: dict[Shape, float] | None = None
+def make_capacity(
+    inventory: tuple[Node, ...], placement: str = "default", mix: dict[Shape, float] | None = None
 ) -> ClusterCapacity:
-    space = ClusterCapacity(Policy(placement=placement))
-    space.replace(there)
+    capacity = ClusterCapacity(Policy(placement=placement))
+    capacity.replace(inventory)
     if mix:
-        space.mix.prime(mix)
-    return space
+        capacity.mix.prime(mix)
+    return capacity
 
 
-def occupy(draw: Any, space: ClusterCapacity) -> list[tuple[tuple[Place, ...], Resources]]:
-    """Some gangs come, some go, some nodes close."""
-    held = []
+def occupy(draw: Any, capacity: ClusterCapacity) -> list[tuple[tuple[Place, ...], Resources]]:
+    """Randomly allocate gangs, release gangs and close nodes. Return the remaining allocations."""
+    allocations = []
     for _ in range(draw(st.integers(0, 6))):
-        ask, gang = draw(requests()), draw(gangs())
-        places = find_places(space, ask, gang, gang.replicas)
+        request, gang = draw(requests()), draw(gangs())
+        places = find_places(capacity, request, gang, gang.replicas)
         if places is not None:
-            space.take(places, ask)
-            held.append((places, ask))
-        if held and draw(st.integers(0, 3)) == 0:
-            space.give(*held.pop(0))
+            capacity.take(places, request)
+            allocations.append((places, request))
+        if allocations and draw(st.integers(0, 3)) == 0:
+            capacity.give(*allocations.pop(0))
         if draw(st.integers(0, 5)) == 0:
-            space.close(draw(st.sampled_from(space.order)).node.name, "test")
-    return held
+            capacity.close(draw(st.sampled_from(capacity.order)).node.name, "test")
+    return allocations
 
 
-# ---------------------------------------------------------------------------------------------------- is there a place
+# ---------------------------------------------------------------------------------------------------------- feasibility
 
 
-def room_by_name(space: ClusterCapacity, ask: Resources, model: str) -> dict[str, int]:
-    """The plain reading: what each node holds now."""
+def reference_fit_counts(capacity: ClusterCapacity, request: Resources, model: str) -> dict[str, int]:
+    """Count the replicas that currently fit on each node, without using the fit index."""
     return {
-        one.node.name: one.fit_count(ask)
-        if could_host(one.node, ask) and (not model or one.node.gpu_type == model)
+        entry.node.name: entry.fit_count(request)
+        if could_host(entry.node, request) and (not model or entry.node.gpu_type == model)
         else 0
-        for one in space.order
+        for entry in capacity.order
     }
 
 
-def there_is_a_place(
-    space: ClusterCapacity, ask: Resources, gang: Gang, replicas: int, domains: frozenset[str]
+def placement_exists(
+    capacity: ClusterCapacity, request: Resources, gang: Gang, replicas: int, domains: frozenset[str]
 ) -> bool:
-    for model in ask.gpu_types or ("",):
-        room = room_by_name(space, ask, model)
-        if gang.topology_required and fits_as_asked(space, ask, gang, replicas, domains, room):
+    for model in request.gpu_types or ("",):
+        fit_counts = reference_fit_counts(capacity, request, model)
+        if gang.topology_required and fits_topology(capacity, request, gang, replicas, domains, fit_counts):
             return True
-        if not gang.topology_required and sum(room.values()) >= replicas:
+        if not gang.topology_required and sum(fit_counts.values()) >= replicas:
             return True
     return False
 
 
-def fits_as_asked(
-    space: ClusterCapacity, ask: Resources, gang: Gang, replicas: int, domains: frozenset[str], room: dict[str, int]
+def fits_topology(
+    capacity: ClusterCapacity,
+    request: Resources,
+    gang: Gang,
+    replicas: int,
+    domains: frozenset[str],
+    fit_counts: dict[str, int],
 ) -> bool:
     if gang.topology == "any":
-        return sum(room.values()) >= replicas
+        return sum(fit_counts.values()) >= replicas
     if gang.topology == "compact":
-        return fits_compactly(space, ask, replicas, room)
+        return fits_compactly(capacity, request, replicas, fit_counts)
     by_domain: dict[str, int] = {}
-    for name, count in room.items():
-        domain = space.domain(name, gang.topology)
+    for name, count in fit_counts.items():
+        domain = capacity.domain(name, gang.topology)
         by_domain[domain] = by_domain.get(domain, 0) + count
     return any(count >= replicas for domain, count in by_domain.items() if not domains or domain in domains)
 
 
-def fits_compactly(space: ClusterCapacity, ask: Resources, replicas: int, room: dict[str, int]) -> bool:
-    """Every set of nodes that could be filled, and every last node."""
+def fits_compactly(capacity: ClusterCapacity, request: Resources, replicas: int, fit_counts: dict[str, int]) -> bool:
+    """Search by brute force for a set of fully used nodes plus at most one partly used node."""
     empty = ClusterCapacity()
-    empty.replace(tuple(one.node for one in space.order))
-    wholly = [name for name, count in room.items() if count and count == empty.nodes[name].fit_count(ask)]
-    for size in range(len(wholly) + 1):
-        for chosen in combinations(wholly, size):
-            left = replicas - sum(room[name] for name in chosen)
-            if left == 0 or (left > 0 and any(c >= left for name, c in room.items() if name not in chosen)):
+    empty.replace(tuple(entry.node for entry in capacity.order))
+    fillable = [name for name, count in fit_counts.items() if count and count == empty.nodes[name].fit_count(request)]
+    for size in range(len(fillable) + 1):
+        for chosen in combinations(fillable, size):
+            left = replicas - sum(fit_counts[name] for name in chosen)
+            if left == 0 or (left > 0 and any(c >= left for name, c in fit_counts.items() if name not in chosen)):
                 return True
     return False
 
 
 @property_test
-@given(there=clusters(), ask=requests(), gang=gangs(), data=st.data(), placement=st.sampled_from(PLACEMENTS))
-def test_an_answer_fits_and_is_found_whenever_there_is_one(
-    there: tuple[Node, ...], ask: Resources, gang: Gang, data: st.DataObject, placement: str
+@given(inventory=clusters(), request=requests(), gang=gangs(), data=st.data(), placement=st.sampled_from(PLACEMENTS))
+def test_valid_placement_is_found_whenever_one_exists(
+    inventory: tuple[Node, ...], request: Resources, gang: Gang, data: st.DataObject, placement: str
 ) -> None:
-    space = space_of(there, placement, data.draw(st.sampled_from(MIXES)))
-    occupy(data.draw, space)
+    capacity = make_capacity(inventory, placement, data.draw(st.sampled_from(MIXES)))
+    occupy(data.draw, capacity)
     domains = frozenset(data.draw(st.sampled_from(((), (), ("r1",), ("x", "n0")))))
-    found = find_places(space, ask, gang, gang.replicas, domains)
-    assert (found is not None) == there_is_a_place(space, ask, gang, gang.replicas, domains)
+    found = find_places(capacity, request, gang, gang.replicas, domains)
+    assert (found is not None) == placement_exists(capacity, request, gang, gang.replicas, domains)
     if found is None:
         return
-    assert len(found) == gang.replicas and space.placement_error(found, ask) == ""
+    assert len(found) == gang.replicas and capacity.placement_error(found, request) == ""
     names = list(dict.fromkeys(place.node for place in found))
     assert [name for place in found for name in [place.node]] == sorted(
         (place.node for place in found), key=names.index
-    ), "ranks do not follow nodes"
-    if ask.gpu_types:
-        assert len({space.nodes[name].node.gpu_type for name in names}) == 1
+    ), "ranks on the same node must be consecutive"
+    if request.gpu_types:
+        assert len({capacity.nodes[name].node.gpu_type for name in names}) == 1
     if gang.topology_required and gang.topology not in ("any", "compact"):
-        (domain,) = {space.domain(name, gang.topology) for name in names}
+        (domain,) = {capacity.domain(name, gang.topology) for name in names}
         assert not domains or domain in domains
     if gang.topology == "any":
-        rooms = room_by_name(space, ask, space.nodes[names[0]].node.gpu_type if ask.gpu_types else "")
-        most = sorted(rooms.values(), reverse=True)
-        assert sum(most[: len(names) - 1]) < gang.replicas, "more nodes than are needed"
+        fits = reference_fit_counts(
+            capacity, request, capacity.nodes[names[0]].node.gpu_type if request.gpu_types else ""
+        )
+        descending = sorted(fits.values(), reverse=True)
+        assert sum(descending[: len(names) - 1]) < gang.replicas, "the gang uses more nodes than necessary"
     if gang.topology == "compact" and gang.topology_required:
-        empty = space_of(there)
+        empty = make_capacity(inventory)
         counts = {name: sum(place.node == name for place in found) for name in names}
-        assert sum(counts[name] < empty.nodes[name].fit_count(ask) for name in names) <= 1
+        assert sum(counts[name] < empty.nodes[name].fit_count(request) for name in names) <= 1
 
 
 @property_test
-@given(there=clusters(), ask=requests(), data=st.data())
-def test_a_model_that_may_not_be_used_is_not(there: tuple[Node, ...], ask: Resources, data: st.DataObject) -> None:
-    space = space_of(there)
-    occupy(data.draw, space)
-    models = data.draw(st.sampled_from(((), ("H100",), MODELS)))
-    found = find_places(space, ask, Gang(replicas=2), 2, frozenset(), models)
-    if found is not None and (ask.gpu_count or ask.mig_count):
-        assert {space.nodes[place.node].node.gpu_type for place in found} <= set(models)
-
-
-# ------------------------------------------------------------------------------------- vectors say what the books say
-
-
-@property_test
-@given(there=clusters(), asks=st.lists(requests(), min_size=1, max_size=3), data=st.data())
-def test_vectors_that_follow_equal_vectors_made_anew_and_the_plain_reading(
-    there: tuple[Node, ...], asks: list[Resources], data: st.DataObject
+@given(inventory=clusters(), request=requests(), data=st.data())
+def test_placement_uses_only_allowed_gpu_models(
+    inventory: tuple[Node, ...], request: Resources, data: st.DataObject
 ) -> None:
-    space = space_of(there, data.draw(st.sampled_from(PLACEMENTS)), data.draw(st.sampled_from(MIXES)))
-    for ask in asks:
-        fit_index_of(space).vectors(ask, None).best()  # from now on it follows
+    capacity = make_capacity(inventory)
+    occupy(data.draw, capacity)
+    models = data.draw(st.sampled_from(((), ("H100",), MODELS)))
+    found = find_places(capacity, request, Gang(replicas=2), 2, frozenset(), models)
+    if found is not None and (request.gpu_count or request.mig_count):
+        assert {capacity.nodes[place.node].node.gpu_type for place in found} <= set(models)
+
+
+# ---------------------------------------------------------------------------------------------------------- fit vectors
+
+
+@property_test
+@given(inventory=clusters(), resource_requests=st.lists(requests(), min_size=1, max_size=3), data=st.data())
+def test_incremental_fit_vectors_match_rebuilt_vectors_and_reference(
+    inventory: tuple[Node, ...], resource_requests: list[Resources], data: st.DataObject
+) -> None:
+    capacity = make_capacity(inventory, data.draw(st.sampled_from(PLACEMENTS)), data.draw(st.sampled_from(MIXES)))
+    for request in resource_requests:
+        fit_index_of(capacity).vectors(request, None).best()  # The first use enables incremental updates.
     for _ in range(2):
-        occupy(data.draw, space)
-        for ask in asks:
-            followed, anew = fit_index_of(space).vectors(ask, None), FitIndex(space).vectors(ask, None)
-            assert (
-                followed.fit_counts.tolist()
-                == anew.fit_counts.tolist()
-                == list(room_by_name_of_any(space, ask).values())
+        occupy(data.draw, capacity)
+        for request in resource_requests:
+            incremental, rebuilt = (
+                fit_index_of(capacity).vectors(request, None),
+                FitIndex(capacity).vectors(request, None),
             )
-            assert followed.total == sum(followed.fit_counts.tolist())
-            assert followed.best() == followed.score.argmax()
-            np.testing.assert_allclose(followed.score, anew.score, rtol=1e-9, atol=1e-9)
-            for level in space.topology.useful():
-                assert followed.domain_fit_counts(level).tolist() == anew.domain_fit_counts(level).tolist()
-        mirror, copy = fit_index_of(space).mirror, FitIndex(space).mirror
+            assert (
+                incremental.fit_counts.tolist()
+                == rebuilt.fit_counts.tolist()
+                == list(any_model_fit_counts(capacity, request).values())
+            )
+            assert incremental.total == sum(incremental.fit_counts.tolist())
+            assert incremental.best() == incremental.score.argmax()
+            np.testing.assert_allclose(incremental.score, rebuilt.score, rtol=1e-9, atol=1e-9)
+            for level in capacity.topology.useful():
+                assert incremental.domain_fit_counts(level).tolist() == rebuilt.domain_fit_counts(level).tolist()
+        mirror, copy = fit_index_of(capacity).mirror, FitIndex(capacity).mirror
         mirror.sync()
         copy.sync()
         for name in ("gpu_millis", "gpu_slots", "whole", "cpu", "slots", "closed"):
             assert getattr(mirror, name).tolist() == getattr(copy, name).tolist(), name
 
 
-def room_by_name_of_any(space: ClusterCapacity, ask: Resources) -> dict[str, int]:
-    return {one.node.name: one.fit_count(ask) if could_host(one.node, ask) else 0 for one in space.order}
+def any_model_fit_counts(capacity: ClusterCapacity, request: Resources) -> dict[str, int]:
+    return {
+        entry.node.name: entry.fit_count(request) if could_host(entry.node, request) else 0 for entry in capacity.order
+    }
 
 
 @property_test
-@given(there=clusters(), ask=requests(), data=st.data(), placement=st.sampled_from(PLACEMENTS))
-def test_one_node_is_judged_as_all_nodes_are(
-    there: tuple[Node, ...], ask: Resources, data: st.DataObject, placement: str
+@given(inventory=clusters(), request=requests(), data=st.data(), placement=st.sampled_from(PLACEMENTS))
+def test_scalar_score_matches_vectorized_score(
+    inventory: tuple[Node, ...], request: Resources, data: st.DataObject, placement: str
 ) -> None:
-    space = space_of(there, placement, data.draw(st.sampled_from(MIXES)))
-    occupy(data.draw, space)
-    rooms, scorer = fit_index_of(space).vectors(ask, None), fit_index_of(space).scorer
-    fit_index_of(space).mirror.sync()  # as whoever asks for vectors does
-    for index in np.flatnonzero(rooms.fit_counts).tolist():
-        (judged,) = scorer.scores(ask, np.array([index]))
-        assert scorer.score(space.order[index], ask) == pytest.approx(judged) == pytest.approx(rooms.score[index])
+    capacity = make_capacity(inventory, placement, data.draw(st.sampled_from(MIXES)))
+    occupy(data.draw, capacity)
+    fits, scorer = fit_index_of(capacity).vectors(request, None), fit_index_of(capacity).scorer
+    fit_index_of(capacity).mirror.sync()  # Vectorized scoring requires an up-to-date mirror.
+    for index in np.flatnonzero(fits.fit_counts).tolist():
+        (score,) = scorer.scores(request, np.array([index]))
+        assert scorer.score(capacity.order[index], request) == pytest.approx(score) == pytest.approx(fits.score[index])
 
 
 # ----------------------------------------------------------------------------------------------------- fragmentation
 
 
-def fragment(space: ClusterCapacity, index: int, typical: dict[Shape, float]) -> float:
-    """F of one node, word by word as the paper has it."""
-    one, total = space.order[index], 0.0
-    free = [max(millis, 0) for millis in one.gpu_millis]
+def reference_fragmentation(capacity: ClusterCapacity, index: int, typical: dict[Shape, float]) -> float:
+    """Compute a node's fragmentation F exactly as the FGD paper defines it."""
+    entry, total = capacity.order[index], 0.0
+    free = [max(millis, 0) for millis in entry.gpu_millis]
     for (cpu, count, millis, models), share in typical.items():
         fitting = [idle for idle in free if idle >= millis]
-        runs = count and len(fitting) >= count and one.cpu_millis >= cpu
-        if runs and (not models or one.node.gpu_type in models):
+        runs = count and len(fitting) >= count and entry.cpu_millis >= cpu
+        if runs and (not models or entry.node.gpu_type in models):
             total += share * sum(idle for idle in free if idle < millis)
         else:
             total += share * sum(free)
@@ -221,100 +238,102 @@ def fragment(space: ClusterCapacity, index: int, typical: dict[Shape, float]) ->
 
 
 @property_test
-@given(there=clusters(), ask=requests(), data=st.data(), mix=st.sampled_from(MIXES[1:]))
-def test_a_gain_is_the_fragmentation_that_goes_away(
-    there: tuple[Node, ...], ask: Resources, data: st.DataObject, mix: dict[Shape, float]
+@given(inventory=clusters(), request=requests(), data=st.data(), mix=st.sampled_from(MIXES[1:]))
+def test_gain_equals_reduction_in_fragmentation(
+    inventory: tuple[Node, ...], request: Resources, data: st.DataObject, mix: dict[Shape, float]
 ) -> None:
-    space = space_of(there, "fgd", mix)
-    occupy(data.draw, space)
-    scorer, typical = fit_index_of(space).scorer, space.mix.typical
+    capacity = make_capacity(inventory, "fgd", mix)
+    occupy(data.draw, capacity)
+    scorer, typical = fit_index_of(capacity).scorer, capacity.mix.typical
     assert isinstance(scorer, Gradient)
-    room = fit_index_of(space).vectors(ask, None).fit_counts
-    for index in np.flatnonzero(room).tolist():
-        before = fragment(space, index, typical)
-        (gain,) = scorer.gains(ask, np.array([index]))
+    fit_counts = fit_index_of(capacity).vectors(request, None).fit_counts
+    for index in np.flatnonzero(fit_counts).tolist():
+        before = reference_fragmentation(capacity, index, typical)
+        (gain,) = scorer.gains(request, np.array([index]))
         gains = []
-        for places in each_way(space, index, ask):
-            with space.trial() as trial:
-                trial.take(places, ask)
-                gains.append(before - fragment(space, index, typical))
-        assert gain == pytest.approx(max(gains)) == pytest.approx(scorer.gain(space.order[index], ask))
+        for places in candidate_placements(capacity, index, request):
+            with capacity.trial() as trial:
+                trial.take(places, request)
+                gains.append(before - reference_fragmentation(capacity, index, typical))
+        assert gain == pytest.approx(max(gains)) == pytest.approx(scorer.gain(capacity.order[index], request))
     lost, idle = scorer.fragment_millis()
-    assert lost == pytest.approx(sum(fragment(space, one.index, typical) for one in space.order))
-    assert idle == sum(max(millis, 0) for one in space.order for millis in one.gpu_millis)
+    assert lost == pytest.approx(
+        sum(reference_fragmentation(capacity, entry.index, typical) for entry in capacity.order)
+    )
+    assert idle == sum(max(millis, 0) for entry in capacity.order for millis in entry.gpu_millis)
 
 
-def each_way(space: ClusterCapacity, index: int, ask: Resources) -> list[tuple[Place, ...]]:
-    one = space.order[index]
-    if ask.gpu_count and ask.gpu_millis < 1000:
-        fitting = [k for k, free in enumerate(one.gpu_millis) if free >= ask.gpu_millis]
-        return [(Place(one.node.name, (k,), ask.gpu_millis),) for k in fitting]
-    return [tuple(fit_index_of(space).vectors(ask, None).places(index, 1))]
+def candidate_placements(capacity: ClusterCapacity, index: int, request: Resources) -> list[tuple[Place, ...]]:
+    entry = capacity.order[index]
+    if request.gpu_count and request.gpu_millis < 1000:
+        fitting = [k for k, free in enumerate(entry.gpu_millis) if free >= request.gpu_millis]
+        return [(Place(entry.node.name, (k,), request.gpu_millis),) for k in fitting]
+    return [tuple(fit_index_of(capacity).vectors(request, None).places(index, 1))]
 
 
-def test_without_typical_requests_nothing_is_a_fragment_of_anything() -> None:
+def test_fgd_handles_empty_workload_mix() -> None:
     assert Fragments({}, [Node("n", gpu_count=1)]).shares(np.array([0]), np.array([0])).shape == (1, 0)
-    assert find_places(space_of(nodes(2, gpu_count=2), "fgd"), gpus(1), Gang(), 1) == (Place("n1", (0,)),)
+    assert find_places(make_capacity(nodes(2, gpu_count=2), "fgd"), gpus(1), Gang(), 1) == (Place("n1", (0,)),)
 
 
 # --------------------------------------------------------------------------------------------------------- preferences
 
 
-def test_a_fraction_shares_a_gpu_before_it_breaks_another() -> None:
+def test_fractional_request_prefers_partly_used_gpu() -> None:
     half = Resources(gpu_count=1, gpu_millis=500)
-    space = space_of(nodes(2, gpu_count=2))
-    space.take((Place("n2", (1,), 300),), Resources(gpu_count=1, gpu_millis=300))
-    assert find_places(space, half, Gang(), 1) == (Place("n2", (1,), 500),)
-    assert find_places(space, half, Gang(replicas=3), 3) == (
+    capacity = make_capacity(nodes(2, gpu_count=2))
+    capacity.take((Place("n2", (1,), 300),), Resources(gpu_count=1, gpu_millis=300))
+    assert find_places(capacity, half, Gang(), 1) == (Place("n2", (1,), 500),)
+    assert find_places(capacity, half, Gang(replicas=3), 3) == (
         Place("n2", (1,), 500), Place("n2", (0,), 500), Place("n2", (0,), 500),
     )  # fmt: skip
 
 
-def test_gpus_of_a_replica_hang_on_one_numa_node_where_they_can() -> None:
-    there = (Node("n", gpu_count=8, numa=(0, 1, 0, 1, 0, 1, 0, 1)),)
-    space = space_of(there)
-    space.take((Place("n", (0,)),), gpus(1))
-    assert find_places(space, gpus(2), Gang(), 1) == (Place("n", (2, 4)),), "the fuller node first"
-    assert find_places(space, gpus(4), Gang(), 1) == (Place("n", (1, 3, 5, 7)),)
-    assert find_places(space, gpus(5), Gang(), 1) == (Place("n", (1, 2, 3, 5, 7)),)
+def test_replica_gpus_share_numa_node_when_possible() -> None:
+    inventory = (Node("n", gpu_count=8, numa=(0, 1, 0, 1, 0, 1, 0, 1)),)
+    capacity = make_capacity(inventory)
+    capacity.take((Place("n", (0,)),), gpus(1))
+    assert find_places(capacity, gpus(2), Gang(), 1) == (Place("n", (2, 4)),), "the fuller NUMA node is preferred"
+    assert find_places(capacity, gpus(4), Gang(), 1) == (Place("n", (1, 3, 5, 7)),)
+    assert find_places(capacity, gpus(5), Gang(), 1) == (Place("n", (1, 2, 3, 5, 7)),)
 
 
-def test_slices_are_given_out_by_index() -> None:
-    ask = Resources(mig_profile="1g.10gb", mig_count=2)
-    space = space_of((Node("n", mig={"1g.10gb": 5}),))
-    found = find_places(space, ask, Gang(replicas=2), 2)
+def test_mig_slices_are_allocated_in_index_order() -> None:
+    request = Resources(mig_profile="1g.10gb", mig_count=2)
+    capacity = make_capacity((Node("n", mig={"1g.10gb": 5}),))
+    found = find_places(capacity, request, Gang(replicas=2), 2)
     assert found == (Place("n", mig=(0, 1)), Place("n", mig=(2, 3)))
-    space.take(found, ask)
-    assert find_places(space, ask, Gang(), 1) is None
+    capacity.take(found, request)
+    assert find_places(capacity, request, Gang(), 1) is None
 
 
-def test_what_asks_no_gpu_goes_where_there_is_none() -> None:
-    there = (Node("a", gpu_count=8, cpu_millis=1_000), Node("b", cpu_millis=64_000))
-    assert find_places(space_of(there), Resources(cpu_millis=500), Gang(), 1) == (Place("b"),)
+def test_cpu_only_request_prefers_node_without_gpus() -> None:
+    inventory = (Node("a", gpu_count=8, cpu_millis=1_000), Node("b", cpu_millis=64_000))
+    assert find_places(make_capacity(inventory), Resources(cpu_millis=500), Gang(), 1) == (Place("b"),)
 
 
-def test_a_compact_gang_fills_empty_nodes_and_the_tightest_other_one() -> None:
-    space = space_of(nodes(5, gpu_count=8))
-    space.take((Place("n2", (0, 1)), Place("n4", (0, 1, 2))), Resources())
+def test_compact_gang_fills_empty_nodes_then_best_fitting_node() -> None:
+    capacity = make_capacity(nodes(5, gpu_count=8))
+    capacity.take((Place("n2", (0, 1)), Place("n4", (0, 1, 2))), Resources())
     compact = Gang(replicas=12, topology="compact")
-    found = find_places(space, gpus(1), compact, 12)
+    found = find_places(capacity, gpus(1), compact, 12)
     assert found is not None
     assert [place.node for place in found] == ["n1"] * 8 + ["n4"] * 4
-    assert find_places(space, gpus(1), compact, 24) is not None
-    space.take((Place("n1", (0,)), Place("n3", (0,)), Place("n5", (0,))), Resources())
-    assert find_places(space, gpus(1), compact, 12) is None
-    wish = Gang(replicas=12, topology="compact", topology_required=False)
-    assert find_places(space, gpus(1), wish, 12) is not None
+    assert find_places(capacity, gpus(1), compact, 24) is not None
+    capacity.take((Place("n1", (0,)), Place("n3", (0,)), Place("n5", (0,))), Resources())
+    assert find_places(capacity, gpus(1), compact, 12) is None
+    preferred = Gang(replicas=12, topology="compact", topology_required=False)
+    assert find_places(capacity, gpus(1), preferred, 12) is not None
 
 
-def test_a_free_gang_prefers_few_nodes_then_few_domains() -> None:
-    there = (*rack("r1", ["a", "b"], gpu_count=8), *rack("r2", ["c", "d", "e"], gpu_count=8))
-    space = space_of(there)
-    assert nodes_of(find_places(space, gpus(8), Gang(replicas=2), 2)) == ["a", "b"], "the tightest rack"
-    space.take((Place("a", (0,)),), gpus(1))
-    assert nodes_of(find_places(space, gpus(8), Gang(replicas=2), 2)) == ["c", "d"]
-    assert nodes_of(find_places(space, gpus(1), Gang(replicas=7), 7)) == ["a"] * 7
-    assert nodes_of(find_places(space, gpus(8), Gang(replicas=4), 4)) == ["b", "c", "d", "e"]
+def test_unconstrained_gang_minimizes_nodes_then_domains() -> None:
+    inventory = (*rack("r1", ["a", "b"], gpu_count=8), *rack("r2", ["c", "d", "e"], gpu_count=8))
+    capacity = make_capacity(inventory)
+    assert nodes_of(find_places(capacity, gpus(8), Gang(replicas=2), 2)) == ["a", "b"], "the tightest rack"
+    capacity.take((Place("a", (0,)),), gpus(1))
+    assert nodes_of(find_places(capacity, gpus(8), Gang(replicas=2), 2)) == ["c", "d"]
+    assert nodes_of(find_places(capacity, gpus(1), Gang(replicas=7), 7)) == ["a"] * 7
+    assert nodes_of(find_places(capacity, gpus(8), Gang(replicas=4), 4)) == ["b", "c", "d", "e"]
 
 
 def nodes_of(places: tuple[Place, ...] | None) -> list[str]:
@@ -322,10 +341,10 @@ def nodes_of(places: tuple[Place, ...] | None) -> list[str]:
     return [place.node for place in places]
 
 
-# ------------------------------------------------------------------------------------------------------------- the mix
+# --------------------------------------------------------------------------------------------------------- workload mix
 
 
-def test_the_mix_is_learnt_in_bounded_memory_and_forgets() -> None:
+def test_workload_mix_is_bounded_and_favors_recent_requests() -> None:
     mix = Mix()
     for number in range(1_000):
         mix.observe(Resources(gpu_count=1, cpu_millis=number), 1)
@@ -337,6 +356,6 @@ def test_the_mix_is_learnt_in_bounded_memory_and_forgets() -> None:
     stamp = mix.stamp
     for _ in range(40_000):
         mix.observe(late, 1)
-    assert mix.stamp == stamp, "nothing new: what was judged by it stays"
+    assert mix.stamp == stamp, "an unchanged mix must not invalidate cached scores"
     mix.observe(Resources(cpu_millis=5), 10**9)
-    assert next(iter(mix.typical)) == shape_of(late), "what asks no GPU does not count"
+    assert next(iter(mix.typical)) == shape_of(late), "requests without GPUs are ignored"

@@ -1,4 +1,4 @@
-"""Scheduling: where a gang goes, what a cycle proposes, and that a class that does not fit costs nothing more."""
+"""Test gang placement, the proposals of a scheduling cycle, and the skipping of blocked shapes."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ from ffd.testing.builders import attempt, gpus, nodes, rack, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
 
 NEEDS_PYTHON = pytest.mark.skipif(
-    not core_step.__file__.endswith(".py"), reason="puts a function of its own into a module, which is compiled here"
+    not core_step.__file__.endswith(".py"), reason="compiled modules cannot be monkeypatched"
 )
 
 
 def place(
-    there: Iterable[Node], asked: Task, *, taken: Iterable[Place] = (), domains: Iterable[str] = ()
+    inventory: Iterable[Node], gang_task: Task, *, taken: Iterable[Place] = (), domains: Iterable[str] = ()
 ) -> list[str] | None:
-    """Names of the nodes, by rank."""
-    space = ClusterCapacity()
-    space.replace(tuple(there))
-    space.take(tuple(taken), Resources(gpu_count=1))
-    found = find_places(space, asked.resources, asked.gang, asked.gang.replicas, frozenset(domains))
-    return None if found is None else [one.node for one in found]
+    """Return the node name for each rank, or None if the gang does not fit."""
+    capacity = ClusterCapacity()
+    capacity.replace(tuple(inventory))
+    capacity.take(tuple(taken), Resources(gpu_count=1))
+    placements = find_places(capacity, gang_task.resources, gang_task.gang, gang_task.gang.replicas, frozenset(domains))
+    return None if placements is None else [placement.node for placement in placements]
 
 
 def gang(replicas: int, resources: Resources = Resources(), **fields: Any) -> Task:  # noqa: B008
@@ -48,72 +48,72 @@ def gang(replicas: int, resources: Resources = Resources(), **fields: Any) -> Ta
 # --------------------------------------------------------------------------------------------------------- placement
 
 
-def test_a_small_task_goes_where_the_least_is_left() -> None:
+def test_small_task_goes_to_fullest_node() -> None:
     """Whole nodes stay free for large gangs."""
-    there = nodes(3, gpu_count=8)
-    assert place(there, gang(1, gpus(1)), taken=[Place("n2", (0,))]) == ["n2"]
+    inventory = nodes(3, gpu_count=8)
+    assert place(inventory, gang(1, gpus(1)), taken=[Place("n2", (0,))]) == ["n2"]
 
 
-def test_a_gang_is_placed_whole_or_not_at_all() -> None:
-    there = nodes(3, gpu_count=2)
-    assert place(there, gang(3, gpus(2))) == ["n1", "n2", "n3"]
-    assert place(there, gang(4, gpus(2))) is None
-    assert place(there, gang(6, gpus(1))) == ["n1", "n1", "n2", "n2", "n3", "n3"]
+def test_gang_placement_is_all_or_nothing() -> None:
+    inventory = nodes(3, gpu_count=2)
+    assert place(inventory, gang(3, gpus(2))) == ["n1", "n2", "n3"]
+    assert place(inventory, gang(4, gpus(2))) is None
+    assert place(inventory, gang(6, gpus(1))) == ["n1", "n1", "n2", "n2", "n3", "n3"]
 
 
-def test_each_replica_gets_gpus_of_its_own() -> None:
-    space = ClusterCapacity()
-    space.replace(nodes(1, gpu_count=4))
-    asked = gang(2, gpus(2))
-    assert find_places(space, asked.resources, asked.gang, 2) == (
+def test_replicas_get_distinct_gpus() -> None:
+    capacity = ClusterCapacity()
+    capacity.replace(nodes(1, gpu_count=4))
+    gang_task = gang(2, gpus(2))
+    assert find_places(capacity, gang_task.resources, gang_task.gang, 2) == (
         Place("n1", (0, 1)),
         Place("n1", (2, 3)),
     )
 
 
-def test_models_are_tried_in_the_order_of_preference_and_never_mixed() -> None:
-    there = (Node("a", gpu_type="A100", gpu_count=2), Node("h", gpu_type="H100", gpu_count=2))
-    assert place(there, gang(1, gpus(1, "H100", "A100"))) == ["h"]
-    assert place(there, gang(2, gpus(2, "H100", "A100"))) is None
-    assert place(there, gang(2, gpus(2))) == ["a", "h"]
-    assert place(there, gang(1, gpus(1, "B200"))) is None
+def test_gpu_models_are_tried_in_preference_order_and_never_mixed() -> None:
+    inventory = (Node("a", gpu_type="A100", gpu_count=2), Node("h", gpu_type="H100", gpu_count=2))
+    assert place(inventory, gang(1, gpus(1, "H100", "A100"))) == ["h"]
+    assert place(inventory, gang(2, gpus(2, "H100", "A100"))) is None
+    assert place(inventory, gang(2, gpus(2))) == ["a", "h"]
+    assert place(inventory, gang(1, gpus(1, "B200"))) is None
 
 
 RACKS = (*rack("r1", ["a", "b"], gpu_count=1), *rack("r2", ["c", "d", "e"], gpu_count=1))
 
 
-def test_a_required_domain_holds_the_whole_gang_and_the_tightest_one_is_taken() -> None:
+def test_required_topology_picks_smallest_domain_that_fits() -> None:
     assert place(RACKS, gang(2, gpus(1), topology="same-rack")) == ["a", "b"]
     assert place(RACKS, gang(3, gpus(1), topology="same-rack")) == ["c", "d", "e"]
     assert place(RACKS, gang(4, gpus(1), topology="same-rack")) is None
 
 
-def test_a_preferred_domain_gives_way() -> None:
+def test_preferred_topology_falls_back_to_multiple_domains() -> None:
     assert place(RACKS, gang(4, gpus(1), topology="same-rack", topology_required=False)) == ["a", "c", "d", "e"]
 
 
-def test_same_node_and_a_level_of_its_own_name() -> None:
+def test_same_node_and_custom_topology_levels() -> None:
     assert place(nodes(2, gpu_count=2), gang(3, gpus(1), topology="same-node")) is None
     assert place(nodes(2, gpu_count=3), gang(3, gpus(1), topology="same-node")) == ["n1"] * 3
     zones = (Node("a", gpu_count=1, labels={"zone": "z"}), Node("b", gpu_count=1, labels={"zone": "z"}))
     assert place(zones, gang(2, gpus(1), topology="zone")) == ["a", "b"]
 
 
-def test_nodes_without_the_label_are_no_common_domain() -> None:
+def test_unlabeled_nodes_do_not_share_domain() -> None:
     assert place(nodes(2, gpu_count=1), gang(2, gpus(1), topology="same-rack")) is None
 
 
-def test_another_task_is_followed_into_its_domain() -> None:
+def test_topology_with_restricts_gang_to_domain_of_other_task() -> None:
     assert place(RACKS, gang(1, gpus(1), topology="same-rack"), domains=["r2"]) == ["c"]
     cluster = Cluster(RACKS, {"a": Behaviour(run_ms=9_000)})
     near = task("near", resources=gpus(1), gang=Gang(topology="same-rack", topology_with=("a",)))
     cluster.send(submit(spec(task("a", resources=gpus(1), gang=Gang(replicas=3, topology="same-rack")), near)))
     item = cluster.state.workflows[1].tasks["near"].items[0]
-    assert item.state == "ready"  # rack r2 is full, and r1 is not where `a` is
+    assert item.state == "ready"  # `a` runs in rack r2, which is full.
 
 
 @pytest.mark.parametrize(
-    ("ask", "why"),
+    ("resources", "why"),
     [
         (Resources(gpu_count=9), "has too few GPUs"),
         (Resources(gpu_count=1, gpu_types=("B200",)), "has H100"),
@@ -126,65 +126,68 @@ def test_another_task_is_followed_into_its_domain() -> None:
         (Resources(gpu_count=8, cpu_millis=4_000), ""),
     ],
 )
-def test_a_node_says_what_it_lacks(ask: Resources, why: str) -> None:
-    assert mismatch_reason(Node("n", gpu_type="H100", gpu_count=8, gpu_memory_bytes=80, cpu_millis=4_000), ask) == why
+def test_mismatch_reason_names_missing_resource(resources: Resources, why: str) -> None:
+    assert (
+        mismatch_reason(Node("n", gpu_type="H100", gpu_count=8, gpu_memory_bytes=80, cpu_millis=4_000), resources)
+        == why
+    )
 
 
 # ---------------------------------------------------------------------------------------------------------- the cycle
 
 
-def waiting(*submits: Any, there: tuple[Node, ...] = (), limits: Limits | None = None) -> State:
-    """A state in which all of these wait, and the nodes have just come."""
+def pending_state(*submits: Any, inventory: tuple[Node, ...] = (), limits: Limits | None = None) -> State:
+    """Build a state in which the workflows are pending and the nodes have just joined."""
     state = State(limits)
     step(state, list(submits), 1)
-    state.apply(NodesChanged(there), 1)
+    state.apply(NodesChanged(inventory), 1)
     return state
 
 
 def proposals(state: State, now_ms: int = 1) -> list[Proposal]:
-    """All of one cycle, each applied before the next is asked for, as `step` does."""
-    found, one = [], Cycle(state, now_ms)
-    while (proposal := one.next()) is not None:
+    """Run one cycle and return its proposals. Like `step`, apply each proposal before requesting the next."""
+    applied, current_cycle = [], Cycle(state, now_ms)
+    while (proposal := current_cycle.next()) is not None:
         assert verify(state, proposal)
         state.apply(ItemAdmitted(proposal.attempt, proposal.places), now_ms)
-        found.append(proposal)
-    return found
+        applied.append(proposal)
+    return applied
 
 
 def proposed(state: State, now_ms: int = 1) -> list[tuple[int, str, int]]:
     return [(p.attempt.workflow, p.attempt.task, p.attempt.item) for p in proposals(state, now_ms)]
 
 
-def test_priority_first_then_submit_order_then_document_order_then_item() -> None:
+def test_queue_orders_by_priority_then_submission_then_task_then_item() -> None:
     two = spec(task("b"), task("a", foreach=(1, 2)))
-    state = waiting(submit(two), submit(two, priority=700), submit(two), there=nodes())
+    state = pending_state(submit(two), submit(two, priority=700), submit(two), inventory=nodes())
     each = [("b", 0), ("a", 0), ("a", 1)]
     assert proposed(state) == [(workflow, *item) for workflow in (2, 1, 3) for item in each]
 
 
-def test_a_class_that_does_not_fit_stops_only_its_own_kind() -> None:
+def test_blocked_shape_does_not_block_other_shapes() -> None:
     big, small = task("big", replicas=9), task("small")
-    state = waiting(submit(spec(big, small)), submit(spec(big, small)), there=nodes(1, slot_count=2))
+    state = pending_state(submit(spec(big, small)), submit(spec(big, small)), inventory=nodes(1, slot_count=2))
     assert proposed(state) == [(1, "small", 0), (2, "small", 0)]
 
 
 @NEEDS_PYTHON
-def test_a_blocked_class_is_not_looked_at_until_something_is_free(monkeypatch: pytest.MonkeyPatch) -> None:
-    looks: list[int] = []
+def test_blocked_shape_is_skipped_until_capacity_is_released(monkeypatch: pytest.MonkeyPatch) -> None:
+    searches: list[int] = []
     real = cycle.find_places
-    monkeypatch.setattr(cycle, "find_places", lambda *given: looks.append(1) or real(*given))
+    monkeypatch.setattr(cycle, "find_places", lambda *args: searches.append(1) or real(*args))
     cluster = Cluster(nodes(1, slot_count=1), {"a": Behaviour(run_ms=5_000)}, is_checked=False)
     cluster.send(submit(spec(task("a"))))
     cluster.send(submit(spec(task("g", replicas=5, foreach=tuple(range(100))))))
-    looks.clear()
+    searches.clear()
     cluster.send(rp.ReplicaStarted(attempt("a"), 0), rp.Poke())
     cluster.send(submit(spec(task("g", replicas=5))))
-    assert looks == []
+    assert searches == []
     cluster.send(rp.ReplicaExited(attempt("a"), 0, exit_code=0))
-    assert looks == [1]
+    assert searches == [1]
 
 
-def test_a_cycle_keeps_to_its_budget_and_goes_on() -> None:
+def test_cycle_stops_at_work_budget_and_continues_in_next_step() -> None:
     limits = Limits(cycle_work_count=4 * (1 + ADMISSION_UNITS))
     state = State(limits)
     decision = step(state, [rp.InventoryReported(nodes()), submit(spec(task("a", foreach=tuple(range(10)))))], 1)
@@ -193,22 +196,22 @@ def test_a_cycle_keeps_to_its_budget_and_goes_on() -> None:
     assert ef.Again() not in step(state, [rp.Poke()], 3).effects and state.allocation_count == 10
 
 
-def test_what_is_suspended_is_not_proposed() -> None:
-    state = waiting(submit(spec(task("a"))), submit(spec(task("b"))), Suspend(workflow=1), there=nodes())
+def test_suspended_workflow_is_not_proposed() -> None:
+    state = pending_state(submit(spec(task("a"))), submit(spec(task("b"))), Suspend(workflow=1), inventory=nodes())
     assert proposed(state) == [(2, "b", 0)]
 
 
-def test_an_elastic_gang_takes_less_only_when_it_waited() -> None:
+def test_elastic_gang_shrinks_only_after_wait() -> None:
     elastic = task("g", gang=Gang(replicas=4, min_replicas=2, wait_ms=1_000))
-    state = waiting(submit(spec(elastic)), there=nodes(1, slot_count=3))
+    state = pending_state(submit(spec(elastic)), inventory=nodes(1, slot_count=3))
     assert [len(p.places) for p in proposals(state, 1_000)] == []
     state.allow_smaller_gang(state.workflows[1], "g", 0)
     assert [len(p.places) for p in proposals(state, 1_001)] == [3]
 
 
 @NEEDS_PYTHON
-def test_a_proposal_that_does_not_hold_is_tried_in_a_later_step(monkeypatch: pytest.MonkeyPatch) -> None:
-    """L7: even a planner with a bug does not make a step run for ever."""
+def test_rejected_proposal_is_retried_in_later_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A bug in the planner must not make a step run forever (L7)."""
     state = State()
     monkeypatch.setattr(core_step, "verify", lambda state, proposal: False)
     step(state, [rp.InventoryReported(nodes()), submit(spec(task("a", foreach=(1, 2))))], 1)
@@ -218,8 +221,8 @@ def test_a_proposal_that_does_not_hold_is_tried_in_a_later_step(monkeypatch: pyt
     assert state.allocation_count == 2
 
 
-def test_an_elastic_gang_that_waited_does_not_wait_for_a_more_urgent_one_that_insists() -> None:
-    """The urgent one cannot have its full size here at all: what is there is not kept for it."""
+def test_shrunk_elastic_gang_overtakes_higher_priority_gang_waiting_for_full_size() -> None:
+    """The higher-priority gang can never fit at full size, so no capacity is reserved for it."""
     elastic = spec(task("g", gang=Gang(replicas=4, min_replicas=2, wait_ms=1_000)))
     cluster = Cluster(nodes(1, slot_count=3), {"g": Behaviour(run_ms=60_000)})
     cluster.send(submit(elastic))
@@ -230,11 +233,13 @@ def test_an_elastic_gang_that_waited_does_not_wait_for_a_more_urgent_one_that_in
     assert [len(event.places) for event in cluster.of(ItemAdmitted) if event.attempt.workflow == 1] == [3]
 
 
-def test_who_follows_goes_where_another_gang_of_the_one_it_follows_went() -> None:
-    """There is no room in the rack of the first `lead`; the second one goes into the other rack after `near`, which
-    comes first, was looked at."""
-    there = (*rack("red", ["a"], gpu_count=2), *rack("blue", ["b"], gpu_count=4))
-    cluster = Cluster(there, {"lead": Behaviour(run_ms=60_000)})
+def test_topology_with_is_retried_when_other_task_enters_new_domain() -> None:
+    """The rack of the first `lead` item is full.
+
+    `near` is ahead in the queue, so the cycle has already tried it when the second `lead` item enters the other rack.
+    """
+    inventory = (*rack("red", ["a"], gpu_count=2), *rack("blue", ["b"], gpu_count=4))
+    cluster = Cluster(inventory, {"lead": Behaviour(run_ms=60_000)})
     near = task("near", "first", resources=gpus(1), gang=Gang(topology="same-rack", topology_with=("lead",)))
     lead = task("lead", resources=gpus(2), foreach=(1, 2))
     cluster.send(Cordon(nodes=("b",)), submit(spec(task("first"), near, lead)))

@@ -1,7 +1,7 @@
-"""The scheduler under random tenants, quotas, gangs, priorities, nodes and operators, on a small cluster in time.
+"""Test the scheduler on a small simulated cluster with random user commands, operator commands and node failures.
 
-Each step is held against all invariants of states (`core.invariants`) and of histories (the ledger: S6, S8, S9, S17);
-here, in addition, that nobody is stopped uselessly (L7) and that in the end everything drains (L6, L8).
+Every step is checked against the state invariants (`core.invariants`) and the ledger's history invariants (S6, S8, S9,
+S17). This module also checks that no preemption is futile (L7) and that every workflow eventually ends (L6, L8).
 """
 
 from __future__ import annotations
@@ -46,80 +46,94 @@ from ffd.core.views.cluster import queue_pages
 from ffd.testing.builders import submit
 from ffd.testing.cluster import Cluster
 
-PHASES = [Phase.explicit, Phase.generate]  # a found history is told as it is: shrinking takes minutes here
+PHASES = [Phase.explicit, Phase.generate]  # Shrinking is disabled because it takes minutes.
 LIMITS = Limits(stop_grace_ms=2_000)
-PREEMPTIONS_MOST = 60  # in one history that is left alone: a dozen gangs, each made way for a few others
+MAX_PREEMPTIONS = 60  # The limit while draining: about a dozen gangs, each preempted a few times.
 
 
-class Promise(NamedTuple):
-    """Victims were told to stop for the head of this lane, which then goes to these nodes, when the outside had changed
-    so often."""
+class Preemption(NamedTuple):
+    """A preemption whose victims are still stopping.
+
+    Attributes:
+        lane: The lane whose first gang triggered the preemption.
+        change: The number of external changes at the time of the preemption.
+        nodes: The nodes that are reserved for the gang.
+    """
 
     lane: Lane
     change: int
     nodes: frozenset[str]
 
 
-class Watched(Cluster):
-    """A cluster that holds each preemption against its purpose: when all its victims have ended, a gang of the lane
-    that they were stopped for is admitted at once; unless the outside changed meanwhile, or one of them was admitted
-    before, to what was free by then of the room that was being made."""
+class PreemptionCheckingCluster(Cluster):
+    """A cluster that fails the test if a preemption is futile.
+
+    As soon as all victims have exited, a gang from the preempting lane must be admitted. The check is waived after an
+    external change, or if such a gang has already started on part of the freed capacity.
+    """
 
     def __init__(self, policy: Policy) -> None:
-        self.promises: dict[tuple[AttemptId, ...], Promise] = {}
-        self.change = 0  # counts what may let a plan come to nothing
+        self.preemptions: dict[tuple[AttemptId, ...], Preemption] = {}
+        self.change = 0  # Counts the external changes that can invalidate a plan.
         super().__init__(NODES, behave, limits=LIMITS, policy=policy)
 
     def send(self, *inputs: Any) -> Any:
-        told = len(self.event_log)
-        before = dict(self.promises)
+        start = len(self.event_log)
+        before = dict(self.preemptions)
         answers = super().send(*inputs)
-        # (a mere forecast may wait for the end of just the same: that is no promise any more)
-        promised = {found.counts_on for found in self.state.reservations.values() if found.victims}
-        for awaited, promise in before.items():
+        # Ignore reservations without victims. They are forecasts, even if they wait for the same attempts.
+        in_progress = {reservation.counts_on for reservation in self.state.reservations.values() if reservation.victims}
+        for awaited, preemption in before.items():
             is_over = not any(map(self.state.is_live, awaited))
-            if is_over or awaited not in promised:
-                del self.promises[awaited]
-                if promise.change == self.change and not self._is_kept(promise, told, is_over=is_over):
-                    raise AssertionError("\n".join([f"L7 {awaited} were stopped in vain", *self.lines()]))
-        for found in self.state.reservations.values():
-            if found.victims:
-                nodes = frozenset(place.node for place in found.places)
-                self.promises.setdefault(found.counts_on, Promise(found.lane, self.change, nodes))
+            if is_over or awaited not in in_progress:
+                del self.preemptions[awaited]
+                if preemption.change == self.change and not self._was_useful(preemption, start, is_over=is_over):
+                    raise AssertionError("\n".join([f"L7 preempting {awaited} was futile", *self.lines()]))
+        for reservation in self.state.reservations.values():
+            if reservation.victims:
+                nodes = frozenset(place.node for place in reservation.places)
+                self.preemptions.setdefault(reservation.counts_on, Preemption(reservation.lane, self.change, nodes))
         return answers
 
-    def _is_kept(self, promise: Promise, told: int, *, is_over: bool) -> bool:
-        """Nobody of the lane waits any more, or one of them was admitted since: before the end only to some of the room
-        that is being made, or of the quota. (What follows another task may have to go elsewhere by now.)"""
-        lane, shape = promise.lane, promise.lane.kind.shape
+    def _was_useful(self, preemption: Preemption, start: int, *, is_over: bool) -> bool:
+        """Return whether the lane is empty or one of its gangs was admitted since event index `start`.
+
+        While victims are still stopping, an admission counts only if it uses a reserved node or its tenant has a quota.
+        Gangs with `topology_with` are exempt because their target domain may have changed.
+        """
+        lane, shape = preemption.lane, preemption.lane.kind.shape
         if shape.follows or not any(self.state.is_eligible(entry, lane) for entry in lane.entries()):
             return True
-        for _, event in self.event_log[told:]:
+        for _, event in self.event_log[start:]:
             if isinstance(event, ev.ItemAdmitted):
                 live = self.state.workflows.get(event.attempt.workflow)
                 if live is None or live.row.project != lane.project:
                     continue
                 task = live.dag.tasks[event.attempt.task]
-                is_there = is_over or live.tenant.has_quota or any(one.node in promise.nodes for one in event.places)
-                if (task.resources, task.gang) == (shape.ask, shape.gang) and is_there:
+                uses_freed = (
+                    is_over or live.tenant.has_quota or any(place.node in preemption.nodes for place in event.places)
+                )
+                if (task.resources, task.gang) == (shape.ask, shape.gang) and uses_freed:
                     return True
         return False
 
     def restart(self) -> None:
-        self.promises = {}  # what was planned is not stored
+        self.preemptions = {}  # Reservations are not persisted.
         super().restart()
 
 
 class Scheduler(RuleBasedStateMachine):
-    cluster: Watched
+    cluster: PreemptionCheckingCluster
 
-    @initialize(policy=policies(), given=st.lists(quotas(), max_size=4), weight=st.sampled_from((500, 1_000, 4_000)))
-    def begins(self, policy: Policy, given: list[SetQuota], weight: int) -> None:
-        self.cluster = Watched(policy)
-        self.cluster.send(*given, SetTenant(tenant="a", weight_millis=weight))
+    @initialize(
+        policy=policies(), initial_quotas=st.lists(quotas(), max_size=4), weight=st.sampled_from((500, 1_000, 4_000))
+    )
+    def start(self, policy: Policy, initial_quotas: list[SetQuota], weight: int) -> None:
+        self.cluster = PreemptionCheckingCluster(policy)
+        self.cluster.send(*initial_quotas, SetTenant(tenant="a", weight_millis=weight))
 
-    def changed(self, *inputs: Any) -> None:
-        """The outside does something that may let a plan come to nothing."""
+    def send_change(self, *inputs: Any) -> None:
+        """Send inputs that can invalidate a preemption plan."""
         self.cluster.change += 1
         self.cluster.send(*inputs)
 
@@ -134,39 +148,39 @@ class Scheduler(RuleBasedStateMachine):
     )  # fmt: skip
     def submits(self, document: Spec, project: str, priority: int, count: int) -> None:
         if len(self.cluster.state.workflows) < 12:
-            one = submit(document, project=project, priority=priority)
-            answers = self.cluster.send(*[one] * count)
+            command = submit(document, project=project, priority=priority)
+            answers = self.cluster.send(*[command] * count)
             assert all(isinstance(answer, Accepted) or not self.is_open(project) for answer in answers), answers
 
     def is_open(self, project: str) -> bool:
         return self.cluster.state.tenancy.tenant(project).is_open
 
     @precondition(lambda self: self.cluster.state.workflows)
-    @rule(data=st.data(), how=st.sampled_from((Cancel, Suspend, Resume, Resume, SetPriority)))
-    def meddles(self, data: Any, how: Any) -> None:
-        fields = {"priority": data.draw(st.sampled_from((200, 500, 900)))} if how is SetPriority else {}
-        self.changed(how(workflow=self.workflow(data), **fields))
+    @rule(data=st.data(), command_type=st.sampled_from((Cancel, Suspend, Resume, Resume, SetPriority)))
+    def controls_workflow(self, data: Any, command_type: Any) -> None:
+        fields = {"priority": data.draw(st.sampled_from((200, 500, 900)))} if command_type is SetPriority else {}
+        self.send_change(command_type(workflow=self.workflow(data), **fields))
 
     # --------------------------------------------------------------------------------------------------- operators
 
     @rule(command=quotas())
     def sets_quota(self, command: SetQuota) -> None:
-        self.changed(command)
+        self.send_change(command)
 
     @rule(command=tenants())
     def sets_tenant(self, command: SetTenant) -> None:
-        self.changed(command)
+        self.send_change(command)
 
     @rule(tenant=st.sampled_from(TENANTS))
     def removes_tenant(self, tenant: str) -> None:
-        self.changed(RemoveTenant(tenant=tenant))
+        self.send_change(RemoveTenant(tenant=tenant))
 
-    @rule(how=st.sampled_from((Cordon, Drain, Uncordon, Uncordon)), node=st.sampled_from(NODES))
-    def looks_after_nodes(self, how: Any, node: Node) -> None:
-        self.changed(how(nodes=(node.name,)))
+    @rule(command_type=st.sampled_from((Cordon, Drain, Uncordon, Uncordon)), node=st.sampled_from(NODES))
+    def maintains_node(self, command_type: Any, node: Node) -> None:
+        self.send_change(command_type(nodes=(node.name,)))
 
     @rule(node=st.sampled_from(NODES), is_back=st.booleans())
-    def weather(self, node: Node, is_back: bool) -> None:
+    def loses_or_restores_nodes(self, node: Node, is_back: bool) -> None:
         self.cluster.change += 1
         if not is_back:
             self.cluster.lose(node.name)
@@ -175,7 +189,7 @@ class Scheduler(RuleBasedStateMachine):
     # -------------------------------------------------------------------------------------------------------- time
 
     @rule(ms=st.sampled_from((100, 1_000, 5_000, 30_000)))
-    def goes_on(self, ms: int) -> None:
+    def advances_time(self, ms: int) -> None:
         self.cluster.run(ms)
 
     @rule()
@@ -186,44 +200,46 @@ class Scheduler(RuleBasedStateMachine):
 
     @invariant()
     def the_queue_is_in_order(self) -> None:
-        """Walked lazily, the order is the same as of all lanes sorted."""
+        """Check that the lazy queue traversal yields the same order as sorting all lanes."""
         if not hasattr(self, "cluster"):
             return
         state = self.cluster.state
         heads = ((lane, head_of(state, lane)) for lane in state.ready_queue.lanes.values())
-        wanted = sorted((path_of(state, lane.branch), head.urgency[1:3]) for lane, head in heads if head is not None)
+        expected = sorted((path_of(state, lane.branch), head.urgency[1:3]) for lane, head in heads if head is not None)
         assert [page.head for page in queue_pages(state)] == [
             f"{state.workflows[entry[1]].row.handle}/{state.workflows[entry[1]].dag.names[entry[3]]}[{entry[4]}]"
-            for _, (_, entry) in wanted
+            for _, (_, entry) in expected
         ]
 
-    # ------------------------------------------------------------------------------------------------------ the end
+    # --------------------------------------------------------------------------------------------------------- teardown
 
     def teardown(self) -> None:
         if hasattr(self, "cluster") and not self.cluster.is_broken:
             self.drain()
 
     def drain(self) -> None:
-        """All is opened; what is guaranteed stays, so lent capacity still comes back. Everything ends (L6, L8), and
-        not by stopping each other for ever (L7)."""
+        """Lift all restrictions and check that every workflow ends (L6, L8) without a preemption loop (L7).
+
+        Nominal quotas stay in place, so tenants still reclaim borrowed capacity.
+        """
         cluster, tenancy = self.cluster, self.cluster.state.tenancy
-        self.changed(rp.InventoryReported(NODES), Uncordon(nodes=tuple(node.name for node in NODES)))
+        self.send_change(rp.InventoryReported(NODES), Uncordon(nodes=tuple(node.name for node in NODES)))
         unbound = {"borrow_max": None, "lend_max": None}
         for tenant in TENANTS:
             names = tenancy.tenant(tenant).row.quotas
-            self.changed(
+            self.send_change(
                 SetTenant(tenant=tenant, enabled=True), SetQuota(tenant=tenant, changes=dict.fromkeys(names, unbound))
             )
-        self.changed(*[Resume(workflow=workflow) for workflow in cluster.state.workflows])
-        told = len(cluster.event_log)
+        self.send_change(*[Resume(workflow=workflow) for workflow in cluster.state.workflows])
+        start = len(cluster.event_log)
         cluster.run()
-        assert not cluster.state.workflows, "\n".join(["L6 they never end", *cluster.lines()])
-        stopped = [event for _, event in cluster.event_log[told:] if isinstance(event, ev.AttemptStopping)]
+        assert not cluster.state.workflows, "\n".join(["L6 some workflows never end", *cluster.lines()])
+        stopped = [event for _, event in cluster.event_log[start:] if isinstance(event, ev.AttemptStopping)]
         preempted = sum(event.cause.kind == "preempted" for event in stopped)
-        assert preempted <= PREEMPTIONS_MOST, f"L7 {preempted} preemptions without any change outside"
+        assert preempted <= MAX_PREEMPTIONS, f"L7 {preempted} preemptions without any external change"
 
 
-def test_the_scheduler_under_random_histories() -> None:
+def test_scheduler_invariants_hold_in_random_histories() -> None:
     run_state_machine_as_test(
         Scheduler,
         settings=settings(
@@ -234,7 +250,7 @@ def test_the_scheduler_under_random_histories() -> None:
 
 
 @pytest.mark.slow
-def test_the_scheduler_under_many_random_histories() -> None:
+def test_scheduler_invariants_hold_in_many_random_histories() -> None:
     run_state_machine_as_test(
         Scheduler,
         settings=settings(

@@ -1,4 +1,4 @@
-"""A retry with a mended document: what its tasks keep, with which params it goes on, and what is never mixed up."""
+"""Test how a retry with an updated workflow file affects results, parameters and attempt numbers."""
 
 from __future__ import annotations
 
@@ -24,23 +24,23 @@ tasks:
 """
 
 
-def ended(text: str = BEFORE, **params: Any) -> Cluster:
+def run_to_end(text: str = BEFORE, **params: Any) -> Cluster:
     cluster = Cluster(nodes(), {"bad": Behaviour(exit_code=1, run_ms=5_000)})
     cluster.send(submit(from_yaml(text), {"data": "here", **params}))
     cluster.run()
     return cluster
 
 
-def preview(cluster: Cluster, mended: Spec, **given: Any) -> tuple[dict[str, Any], list[str], tuple[str, ...]]:
-    """Its params, what runs again, what is lost."""
+def preview(cluster: Cluster, updated: Spec, **params: Any) -> tuple[dict[str, Any], list[str], tuple[str, ...]]:
+    """Return the retry's parameters, the tasks that it reruns, and the tasks whose results it discards."""
     state = type(cluster.state).load(cluster.ledger.rows_of(1))
-    change = diff_spec(state.workflows[1], mended, given)
-    again = plan_retry(state.workflows[1], change)
-    return change.params, list(again.names()), again.lost
+    change = diff_spec(state.workflows[1], updated, params)
+    plan = plan_retry(state.workflows[1], change)
+    return change.params, list(plan.names()), plan.lost
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "again", "lost"),
+    ("old", "new", "rerun", "lost"),
     [
         ("", "", ["bad"], ()),
         ('run: "false"', 'run: "true"', ["bad"], ()),
@@ -54,16 +54,16 @@ def preview(cluster: Cluster, mended: Spec, **given: Any) -> tuple[dict[str, Any
         ("  bad: {", "finally:\n  bad: {", ["bad"], ()),
     ],
 )
-def test_a_task_keeps_what_it_made_while_it_does_what_it_did(
-    old: str, new: str, again: list[str], lost: tuple[str, ...]
+def test_task_keeps_results_if_definition_is_unchanged(
+    old: str, new: str, rerun: list[str], lost: tuple[str, ...]
 ) -> None:
     assert old in BEFORE
-    found = preview(ended(), from_yaml(BEFORE.replace(old, new, 1) if old else BEFORE))
-    assert found[1:] == (again, lost)
+    result = preview(run_to_end(), from_yaml(BEFORE.replace(old, new, 1) if old else BEFORE))
+    assert result[1:] == (rerun, lost)
 
 
-def test_items_that_had_succeeded_are_lost_to_a_change_of_their_task() -> None:
-    """Hours of a sweep of which one item failed are not thrown away without a word."""
+def test_changing_partly_succeeded_fanout_reports_lost_results() -> None:
+    """A retry must not silently discard the successful items of a failed sweep."""
     text = "fail_fast: false\ntasks:\n  sweep: {foreach: [1, 2, 3], run: 'train'}\n  next: {needs: [sweep], run: pick}"
     cluster = Cluster(nodes(), {"sweep[1]": Behaviour(exit_code=1)})
     cluster.send(submit(from_yaml(text)))
@@ -73,18 +73,18 @@ def test_items_that_had_succeeded_are_lost_to_a_change_of_their_task() -> None:
     assert preview(cluster, from_yaml("tasks: {other: {run: x}}"))[1:] == (["other"], ("sweep",))
 
 
-def test_params_keep_what_was_given_and_get_new_defaults() -> None:
-    cluster = ended(seed=9)
-    mended = from_yaml(BEFORE.replace("lr: 1, seed: 7", "lr: 2, seed: 8"))
-    assert preview(cluster, mended)[0] == {"lr": 2, "seed": 9, "data": "here"}
-    assert preview(cluster, mended, seed=7, lr=1) == ({"lr": 1, "seed": 7, "data": "here"}, ["c", "bad"], ("c",))
-    with pytest.raises(Refusal, match="param `seed`"):
+def test_retry_keeps_explicit_params_and_applies_new_defaults() -> None:
+    cluster = run_to_end(seed=9)
+    updated = from_yaml(BEFORE.replace("lr: 1, seed: 7", "lr: 2, seed: 8"))
+    assert preview(cluster, updated)[0] == {"lr": 2, "seed": 9, "data": "here"}
+    assert preview(cluster, updated, seed=7, lr=1) == ({"lr": 1, "seed": 7, "data": "here"}, ["c", "bad"], ("c",))
+    with pytest.raises(Refusal, match="parameter `seed`"):
         preview(cluster, from_yaml(BEFORE.replace("seed: 7", "seed: text")))
 
 
-def test_a_task_that_comes_back_never_uses_an_attempt_twice() -> None:
-    """Its rows are still stored, and a restart must not take them for those of now."""
-    cluster = ended()
+def test_removed_and_restored_task_does_not_reuse_attempt_numbers() -> None:
+    """The removed task's rows are still stored. A restart must not mistake them for current rows."""
+    cluster = run_to_end()
     without = from_yaml(BEFORE.replace("  c: {run: 'eval ${{ params.seed }}'}\n", ""))
     for document in (without, from_yaml(BEFORE)):
         (answer,) = cluster.send(Retry(workflow=1, mended=document, may_lose=True))
@@ -96,8 +96,8 @@ def test_a_task_that_comes_back_never_uses_an_attempt_twice() -> None:
     assert sorted(type(cluster.state).load(cluster.ledger.rows_of(1)).workflows[1].tasks) == ["a", "b", "bad", "c"]
 
 
-def test_where_all_succeeded_the_refusal_says_how_to_run_it_again() -> None:
-    cluster = ended("{params: {data: {type: string}}, tasks: {a: {run: make}}}")
-    with pytest.raises(Refusal, match="nothing to retry") as refused:
+def test_retry_of_succeeded_workflow_suggests_resubmitting() -> None:
+    cluster = run_to_end("{params: {data: {type: string}}, tasks: {a: {run: make}}}")
+    with pytest.raises(Refusal, match="nothing to retry") as raised:
         plan_retry(type(cluster.state).load(cluster.ledger.rows_of(1)).workflows[1])
-    assert "submit it again" in refused.value.hint
+    assert "submit it again" in raised.value.hint

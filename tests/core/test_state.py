@@ -1,4 +1,4 @@
-"""State: the one door, what is stored and loaded, and that memory is given back."""
+"""Test state transitions, saving and loading, and memory release."""
 
 from __future__ import annotations
 
@@ -22,40 +22,42 @@ from ffd.testing.builders import attempt, nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
 
 
-def test_an_event_that_the_lifecycle_forbids_is_our_bug_and_says_what_was_tried() -> None:
+def test_illegal_transition_error_names_state_and_event() -> None:
     cluster = Cluster(nodes(), {"a": Behaviour(run_ms=10_000)})
     cluster.send(submit(spec(task("a"))))
-    with pytest.raises(IllegalTransition, match=r"1/a\[0\]#1 is launching: ItemBackedOff is not in its lifecycle"):
+    with pytest.raises(
+        IllegalTransition, match=r"1/a\[0\]#1 is launching: the event ItemBackedOff is not allowed in this state"
+    ):
         cluster.state.apply(ev.ItemBackedOff(attempt("a"), 5, False), 1)
-    with pytest.raises(IllegalTransition, match=r"demo\.1/a is open: TaskEnded\.skipped"):
+    with pytest.raises(IllegalTransition, match=r"demo\.1/a is open: the event TaskEnded\.skipped"):
         cluster.state.apply(ev.TaskEnded(1, "a", "skipped", None), 1)
-    with pytest.raises(IllegalTransition, match=r"demo\.1 is running: WorkflowResumed"):
+    with pytest.raises(IllegalTransition, match=r"demo\.1 is running: the event WorkflowResumed"):
         cluster.state.apply(ev.WorkflowResumed(1, ""), 1)
 
 
 @pytest.mark.parametrize("table", [WORKFLOW, TASK, ITEM])
-def test_terminal_states_are_left_by_a_reopening_only(table: Any) -> None:
+def test_only_reopening_leaves_terminal_state(table: Any) -> None:
     out = [trigger for (state, trigger) in table if state in TERMINAL]
     assert out and all(trigger.startswith("WorkflowReopened") for trigger in out)
 
 
 def test_two_states_share_nothing() -> None:
-    one, other = State(), State()
-    step(one, [InventoryReported(nodes(2)), submit(spec(task("a")))], 1)
+    first, other = State(), State()
+    step(first, [InventoryReported(nodes(2)), submit(spec(task("a")))], 1)
     assert (len(other.workflows), other.item_count, other.nodes, other.take_rows()[0]) == (0, 0, (), Rows())
 
 
 # ---------------------------------------------------------------------------------------------------- rows, loading
 
 
-def test_what_nothing_happened_to_needs_no_row() -> None:
+def test_untouched_tasks_and_items_have_no_rows() -> None:
     state = State()
     step(state, [submit(spec(task("a", foreach=(1, 2)), task("b", "a")))], 1)
     rows = state.rows_of(1)
     assert (list(rows.tasks), list(rows.items)) == ([(1, "a")], [])
 
 
-def test_a_decision_carries_the_rows_that_changed_and_only_those() -> None:
+def test_decision_contains_only_changed_rows() -> None:
     state = State()
     step(state, [InventoryReported(nodes()), submit(spec(task("a"), task("b")))], 1)
     decision = step(state, [ReplicaExited(attempt("a"), 0, exit_code=0)], 2)
@@ -63,7 +65,7 @@ def test_a_decision_carries_the_rows_that_changed_and_only_those() -> None:
     assert (decision.rows.workflows, decision.listings, decision.rows.meta) == ({}, [], {})
 
 
-def test_a_retry_keeps_the_changes_that_others_made_in_its_step() -> None:
+def test_retry_preserves_other_changes_in_same_step() -> None:
     cluster = Cluster(nodes(), {"a": Behaviour(exit_code=1)})
     cluster.send(submit(spec(task("a"))))
     cluster.run()
@@ -72,7 +74,7 @@ def test_a_retry_keeps_the_changes_that_others_made_in_its_step() -> None:
     assert not cluster.ledger.compare(cluster.state)
 
 
-def test_listings_tell_how_long_an_ended_workflow_is_kept() -> None:
+def test_listing_reports_retention_of_ended_workflow() -> None:
     for code, keep_ms in ((0, 5), (1, 7)):
         state = State()
         document = spec(task("a"), ttl_success_ms=5, ttl_failure_ms=7)
@@ -82,7 +84,7 @@ def test_listings_tell_how_long_an_ended_workflow_is_kept() -> None:
         assert (listing.live, listing.keep_ms, listing.ended_at_ms) == (False, keep_ms, 2)
 
 
-def test_loading_counts_what_is_reserved_and_who_holds_a_place() -> None:
+def test_load_restores_allocations_and_parallel_slots() -> None:
     cluster = Cluster(nodes(1, slot_count=3), {"a": Behaviour(run_ms=10_000)})
     cluster.send(submit(spec(task("a", foreach=tuple(range(5)), max_parallel=2), max_parallel=3)))
     cluster.run(500)
@@ -92,13 +94,13 @@ def test_loading_counts_what_is_reserved_and_who_holds_a_place() -> None:
     assert not check(loaded)
 
 
-def test_a_row_that_is_not_ours_is_refused() -> None:
+def test_load_rejects_corrupt_row() -> None:
     with pytest.raises(msgspec.DecodeError):
         State.load(Rows(meta={"nodes": b"\xc1"}))
 
 
-def test_item_rows_of_an_earlier_round_are_not_taken_for_new_ones() -> None:
-    """A fan-out that starts over with fewer items, and then with more: attempts never get a used name."""
+def test_load_ignores_item_rows_from_before_retry() -> None:
+    """Attempt numbers are never reused, even if a fan-out shrinks in one retry and grows in the next."""
     state = State()
     step(state, [submit(spec(task("a", foreach=(1, 2, 3))))], 1)
     rows = state.rows_of(1)
@@ -112,24 +114,24 @@ def test_item_rows_of_an_earlier_round_are_not_taken_for_new_ones() -> None:
 # ------------------------------------------------------------------------------------------------- idempotency keys
 
 
-def remembered(state: State) -> list[str]:
+def stored_keys(state: State) -> list[str]:
     return [scope.rpartition("/")[2] for scope in state.keys]
 
 
-def test_the_oldest_keys_go_first_and_a_smaller_limit_keeps_the_newest() -> None:
+def test_idempotency_key_limit_evicts_oldest_keys() -> None:
     limits = Limits(idempotency_keys_count=3)
     state, meta = State(limits), {}
     for number in range(5):
         meta |= step(state, [submit(spec(task("a")), key=f"k{number}")], 1).rows.meta
-    assert sorted(remembered(state)) == ["k2", "k3", "k4"]
-    assert remembered(State.load(Rows(meta=meta), limits)) == ["k2", "k3", "k4"]
-    assert remembered(State.load(Rows(meta=meta), Limits(idempotency_keys_count=2))) == ["k3", "k4"]
+    assert sorted(stored_keys(state)) == ["k2", "k3", "k4"]
+    assert stored_keys(State.load(Rows(meta=meta), limits)) == ["k2", "k3", "k4"]
+    assert stored_keys(State.load(Rows(meta=meta), Limits(idempotency_keys_count=2))) == ["k3", "k4"]
 
 
 # --------------------------------------------------------------------------------------------------- memory is bounded
 
 
-def test_an_ended_workflow_leaves_memory() -> None:
+def test_ended_workflow_is_removed_from_memory() -> None:
     cluster = Cluster(nodes(), {})
     for _ in range(3):
         cluster.send(submit(spec(task("a", foreach=(1, 2, 3)), task("b", "a"))))
@@ -142,7 +144,7 @@ def test_an_ended_workflow_leaves_memory() -> None:
     )
 
 
-def test_dropped_work_does_not_pile_up_behind_a_blocked_head() -> None:
+def test_cancelled_entries_do_not_accumulate_behind_blocked_head() -> None:
     state = State()
     step(state, [InventoryReported(nodes(1, slot_count=0)), submit(spec(task("a")), priority=900)], 1)
     for number in range(2, 4_000):
@@ -151,7 +153,7 @@ def test_dropped_work_does_not_pile_up_behind_a_blocked_head() -> None:
     assert len(state.workflows) == 1 and lane.count < 2_100
 
 
-def test_a_priority_that_moves_to_and_fro_leaves_one_entry() -> None:
+def test_repeated_priority_changes_leave_one_queue_entry_per_item() -> None:
     state = State()
     step(state, [submit(spec(task("a", foreach=tuple(range(10)))))], 1)
     for number in range(50):
@@ -160,10 +162,10 @@ def test_a_priority_that_moves_to_and_fro_leaves_one_entry() -> None:
     assert lane.count == len(list(lane.entries())) == 10
 
 
-# ------------------------------------------------------------------------------------------------------------- space
+# ------------------------------------------------------------------------------------------------------------- capacity
 
 
-def test_a_node_that_shrank_gets_no_gpus_back_that_it_does_not_have() -> None:
+def test_release_does_not_restore_gpus_removed_from_node() -> None:
     cluster = Cluster(nodes(1, gpu_count=8), {"a": Behaviour(run_ms=1_000)})
     cluster.send(submit(spec(task("a", resources=Resources(gpu_count=8)))))
     cluster.send(InventoryReported(nodes(1, gpu_count=2)))
@@ -171,18 +173,18 @@ def test_a_node_that_shrank_gets_no_gpus_back_that_it_does_not_have() -> None:
     assert cluster.state.capacity.nodes["n1"].gpus == [0, 1]
 
 
-def test_room_is_never_negative() -> None:
-    space = NodeCapacity(Node("n", cpu_millis=1_000, slot_count=2))
+def test_fit_count_is_never_negative() -> None:
+    capacity = NodeCapacity(Node("n", cpu_millis=1_000, slot_count=2))
     for _ in range(3):
-        space.take(Place("n"), Resources(cpu_millis=500))
-    assert space.fit_count(Resources(cpu_millis=100)) == 0 and space.fit_count(Resources()) == 0
+        capacity.take(Place("n"), Resources(cpu_millis=500))
+    assert capacity.fit_count(Resources(cpu_millis=100)) == 0 and capacity.fit_count(Resources()) == 0
 
 
-# ------------------------------------------------------------------------------------------------------ checks check
+# ---------------------------------------------------------------------------------------------------- invariant checker
 
 
 @pytest.mark.parametrize(
-    ("harm", "name"),
+    ("corrupt", "name"),
     [
         (lambda s: setattr(s, "item_count", 99), "S7"),
         (lambda s: setattr(s.capacity.nodes["n1"], "slots", 99), "S7"),
@@ -198,22 +200,22 @@ def test_room_is_never_negative() -> None:
         (lambda s: s.allocations.clear(), "S7"),
     ],
 )
-def test_check_finds_what_is_wrong(harm: Any, name: str) -> None:
+def test_invariant_checker_detects_corrupted_state(corrupt: Any, name: str) -> None:
     cluster = Cluster(nodes(1, slot_count=1), {"a": Behaviour(run_ms=10_000)})
     cluster.send(submit(spec(task("a"), task("b", "a"), task("c"))))
     assert not check(cluster.state)
-    harm(cluster.state)
-    assert name in {fault.split()[0] for fault in check(cluster.state)}
+    corrupt(cluster.state)
+    assert name in {violation.split()[0] for violation in check(cluster.state)}
 
 
-def test_specs_that_are_equal_share_one_index() -> None:
+def test_equal_specs_share_one_dag() -> None:
     state = State()
-    one: Submit = submit(spec(task("a")))
-    step(state, [one, one, submit(spec(task("a"), name="other"))], 1)
+    command: Submit = submit(spec(task("a")))
+    step(state, [command, command, submit(spec(task("a"), name="other"))], 1)
     assert len(state.dags) == 2 and sorted(state.dag_users.values()) == [1, 2]
 
 
-def test_the_first_failure_speaks_for_a_task_while_others_go_on() -> None:
+def test_first_item_failure_becomes_task_cause_while_other_items_run() -> None:
     cluster = Cluster(
         nodes(),
         {"a[1]": Behaviour(exit_code=3, run_ms=500), "a[0]": Behaviour(exit_code=4), "a": Behaviour(run_ms=9_000)},
@@ -225,11 +227,11 @@ def test_the_first_failure_speaks_for_a_task_while_others_go_on() -> None:
     assert (cause.item, cause.attempt, cause.exit_code) == (1, 1, 3)
 
 
-def test_a_node_that_changed_keeps_what_is_reserved_on_it() -> None:
+def test_changed_node_keeps_its_allocations() -> None:
     before = nodes(2, cpu_millis=4_000)
     cluster = Cluster(before, {"a": Behaviour(run_ms=10_000)})
     cluster.send(submit(spec(task("a", foreach=(1, 2), resources=Resources(cpu_millis=3_000)))))
     same = cluster.state.capacity.nodes["n2"]
     cluster.send(InventoryReported((Node("n1", cpu_millis=8_000), before[1])))
     assert [cluster.state.capacity.nodes[name].cpu_millis for name in ("n1", "n2")] == [5_000, 1_000]
-    assert cluster.state.capacity.nodes["n2"] is same, "only what changed is worked out anew"
+    assert cluster.state.capacity.nodes["n2"] is same, "unchanged nodes must not be rebuilt"

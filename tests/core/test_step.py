@@ -1,4 +1,4 @@
-"""step(): answers, refusals, the order of what is decided, and the corners of each stage that no transcript tells."""
+"""Test the responses, errors and effect order of `step`, and edge cases that the golden transcripts do not cover."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ONE_TASK = spec(task("a"))
 
 
 def started(*tasks: Any, count: int = 1, limits: Limits | None = None, **fields: Any) -> State:
-    """A state in which a workflow of these tasks was just submitted."""
+    """Build a state in which a workflow with these tasks has just been submitted."""
     state = State(limits)
     step(state, [rp.InventoryReported(nodes(count)), submit(spec(*tasks, **fields))], 1_000)
     return state
@@ -39,7 +39,7 @@ def kinds(effects: list[Any]) -> list[str]:
 # ----------------------------------------------------------------------------------------------------------- answers
 
 
-def test_each_answer_names_its_input() -> None:
+def test_each_answer_carries_its_input_index() -> None:
     state = State()
     decision = step(
         state,
@@ -47,25 +47,30 @@ def test_each_answer_names_its_input() -> None:
         1,
     )
     assert [index for index, _ in decision.answers] == [1, 2, 3, 4]
-    first, refused, second, done = (answer for _, answer in decision.answers)
+    first, rejected, second, done = (answer for _, answer in decision.answers)
     assert first == Accepted(1, "demo.1", "default") and second == Accepted(2, "demo.2", "default")
-    assert isinstance(refused, Refusal) and refused.code == "conflict"
+    assert isinstance(rejected, Refusal) and rejected.code == "conflict"
     assert done == Done(1, "demo.1", "running")
 
 
-def test_handles_count_by_project_and_name() -> None:
+def test_handles_are_numbered_per_project_and_name() -> None:
     state = State()
-    asked = [submit(ONE_TASK), submit(ONE_TASK, project="x/y"), submit(spec(task("a"), name="other")), submit(ONE_TASK)]
-    handles = [answer.handle for _, answer in step(state, asked, 1).answers if isinstance(answer, Accepted)]
+    inputs = [
+        submit(ONE_TASK),
+        submit(ONE_TASK, project="x/y"),
+        submit(spec(task("a"), name="other")),
+        submit(ONE_TASK),
+    ]
+    handles = [answer.handle for _, answer in step(state, inputs, 1).answers if isinstance(answer, Accepted)]
     assert handles == ["demo.1", "demo.1", "other.1", "demo.2"]
 
 
-def test_an_input_that_is_no_message_is_our_bug() -> None:
+def test_unknown_input_type_raises() -> None:
     with pytest.raises(KeyError):
         step(State(), ["hello"], 1)  # type: ignore[list-item]
 
 
-def test_nothing_to_do_is_an_empty_decision() -> None:
+def test_idle_step_returns_empty_decision() -> None:
     decision = step(State(), [rp.Poke()], 1)
     assert not decision.events and not decision.effects and not decision.answers and not decision.listings
 
@@ -77,72 +82,70 @@ def test_nothing_to_do_is_an_empty_decision() -> None:
         (Limits(live_tasks_count=3), "limits.live_tasks_count"),
     ],
 )
-def test_a_submit_beyond_a_limit_is_refused_by_its_name_and_changes_nothing(limits: Limits, field: str) -> None:
+def test_submit_over_limit_names_limit_and_changes_nothing(limits: Limits, field: str) -> None:
     state = started(task("a"), task("b"), limits=limits)
     decision = step(state, [submit(spec(task("a"), task("b")), key="k")], 1)
-    ((_, refusal),) = decision.answers
-    assert isinstance(refusal, Refusal) and (refusal.code, refusal.field) == ("limit", field)
+    ((_, error),) = decision.answers
+    assert isinstance(error, Refusal) and (error.code, error.field) == ("limit", field)
     assert not decision.events and not state.keys
 
 
-def test_a_retry_beyond_a_limit_is_refused_too() -> None:
+def test_retry_over_limit_is_rejected() -> None:
     cluster = Cluster(nodes(), {"a": Behaviour(exit_code=1)}, limits=Limits(live_workflows_count=1))
     cluster.send(submit(ONE_TASK))
     cluster.run()
     cluster.send(submit(spec(task("b"))))
-    (refusal,) = cluster.send(Retry(workflow=1))
-    assert isinstance(refusal, Refusal) and refusal.field == "limits.live_workflows_count"
+    (error,) = cluster.send(Retry(workflow=1))
+    assert isinstance(error, Refusal) and error.field == "limits.live_workflows_count"
 
 
-def test_items_of_all_tasks_together_are_bounded() -> None:
-    """A fan-out that would be too much beside what is live fails, and says which limit it met."""
+def test_live_task_limit_counts_items_across_workflows() -> None:
+    """A fan-out that would exceed the limit fails with an error that names the limit."""
     state = started(task("a", foreach=tuple(range(8))), limits=Limits(live_tasks_count=10))
     decision = step(state, [submit(spec(task("b", foreach=(1, 2, 3))))], 1)
     (ended,) = [event for event in decision.events if isinstance(event, ev.TaskEnded)]
-    assert (
-        ended.state == "failed" and ended.cause and "limits.live_tasks_count leaves room for 2" in ended.cause.message
-    )
+    assert ended.state == "failed" and ended.cause and "limits.live_tasks_count allows only 2" in ended.cause.message
 
 
 # ------------------------------------------------------------------------------------------------- idempotency keys
 
 
-def test_a_repeated_key_has_one_effect_and_one_answer() -> None:
+def test_repeated_key_returns_original_answer() -> None:
     state = State()
-    one = submit(ONE_TASK, key="k", payload_digest="p")
-    answers = [answer for _, answer in step(state, [one, one], 1).answers]
+    command = submit(ONE_TASK, key="k", payload_digest="p")
+    answers = [answer for _, answer in step(state, [command, command], 1).answers]
     assert answers == [Accepted(1, "demo.1", "default"), Accepted(1, "demo.1", "default", duplicate=True)]
     assert len(state.workflows) == 1
 
 
-def test_a_key_for_another_payload_is_a_conflict() -> None:
+def test_key_reused_with_different_payload_is_conflict() -> None:
     state = State()
     step(state, [submit(ONE_TASK, key="k", payload_digest="p")], 1)
-    ((_, refusal),) = step(state, [submit(ONE_TASK, key="k", payload_digest="q")], 1).answers
-    assert isinstance(refusal, Refusal) and (refusal.code, refusal.field) == ("conflict", "key")
+    ((_, error),) = step(state, [submit(ONE_TASK, key="k", payload_digest="q")], 1).answers
+    assert isinstance(error, Refusal) and (error.code, error.field) == ("conflict", "key")
     assert len(state.workflows) == 1
 
 
-def test_keys_are_scoped_to_project_and_verb() -> None:
+def test_keys_are_scoped_to_project_and_command() -> None:
     state = State()
     step(state, [submit(ONE_TASK, key="k", payload_digest="p")], 1)
-    asked = [
+    inputs = [
         submit(ONE_TASK, key="k", payload_digest="q", project="x"),
         Cancel(workflow=1, key="k", payload_digest="r"),
     ]
-    assert [getattr(answer, "duplicate", None) for _, answer in step(state, asked, 1).answers] == [False, False]
+    assert [getattr(answer, "duplicate", None) for _, answer in step(state, inputs, 1).answers] == [False, False]
 
 
 @pytest.mark.parametrize("command", [Cancel, Suspend, Resume, SetPriority])
 def test_every_command_remembers_its_key(command: Any) -> None:
     state = started(task("a"))
     fields = {"priority": 7} if command is SetPriority else {}
-    asked = command(workflow=1, key="k", payload_digest="p", **fields)
-    answers = [answer for _, answer in step(state, [asked, asked, replace(asked, payload_digest="q")], 1).answers]
+    request = command(workflow=1, key="k", payload_digest="p", **fields)
+    answers = [answer for _, answer in step(state, [request, request, replace(request, payload_digest="q")], 1).answers]
     assert [getattr(answer, "duplicate", None) for answer in answers] == [False, True, None]
 
 
-def test_a_key_of_a_workflow_that_ended_is_answered_without_its_handle() -> None:
+def test_duplicate_submit_of_ended_workflow_returns_no_handle() -> None:
     cluster = Cluster(nodes(), {})
     cluster.send(submit(ONE_TASK, key="k"))
     cluster.run()
@@ -153,12 +156,12 @@ def test_a_key_of_a_workflow_that_ended_is_answered_without_its_handle() -> None
 
 
 @pytest.mark.parametrize("command", [Cancel, Suspend, Resume])
-def test_commands_for_a_workflow_that_ended_are_a_conflict(command: Any) -> None:
-    ((_, refusal),) = step(State(), [command(workflow=5)], 1).answers
-    assert isinstance(refusal, Refusal) and refusal.code == "conflict"
+def test_command_for_ended_workflow_is_conflict(command: Any) -> None:
+    ((_, error),) = step(State(), [command(workflow=5)], 1).answers
+    assert isinstance(error, Refusal) and error.code == "conflict"
 
 
-def test_a_retry_of_what_ends_in_the_same_step_is_to_be_asked_again() -> None:
+def test_retry_of_workflow_ending_in_same_step_returns_unavailable() -> None:
     state = started(task("a"))
     answers = step(state, [rp.ReplicaExited(attempt("a"), 0, exit_code=1), Retry(workflow=1)], 2).answers
     assert isinstance(answers[0][1], Unavailable)
@@ -166,19 +169,19 @@ def test_a_retry_of_what_ends_in_the_same_step_is_to_be_asked_again() -> None:
 
 def test_a_retry_of_an_unknown_workflow_is_not_found() -> None:
     cluster = Cluster(nodes(), {})
-    (refusal,) = cluster.send(Retry(workflow=77))
-    assert isinstance(refusal, Refusal) and refusal.code == "not_found"
+    (error,) = cluster.send(Retry(workflow=77))
+    assert isinstance(error, Refusal) and error.code == "not_found"
 
 
 @pytest.mark.parametrize("priority", [-1, 1001])
-def test_a_priority_out_of_range_is_refused(priority: int) -> None:
+def test_out_of_range_priority_is_rejected(priority: int) -> None:
     state = State()
-    asked = [submit(ONE_TASK, priority=priority), submit(ONE_TASK), SetPriority(workflow=1, priority=priority)]
-    answers = [answer for _, answer in step(state, asked, 1).answers]
+    inputs = [submit(ONE_TASK, priority=priority), submit(ONE_TASK), SetPriority(workflow=1, priority=priority)]
+    answers = [answer for _, answer in step(state, inputs, 1).answers]
     assert [getattr(answer, "field", "") for answer in answers] == ["priority", "", "priority"]
 
 
-def test_a_cancel_said_again_lets_a_suspended_workflow_finish() -> None:
+def test_repeated_cancel_lets_suspended_workflow_finish() -> None:
     cluster = Cluster(nodes(), {"a": Behaviour(run_ms=9_000)})
     cluster.send(submit(spec(task("a"), finally_tasks=[task("f")])))
     cluster.send(Cancel(workflow=1), Suspend(workflow=1))
@@ -189,7 +192,7 @@ def test_a_cancel_said_again_lets_a_suspended_workflow_finish() -> None:
     assert cluster.states() == {"": "cancelled", "a": "cancelled", "f": "succeeded"}
 
 
-def test_a_cancel_overrides_a_failure_that_is_under_way() -> None:
+def test_cancel_overrides_failure_in_progress() -> None:
     cluster = Cluster(nodes(), {"a": Behaviour(exit_code=1), "b": Behaviour(run_ms=9_000, stop_ms=3_000)})
     cluster.send(submit(spec(task("a"), task("b"))))
     cluster.run(1_500)
@@ -201,7 +204,7 @@ def test_a_cancel_overrides_a_failure_that_is_under_way() -> None:
 # ------------------------------------------------------------------------------------------------------ order, depth
 
 
-def test_a_launch_is_said_before_the_stop_that_follows_from_it() -> None:
+def test_launch_effect_precedes_resulting_stop() -> None:
     state = State()
     step(
         state,
@@ -221,8 +224,8 @@ def test_a_launch_is_said_before_the_stop_that_follows_from_it() -> None:
     assert [kind for kind in kinds(decision.effects) if kind in ("Launch", "Stop")] == ["Launch", "Stop"]
 
 
-def test_deep_and_wide_documents_do_not_recurse() -> None:
-    """A chain of skips and a task with many parents, both in a few steps."""
+def test_deep_and_wide_workflows_do_not_recurse() -> None:
+    """The workflow has a chain of 3,000 skipped tasks and one task that depends on all of them."""
     count = 3_000
     chain = [
         task(f"c{number}", f"c{number - 1}" if number else (), when="" if number else "false")
@@ -237,10 +240,10 @@ def test_deep_and_wide_documents_do_not_recurse() -> None:
     assert len(skipped) == count and state.workflows[1].tasks["wide"].row.state == "open"
 
 
-def test_a_workflow_whose_tasks_are_all_settled_at_the_start_ends_at_once() -> None:
-    """Skipped, empty, and failed by an expression, all in the step of the submit."""
+def test_workflow_without_runnable_tasks_ends_in_submit_step() -> None:
+    """Skipped tasks, empty fan-outs and expression errors are all resolved at submission."""
     state = State()
-    asked = submit(
+    command = submit(
         spec(
             task("skipped", when="false"),
             task("empty", foreach=()),
@@ -248,15 +251,15 @@ def test_a_workflow_whose_tasks_are_all_settled_at_the_start_ends_at_once() -> N
             task("next", "empty"),
         )
     )
-    decision = step(state, [asked], 1)
+    decision = step(state, [command], 1)
     ended = [event for event in decision.events if isinstance(event, ev.WorkflowEnded)]
     assert [event.state for event in ended] == ["failed"] and not state.workflows
 
 
-# ---------------------------------------------------------------------------------------------------------- observe
+# -------------------------------------------------------------------------------------------------------------- reports
 
 
-def test_stale_reports_are_counted_and_settled() -> None:
+def test_stale_reports_are_counted_and_acknowledged() -> None:
     state = started(task("a"))
     for stale in (attempt("a", 2), attempt("a", 0), attempt("a", 1, item=5), attempt("b"), attempt("a", workflow=9)):
         decision = step(state, [rp.ReplicaExited(stale, 0, exit_code=0), rp.LaunchFailed(stale, 0, "launch", "")], 2)
@@ -264,39 +267,39 @@ def test_stale_reports_are_counted_and_settled() -> None:
     assert state.stale_count == 10
 
 
-def test_a_replica_that_starts_under_a_stale_attempt_is_stopped() -> None:
-    """A node that was lost comes back with what it ran (S3)."""
+def test_replica_of_stale_attempt_is_stopped() -> None:
+    """This happens when a lost node returns with its replicas still running (S3)."""
     state = started(task("a"))
     decision = step(state, [rp.ReplicaStarted(attempt("a", 7), 2)], 2)
     assert decision.effects == [ef.Stop(attempt("a", 7), 3, 0, "cancelled")] and not decision.events
 
 
-def test_the_sdk_of_a_stale_attempt_is_told_so() -> None:
+def test_sdk_calls_from_stale_attempt_are_rejected_as_superseded() -> None:
     state = started(task("a", outputs={"x": "int"}))
-    asked = [rp.OutputsReported(attempt("a", 2), {"x": 1}), rp.CheckpointReported(attempt("a", 2), {})]
-    answers = [answer for _, answer in step(state, asked, 2).answers]
+    inputs = [rp.OutputsReported(attempt("a", 2), {"x": 1}), rp.CheckpointReported(attempt("a", 2), {})]
+    answers = [answer for _, answer in step(state, inputs, 2).answers]
     assert [answer.code for answer in answers if isinstance(answer, Refusal)] == ["superseded", "superseded"]
 
 
-def test_a_slip_with_an_output_fails_no_program_that_uses_the_sdk() -> None:
+def test_invalid_sdk_output_warns_without_failing_task() -> None:
     state = started(task("a", outputs={"x": "int", "z": "int"}))
-    asked = [rp.OutputsReported(attempt("a"), {"x": "1"}), rp.OutputsReported(attempt("a"), {"y": 1})]
-    decision = step(state, [*asked, *asked], 2)
+    inputs = [rp.OutputsReported(attempt("a"), {"x": "1"}), rp.OutputsReported(attempt("a"), {"y": 1})]
+    decision = step(state, [*inputs, *inputs], 2)
     assert [answer for _, answer in decision.answers] == [None] * 4
     assert kinds(decision.events) == ["OutputsSet"] * 2, "a repeated call adds nothing"
     decision = step(state, [rp.OutputsReported(attempt("a"), {"x": 1}), rp.ReplicaExited(attempt("a"), 0, 0)], 3)
     (ended,) = [event for event in decision.events if isinstance(event, ev.AttemptEnded)]
     assert ended.outcome == "succeeded"
-    assert set(ended.warnings or ()) == {"y", "z"}, "the right x made up for the wrong one"
+    assert set(ended.warnings or ()) == {"y", "z"}, "a valid x must clear the warning about the invalid x"
 
 
-def test_an_output_that_no_row_can_hold_is_refused_to_the_sdk() -> None:
+def test_oversized_sdk_output_is_rejected() -> None:
     state = started(task("a", outputs={"x": "json"}))
     decision = step(state, [rp.OutputsReported(attempt("a"), {"x": "x" * (2 << 20)})], 2)
     assert [getattr(answer, "code", None) for _, answer in decision.answers] == ["limit"] and not decision.events
 
 
-def test_a_checkpoint_that_no_row_can_hold_is_refused_to_the_sdk() -> None:
+def test_unserializable_sdk_checkpoint_is_rejected() -> None:
     state = started(task("a"))
     decision = step(state, [rp.CheckpointReported(attempt("a"), {"random_state": 1 << 100})], 2)
     ((_, answer),) = decision.answers
@@ -305,29 +308,29 @@ def test_a_checkpoint_that_no_row_can_hold_is_refused_to_the_sdk() -> None:
 
 
 @pytest.mark.parametrize("rank", [-1, 3, 99])
-def test_a_rank_that_is_not_there_changes_nothing(rank: int) -> None:
+def test_out_of_range_rank_is_ignored(rank: int) -> None:
     state = started(task("g", replicas=3))
-    asked = [
+    inputs = [
         rp.ReplicaStarted(attempt("g"), rank),
         rp.ReplicaExited(attempt("g"), rank, exit_code=1),
         rp.LaunchFailed(attempt("g"), rank, "launch", ""),
     ]
-    assert not step(state, asked, 2).events
+    assert not step(state, inputs, 2).events
 
 
 def test_a_rank_that_started_and_ended_is_counted_once() -> None:
-    """Two of three ranks are accounted for: the gang does not run yet."""
+    """The gang is still launching after three reports, because they cover only two of its three ranks."""
     state = started(task("g", replicas=3))
     g = attempt("g")
-    asked = [rp.ReplicaStarted(g, 0), rp.ReplicaExited(g, 0, exit_code=0), rp.ReplicaStarted(g, 1)]
-    step(state, asked, 2)
+    inputs = [rp.ReplicaStarted(g, 0), rp.ReplicaExited(g, 0, exit_code=0), rp.ReplicaStarted(g, 1)]
+    step(state, inputs, 2)
     assert state.workflows[1].tasks["g"].items[0].state == "launching"
     step(state, [rp.ReplicaExited(g, 2, exit_code=0)], 3)
     assert state.workflows[1].tasks["g"].items[0].state == "running"
 
 
 @pytest.mark.parametrize("kind", ["leader-done", "cancelled", "need", "anything"])
-def test_a_runtime_cannot_say_what_only_ffd_decides(kind: str) -> None:
+def test_runtime_cannot_report_internal_cause_kinds(kind: str) -> None:
     """`leader-done` would make a failed gang succeed."""
     state = started(task("g", gang=Gang(replicas=2, success="leader")))
     step(state, [rp.ReplicaExited(attempt("g"), 1, kind=kind)], 2)
@@ -336,7 +339,7 @@ def test_a_runtime_cannot_say_what_only_ffd_decides(kind: str) -> None:
     assert ended.outcome == "failed" and ended.cause and ended.cause.kind == "error"
 
 
-def test_the_tail_of_a_log_is_cut_from_its_start() -> None:
+def test_log_tail_is_truncated_from_start() -> None:
     state = started(task("a"), limits=Limits(tail_bytes=7))
     decision = step(state, [rp.ReplicaExited(attempt("a"), 0, exit_code=1, tail="ääää the end")], 2)
     (ended,) = [event for event in decision.events if isinstance(event, ev.AttemptEnded)]
@@ -347,7 +350,7 @@ def test_the_tail_of_a_log_is_cut_from_its_start() -> None:
     assert ended.cause and ended.cause.tail == "ä"
 
 
-def test_a_timer_of_another_attempt_or_state_does_nothing() -> None:
+def test_timer_for_other_attempt_or_state_is_ignored() -> None:
     limits = Timeouts(run_ms=10, start_ms=10, idle_ms=10, queue_ms=10)
     state = started(task("a", timeouts=limits, gang=Gang(replicas=2, min_replicas=1)))
     step(state, [rp.ReplicaStarted(attempt("a"), 0), rp.ReplicaStarted(attempt("a"), 1)], 2)
@@ -362,8 +365,8 @@ def test_a_timer_of_another_attempt_or_state_does_nothing() -> None:
     assert not decision.events and not decision.effects
 
 
-def test_a_timer_of_an_earlier_round_that_fires_late_is_set_for_its_time() -> None:
-    """Names of queue and workflow timers are in use again in a new round."""
+def test_timer_from_before_retry_is_rescheduled_to_new_deadline() -> None:
+    """A retried workflow reuses the IDs of its queue and workflow timers."""
     cluster = Cluster(nodes(1, slot_count=1), {"a": Behaviour(exit_code=1, run_ms=100)})
     cluster.send(submit(spec(task("a", timeouts=Timeouts(queue_ms=5_000)), timeout_ms=9_000)))
     cluster.run()
@@ -375,7 +378,7 @@ def test_a_timer_of_an_earlier_round_that_fires_late_is_set_for_its_time() -> No
     assert decision.effects == [ef.SetTimer(*pair) for pair in zip(old, due, strict=True)] and not decision.events
 
 
-def test_an_idle_timer_is_set_again_by_the_last_sign_of_life() -> None:
+def test_idle_timer_is_rescheduled_from_last_activity() -> None:
     state = started(task("a", timeouts=Timeouts(idle_ms=500)))
     step(state, [rp.ReplicaStarted(attempt("a"), 0)], 2_000)
     timer = Timer("idle", attempt("a"))
@@ -385,7 +388,7 @@ def test_an_idle_timer_is_set_again_by_the_last_sign_of_life() -> None:
     assert [type(event) for event in decision.events] == [ev.AttemptStopping]
 
 
-def test_a_stop_grants_the_grace_of_the_checkpoint() -> None:
+def test_stop_uses_checkpoint_grace_period() -> None:
     for checkpoint, grace_ms in ((None, Limits().stop_grace_ms), (Checkpoint(grace_ms=77_000), 77_000)):
         state = started(task("a", checkpoint=checkpoint))
         decision = step(state, [Cancel(workflow=1)], 2)
@@ -395,7 +398,7 @@ def test_a_stop_grants_the_grace_of_the_checkpoint() -> None:
 # ----------------------------------------------------------------------------------------------------------- backoff
 
 
-def test_backoff_spreads_like_chance_and_is_the_same_in_every_replay() -> None:
+def test_backoff_jitter_is_spread_out_and_deterministic() -> None:
     rule = RetryRule(backoff_ms=1_000, jitter=0.1)
     delays = [backoff_ms(rule, 1, attempt("a", number)) for number in range(1, 200)]
     assert delays == [backoff_ms(rule, 1, attempt("a", number)) for number in range(1, 200)]
@@ -403,11 +406,11 @@ def test_backoff_spreads_like_chance_and_is_the_same_in_every_replay() -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "most_ms", "pauses_s"),
+    ("kind", "max_ms", "pauses_s"),
     [("node-lost", 300_000, [1, 2, 4]), ("image-pull", 300_000, [60, 120, 240, 300]), ("image-pull", 5_000, [5, 5])],
 )
-def test_a_registry_gets_time_and_meanwhile_the_gpus_are_free(kind: Any, most_ms: int, pauses_s: list[int]) -> None:
-    state = started(task("a", retry=RetryRule(jitter=0, max_backoff_ms=most_ms)))
+def test_infra_backoff_depends_on_cause_and_releases_allocation(kind: Any, max_ms: int, pauses_s: list[int]) -> None:
+    state = started(task("a", retry=RetryRule(jitter=0, max_backoff_ms=max_ms)))
     now_ms = 2_000
     for number, pause_s in enumerate(pauses_s, 1):
         decision = step(state, [rp.LaunchFailed(attempt("a", number), 0, kind, "no answer", now_ms)], now_ms)
@@ -418,7 +421,7 @@ def test_a_registry_gets_time_and_meanwhile_the_gpus_are_free(kind: Any, most_ms
         step(state, [rp.TimerFired(Timer("backoff", attempt("a", number)), now_ms)], now_ms)
 
 
-def test_backoff_has_no_overflow_and_no_negative() -> None:
+def test_backoff_never_overflows_or_goes_negative() -> None:
     assert (
         backoff_ms(RetryRule(backoff_ms=10, factor=1e9, jitter=0, max_backoff_ms=5_000), 1_000, attempt("a")) == 5_000
     )
@@ -429,42 +432,42 @@ def test_backoff_has_no_overflow_and_no_negative() -> None:
 # ----------------------------------------------------------------------------------------------------------- restart
 
 
-def restarted(cluster: Cluster, *living: tuple[AttemptId, int]) -> list[Any]:
-    """What a new controller orders first."""
+def recovery_effects(cluster: Cluster, *live_replicas: tuple[AttemptId, int]) -> list[Any]:
+    """Return the effects that a new controller emits during recovery."""
     state = State.load(cluster.ledger.loadable())
-    return list(step(state, [rp.Recovered(living)], cluster.now_ms).effects)
+    return list(step(state, [rp.Recovered(live_replicas)], cluster.now_ms).effects)
 
 
-def test_recovery_launches_what_may_never_have_left() -> None:
+def test_recovery_resends_unconfirmed_launch() -> None:
     cluster = Cluster(nodes(), {"a": Behaviour(start_ms=5_000)})
     cluster.send(submit(spec(task("a", timeouts=Timeouts(start_ms=9_000)))))
-    order = cluster.launch_requests[attempt("a")]
-    assert restarted(cluster) == [order, ef.SetTimer(Timer("start", attempt("a")), 9_000)]
+    launch = cluster.launch_requests[attempt("a")]
+    assert recovery_effects(cluster) == [launch, ef.SetTimer(Timer("start", attempt("a")), 9_000)]
 
 
-def test_recovery_asks_after_what_runs() -> None:
+def test_recovery_requests_status_of_running_attempts() -> None:
     cluster = Cluster(nodes(), {"a": Behaviour(run_ms=50_000)})
     cluster.send(submit(spec(task("a", timeouts=Timeouts(run_ms=9_000, idle_ms=4_000)))))
     cluster.run(1_000)
-    asked, run, idle = restarted(cluster, (attempt("a"), 0))
-    assert isinstance(asked, ef.Launch) and asked.report_only
+    launch, run, idle = recovery_effects(cluster, (attempt("a"), 0))
+    assert isinstance(launch, ef.Launch) and launch.report_only
     assert (run, idle) == (
         ef.SetTimer(Timer("run", attempt("a")), 9_100),
         ef.SetTimer(Timer("idle", attempt("a")), 4_100),
     )
 
 
-def test_recovery_says_a_stop_again() -> None:
+def test_recovery_resends_stop() -> None:
     cluster = Cluster(nodes(), {"g": Behaviour(run_ms=50_000, stop_ms=9_000)})
     cluster.send(submit(spec(task("g", replicas=2))))
     cluster.run(1_000)
     cluster.send(Cancel(workflow=1))
-    asked, stop = restarted(cluster, (attempt("g"), 0))
-    assert asked.report_only
+    launch, stop = recovery_effects(cluster, (attempt("g"), 0))
+    assert launch.report_only
     assert stop == ef.Stop(attempt("g"), 2, Limits().stop_grace_ms, "cancelled", "default")
 
 
-def test_recovery_sets_the_timers_of_what_waits() -> None:
+def test_recovery_restores_timers_of_pending_items() -> None:
     cluster = Cluster(nodes(1, slot_count=1), {"a": Behaviour(exit_code=1), "b": Behaviour(run_ms=50_000)})
     waiting = Timeouts(queue_ms=60_000)
     cluster.send(
@@ -472,7 +475,7 @@ def test_recovery_sets_the_timers_of_what_waits() -> None:
     )
     cluster.run(1_500)
     (backed_off,) = cluster.of(ev.ItemBackedOff)
-    effects = restarted(cluster)
+    effects = recovery_effects(cluster)
     assert [effect for effect in effects if isinstance(effect, ef.SetTimer)] == [
         ef.SetTimer(Timer("workflow", AttemptId(1, "", -1, 0)), 90_000),
         ef.SetTimer(Timer("backoff", attempt("a")), backed_off.retry_at_ms),
@@ -480,21 +483,21 @@ def test_recovery_sets_the_timers_of_what_waits() -> None:
     ]
 
 
-def test_recovery_stops_what_lives_without_a_committed_attempt() -> None:
-    """S4: a launch whose commit was lost, and a replica of an attempt that ended."""
+def test_recovery_stops_orphaned_replicas() -> None:
+    """A replica is orphaned if its launch was never committed or its attempt has ended (S4)."""
     cluster = Cluster(nodes(), {"a": Behaviour(run_ms=50_000)})
     cluster.send(submit(ONE_TASK))
     cluster.run(1_000)
     orphans = ((attempt("a", 2), 1), (attempt("x", workflow=7), 0))
-    effects = restarted(cluster, (attempt("a"), 0), *orphans)
+    effects = recovery_effects(cluster, (attempt("a"), 0), *orphans)
     assert [effect for effect in effects if isinstance(effect, ef.Stop)] == [
         ef.Stop(attempt("a", 2), 2, 0, "cancelled"),
         ef.Stop(attempt("x", workflow=7), 1, 0, "cancelled"),
     ]
 
 
-def test_recovery_survives_an_order_that_can_no_longer_be_made() -> None:
-    """R6: an upgrade made an expression invalid. The attempt is stopped; the daemon starts."""
+def test_recovery_survives_launch_request_that_cannot_be_rebuilt() -> None:
+    """If an upgrade makes an expression invalid, the daemon still starts and stops only that attempt (R6)."""
     cluster = Cluster(nodes(), {"a": Behaviour(outputs={"x": "1"}), "b": Behaviour(start_ms=50_000)})
     cluster.send(submit(spec(task("a", outputs={"x": "int"}), task("b", "a", bindings={"X": "tasks.a.outputs.x"}))))
     cluster.run(2_000)
@@ -507,7 +510,7 @@ def test_recovery_survives_an_order_that_can_no_longer_be_made() -> None:
 
 
 def test_retried_items_have_their_queue_timers() -> None:
-    """A new round: the waiting timers of an item are named by its last attempt."""
+    """After a retry, an item's queue timer is identified by its last attempt."""
     cluster = Cluster(nodes(1, slot_count=1), {"a": Behaviour(exit_code=1)})
     cluster.send(submit(spec(task("a", timeouts=Timeouts(queue_ms=5_000)))))
     cluster.run()

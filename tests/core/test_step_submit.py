@@ -1,4 +1,4 @@
-"""What a submit is told about a cluster that cannot take it."""
+"""Test the feasibility warnings and the expression budget at submission."""
 
 from __future__ import annotations
 
@@ -13,39 +13,39 @@ from ffd.testing.builders import nodes, spec, submit, task
 
 def warnings_of(*tasks: object) -> tuple[str, ...]:
     state = State()
-    given = [InventoryReported(nodes(2, gpu_count=8, gpu_type="H100")), submit(spec(*tasks))]  # type: ignore[arg-type]
-    answer = step(state, given, 1_000).answers[0][1]
+    inputs = [InventoryReported(nodes(2, gpu_count=8, gpu_type="H100")), submit(spec(*tasks))]  # type: ignore[arg-type]
+    answer = step(state, inputs, 1_000).answers[0][1]
     assert isinstance(answer, Accepted)
     return answer.warnings
 
 
-def test_a_gang_larger_than_the_cluster_is_told() -> None:
+def test_submit_warns_about_gang_larger_than_cluster() -> None:
     big = task("big", resources=Resources(gpu_count=8), gang=Gang(replicas=3))
     assert warnings_of(task("small"), big) == (
-        "task big will never run here: it needs 3 replicas at once, and all nodes together have room for 2",
+        "task big will never run here: the gang needs 3 replicas at once, and the whole cluster can hold 2",
     )
 
 
-def test_a_model_that_is_not_there_is_told_once_for_all_that_ask_it() -> None:
+def test_submit_warns_once_about_missing_gpu_model() -> None:
     wrong = Resources(gpu_count=1, gpu_types=("A100",))
     (warning,) = warnings_of(task("a", resources=wrong), task("b", resources=wrong))
     assert warning.endswith("tasks a, b will never run here: every node has H100")
 
 
-def test_what_fits_an_empty_cluster_is_not_warned_of() -> None:
+def test_submit_does_not_warn_if_gang_fits_empty_cluster() -> None:
     assert warnings_of(task("fits", resources=Resources(gpu_count=8), gang=Gang(replicas=2))) == ()
 
 
-def test_what_many_expressions_cost_at_once_is_bounded_for_each_submit() -> None:
-    """A small document could hold up the daemon for hours; who submits beside it has a bound of its own."""
+def test_expression_budget_applies_per_submission() -> None:
+    """Without a budget, a small workflow file could block the daemon for hours. Other submissions are unaffected."""
     heavy = [task(f"t{number}", when="range(900).map(x, x + 1).size() > 0") for number in range(40)]
     events = step(State(), [submit(spec(*heavy)), submit(spec(heavy[0]))], 1_000).events
     failed = [event for event in events if isinstance(event, TaskEnded) and event.state == "failed"]
     assert failed and {event.workflow for event in failed} == {1}
-    assert failed[0].cause is not None and "use too much data" in failed[0].cause.message
+    assert failed[0].cause is not None and "process too much data" in failed[0].cause.message
 
 
-def test_a_level_that_no_node_has_a_label_for_is_told() -> None:
+def test_submit_warns_about_unknown_topology_level() -> None:
     apart = Gang(replicas=2, topology="rak")
     (warning,) = warnings_of(task("a", resources=Resources(gpu_count=8), gang=apart))
-    assert warning.endswith("; no node has a label that tells its rak, so each counts as one of its own")
+    assert warning.endswith("; no node has a topology label for rak, so each node is a separate domain")

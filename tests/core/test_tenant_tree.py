@@ -1,4 +1,4 @@
-"""The tenant tree against a model that knows nothing of counters: it adds everything up anew at each question."""
+"""Test the tenant tree's incremental counters against a model that recomputes every total."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LEVELS = ("", *PATHS)
 
 
 class Model:
-    """Charges as a list; everything else by walking it."""
+    """A reference model that stores a list of charges and scans it for every query."""
 
     def __init__(self) -> None:
         self.parents = {path: path.rpartition("/")[0] for path in PATHS}
@@ -30,26 +30,26 @@ class Model:
         self.charges: list[tuple[str, dict[str, int]]] = []
 
     def chain(self, path: str) -> list[str]:
-        found = [path]
-        while found[-1]:
-            found.append(self.parents[found[-1]])
-        return found
+        result = [path]
+        while result[-1]:
+            result.append(self.parents[result[-1]])
+        return result
 
     def used(self, path: str, kind: str) -> int:
-        return sum(held.get(kind, 0) for who, held in self.charges if path in self.chain(who))
+        return sum(held.get(kind, 0) for owner, held in self.charges if path in self.chain(owner))
 
     def held(self, path: str, kind: str) -> int:
-        """What is not there for others: used in it, or kept by it or by one below."""
+        """Return the amount that the subtree withholds from other tenants: its usage plus unlent idle quota."""
         below = sum(self.held(child, kind) for child, parent in self.parents.items() if parent == path)
-        direct = sum(held.get(kind, 0) for who, held in self.charges if who == path)
+        direct = sum(held.get(kind, 0) for owner, held in self.charges if owner == path)
         quota = self.quotas.get((path, kind))
         return max(below + direct, quota.unlent if quota else 0)
 
-    def allows(self, path: str, asked: dict[str, int]) -> bool:
-        """Charge it and look: each level within its bound; who is above its nominal leaves others what they keep."""
-        self.charges.append((path, asked))
+    def allows(self, path: str, requested: dict[str, int]) -> bool:
+        """Return whether the request keeps every level within its limit without borrowing unlent quota."""
+        self.charges.append((path, requested))
         try:
-            return all(self._holds(path, kind) for kind in asked)
+            return all(self._holds(path, kind) for kind in requested)
         finally:
             self.charges.pop()
 
@@ -65,19 +65,19 @@ class Model:
         return True
 
     def _sum(self, path: str, kind: str) -> int:
-        direct = sum(held.get(kind, 0) for who, held in self.charges if who == path)
+        direct = sum(held.get(kind, 0) for owner, held in self.charges if owner == path)
         return direct + sum(self.held(child, kind) for child, parent in self.parents.items() if parent == path)
 
 
 amount = st.integers(0, 12)
-asks = st.dictionaries(st.sampled_from(KINDS), st.integers(1, 6), min_size=1)
+requests = st.dictionaries(st.sampled_from(KINDS), st.integers(1, 6), min_size=1)
 quotas = st.builds(Quota, amount, st.none() | amount, st.none() | amount)
 
 
 class TenancyMachine(RuleBasedStateMachine):
     @initialize(pool=st.integers(6, 20), nominal=st.integers(1, 8), lend_max=st.none() | st.integers(0, 3))
     def start(self, pool: int, nominal: int, lend_max: int | None) -> None:
-        """A cohort to begin with: a pool, and a member that keeps something back."""
+        """Create a cohort with one member that may have a lending limit."""
         self.tenancy, self.model = TenantTree(), Model()
         for path in PATHS:
             self.tenancy.tenant(path)
@@ -106,34 +106,34 @@ class TenancyMachine(RuleBasedStateMachine):
             self.model.parents[path] = parent
             self.tenancy.declare({path: self.row(path)})
 
-    @rule(path=st.sampled_from(LEVELS), asked=asks)
-    def ask(self, path: str, asked: dict[str, int]) -> None:
+    @rule(path=st.sampled_from(LEVELS), requested=requests)
+    def ask(self, path: str, requested: dict[str, int]) -> None:
         tenant = self.tenancy.tenant(path)
-        block = check_quota(tenant, asked)
-        assert (block is None) == self.model.allows(path, asked), block
+        block = check_quota(tenant, requested)
+        assert (block is None) == self.model.allows(path, requested), block
         if block is None:
-            self.tenancy.charge(tenant, asked)
-            self.model.charges.append((path, asked))
+            self.tenancy.charge(tenant, requested)
+            self.model.charges.append((path, requested))
 
     @rule(data=st.data())
-    def give_back(self, data: st.DataObject) -> None:
+    def release(self, data: st.DataObject) -> None:
         if self.model.charges:
             path, held = self.model.charges.pop(data.draw(st.integers(0, len(self.model.charges) - 1)))
             self.tenancy.discharge(self.tenancy.tenant(path), held)
 
-    @rule(path=st.sampled_from(PATHS), asked=asks)
-    def try_out(self, path: str, asked: dict[str, int]) -> None:
-        """A trial may do anything: the end is as the beginning."""
+    @rule(path=st.sampled_from(PATHS), requested=requests)
+    def run_trial(self, path: str, requested: dict[str, int]) -> None:
+        """Make changes inside nested trials, which must roll all of them back."""
         with self.tenancy.trial():
-            for who, held in self.model.charges:
-                self.tenancy.discharge(self.tenancy.tenant(who), held)
+            for owner, held in self.model.charges:
+                self.tenancy.discharge(self.tenancy.tenant(owner), held)
             with self.tenancy.trial():
-                self.tenancy.charge(self.tenancy.tenant(path), asked)
+                self.tenancy.charge(self.tenancy.tenant(path), requested)
             assert all(not node.usage for node in self.tenancy.nodes.values())
 
     @invariant()
     def counters_are_sums(self) -> None:
-        """S7, and S6: what is above a bound was there when the bound was set, and only falls."""
+        """Check that counters match the model (S7) and that only preexisting usage exceeds a limit (S6)."""
         for path, node in self.tenancy.nodes.items():
             for kind in KINDS:
                 used = self.model.used(path, kind)
@@ -148,24 +148,26 @@ TestTenancy = TenancyMachine.TestCase
 TestTenancy.settings = settings(max_examples=150, stateful_step_count=30, deadline=None, derandomize=True)
 
 
-# ------------------------------------------------------------------------------------------------------- in words
+# ------------------------------------------------------------------------------------------------------------- examples
 
 
 def tree(**rows: TenantRow) -> TenantTree:
-    """`a__x` is a/x, `root` is the root."""
+    """Build a tenant tree. The keyword `a__x` declares tenant a/x, and `root` declares the root."""
     tenancy = TenantTree()
     tenancy.declare({"" if name == "root" else name.replace("__", "/"): row for name, row in rows.items()})
     return tenancy
 
 
-def has(**quotas: Quota) -> TenantRow:
+def quota_row(**quotas: Quota) -> TenantRow:
     return TenantRow(quotas=quotas)
 
 
-def test_a_cohort_lends_what_lies_idle_and_keeps_what_is_not_lent() -> None:
-    """Kueue's cohort: an inner node whose quota is the pool; its members may borrow up to 100 above their 20."""
+def test_cohort_lends_idle_quota_up_to_lending_limit() -> None:
+    """A parent's quota acts as a shared pool, like a Kueue cohort. Each member has 20 and may borrow 100 more."""
     tenancy = tree(
-        cohort=has(gpus=Quota(40, 0)), cohort__a=has(gpus=Quota(20, 100)), cohort__b=has(gpus=Quota(20, 100, 5))
+        cohort=quota_row(gpus=Quota(40, 0)),
+        cohort__a=quota_row(gpus=Quota(20, 100)),
+        cohort__b=quota_row(gpus=Quota(20, 100, 5)),
     )
     a, b = tenancy.tenant("cohort/a"), tenancy.tenant("cohort/b")
     assert check_quota(a, {"gpus": 25}) is None
@@ -173,24 +175,24 @@ def test_a_cohort_lends_what_lies_idle_and_keeps_what_is_not_lent() -> None:
     assert a.borrowed("gpus") == 5
     block = check_quota(a, {"gpus": 1})
     assert block is not None and block.is_pool and block.kept == 15
-    assert block.text() == "quota of cohort: 0.025 of 0.04 gpus used, 0.015 kept for its members, 0.001 more needed"
-    assert check_quota(b, {"gpus": 15}) is None
-    assert check_quota(b, {"gpus": 16}) is not None, (
-        "what was lent is in use: it comes back when somebody gives it back"
+    assert (
+        block.text() == "quota of cohort: 0.025 of 0.04 gpus used, 0.015 reserved for child tenants, 0.001 more needed"
     )
+    assert check_quota(b, {"gpus": 15}) is None
+    assert check_quota(b, {"gpus": 16}) is not None, "lent quota is unavailable until the borrower releases it"
 
 
-def test_a_level_without_a_quota_bounds_nothing() -> None:
-    tenancy = tree(a__x=has(gpus=Quota(2)))
+def test_level_without_quota_imposes_no_limit() -> None:
+    tenancy = tree(a__x=quota_row(gpus=Quota(2)))
     assert check_quota(tenancy.tenant("a/x"), {"gpus": 1_000}) is None
     assert not tenancy.tenant("a").has_quota
 
 
-def test_what_is_above_a_lowered_bound_stays_and_nothing_comes_in_until_it_fell_below() -> None:
-    tenancy = tree(a=has(pods=Quota(5, 0)))
+def test_lowered_limit_keeps_existing_usage_and_blocks_new_requests() -> None:
+    tenancy = tree(a=quota_row(pods=Quota(5, 0)))
     a = tenancy.tenant("a")
     tenancy.charge(a, {"pods": 5})
-    tenancy.declare({"a": has(pods=Quota(2, 0))})
+    tenancy.declare({"a": quota_row(pods=Quota(2, 0))})
     assert a.excused == {"pods": 5}
     tenancy.discharge(a, {"pods": 3})
     assert a.excused == {"pods": 2}
@@ -199,7 +201,7 @@ def test_what_is_above_a_lowered_bound_stays_and_nothing_comes_in_until_it_fell_
     assert check_quota(a, {"pods": 1}) is None
 
 
-def test_models_are_allowed_one_by_one() -> None:
+def test_quota_is_checked_per_gpu_model() -> None:
     tenancy = tree(a=TenantRow(quotas={"gpus/H100": Quota(4_000, 0)}))
     tenancy.set_nodes((Node("n1", gpu_type="H100", gpu_count=8), Node("n2", gpu_type="A100", gpu_count=8)))
     a, eight, four = tenancy.tenant("a"), Resources(gpu_count=8), Resources(gpu_count=4)
@@ -215,7 +217,7 @@ def test_models_are_allowed_one_by_one() -> None:
     assert allowed_models(tenancy, tenancy.tenant("b"), only, 1) is None
 
 
-def test_amounts_name_the_models_they_are_placed_on() -> None:
+def test_amounts_include_placed_gpu_models() -> None:
     ask = Resources(gpu_count=2, cpu_millis=500, memory_bytes=3, disk_bytes=4)
     assert amounts(ask, 2) == {"pods": 2, "gpus": 4_000, "cpus": 1_000, "memory": 6, "storage": 8}
     assert amounts_on(ask, 2, ("H100",)) == amounts(ask, 2) | {"gpus/H100": 4_000}
@@ -223,7 +225,7 @@ def test_amounts_name_the_models_they_are_placed_on() -> None:
     assert amounts_on(Resources(), 3, ()) == {"pods": 3}
 
 
-def test_the_dominant_share_is_that_of_the_scarcest_resource_for_the_weight() -> None:
+def test_dominant_share_is_largest_resource_share_divided_by_weight() -> None:
     tenancy = tree(a=TenantRow(weight_millis=2_000))
     tenancy.set_nodes((Node("n1", gpu_type="H100", gpu_count=4, cpu_millis=10_000, slot_count=100),))
     a = tenancy.tenant("a")
@@ -234,7 +236,7 @@ def test_the_dominant_share_is_that_of_the_scarcest_resource_for_the_weight() ->
     assert share_billionths(tenancy, a) == 500_000_000
 
 
-def test_changes_are_told_once() -> None:
+def test_changed_tenants_are_reported_once() -> None:
     tenancy = TenantTree()
     a = tenancy.tenant("a")
     tenancy.charge(a, {"pods": 1})
@@ -245,7 +247,7 @@ def test_changes_are_told_once() -> None:
     assert [node.path for node in tenancy.take_changed()] == ["a", ""]
 
 
-def test_idle_nodes_are_forgotten_and_others_are_not() -> None:
+def test_drop_idle_removes_only_unused_undeclared_tenants() -> None:
     tenancy = tree(a__x=TenantRow(), c=TenantRow(parent="b"))
     tenancy.tenant("p/q")
     tenancy.charge(tenancy.tenant("r/s"), {"pods": 1})
@@ -259,8 +261,8 @@ def test_idle_nodes_are_forgotten_and_others_are_not() -> None:
 HALF_LIFE_MS = 64_000
 
 
-def past_after(*spans: tuple[int, int], half_life_ms: int = HALF_LIFE_MS) -> int:
-    """Decayed GPUs (thousandths) of a tenant that held so many, for so many ms, one after the other."""
+def decayed_usage_after(*spans: tuple[int, int], half_life_ms: int = HALF_LIFE_MS) -> int:
+    """Return a tenant's decayed usage in milli-GPUs after consecutive `(usage, duration_ms)` spans."""
     tenancy = TenantTree(half_life_ms)
     a, now_ms = tenancy.tenant("a"), 0
     for held, ms in spans:
@@ -273,40 +275,40 @@ def past_after(*spans: tuple[int, int], half_life_ms: int = HALF_LIFE_MS) -> int
     return tenancy.decayed_usage_of(a).get("gpus", 0)
 
 
-def test_what_was_held_is_forgotten_by_half_in_each_half_life() -> None:
-    assert past_after((8_000, HALF_LIFE_MS)) == 4_000
-    assert past_after((8_000, 3 * HALF_LIFE_MS)) == 7_000
-    assert past_after((8_000, HALF_LIFE_MS), (0, HALF_LIFE_MS)) == 2_000
-    assert past_after((8_000, 100 * HALF_LIFE_MS)) == 8_000
-    assert past_after((8_000, HALF_LIFE_MS), (0, 100 * HALF_LIFE_MS)) == 0
+def test_past_usage_halves_every_half_life() -> None:
+    assert decayed_usage_after((8_000, HALF_LIFE_MS)) == 4_000
+    assert decayed_usage_after((8_000, 3 * HALF_LIFE_MS)) == 7_000
+    assert decayed_usage_after((8_000, HALF_LIFE_MS), (0, HALF_LIFE_MS)) == 2_000
+    assert decayed_usage_after((8_000, 100 * HALF_LIFE_MS)) == 8_000
+    assert decayed_usage_after((8_000, HALF_LIFE_MS), (0, 100 * HALF_LIFE_MS)) == 0
 
 
 @given(st.lists(st.tuples(st.integers(0, 8_000), st.integers(0, 2_000)), max_size=6))
 def test_decayed_usage_is_near_the_integral(spans: list[tuple[int, int]]) -> None:
-    """Held over whole ticks, against the formula in floating point."""
+    """Compare usage over whole ticks with the floating-point formula."""
     exact = 0.0
     for held, ticks in spans:
         exact = held + (exact - held) * 2 ** (-ticks / TICKS)
-    found = past_after(*((held, ticks * HALF_LIFE_MS // TICKS) for held, ticks in spans))
-    assert abs(found - exact) <= len(spans) + 1
+    result = decayed_usage_after(*((held, ticks * HALF_LIFE_MS // TICKS) for held, ticks in spans))
+    assert abs(result - exact) <= len(spans) + 1
 
 
-def test_a_share_counts_what_is_held_or_what_was() -> None:
+def test_share_uses_larger_of_current_and_decayed_usage() -> None:
     tenancy = TenantTree(HALF_LIFE_MS)
     tenancy.set_nodes((Node("n1", gpu_count=8),))
     a = tenancy.tenant("a")
     tenancy.charge(a, {"gpus": 8_000})
-    assert share_billionths(tenancy, a) == 10**9, "at once"
+    assert share_billionths(tenancy, a) == 10**9, "current usage applies immediately"
     tenancy.advance(HALF_LIFE_MS)
     tenancy.discharge(a, {"gpus": 8_000})
     assert share_billionths(tenancy, a) == 10**9 // 2
     tenancy.take_changed()
     tenancy.advance(2 * HALF_LIFE_MS)
-    assert a in tenancy.take_changed(), "time alone changes it"
+    assert a in tenancy.take_changed(), "decay must mark the tenant as changed"
     assert share_billionths(tenancy, a) == 10**9 // 4
     tenancy.advance(0)
     assert share_billionths(tenancy, a) == 10**9 // 4, "a clock that is set back changes nothing"
 
 
-def test_without_a_half_life_time_plays_no_part() -> None:
-    assert past_after((8_000, HALF_LIFE_MS), half_life_ms=0) == 0
+def test_zero_half_life_disables_usage_history() -> None:
+    assert decayed_usage_after((8_000, HALF_LIFE_MS), half_life_ms=0) == 0

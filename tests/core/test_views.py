@@ -1,4 +1,4 @@
-"""Views: what people are shown, and why something waits or ended as it did."""
+"""Test the status views and the explanations of why a task is pending or has ended."""
 
 from __future__ import annotations
 
@@ -23,12 +23,13 @@ from ffd.testing.cluster import Behaviour, Cluster
 
 @pytest.fixture
 def busy() -> Cluster:
-    """Two slots: `runs` and `ended[0]` took them first; now `fails` is in backoff, `queued` waits, `later` needs."""
+    """Build a two-slot cluster whose tasks are running, in backoff, finished, queued and waiting for dependencies."""
     script = {"runs": Behaviour(run_ms=60_000), "fails": Behaviour(exit_code=3, run_ms=100, tail="boom")}
     cluster = Cluster(nodes(1, slot_count=2, gpu_count=2, cpu_millis=8_000, memory_bytes=1 << 30), script)
     document = spec(
         task("runs", resources=gpus(1, cpu_millis=1_000)),
-        task("fails", retries=2, timeouts=Timeouts(run_ms=60_000)),  # the longest path: it goes before `ended`
+        # This task is on the critical path, so it starts before `ended`.
+        task("fails", retries=2, timeouts=Timeouts(run_ms=60_000)),
         task("ended", foreach=("x", "y"), outputs={"n": "int"}),
         task("queued", gang=Gang(replicas=2)),
         task("later", "runs ended"),
@@ -42,7 +43,7 @@ def busy() -> Cluster:
     return cluster
 
 
-def test_a_workflow_in_one_page(busy: Cluster) -> None:
+def test_workflow_page_fields(busy: Cluster) -> None:
     page = workflows.workflow_page(busy.state, 1, number=9)
     assert (page.handle, page.state, page.by, page.number, page.description) == (
         "demo.1",
@@ -55,7 +56,7 @@ def test_a_workflow_in_one_page(busy: Cluster) -> None:
     assert page.counts == {"running": 1, "backoff": 1, "succeeded": 2, "ready": 1, "waiting": 2}
 
 
-def test_a_task_in_one_page(busy: Cluster) -> None:
+def test_task_page_fields(busy: Cluster) -> None:
     pages = {page.name: page for page in workflows.task_pages(busy.state, 1)}
     assert list(pages) == ["runs", "fails", "ended", "queued", "later", "notify"]
     assert {name: page.state for name, page in pages.items()} == {
@@ -64,9 +65,9 @@ def test_a_task_in_one_page(busy: Cluster) -> None:
     }  # fmt: skip
     assert pages["runs"].nodes == ("n1",) and pages["runs"].attempt == 1 and pages["runs"].started_at_ms == 100
     assert pages["ended"].fanout and pages["ended"].item_count == 2 and pages["ended"].counts == {"succeeded": 2}
-    assert pages["queued"].replicas == 2 and pages["queued"].reason == "waits for room: 2 x (1 slot)"
-    assert pages["later"].reason == "waits for runs" and pages["later"].needs == ("runs", "ended")
-    assert pages["notify"].finally_ and pages["notify"].reason == "runs after everything else"
+    assert pages["queued"].replicas == 2 and pages["queued"].reason == "waiting for resources: 2 x (1 slot)"
+    assert pages["later"].reason == "waiting for runs" and pages["later"].needs == ("runs", "ended")
+    assert pages["notify"].finally_ and pages["notify"].reason == "runs after all main tasks have ended"
 
 
 def test_state_precedence_lists_every_item_state_once() -> None:
@@ -83,8 +84,8 @@ def test_fanout_is_shown_as_running_while_one_item_stops() -> None:
         assert (page.state, page.counts["stopping"]) == (expected, item + 1)
 
 
-def test_how_long_it_took_is_known_after_its_end() -> None:
-    """Of the last attempt alone: waits, and tries before it, do not count, nor does the time before a user's retry."""
+def test_ended_task_reports_duration_of_last_attempt() -> None:
+    """The duration excludes queue time, earlier attempts and the time before a manual retry."""
     script = {"a#1": Behaviour(run_ms=500, exit_code=3), "a": Behaviour(run_ms=2_000), "b": Behaviour(exit_code=1)}
     cluster = Cluster(nodes(), script)
     cluster.send(submit(spec(task("a", retry=Retry(max_count=1)), task("b", "a", foreach=(1, 2)))))
@@ -99,7 +100,7 @@ def test_how_long_it_took_is_known_after_its_end() -> None:
         cluster.send(RetryWorkflow(workflow=1))
 
 
-def test_what_ended_at_the_instant_when_it_was_seen_to_run_did_run() -> None:
+def test_task_that_ends_instantly_is_shown_as_having_run() -> None:
     cluster = Cluster(nodes(), {"a": Behaviour(run_ms=0)})
     cluster.send(submit(spec(task("a"))))
     cluster.run()
@@ -107,21 +108,24 @@ def test_what_ended_at_the_instant_when_it_was_seen_to_run_did_run() -> None:
     assert workflows.task_pages(ended, 1)[0].started_at_ms and workflows.item_pages(ended, 1, "a")[0].ran_ms == 1
 
 
-def test_pages_go_on_after_a_name(busy: Cluster) -> None:
+def test_pagination_continues_after_cursor(busy: Cluster) -> None:
     assert [page.name for page in workflows.task_pages(busy.state, 1, after="ended", limit=2)] == ["queued", "later"]
     assert [page.item for page in workflows.item_pages(busy.state, 1, "ended", after=0)] == [1]
 
 
 @pytest.mark.parametrize(
     ("known", "hint"),
-    [(("train", "eval"), "did you mean train?"), (tuple("abcdefghijkl"), "it has: a, b, c, d, e, f, g, h, i, j, ...")],
+    [
+        (("train", "eval"), "did you mean train?"),
+        (tuple("abcdefghijkl"), "available tasks: a, b, c, d, e, f, g, h, i, j, ..."),
+    ],
 )
-def test_a_task_that_is_not_there_is_refused_with_those_that_are(known: tuple[str, ...], hint: str) -> None:
-    refusal = workflows.no_task("w.1", "trian", known)
-    assert (refusal.message, refusal.hint) == ("w.1 has no task 'trian'", hint)
+def test_unknown_task_error_suggests_existing_tasks(known: tuple[str, ...], hint: str) -> None:
+    error = workflows.no_task("w.1", "trian", known)
+    assert (error.message, error.hint) == ("w.1 has no task 'trian'", hint)
 
 
-def test_an_item_in_one_page(busy: Cluster) -> None:
+def test_item_page_fields(busy: Cluster) -> None:
     (page,) = workflows.item_pages(busy.state, 1, "fails")
     assert (page.state, page.attempt, page.user_failures, page.infra_failures) == ("backoff", 2, 2, 0)
     assert page.cause and page.cause.exit_code == 3 and page.retry_at_ms > busy.now_ms
@@ -130,7 +134,7 @@ def test_an_item_in_one_page(busy: Cluster) -> None:
     assert page.progress == {"step": 4} and page.nodes == ("n1",)
 
 
-def test_outputs_are_shown_as_they_are_set_and_as_lists_when_a_fanout_succeeded() -> None:
+def test_outputs_appear_immediately_and_as_lists_after_fanout_succeeds() -> None:
     cluster = Cluster(nodes(), {"a": Behaviour(run_ms=9_000), "a[1]": Behaviour(outputs={"n": "5"})})
     cluster.send(submit(spec(task("a", foreach=(1, 2), outputs={"n": "int"}), task("b", "a"))))
     cluster.send(OutputsReported(attempt("a"), {"n": 4}))
@@ -139,12 +143,12 @@ def test_outputs_are_shown_as_they_are_set_and_as_lists_when_a_fanout_succeeded(
     assert workflows.task_pages(cluster.state, 1)[0].outputs == {"n": [4, 5]}
 
 
-def test_nodes_and_what_is_reserved_on_them(busy: Cluster) -> None:
+def test_node_page_shows_allocated_resources(busy: Cluster) -> None:
     (page,) = cluster.node_pages(busy.state)
     assert (page.gpu_used_count, page.cpu_used_millis, page.slot_used_count, page.slot_count) == (1, 1_000, 1, 2)
 
 
-def test_the_queue_by_classes(busy: Cluster) -> None:
+def test_queue_page_groups_identical_gangs(busy: Cluster) -> None:
     busy.send(submit(spec(task("queued", gang=Gang(replicas=2))), priority=100))
     (page,) = cluster.queue_pages(busy.state)
     assert (page.position, page.gang, page.waiting_count, page.head) == (1, "2 x (1 slot)", 2, "demo.1/queued[0]")
@@ -167,22 +171,22 @@ def why(cluster: Cluster, name: str, item: int = -1) -> str:
     return explain(cluster.state, 1, name, item, cluster.now_ms).headline
 
 
-def test_why_it_waits(busy: Cluster) -> None:
+def test_why_explains_each_task_state(busy: Cluster) -> None:
     assert why(busy, "queued").startswith("needs 2 x (1 slot): 1 of 2 replicas fit now")
-    assert why(busy, "later") == "waits for runs"
-    assert why(busy, "notify") == "runs after everything else"
-    assert why(busy, "fails").startswith("attempt 2 failed: exit code 3; the next starts in ")
+    assert why(busy, "later") == "waiting for runs"
+    assert why(busy, "notify") == "runs after all main tasks have ended"
+    assert why(busy, "fails").startswith("attempt 2 failed: exit code 3; retrying in ")
     assert why(busy, "runs") == "running on n1"
     assert why(busy, "ended", 1) == "succeeded"
     assert why(busy, "ended") == "succeeded: all 2 items"
-    found = explain(busy.state, 1, "queued", 0, busy.now_ms)
-    assert found.position == 1 and found.reason == "space"
-    assert found.hints == (
+    explanation = explain(busy.state, 1, "queued", 0, busy.now_ms)
+    assert explanation.position == 1 and explanation.reason == "space"
+    assert explanation.hints == (
         "would start now with gang.replicas=1, on n1",
         "would start now with nodes=+1x2",
-        "demo.1/runs uses what it needs on n1: no estimate yet of when it ends",
+        "demo.1/runs is using the required resources on n1 and has no estimated end time",
     )
-    assert [(check.name, check.verdict) for check in found.checks] == [
+    assert [(check.name, check.verdict) for check in explanation.checks] == [
         ("workflow", "pass"), ("max_parallel", "pass"), ("tenant", "pass"), ("quota", "pass"), ("order", "pass"),
         ("cluster", "pass"), ("space", "wait"), ("reservation", "pass"), ("preemption", "pass"),
     ]  # fmt: skip
@@ -190,63 +194,66 @@ def test_why_it_waits(busy: Cluster) -> None:
     assert [(check.name, check.verdict) for check in needs] == [("needs runs", "wait"), ("needs ended", "pass")]
 
 
-def test_why_of_a_workflow_is_that_of_what_waits_most(busy: Cluster) -> None:
-    found = explain(busy.state, 1, "", -1, busy.now_ms)
-    assert (found.subject, found.state) == ("demo.1", "running")
-    assert found.headline.startswith("queued: needs 2 x (1 slot)")
+def test_why_for_workflow_explains_queued_task(busy: Cluster) -> None:
+    explanation = explain(busy.state, 1, "", -1, busy.now_ms)
+    assert (explanation.subject, explanation.state) == ("demo.1", "running")
+    assert explanation.headline.startswith("queued: needs 2 x (1 slot)")
 
 
-def test_why_of_a_workflow_says_first_what_holds_for_all_of_it(busy: Cluster) -> None:
+def test_why_for_workflow_reports_suspension_or_cancellation_first(busy: Cluster) -> None:
     busy.send(Suspend(workflow=1))
-    found = explain(busy.state, 1, "", -1, busy.now_ms)
-    assert (found.state, found.headline) == ("suspended", "nothing new starts until `ffd resume`")
+    explanation = explain(busy.state, 1, "", -1, busy.now_ms)
+    assert (explanation.state, explanation.headline) == (
+        "suspended",
+        "no new tasks will start until you run `ffd resume`",
+    )
     busy.send(Cancel(workflow=1, by="ann"))
-    found = explain(busy.state, 1, "", -1, busy.now_ms)
-    assert (found.state, found.headline) == ("running", "being cancelled by ann")
+    explanation = explain(busy.state, 1, "", -1, busy.now_ms)
+    assert (explanation.state, explanation.headline) == ("running", "being cancelled by ann")
 
 
-def test_why_it_failed() -> None:
+def test_why_explains_failure() -> None:
     cluster = Cluster(nodes(), {"g:1": Behaviour(exit_code=7, tail="no such file"), "g": Behaviour(run_ms=5_000)})
     cluster.send(submit(spec(task("g", replicas=2), task("b", "g"))))
     cluster.run()
     ended = State.load(cluster.ledger.rows_of(1))
-    found = explain(ended, 1, "", -1, cluster.now_ms)
-    assert found.headline == "failed: g rank 1: exit code 7" and found.tail == "no such file"
+    explanation = explain(ended, 1, "", -1, cluster.now_ms)
+    assert explanation.headline == "failed: g rank 1: exit code 7" and explanation.tail == "no such file"
     assert explain(ended, 1, "g", -1, 0).headline == "failed: rank 1: exit code 7"
     assert explain(ended, 1, "b", -1, 0).headline == "cancelled: g failed: exit code 7"
 
 
-def test_why_it_timed_out_comes_with_its_last_lines() -> None:
+def test_why_includes_log_tail_after_timeout() -> None:
     cluster = Cluster(nodes(), {"a": Behaviour(run_ms=9_000, tail="waiting for rank 3")})
     cluster.send(submit(spec(task("a", timeouts=Timeouts(run_ms=1_000)))))
     cluster.run()
-    found = explain(State.load(cluster.ledger.rows_of(1)), 1, "a", -1, cluster.now_ms)
-    assert found.headline == "failed: ran longer than 1s"
-    assert found.tail == "waiting for rank 3" and found.cause and found.cause.node == "n1"
+    explanation = explain(State.load(cluster.ledger.rows_of(1)), 1, "a", -1, cluster.now_ms)
+    assert explanation.headline == "failed: ran longer than 1s"
+    assert explanation.tail == "waiting for rank 3" and explanation.cause and explanation.cause.node == "n1"
 
 
 @pytest.mark.parametrize(
     ("document", "headline"),
     [
-        (task("a", when="false"), "skipped: when is false: false"),
-        (task("a", foreach=()), "succeeded: the list it runs over is empty"),
+        (task("a", when="false"), "skipped: the `when` condition is false: false"),
+        (task("a", foreach=()), "succeeded: its fan-out list is empty"),
     ],
 )
-def test_why_it_never_opened(document: Any, headline: str) -> None:
+def test_why_explains_task_that_never_ran(document: Any, headline: str) -> None:
     cluster = Cluster(nodes(), {})
     cluster.send(submit(spec(document, task("b"))))
     assert why(cluster, "a") == headline
 
 
-def test_why_a_task_went_with_an_optional_one() -> None:
+def test_why_explains_skip_caused_by_skipped_dependency() -> None:
     cluster = Cluster(nodes(), {})
     cluster.send(submit(spec(task("a", when="false"), task("b", "a"))))
-    found = explain(State.load(cluster.ledger.rows_of(1)), 1, "b", -1, cluster.now_ms)
-    assert found.headline == "skipped: a skipped, success was needed"
-    assert found.hints == ("`needs: {a: not-failed}` runs it also when a is skipped",)
+    explanation = explain(State.load(cluster.ledger.rows_of(1)), 1, "b", -1, cluster.now_ms)
+    assert explanation.headline == "skipped: a skipped, but the required outcome is success"
+    assert explanation.hints == ("use `needs: {a: not-failed}` to run this task even when a is skipped",)
 
 
-def test_why_it_stops() -> None:
+def test_why_explains_cancellation() -> None:
     cluster = Cluster(nodes(), {"a": Behaviour(run_ms=9_000, stop_ms=5_000)})
     cluster.send(submit(spec(task("a"))))
     cluster.run(500)
@@ -260,7 +267,7 @@ def test_why_it_stops() -> None:
 # ---------------------------------------------------------------------------------------------------- attempts, inputs
 
 
-def test_attempts_of_an_item(busy: Cluster) -> None:
+def test_attempt_ids_lists_attempts_of_item(busy: Cluster) -> None:
     assert workflows.attempt_ids(busy.state, 1, "fails", 0) == [
         AttemptId(1, "fails", 0, 1),
         AttemptId(1, "fails", 0, 2),
@@ -271,22 +278,22 @@ def test_attempts_of_an_item(busy: Cluster) -> None:
     )
 
 
-def test_a_task_is_told_only_what_it_may_see() -> None:
-    """Outputs of what it needs and that succeeded (S20); not of others."""
+def test_task_inputs_exclude_outputs_of_unrelated_tasks() -> None:
+    """A task sees only the outputs of its successful dependencies (S20)."""
     script = {"a": Behaviour(outputs={"n": "1"}), "b": Behaviour(outputs={"n": "2"}), "c": Behaviour(run_ms=9_000)}
     cluster = Cluster(nodes(), script)
     declared = {"outputs": {"n": "int"}}
     document = spec(task("a", **declared), task("b", **declared), task("c", "a", foreach=("x", "y")), fail_fast=False)
     cluster.send(submit(document))
     cluster.run(2_000)
-    told = workflows.task_inputs(cluster.state, attempt("c", item=1))
-    assert told["outputs"] == {"a": {"n": 1}} and told["binding"] == {"item": "y"} and told["checkpoint"] is None
+    inputs = workflows.task_inputs(cluster.state, attempt("c", item=1))
+    assert inputs["outputs"] == {"a": {"n": 1}} and inputs["binding"] == {"item": "y"} and inputs["checkpoint"] is None
     with pytest.raises(KeyError):
         workflows.task_inputs(cluster.state, attempt("c", 2))
 
 
-def test_an_attempt_is_told_the_checkpoint_it_began_with() -> None:
-    """The same all the time, whatever it saves itself: replicas of a gang ask at different times."""
+def test_task_inputs_return_checkpoint_from_start_of_attempt() -> None:
+    """Replicas read the checkpoint at different times, so saving a new checkpoint must not change their input."""
     script = {"a#1": Behaviour(checkpoint={"step": 3}, exit_code=1), "a#2": Behaviour(run_ms=9_000)}
     cluster = Cluster(nodes(), script)
     cluster.send(submit(spec(task("a", replicas=2, retries=1))))
@@ -295,14 +302,14 @@ def test_an_attempt_is_told_the_checkpoint_it_began_with() -> None:
     assert workflows.task_inputs(cluster.state, attempt("a", 2))["checkpoint"] == {"step": 3}
 
 
-# --------------------------------------------------------------------------------------------------------------- story
+# ------------------------------------------------------------------------------------------------------------ event log
 
 
-def test_every_event_has_words() -> None:
+def test_every_event_has_formatter() -> None:
     assert set(EVENT_FORMATTERS) == set(ev.AnyEvent.__args__)
 
 
-def test_an_event_for_programs_and_for_people(busy: Cluster) -> None:
+def test_event_page_has_structured_data_and_text(busy: Cluster) -> None:
     for at_ms, event in busy.event_log:
         page = workflows.event_page(3, 0, at_ms, event, "demo.1")
         assert page.text and page.kind == type(event).__name__ and "\n" not in page.text
@@ -316,9 +323,9 @@ def test_an_event_for_programs_and_for_people(busy: Cluster) -> None:
     ("ms", "text"),
     [(0, "0s"), (500, "500ms"), (90_000, "1m30s"), (259_200_000, "3d"), (5_400_000, "1h30m"), (1_001, "1s1ms")],
 )
-def test_durations_are_told_as_documents_write_them(ms: int, text: str) -> None:
+def test_duration_text_uses_workflow_file_syntax(ms: int, text: str) -> None:
     assert duration_text(ms) == text
 
 
-def test_no_cause_has_no_words() -> None:
+def test_cause_text_is_empty_without_cause() -> None:
     assert cause_text(None) == ""

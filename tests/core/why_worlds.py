@@ -1,6 +1,6 @@
-"""Random worlds in which something waits: a few nodes, tenants with quotas, gangs that run and gangs that do not fit.
+"""Generate small random clusters with quotas, running gangs and pending gangs for the `ffd why` tests.
 
-Built from a plain recipe, so that a twin of the same world can be made and changed for real.
+Each cluster is built from a recipe, so a test can build an identical copy and apply a what-if change to it.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ NODES = tuple(
 
 
 class Recipe(NamedTuple):
-    """Everything that makes a world."""
+    """The inputs needed to build a cluster reproducibly."""
 
     nodes: tuple[Node, ...]
     quotas: tuple[tuple[str, int, int | None], ...]  # tenant, nominal and borrow_max of GPUs
@@ -41,29 +41,31 @@ class Recipe(NamedTuple):
     suspended: tuple[int, ...]
 
     def build(self) -> Cluster:
-        """The world after it came to rest."""
+        """Build the cluster and run it until the scheduler is idle."""
         cluster = Cluster(self.nodes, lambda attempt, rank: Behaviour(run_ms=LONG_MS), is_checked=False)
         for tenant, nominal, borrow_max in self.quotas:
-            most = None if borrow_max is None else borrow_max * 1_000
+            borrow_millis = None if borrow_max is None else borrow_max * 1_000
             cluster.send(
-                SetQuota(tenant=tenant, changes={"gpus": {"nominal": nominal * 1_000, "borrow_max": most}}, by="r")
+                SetQuota(
+                    tenant=tenant, changes={"gpus": {"nominal": nominal * 1_000, "borrow_max": borrow_millis}}, by="r"
+                )
             )
         if self.cordoned:
             cluster.send(Cordon(nodes=self.cordoned, by="ops"))
-        for number, (project, priority, one) in enumerate(self.submits, start=1):
+        for number, (project, priority, gang_task) in enumerate(self.submits, start=1):
             name = ("own" if project.startswith("own") else "secret") + str(number)
-            cluster.send(submit(spec(one, name=name), project=project, priority=priority))
+            cluster.send(submit(spec(gang_task, name=name), project=project, priority=priority))
             cluster.run(50)
         for tenant in self.disabled:
             cluster.send(SetTenant(tenant=tenant, enabled=False))
         for workflow in self.suspended:
             cluster.send(Suspend(workflow=workflow, by="ann"))
-        rest(cluster)
+        run_until_idle(cluster)
         return cluster
 
 
-def rest(cluster: Cluster) -> None:
-    """Until nothing happens any more, for a while."""
+def run_until_idle(cluster: Cluster) -> None:
+    """Advance time by two seconds and trigger one more scheduling cycle."""
     cluster.run(2_000)
     cluster.send(Poke())
 
@@ -81,9 +83,9 @@ def gang_tasks(draw: st.DrawFn, name: str) -> Task:
             )
         )  # fmt: skip
     models = draw(st.sampled_from(((), (), ("H100",), ("A100",), ("A100", "H100"))))
-    ask = Resources(gpu_count=draw(st.sampled_from((1, 2, 2, 4))), gpu_types=models, cpu_millis=1_000)
+    request = Resources(gpu_count=draw(st.sampled_from((1, 2, 2, 4))), gpu_types=models, cpu_millis=1_000)
     return task(
-        name, gang=gang, resources=ask, max_parallel=draw(st.sampled_from((0, 0, 0, 1))),
+        name, gang=gang, resources=request, max_parallel=draw(st.sampled_from((0, 0, 0, 1))),
         timeouts=Timeouts(run_ms=draw(st.sampled_from((0, 0, LONG_MS, 2 * LONG_MS)))),
         **draw(st.sampled_from(({}, {}, {"foreach": (1, 2, 3)}))),
     )  # fmt: skip
@@ -103,24 +105,24 @@ def recipes(draw: st.DrawFn) -> Recipe:
         for _ in range(count)
     )  # fmt: skip
     return Recipe(
-        NODES[: draw(st.integers(1, 6))], tuple(draw(st.lists(quota, max_size=3, unique_by=lambda one: one[0]))),
+        NODES[: draw(st.integers(1, 6))], tuple(draw(st.lists(quota, max_size=3, unique_by=lambda entry: entry[0]))),
         submits, draw(st.sampled_from(((), (), ("n0",)))), draw(st.sampled_from(((), (), ("own/y",)))),
         draw(st.sampled_from(((), (), (count,)))),
     )  # fmt: skip
 
 
-def waiting(cluster: Cluster) -> list[tuple[LiveWorkflow, str, int]]:
-    """Ready items, the first of each task and the last."""
-    found = []
+def pending_items(cluster: Cluster) -> list[tuple[LiveWorkflow, str, int]]:
+    """Return the first and last ready item of each task."""
+    items = []
     for live in cluster.state.workflows.values():
-        for name, one in live.tasks.items():
-            ready = [number for number, item in enumerate(one.items) if item.state == "ready"]
-            found += [(live, name, number) for number in dict.fromkeys((*ready[:1], *ready[-1:]))]
-    return found
+        for name, entry in live.tasks.items():
+            ready = [number for number, item in enumerate(entry.items) if item.state == "ready"]
+            items += [(live, name, number) for number in dict.fromkeys((*ready[:1], *ready[-1:]))]
+    return items
 
 
-def really(cluster: Cluster, workflow: int, name: str, number: int, texts: tuple[str, ...]) -> None:
-    """Do what a what-if only tried."""
+def apply_what_if(cluster: Cluster, workflow: int, name: str, number: int, texts: tuple[str, ...]) -> None:
+    """Apply the changes of a what-if query to the cluster."""
     state = cluster.state
     live = state.workflows[workflow]
     changes: Changes = parse_changes(state, subject_of(state, live, name, number), texts)
@@ -131,29 +133,30 @@ def really(cluster: Cluster, workflow: int, name: str, number: int, texts: tuple
         inputs.append(InventoryReported((*state.nodes, *changes.nodes)))
     for level in live.tenant.chain():
         for resource, amount in changes.quotas.items():
-            had: Quota | None = level.row.quotas.get(resource)
-            if had is not None:
-                new = {"nominal": had.nominal + amount, "borrow_max": had.borrow_max}
+            quota: Quota | None = level.row.quotas.get(resource)
+            if quota is not None:
+                new = {"nominal": quota.nominal + amount, "borrow_max": quota.borrow_max}
                 inputs.append(SetQuota(tenant=level.path, changes={resource: new}, by="r"))
     if changes.priority is not None:
         inputs.append(SetPriority(workflow=workflow, priority=changes.priority, by="ann"))
     if changes.task is not live.dag.tasks[name]:
-        _change_document(cluster, live, changes)
+        _replace_task(cluster, live, changes)
     cluster.send(*inputs, Poke())
 
 
-def _change_document(cluster: Cluster, live: LiveWorkflow, changes: Changes) -> None:
-    """As if the document had said so from the beginning."""
+def _replace_task(cluster: Cluster, live: LiveWorkflow, changes: Changes) -> None:
+    """Replace a task's definition as if the workflow had been submitted with it."""
     state, old = cluster.state, live.dag.spec
-    cluster.ledger.record = lambda decision, now_ms: []  # type: ignore[method-assign]  # it knows the old document
+    # Disable the ledger, which still has the old spec.
+    cluster.ledger.record = lambda decision, now_ms: []  # type: ignore[method-assign]
     for lane in state.ready_queue.lanes.values():
         state.ready_queue.discard(live.row.id, lane)
-    tasks = tuple(changes.task if one.name == changes.task.name else one for one in old.tasks)
+    tasks = tuple(changes.task if entry.name == changes.task.name else entry for entry in old.tasks)
     live.dag = Dag(replace(old, tasks=tasks))
     live.critical_paths = []
-    for name, one in live.tasks.items():
-        one.vertex = live.dag.vertices[name]
-        ready = [n for n, item in enumerate(one.items) if item.state == "ready" and live.holds_slot(name, n)]
+    for name, entry in live.tasks.items():
+        entry.vertex = live.dag.vertices[name]
+        ready = [n for n, item in enumerate(entry.items) if item.state == "ready" and live.holds_slot(name, n)]
         if changes.is_small:
             state.ready_queue.small.update((live.row.id, live.dag.vertices[name].order, n) for n in ready)
         if ready:
