@@ -1,6 +1,6 @@
-"""The other end of the network for tests of the command line: a scripted double of `ffd.client.client.Client`.
+"""A scripted fake of `ffd.client.client.Client` for CLI tests.
 
-It answers from pages that a test put there, in the shapes of the client's contract, and remembers what was asked.
+The fake returns the pages that a test has set up and records the calls that it receives.
 """
 
 from __future__ import annotations
@@ -42,19 +42,24 @@ from ffd.core.views.public_events import FORMS
 from ffd.errors import FfdError, Refusal
 from ffd.protocol.shapes import Caller, EventBatch, LogBatch, LogLines, Submission, SubmitResult, WatchPage
 
-NOW_MS = 1_790_000_000_000  # where the clock of the command line stands
-Ffd = Callable[..., Result]  # the fixture `ffd`
+NOW_MS = 1_790_000_000_000  # the CLI's frozen clock
+Ffd = Callable[..., Result]  # type of the `ffd` fixture
 
 
 def lines(
     task: str, data: bytes, *, item: int = 0, attempt: int = 1, rank: int = 0, offset: int = 0, dropped_bytes: int = 0
 ) -> LogLines:
-    """Some bytes of one replica's log."""
+    """Build a chunk of one replica's log."""
     return LogLines(task, item, attempt, rank, offset, data, dropped_bytes, offset + len(data))
 
 
 class Network:
-    """What the daemon would say. `fail[method]` raises instead; `on[method]` is called with the arguments."""
+    """The scripted responses of a fake daemon.
+
+    Attributes:
+        fail: Maps a client method to the error that it raises.
+        on: Maps a client method to a hook, which receives the arguments of each call.
+    """
 
     def __init__(self) -> None:
         self.workflows: list[WorkflowPage] = []
@@ -62,15 +67,15 @@ class Network:
         self.item_pages: dict[tuple[str, str], list[ItemPage]] = {}
         self.explains: dict[tuple[str, str, int], Explain] = {}
         self.commits: list[tuple[EventPage, ...]] = []
-        self.gaps: list[int] = []  # before these commits (index into commits) a watcher sees a gap once
-        self.hold: anyio.Event | None = None  # a watch waits for it before it ends
+        self.gaps: list[int] = []  # indexes of the commits before which a watch reports a gap, once each
+        self.hold: anyio.Event | None = None  # if present, a watch stays open until this event is set
         self.logs: list[LogLines] = []
         self.node_pages: list[NodePage] = []
-        self.holds: tuple[HoldPage, ...] = ()  # of every node
+        self.holds: tuple[HoldPage, ...] = ()  # allocations returned for every node
         self.gpu_pages: list[GpuPage] = []
         self.drain_page = DrainPage(nodes=())
         self.retry_page = RetryPage(workflow="hello.1", again=(RetryTaskPage(task="a"),), again_count=1)
-        self.stopping_count = 0  # by a drain
+        self.stopping_count = 0  # number of attempts that a drain stops
         self.queue_pages: list[QueuePage] = []
         self.tenant_pages: list[TenantPage] = []
         self.quota_pages: list[QuotaPage] = []
@@ -86,8 +91,8 @@ class Network:
         self._call("connect", address=config.address.text, project=config.project.text, token=config.token.text)
         return Client(self)
 
-    def asked(self, method: str) -> list[dict[str, Any]]:
-        """Arguments of all calls of one method."""
+    def calls_to(self, method: str) -> list[dict[str, Any]]:
+        """Return the arguments of each recorded call to `method`."""
         return [arguments for name, arguments in self.calls if name == method]
 
     def _call(self, method: str, **arguments: Any) -> None:
@@ -101,11 +106,11 @@ class Network:
         for page in self.workflows:
             if ref in (page.handle, page.name, str(page.id)):
                 return page
-        raise Refusal(f'no workflow "{ref}"', code="not_found", hint="ffd ls shows what there is")
+        raise Refusal(f'no workflow "{ref}"', code="not_found", hint="list workflows with `ffd ls`")
 
 
 class Client:
-    """Satisfies the client's contract, over a Network."""
+    """A fake client that takes its responses from a `Network`."""
 
     def __init__(self, network: Network) -> None:
         self.network = network
@@ -125,8 +130,8 @@ class Client:
     def tell_waits(self, on_wait: object) -> None:
         pass
 
-    async def submit(self, source: bytes, **more: Any) -> SubmitResult:
-        self.network._call("submit", source=source, **more)
+    async def submit(self, source: bytes, **kwargs: Any) -> SubmitResult:
+        self.network._call("submit", source=source, **kwargs)
         return self.network.submitted
 
     async def get(self, ref: str) -> WorkflowPage:
@@ -157,19 +162,19 @@ class Client:
         return [page for page in pages if page.item > after][:limit]
 
     async def why(self, ref: str, task: str = "", item: int = -1, what_if: Sequence[str] = ()) -> Explain:
-        asked = {"what_if": list(what_if)} if what_if else {}
-        self.network._call("why", ref=ref, task=task, item=item, **asked)
+        optional = {"what_if": list(what_if)} if what_if else {}
+        self.network._call("why", ref=ref, task=task, item=item, **optional)
         try:
             return self.network.explains[(self.network.find(ref).handle, task, item)]
         except KeyError:
-            raise Refusal(f"nothing to say about {task}", code="not_found") from None
+            raise Refusal(f"no explanation for {task}", code="not_found") from None
 
     async def all_items(self, ref: str, task: str, *, history: bool = False) -> AsyncIterator[ItemPage]:
         for page in await self.items(ref, task, history=history):
             yield page
 
-    async def _done(self, verb: str, ref: str, **more: Any) -> Done:
-        self.network._call(verb, ref=ref, **more)
+    async def _done(self, method: str, ref: str, **kwargs: Any) -> Done:
+        self.network._call(method, ref=ref, **kwargs)
         page = self.network.find(ref)
         return Done(page.id, page.handle, page.state)
 
@@ -185,8 +190,8 @@ class Client:
     async def retry(
         self, ref: str, *, key: str = "", document: Submission | None = None, may_lose: bool = False
     ) -> Done:
-        more = {"source": document.source, "may_lose": may_lose} if document else {}
-        return await self._done("retry", ref, key=key, **more)
+        kwargs = {"source": document.source, "may_lose": may_lose} if document else {}
+        return await self._done("retry", ref, key=key, **kwargs)
 
     async def preview_retry(self, ref: str, *, document: Submission | None = None) -> RetryPage:
         self.network._call("preview_retry", ref=ref)
@@ -209,8 +214,8 @@ class Client:
         self, ref: str = "", *, token: str = "", project: str = "", follow: bool = True
     ) -> AsyncGenerator[WatchPage, None]:
         network = self.network
-        asked = {"project": project} if project else {}
-        network._call("watch", ref=ref, token=token, **asked)
+        optional = {"project": project} if project else {}
+        network._call("watch", ref=ref, token=token, **optional)
         others = [page.handle for page in network.workflows if ref and page is not network.find(ref)]
         index = 0
         while True:
@@ -257,21 +262,21 @@ class Client:
     async def gpus(self) -> builtins.list[GpuPage]:
         return self.network.gpu_pages
 
-    async def _mark(self, verb: str, nodes: Any, **more: Any) -> NodesMarked:
-        self.network._call(verb, nodes=nodes, **more)
-        return NodesMarked(tuple(nodes), self.network.stopping_count if verb == "drain" else 0)
+    async def _mark(self, method: str, nodes: Any, **kwargs: Any) -> NodesMarked:
+        self.network._call(method, nodes=nodes, **kwargs)
+        return NodesMarked(tuple(nodes), self.network.stopping_count if method == "drain" else 0)
 
-    async def cordon(self, nodes: Any, **more: Any) -> NodesMarked:
-        return await self._mark("cordon", nodes, **more)
+    async def cordon(self, nodes: Any, **kwargs: Any) -> NodesMarked:
+        return await self._mark("cordon", nodes, **kwargs)
 
-    async def uncordon(self, nodes: Any, **more: Any) -> NodesMarked:
-        return await self._mark("uncordon", nodes, **more)
+    async def uncordon(self, nodes: Any, **kwargs: Any) -> NodesMarked:
+        return await self._mark("uncordon", nodes, **kwargs)
 
-    async def drain(self, nodes: Any, **more: Any) -> NodesMarked:
-        return await self._mark("drain", nodes, **more)
+    async def drain(self, nodes: Any, **kwargs: Any) -> NodesMarked:
+        return await self._mark("drain", nodes, **kwargs)
 
-    async def preview_drain(self, nodes: Any, **more: Any) -> DrainPage:
-        self.network._call("preview_drain", nodes=nodes, **more)
+    async def preview_drain(self, nodes: Any, **kwargs: Any) -> DrainPage:
+        self.network._call("preview_drain", nodes=nodes, **kwargs)
         return self.network.drain_page
 
     async def queue(self, project: str = "") -> builtins.list[QueuePage]:
@@ -288,16 +293,16 @@ class Client:
     async def shares(self) -> builtins.list[SharePage]:
         return self.network.share_pages
 
-    async def set_tenant(self, tenant: str, **more: Any) -> TenantSet:
-        self.network._call("set_tenant", tenant=tenant, **more)
+    async def set_tenant(self, tenant: str, **kwargs: Any) -> TenantSet:
+        self.network._call("set_tenant", tenant=tenant, **kwargs)
         return TenantSet(tenant)
 
-    async def remove_tenant(self, tenant: str, **more: Any) -> TenantSet:
-        self.network._call("remove_tenant", tenant=tenant, **more)
+    async def remove_tenant(self, tenant: str, **kwargs: Any) -> TenantSet:
+        self.network._call("remove_tenant", tenant=tenant, **kwargs)
         return TenantSet(tenant)
 
-    async def set_quota(self, tenant: str, changes: Any, **more: Any) -> TenantSet:
-        self.network._call("set_quota", tenant=tenant, changes=changes, **more)
+    async def set_quota(self, tenant: str, changes: Any, **kwargs: Any) -> TenantSet:
+        self.network._call("set_quota", tenant=tenant, changes=changes, **kwargs)
         return TenantSet(tenant)
 
     async def whoami(self) -> Caller:
@@ -311,26 +316,26 @@ class Client:
         self.network._call("stop_daemon")
 
     async def follow_log(self, ref: str, task: str = "", **query: Any) -> AsyncIterator[LogBatch]:
-        """All lines, or after the cursor (a count of what was given), or the end of each log."""
+        """Yield the log chunks after the cursor, which counts chunks. A negative offset selects each chunk's tail."""
         self.network._call("follow_log", ref=ref, task=task, **query)
         query = {"cursor": "", "offset": 0, "ranks": ()} | query
-        given = int(query["cursor"] or 0)
-        for index, whole in enumerate(self.network.logs[given:], start=given + 1):
-            kept = whole
-            if query["offset"] < 0 and len(whole.data) > -query["offset"]:
-                kept = msgspec.structs.replace(whole, data=whole.data[query["offset"] :])
-                kept = msgspec.structs.replace(kept, offset=len(whole.data) + query["offset"])
-            if not query["ranks"] or whole.rank in query["ranks"]:
-                yield LogBatch((kept,), str(index))
+        sent_count = int(query["cursor"] or 0)
+        for index, chunk in enumerate(self.network.logs[sent_count:], start=sent_count + 1):
+            trimmed = chunk
+            if query["offset"] < 0 and len(chunk.data) > -query["offset"]:
+                trimmed = msgspec.structs.replace(chunk, data=chunk.data[query["offset"] :])
+                trimmed = msgspec.structs.replace(trimmed, offset=len(chunk.data) + query["offset"])
+            if not query["ranks"] or chunk.rank in query["ranks"]:
+                yield LogBatch((trimmed,), str(index))
 
 
 def as_public(event: EventPage) -> PublicEvent | None:
-    """The public form of an event of which a test gave only some fields."""
+    """Convert an event to its public form, filling in any fields that the test omitted."""
     kind = getattr(core_events, event.kind)
-    given = dict.fromkeys(kind.__struct_fields__) | event.data
-    given["cause"] = msgspec.convert(given["cause"], Cause) if given.get("cause") else None
-    given["places"] = msgspec.convert(given.get("places") or [], list[Place])
-    given["items"] = given.get("items") or []
+    fields = dict.fromkeys(kind.__struct_fields__) | event.data
+    fields["cause"] = msgspec.convert(fields["cause"], Cause) if fields.get("cause") else None
+    fields["places"] = msgspec.convert(fields.get("places") or [], list[Place])
+    fields["items"] = fields.get("items") or []
     form = FORMS[kind]
     if form is None:
         return None
@@ -338,26 +343,26 @@ def as_public(event: EventPage) -> PublicEvent | None:
         version=1, id=f"{event.number}.{event.index}", at_ms=event.at_ms, type=form.type, workflow=event.handle,
         workflow_id=event.workflow, task=event.task, item=event.item if event.item >= 0 else None,
         attempt=event.attempt, text=event.text,
-        data={name: read(SimpleNamespace(**given)) for name, read in form.data.items() if name != "quota"},
+        data={name: read(SimpleNamespace(**fields)) for name, read in form.data.items() if name != "quota"},
     )  # fmt: skip
 
 
 def public(event: EventPage) -> PublicEvent:
-    made = as_public(event)
-    assert made is not None
-    return made
+    converted = as_public(event)
+    assert converted is not None
+    return converted
 
 
 def _position(token: str) -> tuple[int, int]:
-    """(number, index) of a token; "" = from now, that is after everything."""
+    """Parse a token into (commit number, event index). An empty token sorts after all events."""
     if not token:
         return (1 << 62, 0)
     number, _, index = token.partition(".")
     return (int(number), int(index))
 
 
-class Story:
-    """Builds commits of one workflow, one event each, a second apart."""
+class EventLog:
+    """A builder for one workflow's event log. Commits contain one event each and are one second apart."""
 
     def __init__(self, network: Network, handle: str = "hello.1", workflow: int = 1, at_ms: int = 0) -> None:
         self.network = network
@@ -368,7 +373,7 @@ class Story:
     def add(
         self, kind: str, task: str = "", item: int = -1, attempt: int = 0, text: str = "", **data: Any
     ) -> EventPage:
-        """One more commit."""
+        """Append a commit with a single event."""
         number = len(self.network.commits) + 1
         event = EventPage(
             number=number, index=1, at_ms=self.at_ms + number * 1000, kind=kind, workflow=self.workflow,
@@ -381,7 +386,7 @@ class Story:
         self, task: str, outcome: str, cause: dict[str, Any] | None = None, *, item: int = 0, attempt: int = 1,
         ends: bool = True,
     ) -> None:  # fmt: skip
-        """A whole attempt of one item, from admission to its end."""
+        """Append the events of one attempt, from admission to completion."""
         self.add("ItemAdmitted", task, item, attempt, places=[["n1", [0]]])
         self.add("AttemptLaunching", task, item, attempt)
         self.add("AttemptRunning", task, item, attempt)

@@ -1,4 +1,4 @@
-"""Fixtures: a double of the network, and the command line over it, with a fixed clock and a home of its own."""
+"""Fixtures that run the CLI against a fake client, with a frozen clock and a temporary home directory."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def network() -> Network:
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """An empty home and working directory, no FFD_ variable, UTC, and a clock that stands."""
+    """Set up empty home and working directories, clear ffd's environment variables, and freeze the clock in UTC."""
     for name in ("FFD_ADDRESS", "FFD_PROJECT", "FFD_STATE", "FFD_TOKEN", "FFD_CONTEXT", "FFD_CONFIG", "NO_COLOR"):
         monkeypatch.delenv(name, raising=False)
     for name in ("config", "state", "runtime", "work"):
@@ -42,7 +42,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 
 @pytest.fixture
 def ffd(network: Network, home: Path) -> Ffd:
-    """`ffd("ls", "-o", "json")`: one invocation over the network."""
+    """Return a function that invokes the CLI against the fake client, e.g. `ffd("ls", "-o", "json")`."""
 
     def invoke(*arguments: str, input: str | bytes | None = None) -> Result:
         return CliRunner().invoke(main.main, list(arguments), input=input, obj=Session(cast(Connect, network.connect)))

@@ -1,4 +1,4 @@
-"""Who is asked and who said so: flag > FFD_* > ./.ffd/config.toml > context > built-in."""
+"""Tests for client configuration precedence: flag > FFD_* > ./.ffd/config.toml > context > built-in default."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def write(path: Path, text: str) -> None:
 
 @pytest.fixture
 def layers(home: Path) -> Path:
-    """A project file above the working directory, and two contexts."""
+    """Create two contexts, and a project file in the parent of the working directory."""
     write(home / ".ffd/config.toml", 'address = "grpc://project:1"\nproject = "p/project"\n')
     write(
         home / "config/ffd/config.toml",
@@ -30,7 +30,7 @@ def layers(home: Path) -> Path:
     return home
 
 
-def test_each_layer_hides_the_next(layers: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_config_layer_overrides_the_next(layers: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert address.resolve({}).address == ("grpc://project:1", str(layers / ".ffd/config.toml"))
     monkeypatch.setenv("FFD_ADDRESS", "grpc://env:1")
     assert address.resolve({}).address == ("grpc://env:1", "environment FFD_ADDRESS")
@@ -42,24 +42,24 @@ def test_each_layer_hides_the_next(layers: Path, monkeypatch: pytest.MonkeyPatch
     assert address.resolve({}).address == (f"unix:{layers}/runtime/ffd/ffd.sock", "built-in")
 
 
-def test_an_editor_may_mark_the_encoding(layers: Path) -> None:
+def test_config_accepts_a_utf8_bom_and_rejects_utf16(layers: Path) -> None:
     path = layers / ".ffd/config.toml"
     path.write_text("\ufeff" + path.read_text())
     assert address.resolve({}).address == ("grpc://project:1", str(path))
     path.write_bytes(path.read_text().encode("utf-16"))
-    with pytest.raises(Refusal, match="not UTF-8") as caught:
+    with pytest.raises(Refusal, match="not valid UTF-8") as caught:
         address.resolve({})
     assert caught.value.hint == "save the file as UTF-8"
 
 
-def test_a_context_that_was_named_goes_before_the_project_file(layers: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_explicit_context_overrides_the_project_file(layers: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert address.resolve({"context": "other"}).address == ("grpc://other:1", "context other")
     monkeypatch.setenv("FFD_CONTEXT", "other")
     assert address.resolve({}).address == ("grpc://other:1", "context other")
-    assert address.resolve({}).project.text == "p/project"  # it says nothing about that
+    assert address.resolve({}).project.text == "p/project"  # the context sets no project
 
 
-def test_the_token_goes_to_its_own_address_only(layers: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_context_token_is_sent_only_to_the_context_address(layers: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert address.resolve({}).token.text == ""  # the project file chose the address
     assert address.resolve({"context": "lab"}).token == ("secret", "context lab")
     assert address.resolve({"context": "lab", "address": "grpc://evil:1"}).token.text == ""
@@ -67,22 +67,22 @@ def test_the_token_goes_to_its_own_address_only(layers: Path, monkeypatch: pytes
     assert address.resolve({}).token == ("mine", "environment FFD_TOKEN")
 
 
-def test_only_the_built_in_address_may_be_embedded(layers: Path) -> None:
+def test_only_the_default_address_allows_an_embedded_daemon(layers: Path) -> None:
     assert address.resolve({}).chosen
     for path in (".ffd/config.toml", "config/ffd/config.toml"):
         (layers / path).unlink()
     assert not address.resolve({}).chosen
-    found = address.resolve({"state": "/some/where"})
-    assert (found.address.text, found.chosen) == ("unix:/some/where/ffd.sock", False)
+    config = address.resolve({"state": "/some/where"})
+    assert (config.address.text, config.chosen) == ("unix:/some/where/ffd.sock", False)
 
 
-def test_without_a_runtime_directory_the_socket_is_with_the_state(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_socket_falls_back_to_the_state_directory(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("XDG_RUNTIME_DIR")
     assert address.resolve({}).address.text == f"unix:{home}/state/ffd/ffd.sock"
     assert address.resolve({}).state.text == f"{home}/state/ffd"
 
 
-def test_a_file_of_somebody_else_is_passed_over(
+def test_project_file_owned_by_another_user_is_ignored(
     layers: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     if os.getuid() == 0:
@@ -90,31 +90,34 @@ def test_a_file_of_somebody_else_is_passed_over(
     owner = (layers / ".ffd/config.toml").stat().st_uid
     monkeypatch.setattr(os, "getuid", lambda: owner + 1)
     assert address.resolve({}).address.text == "grpc://lab:1"
-    assert f"belongs to user {owner}: not read" in capsys.readouterr().err
+    assert (
+        f"ignoring '{layers}/.ffd/config.toml' because it belongs to another user (UID {owner})"
+        in capsys.readouterr().err
+    )
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ('adress = "x"', "adress: unknown key"),
         ('token = "x"', "token: unknown key"),
-        ("address = 3", "address: expected text"),
-        ("address = ", "not TOML"),
+        ("address = 3", "address: expected a string"),
+        ("address = ", "invalid TOML"),
     ],
 )
-def test_a_wrong_project_file_is_refused_by_name(home: Path, text: str, said: str) -> None:
+def test_invalid_project_file_error_names_the_problem(home: Path, text: str, expected: str) -> None:
     write(home / "work/.ffd/config.toml", text)
-    with pytest.raises(Refusal, match=said):
+    with pytest.raises(Refusal, match=expected):
         address.resolve({})
 
 
-def test_a_context_nobody_made_is_refused_with_the_nearest(layers: Path) -> None:
+def test_unknown_context_suggests_the_closest_name(layers: Path) -> None:
     with pytest.raises(Refusal) as caught:
         address.resolve({"context": "lba"})
     assert caught.value.hint == "did you mean lab?"
 
 
-def test_contexts_are_kept_private_and_whole(ffd: Ffd, home: Path) -> None:
+def test_contexts_round_trip_through_a_private_file(ffd: Ffd, home: Path) -> None:
     assert ffd("ctx", "set", "lab", "--address", "grpcs://lab:7", "--project", 'we "quote\\ this').exit_code == 0
     assert ffd("ctx", "set", "lab", "--token-stdin", input="hush\n").exit_code == 0
     assert ffd("ctx", "set", "b.2", "--address", "unix:/x").exit_code == 0
@@ -146,12 +149,12 @@ def test_contexts_are_kept_private_and_whole(ffd: Ffd, home: Path) -> None:
         (("rm", "nobody"), 6),
     ],
 )
-def test_wrong_contexts_are_refused(ffd: Ffd, home: Path, arguments: tuple[str, ...], code: int) -> None:
+def test_invalid_context_commands_are_rejected(ffd: Ffd, home: Path, arguments: tuple[str, ...], code: int) -> None:
     assert ffd("ctx", *arguments).exit_code == code
     assert not (home / "config/ffd/config.toml").exists()
 
 
-def test_config_view_says_who_said_so_and_never_the_token(ffd: Ffd, layers: Path) -> None:
+def test_config_view_shows_origins_and_hides_the_token(ffd: Ffd, layers: Path) -> None:
     result = ffd("config", "view", "--origin", "--context", "lab")
     assert result.exit_code == 0
     assert "secret" not in result.output

@@ -1,4 +1,4 @@
-"""`ffd demo` as a process, alone and in a terminal: others can look at it, and nothing stays behind."""
+"""Tests that `ffd demo` serves other clients and cleans up on exit, with and without a terminal."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ DEMO = (*FFD, "demo", "--nodes", "32")
 
 
 @contextmanager
-def started(home: Path, command: tuple[str, ...], **streams: int) -> Iterator[subprocess.Popen[str]]:
-    """The demo, with `home` for everything that it keeps anywhere."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith(("FFD_", "XDG_", "NO_COLOR"))}
-    environment = {**kept, "HOME": str(home), "TMPDIR": str(home), "TERM": "xterm-256color", "LC_ALL": "C.UTF-8"}
+def running_demo(home: Path, command: tuple[str, ...], **streams: int) -> Iterator[subprocess.Popen[str]]:
+    """Start the demo with `home` as both its home directory and its temporary directory."""
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("FFD_", "XDG_", "NO_COLOR"))}
+    environment = {**inherited, "HOME": str(home), "TMPDIR": str(home), "TERM": "xterm-256color", "LC_ALL": "C.UTF-8"}
     with subprocess.Popen(command, env=environment, text=True, start_new_session=True, **streams) as process:
         try:
             yield process
@@ -29,35 +29,35 @@ def started(home: Path, command: tuple[str, ...], **streams: int) -> Iterator[su
             process.kill()
 
 
-def seen(address: str, *arguments: str) -> str:
+def cli_output(address: str, *arguments: str) -> str:
     return subprocess.run(
         [*FFD, *arguments, "--address", address], capture_output=True, text=True, check=True, timeout=120
     ).stdout
 
 
-def test_a_script_gets_the_address_and_every_verb_works(tmp_path: Path) -> None:
-    with started(tmp_path, (*DEMO, "--no-tui"), stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
+def test_no_tui_prints_an_address_that_other_commands_can_use(tmp_path: Path) -> None:
+    with running_demo(tmp_path, (*DEMO, "--no-tui"), stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
         assert process.stdout is not None
         name, _, address = process.stdout.readline().strip().partition("=")
         assert name == "export FFD_ADDRESS"
-        assert "needs" in seen(address, "queue").casefold()
-        assert "node-0031" in seen(address, "nodes")
+        assert "needs" in cli_output(address, "queue").casefold()
+        assert "node-0031" in cli_output(address, "nodes")
         process.send_signal(signal.SIGINT)
         assert process.wait(60) == exit_codes.OK
         assert process.stdout.read() == ""
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_dashboard_opens_on_it_and_takes_it_along(tmp_path: Path) -> None:
+def test_quitting_the_dashboard_stops_the_demo(tmp_path: Path) -> None:
     master, slave = pty.openpty()
-    with started(tmp_path, DEMO, stdin=slave, stdout=slave, stderr=slave) as process:
+    with running_demo(tmp_path, DEMO, stdin=slave, stdout=slave, stderr=slave) as process:
         os.close(slave)
         text = b""
         while "● live".encode() not in text:
             text += os.read(master, 1 << 16)
         assert b"export FFD_ADDRESS=unix:" in text
         os.write(master, b"\x03")
-        while b"has ended" not in text:
+        while b"has stopped" not in text:
             text += os.read(master, 1 << 16)
         assert process.wait(60) == exit_codes.OK
     os.close(master)

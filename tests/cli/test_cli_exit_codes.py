@@ -1,4 +1,4 @@
-"""Exit codes are a promise to scripts; errors are one line and a hint, never a trace."""
+"""Tests that exit codes are stable and that errors print a message and a hint instead of a traceback."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ HELLO = WorkflowPage(id=1, handle="hello.1", name="hello", project="default", st
         (Refusal("no", code="unsupported"), 7),
         (Refusal("no", code="superseded"), 7),
         (Refusal("no", code="storage_full"), 7),
-        (Refusal("no", code="a word of tomorrow"), 7),
+        (Refusal("no", code="unknown_future_code"), 7),
         (PluginError("no"), 7),
     ],
 )
-def test_each_refusal_has_its_code(ffd: Ffd, network: Network, error: FfdError, code: int) -> None:
+def test_each_error_maps_to_its_exit_code(ffd: Ffd, network: Network, error: FfdError, code: int) -> None:
     error.hint = "do that"
     network.fail["status"] = error
     result = ffd("daemon", "status", "--address", "grpc://there:1")
@@ -45,7 +45,7 @@ def test_each_refusal_has_its_code(ffd: Ffd, network: Network, error: FfdError, 
     assert result.stderr == f"error: {error.message}\nhint: do that\n"
 
 
-def test_the_error_of_a_task_group_is_told_like_any_other(ffd: Ffd, network: Network) -> None:
+def test_error_in_an_exception_group_is_reported_normally(ffd: Ffd, network: Network) -> None:
     def fail(_: object) -> None:
         raise ExceptionGroup("many", [ExceptionGroup("inner", [ValueError("x"), Unavailable("gone")])])
 
@@ -54,7 +54,7 @@ def test_the_error_of_a_task_group_is_told_like_any_other(ffd: Ffd, network: Net
     assert (result.exit_code, result.stderr) == (5, "error: gone\n")
 
 
-def test_ctrl_c_is_130(ffd: Ffd, network: Network) -> None:
+def test_ctrl_c_exits_with_130(ffd: Ffd, network: Network) -> None:
     def press(_: object) -> None:
         raise KeyboardInterrupt
 
@@ -83,7 +83,7 @@ def test_ctrl_c_is_130(ffd: Ffd, network: Network) -> None:
         ("submit",),
     ],
 )
-def test_a_wrong_call_is_2_and_says_so(ffd: Ffd, network: Network, arguments: tuple[str, ...]) -> None:
+def test_usage_error_prints_a_message_and_exits_with_2(ffd: Ffd, network: Network, arguments: tuple[str, ...]) -> None:
     network.workflows = [HELLO]
     result = ffd(*arguments)
     assert result.exit_code == 2, result.output
@@ -92,7 +92,7 @@ def test_a_wrong_call_is_2_and_says_so(ffd: Ffd, network: Network, arguments: tu
     assert result.stdout == ""
 
 
-def test_a_name_that_is_not_utf_8_is_a_wrong_call_and_no_bug(tmp_path: Path) -> None:
+def test_non_utf8_filename_is_a_usage_error(tmp_path: Path) -> None:
     name = os.fsdecode(b"caf\xe9.yaml")
     (tmp_path / name).write_text("tasks: {a: {run: echo}}")
     result = run_real("submit", str(tmp_path / name), "--address", f"unix:{tmp_path}/none.sock", HOME=str(tmp_path))
@@ -100,18 +100,18 @@ def test_a_name_that_is_not_utf_8_is_a_wrong_call_and_no_bug(tmp_path: Path) -> 
     assert result.stderr == f"error: {tmp_path}/caf\\udce9.yaml is not valid UTF-8\n"
 
 
-def test_a_mistyped_verb_gets_the_nearest(ffd: Ffd) -> None:
+def test_mistyped_command_suggests_the_closest_name(ffd: Ffd) -> None:
     assert "did you mean cancel?" in ffd("cancl").stderr
-    assert "did you mean cancel, or daemon stop?" in ffd("stop").stderr  # as other tools call it
+    assert "did you mean cancel, or daemon stop?" in ffd("stop").stderr  # other tools call this command `stop`
 
 
 @pytest.mark.parametrize(("state", "code"), [("succeeded", 0), ("failed", 1), ("cancelled", 9)])
-def test_wait_ends_with_the_result(ffd: Ffd, network: Network, state: str, code: int) -> None:
+def test_wait_exit_code_reflects_the_final_state(ffd: Ffd, network: Network, state: str, code: int) -> None:
     network.workflows = [WorkflowPage(id=1, handle="hello.1", name="hello", project="default", state=state)]
     assert ffd("wait", "hello.1").exit_code == code
 
 
-def test_what_a_name_cannot_be_reaches_the_terminal_in_visible_form(ffd: Ffd) -> None:
+def test_control_characters_in_a_name_are_escaped_in_errors(ffd: Ffd) -> None:
     result = ffd("get", "evil\x1b[31m\x07.1")
     assert result.exit_code == 6
     assert "\x1b" not in result.stderr and "\x07" not in result.stderr
@@ -119,7 +119,7 @@ def test_what_a_name_cannot_be_reaches_the_terminal_in_visible_form(ffd: Ffd) ->
 
 
 def run_real(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
-    """The program as a process of its own."""
+    """Run the CLI in a subprocess."""
     command = [sys.executable, "-W", "error", "-m", "ffd.cli.main", *arguments]
     return subprocess.run(
         command,
@@ -130,38 +130,37 @@ def run_real(*arguments: str, **environment: str) -> subprocess.CompletedProcess
     )
 
 
-def test_no_verb_is_usage() -> None:
+def test_missing_command_prints_usage() -> None:
     result = run_real()
     assert (result.returncode, result.stdout) == (2, "")
     assert "ffd run train.yaml" in result.stderr
 
 
-def test_a_bug_is_one_line_unless_asked() -> None:
+def test_internal_error_prints_a_traceback_only_in_debug_mode() -> None:
     script = (
         "import sys; from ffd.cli import main; "
-        "main.VERBS['ls'] = main.Place('Daily', 'about:no_such_command', ''); "
+        "main.COMMANDS['ls'] = main.CommandEntry('Daily', 'about:no_such_command', ''); "
         "sys.argv = ['ffd', 'ls']; main.main()"
     )
     command = [sys.executable, "-c", script]
     plain = subprocess.run(command, capture_output=True, text=True, check=False)
     assert plain.returncode == 1
-    assert plain.stderr.startswith("error: a bug in ffd: AttributeError: ")
+    assert plain.stderr.startswith("error: internal error in ffd: AttributeError: ")
     assert "Traceback" not in plain.stderr
-    asked = subprocess.run(command, capture_output=True, text=True, check=False, env={**os.environ, "FFD_DEBUG": "1"})
-    assert "Traceback" in asked.stderr
+    debug = subprocess.run(command, capture_output=True, text=True, check=False, env={**os.environ, "FFD_DEBUG": "1"})
+    assert "Traceback" in debug.stderr
 
 
-def test_a_place_in_the_event_log_that_is_none(ffd: Ffd, tmp_path: Path) -> None:
-    """It is told by the name that the user gave it."""
+def test_invalid_event_id_or_path_is_named_in_the_error(ffd: Ffd, tmp_path: Path) -> None:
     mark = tmp_path / "mark"
     mark.write_text("hello\n")
     result = ffd("events", "--export", "--mark", str(mark))
-    assert result.exit_code == 2 and f"{mark} is no mark" in result.stderr
-    assert "'yesterday' is not the ID of an event" in ffd("events", "--since", "yesterday").stderr
-    assert "cannot make" in ffd("sdk", "--copy", str(mark)).stderr
+    assert result.exit_code == 2 and f"{mark} is not a valid --mark file" in result.stderr
+    assert "'yesterday' is not a valid event ID" in ffd("events", "--since", "yesterday").stderr
+    assert "cannot create" in ffd("sdk", "--copy", str(mark)).stderr
 
 
-def test_a_file_that_cannot_be_read_is_named_though_another_uses_it(
+def test_unreadable_subworkflow_file_is_named_in_the_error(
     ffd: Ffd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(text: bytes, filename: str) -> None:

@@ -1,4 +1,4 @@
-"""How causes are said: where, how, and nothing twice."""
+"""Tests for formatting failure causes, progress, outputs and help text."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ffd.view.document import readable
 
 
 @pytest.mark.parametrize(
-    ("cause", "said"),
+    ("cause", "expected"),
     [
         (Cause("error", "exit code 3", exit_code=3), "exit code 3"),
         (Cause("error", "exit code 137", exit_code=137), "exit code 137 (128 + SIGKILL)"),
@@ -33,12 +33,12 @@ from ffd.view.document import readable
         (Cause("need", "load failed, success was needed"), "load failed, success was needed"),
     ],
 )
-def test_how_it_ended(cause: Cause, said: str) -> None:
-    assert formatting.exit_description(cause) == said
+def test_exit_description(cause: Cause, expected: str) -> None:
+    assert formatting.exit_description(cause) == expected
 
 
 @pytest.mark.parametrize(
-    ("told", "said"),
+    ("metrics", "expected"),
     [
         ({"loss": 0.0312345, "step": 31, "total": 40}, "31/40 loss=0.03123"),
         ({"step": 3}, "step=3"),
@@ -46,20 +46,20 @@ def test_how_it_ended(cause: Cause, said: str) -> None:
         ({}, ""),
     ],
 )
-def test_how_far_a_task_is(told: dict[str, float], said: str) -> None:
-    assert formatting.progress(told) == said
+def test_progress_formatting(metrics: dict[str, float], expected: str) -> None:
+    assert formatting.progress(metrics) == expected
 
 
-def test_artifacts_stand_behind_what_a_sweep_is_sorted_by() -> None:
-    found = {"model": {"uri": "/data/3.bin", "size": 6, "sha256": "00"}, "loss": 0.1, "steps": 9}
-    page = ItemPage(workflow="w.1", task="train", item=2, state="succeeded", outputs=found)
+def test_artifacts_are_listed_after_other_outputs() -> None:
+    outputs = {"model": {"uri": "/data/3.bin", "size": 6, "sha256": "00"}, "loss": 0.1, "steps": 9}
+    page = ItemPage(workflow="w.1", task="train", item=2, state="succeeded", outputs=outputs)
     assert list(formatting.outputs(page)) == ["loss", "steps", "model"]
     assert formatting.item(page) == "[2]  loss 0.1 steps 9 model /data/3.bin (6B)"
     titles = {column.title: column.text(page) for column in columns([page]) if column.wide}
     assert titles == {"model.sha256": "00"}
 
 
-def test_a_cause_that_names_its_task_is_not_headed_by_it() -> None:
+def test_cause_does_not_repeat_the_task_name() -> None:
     cause = Cause("fail-fast", "load failed: exit code 4", task="load")
     other = TaskPage(workflow="w.1", name="train", state="cancelled")
     assert formatting.cause_line(cause, other, own=True) == "load failed: exit code 4"
@@ -75,7 +75,7 @@ def test_a_cause_that_names_its_task_is_not_headed_by_it() -> None:
         (refs.Target("w.1"), Cause("cancelled", "cancelled by ann"), None),
     ],
 )
-def test_how_to_read_its_log(subject: refs.Target, cause: Cause, command: str | None) -> None:
+def test_cause_block_suggests_the_logs_command(subject: refs.Target, cause: Cause, command: str | None) -> None:
     logs = [
         line.removeprefix("full log:  ")
         for line in formatting.cause_block(subject, cause)
@@ -84,11 +84,11 @@ def test_how_to_read_its_log(subject: refs.Target, cause: Cause, command: str | 
     assert logs == ([command] if command else [])
 
 
-def test_a_document_is_shown_as_one_writes_it() -> None:
-    texts = [{"type": "template", "parts": ["x", "p", ""]}]
-    spec = {"name": "a", "cache": {}, "checkpoint": {}, "env": {}, "line": 3, "argv": texts}
+def test_spec_is_shown_in_workflow_file_syntax() -> None:
+    templates = [{"type": "template", "parts": ["x", "p", ""]}]
+    spec = {"name": "a", "cache": {}, "checkpoint": {}, "env": {}, "line": 3, "argv": templates}
     assert readable(spec) == {"name": "a", "cache": True, "checkpoint": True, "argv": ["x${{ p }}"]}
-    env = {"A": "b", "FFD_ARTIFACT_m": texts[0], "FFD_ARTIFACT_u": "s3://x"}
+    env = {"A": "b", "FFD_ARTIFACT_m": templates[0], "FFD_ARTIFACT_u": "s3://x"}
     artifacts = {"m": {"path": "x${{ p }}"}, "u": {"uri": "s3://x"}}
     shown = readable({"env": env, "outputs": {"loss": "float", "m": "json", "u": "json"}})
     assert shown == {"env": {"A": "b"}, "outputs": {"loss": "float"}, "artifacts": artifacts}
@@ -96,17 +96,17 @@ def test_a_document_is_shown_as_one_writes_it() -> None:
     assert readable(data) == data
 
 
-def test_a_node_that_others_closed_too_is_not_said_to_be_open() -> None:
+def test_externally_cordoned_node_is_not_reported_as_open() -> None:
     marked = NodesMarked(("n1", "n2"), closed={"n2": "cordoned in Kubernetes"})
     assert formatting.node_results(marked, "open") == ["n1 open", "n2 still cordoned in Kubernetes"]
 
 
-def test_no_line_about_a_command_is_cut_on_a_narrow_terminal() -> None:
-    def cut(group: click.Group) -> list[str]:
+def test_command_summaries_fit_in_80_columns() -> None:
+    def truncated_lines(group: click.Group) -> list[str]:
         context = click.Context(group, terminal_width=80)
         lines = group.get_help(context).partition("\n")[2].splitlines()
         children = [group.get_command(context, name) for name in group.list_commands(context)]
-        below = [line for child in children if isinstance(child, click.Group) for line in cut(child)]
-        return [line for line in lines if line.endswith("...")] + below
+        nested = [line for child in children if isinstance(child, click.Group) for line in truncated_lines(child)]
+        return [line for line in lines if line.endswith("...")] + nested
 
-    assert cut(main) == []
+    assert truncated_lines(main) == []

@@ -1,4 +1,4 @@
-"""Transcripts of what verbs print, from fixed pages. FFD_GOLDEN=write writes them anew: read the difference."""
+"""Golden tests for CLI output. To regenerate the files, run with FFD_GOLDEN=write and review the diff."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_network import NOW_MS, Ffd, Network, Story
+from cli_network import NOW_MS, EventLog, Ffd, Network
 
 from ffd.core.model import Cause
 from ffd.core.pages import (
@@ -32,7 +32,7 @@ from ffd.core.pages import (
 )
 
 GOLDEN = Path(__file__).parent / "golden"
-DOCUMENT = """\
+WORKFLOW_YAML = """\
 name: pipe
 params: {lr: 0.1}
 tasks:
@@ -127,11 +127,11 @@ CASES = {
 
 @pytest.fixture
 def world(network: Network, home: Path) -> Network:
-    """A failed workflow with every kind of task, a running one, two nodes and a queue."""
+    """Set up a failed workflow with every kind of task, a running workflow, three nodes and a queue."""
     add_workflows(network)
-    add_story(network)
+    add_explanations_and_events(network)
     add_cluster(network)
-    (home / "work/pipe.yaml").write_text(DOCUMENT)
+    (home / "work/pipe.yaml").write_text(WORKFLOW_YAML)
     (home / "work/invalid.yaml").write_text(INVALID)
     return network
 
@@ -193,28 +193,28 @@ def add_workflows(network: Network) -> None:
     )
 
 
-def add_story(network: Network) -> None:
+def add_explanations_and_events(network: Network) -> None:
     network.explains["hello.1", "", -1] = Explain(
-        subject="hello.1", state="ready", headline="hello.1/hi: no room", reason="space",
+        subject="hello.1", state="ready", headline="hello.1/hi: no capacity", reason="space",
         groups=(
             WaitPage(task="hi", item_count=40, reason="space", detail="0 of 1 replica fit now"),
-            WaitPage(task="", item_count=7, reason="needs", detail="a, b, c and 4 more for other tasks"),
+            WaitPage(task="", item_count=7, reason="needs", detail="a, b, c and 4 more wait for dependencies"),
         ),
     )  # fmt: skip
     network.explains["llm.42", "publish", -1] = Explain(
-        subject="llm.42/publish", state="ready", headline="no room: 8 H100 asked, 3 free on n02", position=1,
+        subject="llm.42/publish", state="ready", headline="no capacity: 8 H100 requested, 3 free on n02", position=1,
         checks=(
-            Check(name="suspended", verdict="pass", detail="the workflow runs"),
+            Check(name="suspended", verdict="pass", detail="the workflow is running"),
             Check(name="possible", verdict="pass", detail="2 nodes could host it"),
-            Check(name="space", verdict="wait", detail="8 H100 asked, 3 free on n02"),
+            Check(name="space", verdict="wait", detail="8 H100 requested, 3 free on n02"),
         ),
-        hints=("hello.1/hi holds what it would use",),
+        hints=("hello.1/hi is using the required resources",),
     )  # fmt: skip
-    story = Story(network, "llm.42", 42, NOW_MS - 7_200_000)
-    story.add("WorkflowAccepted", text="accepted as llm.42 by ada")
-    story.add("WorkflowStarted", text="started")
-    story.add("WorkflowEnded", text="failed: oom: out of memory (rank 5)", state="failed", cause=None)
-    cluster = Story(network, "", 0, NOW_MS - 7_200_000)
+    event_log = EventLog(network, "llm.42", 42, NOW_MS - 7_200_000)
+    event_log.add("WorkflowAccepted", text="accepted as llm.42 by ada")
+    event_log.add("WorkflowStarted", text="started")
+    event_log.add("WorkflowEnded", text="failed: oom: out of memory (rank 5)", state="failed", cause=None)
+    cluster = EventLog(network, "", 0, NOW_MS - 7_200_000)
     cluster.add("QuotaChanged", text="tenant research gpus 64, borrows at most 0 by root")
     cluster.add("KeyRemembered", text="idempotency key remembered")
 
@@ -276,20 +276,20 @@ def add_cluster(network: Network) -> None:
     network.daemon = DaemonPage(
         version="0.1.0", role="leader", epoch=3, leader_address="unix:/run/ffd.sock", runtime="local", store="sqlite",
         pid=4711, started_at_ms=NOW_MS - 86_400_000, commit_number=1234, workflow_count=2, ready_count=3,
-        running_count=1, degraded="storage full: submissions are refused",
+        running_count=1, degraded="storage full: submissions are rejected",
     )  # fmt: skip
 
 
 @pytest.mark.parametrize("case", CASES)
 def test_transcript(ffd: Ffd, world: Network, case: str) -> None:
     result = ffd(*shlex.split(CASES[case]))
-    told = "".join(f"! {line}\n" for line in result.stderr.splitlines())
-    text = f"$ ffd {CASES[case]}\n{result.stdout}{told}= {result.exit_code}\n"
+    stderr = "".join(f"! {line}\n" for line in result.stderr.splitlines())
+    text = f"$ ffd {CASES[case]}\n{result.stdout}{stderr}= {result.exit_code}\n"
     path = GOLDEN / f"{case}.txt"
     if os.environ.get("FFD_GOLDEN") == "write":
         path.write_text(text)
     assert text == path.read_text()
 
 
-def test_no_transcript_without_a_case() -> None:
+def test_every_golden_file_has_a_case() -> None:
     assert {path.stem for path in GOLDEN.glob("*.txt")} == set(CASES)

@@ -1,4 +1,4 @@
-"""Logs: every byte once and in order, heads only where they say something, the tail of each replica."""
+"""Tests for `ffd logs`: ordering, line prefixes, filters and per-replica tails."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ffd.view import terminal
 
 @pytest.fixture
 def gang(network: Network) -> Network:
-    """One workflow with a gang of two and a fan-out."""
+    """Set up a workflow with a two-replica gang and a fan-out."""
     cause = Cause(kind="error", task="train", item=0, attempt=2, rank=1, exit_code=3)
     network.workflows = [WorkflowPage(id=1, handle="w.1", name="w", project="default", state="failed", cause=cause)]
     train = TaskPage(workflow="w.1", name="train", state="failed", replicas=2, attempt=2)
@@ -26,18 +26,18 @@ def gang(network: Network) -> Network:
     return network
 
 
-def single(network: Network) -> None:
+def add_single_task_workflow(network: Network) -> None:
     network.workflows = [WorkflowPage(id=1, handle="w.1", name="w", project="default", state="succeeded")]
     network.task_pages["w.1"] = [TaskPage(workflow="w.1", name="hi", state="succeeded", attempt=1)]
 
 
-def test_one_replica_has_no_heads_and_its_very_bytes(ffd: Ffd, network: Network) -> None:
-    single(network)
+def test_single_replica_log_is_printed_verbatim(ffd: Ffd, network: Network) -> None:
+    add_single_task_workflow(network)
     network.logs = [lines("hi", b"a\xff\x1b[31m\r\n"), lines("hi", b"no newline", offset=9)]
     assert ffd("logs", "w.1").stdout_bytes == b"a\xff\x1b[31m\r\nno newline"
 
 
-def test_more_than_one_has_heads_and_lines_stay_whole(ffd: Ffd, gang: Network) -> None:
+def test_multiple_replicas_print_whole_lines_with_prefixes(ffd: Ffd, gang: Network) -> None:
     gang.logs = [
         lines("train", b"half of ", rank=0),
         lines("train", b"other\n", rank=1),
@@ -49,39 +49,39 @@ def test_more_than_one_has_heads_and_lines_stay_whole(ffd: Ffd, gang: Network) -
     )
 
 
-def test_dropped_bytes_are_said(ffd: Ffd, network: Network) -> None:
-    single(network)
+def test_dropped_bytes_are_reported(ffd: Ffd, network: Network) -> None:
+    add_single_task_workflow(network)
     network.logs = [lines("hi", b"one\n"), lines("hi", b"two\n", offset=1004, dropped_bytes=1000)]
     result = ffd("logs", "w.1")
     assert result.stdout == "one\ntwo\n"
     assert result.stderr == "-- 1000 bytes of hi#1 dropped --\n"
 
 
-def test_a_log_without_a_byte_is_told_apart_from_no_answer(ffd: Ffd, network: Network) -> None:
-    single(network)
+def test_empty_log_prints_a_notice(ffd: Ffd, network: Network) -> None:
+    add_single_task_workflow(network)
     result = ffd("logs", "w.1/hi", "--attempt", "9")
     assert (result.exit_code, result.stdout, result.stderr) == (0, "", "-- no output --\n")
-    for option in ("--grep=x", "--tail=0"):  # there may be some
+    for option in ("--grep=x", "--tail=0"):  # these options may hide existing output
         assert ffd("logs", "w.1", option).stderr == ""
 
 
-def test_a_workflow_that_is_used_has_no_log_and_no_items_but_tasks(ffd: Ffd, network: Network) -> None:
-    single(network)
+def test_logs_and_items_of_a_subworkflow_point_to_its_tasks(ffd: Ffd, network: Network) -> None:
+    add_single_task_workflow(network)
     names = ("trials__x", "trial_0__fit", "trial_0__eval", "trial")
     network.task_pages["w.1"] = [TaskPage(workflow="w.1", name=name, state="succeeded") for name in names]
-    said = "trial is a workflow: see its tasks, as trial_0__fit"
-    assert ffd("logs", "w.1/trial", "--attempt", "9").stderr == f"-- no output: {said} --\n"
-    assert ffd("items", "w.1/trial").stderr == f"{said}\n"
+    expected = "trial is a sub-workflow: specify one of its tasks, e.g. trial_0__fit"
+    assert ffd("logs", "w.1/trial", "--attempt", "9").stderr == f"-- no output: {expected} --\n"
+    assert ffd("items", "w.1/trial").stderr == f"{expected}\n"
     assert ffd("items", "w.1/trial_0__fit").stderr == "no items yet\n"
 
 
-def test_grep_keeps_lines_of_all_replicas(ffd: Ffd, gang: Network) -> None:
+def test_grep_searches_all_replicas(ffd: Ffd, gang: Network) -> None:
     gang.logs = [lines("train", b"loss 1\nnoise\n"), lines("train", b"noise\nloss 2\n", rank=1)]
     assert ffd("logs", "w.1/train", "--grep", r"loss \d").stdout == "train#1:0 | loss 1\ntrain#1:1 | loss 2\n"
 
 
 @pytest.mark.parametrize(
-    ("target", "options", "asked"),
+    ("target", "options", "expected"),
     [
         ("w.1", (), {"task": "", "item": -1, "ranks": (), "attempt": 0}),
         ("w.1/train", (), {"task": "train", "item": -1, "ranks": (), "attempt": 0}),
@@ -93,16 +93,16 @@ def test_grep_keeps_lines_of_all_replicas(ffd: Ffd, gang: Network) -> None:
         ("w.1/eval[4]", ("--rank", "first-fail"), {"task": "eval", "item": 4, "ranks": (0,), "attempt": 1}),
     ],
 )
-def test_what_is_asked_for(
-    ffd: Ffd, gang: Network, target: str, options: tuple[str, ...], asked: dict[str, object]
+def test_reference_and_options_determine_the_log_request(
+    ffd: Ffd, gang: Network, target: str, options: tuple[str, ...], expected: dict[str, object]
 ) -> None:
     assert ffd("logs", target, *options).exit_code == 0
-    (call,) = gang.asked("follow_log")
-    assert {key: call[key] for key in asked} == asked
+    (call,) = gang.calls_to("follow_log")
+    assert {key: call[key] for key in expected} == expected
 
 
-def test_first_fail_of_what_did_not_fail_is_not_found(ffd: Ffd, network: Network) -> None:
-    single(network)
+def test_first_fail_without_a_failed_replica_is_not_found(ffd: Ffd, network: Network) -> None:
+    add_single_task_workflow(network)
     result = ffd("logs", "w.1", "--rank", "first-fail")
     assert result.exit_code == 6
     assert "no replica has failed" in result.stderr
@@ -119,8 +119,8 @@ def test_tail_is_the_last_lines_of_each_replica(ffd: Ffd, gang: Network, count: 
     assert sum(line.startswith(b"train#1:1 | ") for line in shown) == min(count, 3)
 
 
-def test_tail_then_follow_goes_on_without_gap_or_duplicate(ffd: Ffd, network: Network) -> None:
-    single(network)
+def test_tail_then_follow_has_no_gaps_or_duplicates(ffd: Ffd, network: Network) -> None:
+    add_single_task_workflow(network)
     network.logs = [lines("hi", b"a\nb\nc\n")]
 
     def write_more(call: dict[str, object]) -> None:
@@ -131,24 +131,26 @@ def test_tail_then_follow_goes_on_without_gap_or_duplicate(ffd: Ffd, network: Ne
     assert ffd("logs", "w.1", "-f", "--tail", "1").stdout == "c\nd\n"
 
 
-def test_since_asks_for_an_instant_and_tail_counts_from_there(ffd: Ffd, network: Network) -> None:
-    single(network)
+def test_since_sends_a_timestamp_and_combines_with_tail(ffd: Ffd, network: Network) -> None:
+    add_single_task_workflow(network)
     network.logs = [lines("hi", b"a\nb\nc\n")]
     assert ffd("logs", "w.1", "--since", "5m").stdout == "a\nb\nc\n"
     assert ffd("logs", "w.1", "--since", "5m", "--tail", "2").stdout == "b\nc\n"
-    for call in network.asked("follow_log"):
+    for call in network.calls_to("follow_log"):
         assert (call["offset"], call["since_at_ms"]) == (0, terminal.now_ms() - 300_000)
     network.logs = []
-    assert ffd("logs", "w.1", "--since", "90").stderr == "-- no output in that time --\n"
+    assert ffd("logs", "w.1", "--since", "90").stderr == "-- no output in the requested period --\n"
     assert "expected a duration such as 90s" in ffd("logs", "w.1", "--since", "soon").stderr
 
 
 @pytest.mark.parametrize(
-    ("target", "has_heads"),
+    ("target", "has_prefix"),
     [("w.1", True), ("w.1/train", True), ("w.1/train.1", True), ("w.1/train#2:1", False), ("w.1/eval", True),
      ("w.1/eval[3]", False)],
 )  # fmt: skip
-def test_heads_are_for_more_than_one_replica_or_attempt(ffd: Ffd, gang: Network, target: str, has_heads: bool) -> None:
+def test_prefixes_appear_only_for_multiple_replicas_or_attempts(
+    ffd: Ffd, gang: Network, target: str, has_prefix: bool
+) -> None:
     task = target.partition("/")[2].partition("[")[0].partition("#")[0].partition(".")[0] or "train"
     gang.logs = [lines(task, b"x\n", item=3 if task == "eval" else 0, attempt=2, rank=1 if task == "train" else 0)]
-    assert (" | x" in ffd("logs", target).stdout) == has_heads
+    assert (" | x" in ffd("logs", target).stdout) == has_prefix

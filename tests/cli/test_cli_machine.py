@@ -1,4 +1,4 @@
-"""doctor, version, completion, and the settings that `daemon run` makes of flags and files."""
+"""Tests for `ffd doctor`, `ffd version`, shell completion, and how `ffd daemon run` resolves its settings."""
 
 from __future__ import annotations
 
@@ -22,23 +22,23 @@ from ffd.plugins.auth.tokens import TokenAuth
 
 def findings(ffd: Ffd, *arguments: str) -> dict[str, str]:
     result = ffd("doctor", "-o", "json", *arguments)
-    found = {entry["check"]: entry["verdict"] for entry in json.loads(result.stdout)}
-    assert result.exit_code == ("fail" in found.values())
-    return found
+    verdicts = {entry["check"]: entry["verdict"] for entry in json.loads(result.stdout)}
+    assert result.exit_code == ("fail" in verdicts.values())
+    return verdicts
 
 
 def test_doctor_leaves_nothing_behind(ffd: Ffd, home: Path) -> None:
-    found = findings(ffd)
-    assert set(found.values()) <= {"ok", "warn"}
-    assert (found["python"], found["state"], found["daemon"]) == ("ok", "ok", "ok")
+    verdicts = findings(ffd)
+    assert set(verdicts.values()) <= {"ok", "warn"}
+    assert (verdicts["python"], verdicts["state"], verdicts["daemon"]) == ("ok", "ok", "ok")
     assert list((home / "state/ffd").iterdir()) == []
 
 
-def test_doctor_fails_where_nobody_listens_at_a_named_address(ffd: Ffd, home: Path) -> None:
+def test_doctor_fails_if_no_daemon_listens_at_an_explicit_address(ffd: Ffd, home: Path) -> None:
     assert findings(ffd, "--address", f"unix:{home}/none.sock")["daemon"] == "fail"
 
 
-def test_doctor_asks_the_daemon_that_is_there(ffd: Ffd, network: Network, home: Path) -> None:
+def test_doctor_checks_the_status_of_a_running_daemon(ffd: Ffd, network: Network, home: Path) -> None:
     path = home / "runtime" / "s.sock"
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(path))
@@ -48,7 +48,7 @@ def test_doctor_asks_the_daemon_that_is_there(ffd: Ffd, network: Network, home: 
         assert findings(ffd, "--address", f"unix:{path}")["daemon"] == "warn"
 
 
-def test_doctor_looks_where_the_settings_say(ffd: Ffd, network: Network, home: Path) -> None:
+def test_doctor_uses_the_paths_in_the_config_file(ffd: Ffd, network: Network, home: Path) -> None:
     path, settings = home / "runtime" / "s.sock", home / "ffd.toml"
     settings.write_text(f'[daemon]\nstate_dir = "{home}/lib"\nlisten = ["grpcs://127.0.0.1:1", "unix:{path}"]\n')
     shown = ffd("doctor", "--config", str(settings)).stdout
@@ -68,25 +68,27 @@ def test_doctor_looks_where_the_settings_say(ffd: Ffd, network: Network, home: P
         ('tls_cert = "c"\ntls_key = "k"\ntokens_file = "t"\n', "ok"),
     ],
 )
-def test_doctor_says_when_no_daemon_would_listen_there(ffd: Ffd, home: Path, more: str, verdict: str) -> None:
+def test_doctor_requires_tls_and_tokens_for_a_public_address(ffd: Ffd, home: Path, more: str, verdict: str) -> None:
     (home / "ffd.toml").write_text(f'[daemon]\nlisten = ["grpcs://0.0.0.0:7443"]\n{more}')
     assert findings(ffd, "--config", f"{home}/ffd.toml")["addresses"] == verdict
 
 
-def test_doctor_fails_for_a_socket_that_cannot_be(ffd: Ffd, home: Path) -> None:
+def test_doctor_checks_socket_path_length_and_permissions(ffd: Ffd, home: Path) -> None:
     assert findings(ffd, "--address", f"unix:{home}/{'x' * 120}")["socket"] == "fail"
     (home / "runtime" / "ffd").mkdir()
     (home / "runtime" / "ffd").chmod(0o777)
     assert findings(ffd)["socket"] == "warn"
 
 
-def test_doctor_fails_without_a_place_for_the_state(ffd: Ffd, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_fails_if_the_state_directory_cannot_be_created(
+    ffd: Ffd, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (home / "file").write_text("")
     monkeypatch.setenv("FFD_STATE", str(home / "file" / "state"))
     assert findings(ffd)["state"] == "fail"
 
 
-def test_doctor_checks_what_the_settings_name(ffd: Ffd, home: Path) -> None:
+def test_doctor_checks_the_configured_socket_and_database(ffd: Ffd, home: Path) -> None:
     (home / "ffd.toml").write_text(f"""
         [daemon]
         state_dir = "{home}/elsewhere"
@@ -98,23 +100,23 @@ def test_doctor_checks_what_the_settings_name(ffd: Ffd, home: Path) -> None:
     result = ffd("doctor", "--config", str(home / "ffd.toml"))
     assert result.exit_code == 1
     assert f"{home}/elsewhere is writable" in result.stdout
-    found = findings(ffd, "--config", str(home / "ffd.toml"))
-    assert (found["socket"], found["database"], found["daemon"]) == ("fail", "fail", "ok")
+    verdicts = findings(ffd, "--config", str(home / "ffd.toml"))
+    assert (verdicts["socket"], verdicts["database"], verdicts["daemon"]) == ("fail", "fail", "ok")
 
 
-def test_doctor_finds_files_that_are_missing_or_open_to_others(ffd: Ffd, home: Path) -> None:
+def test_doctor_reports_missing_or_world_readable_files(ffd: Ffd, home: Path) -> None:
     names = {"tls_cert": 0o644, "tls_key": 0o644, "tokens_file": 0o644, "token_keys_file": 0o600}
     for name, mode in names.items():
         (home / name).touch(mode)
         (home / name).chmod(mode)
-    named = "\n".join(f'{name} = "{home}/{name}"' for name in (*names, "logs_dir"))
-    (home / "ffd.toml").write_text(f'[daemon]\nstate_dir = "{home}/state"\n{named}')
-    found = findings(ffd, "--config", str(home / "ffd.toml"))
-    assert (found["tls-key"], found["tokens-file"], found["logs-dir"]) == ("warn", "fail", "fail")
-    assert not {"tls-cert", "tls-ca", "token-keys-file"} & set(found)
+    entries = "\n".join(f'{name} = "{home}/{name}"' for name in (*names, "logs_dir"))
+    (home / "ffd.toml").write_text(f'[daemon]\nstate_dir = "{home}/state"\n{entries}')
+    verdicts = findings(ffd, "--config", str(home / "ffd.toml"))
+    assert (verdicts["tls-key"], verdicts["tokens-file"], verdicts["logs-dir"]) == ("warn", "fail", "fail")
+    assert not {"tls-cert", "tls-ca", "token-keys-file"} & set(verdicts)
 
 
-def test_a_standby_does_not_count_work(ffd: Ffd, network: Network) -> None:
+def test_standby_status_omits_workload_counts(ffd: Ffd, network: Network) -> None:
     network.daemon = DaemonPage(version="0.1.0", role="standby", epoch=3, leader_address="unix:/a", store="postgres")
     lines = ffd("daemon", "status", "--address", "unix:/b").stdout.splitlines()
     assert [line.split(":")[0] for line in lines] == ["Daemon", "Role", "Leader", "Store"]
@@ -147,50 +149,56 @@ def test_completion_scripts_call_ffd(ffd: Ffd, shell: str) -> None:
         assert subprocess.run(["bash", "-n"], input=script, text=True, check=False).returncode == 0
 
 
-def test_completion_offers_verbs(ffd: Ffd, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_completion_offers_commands(ffd: Ffd, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("_FFD_COMPLETE", "bash_complete")
     monkeypatch.setenv("COMP_WORDS", "ffd su")
     monkeypatch.setenv("COMP_CWORD", "1")
     assert ffd().stdout.split() == ["plain,submit", "plain,suspend"]
 
 
-# ------------------------------------------------------------------------------------------------ settings of daemons
+# ---------------------------------------------------------------------------------------------------- daemon settings
 
 
-def test_flags_win_over_the_file(home: Path) -> None:
+def test_flags_override_the_config_file(home: Path) -> None:
     (home / "d.toml").write_text('[daemon]\nstate_dir = "/from/file"\nstore = "memory"\nruntime = "virtual"\n')
-    made = settings_of(Session(), str(home / "d.toml"), {"store": "sqlite"})
-    assert (made.daemon.store, made.daemon.runtime, made.daemon.state_dir) == ("sqlite", "virtual", "/from/file")
-    assert made.daemon.listen == ("unix:/from/file/ffd.sock",)
+    settings = settings_of(Session(), str(home / "d.toml"), {"store": "sqlite"})
+    assert (settings.daemon.store, settings.daemon.runtime, settings.daemon.state_dir) == (
+        "sqlite",
+        "virtual",
+        "/from/file",
+    )
+    assert settings.daemon.listen == ("unix:/from/file/ffd.sock",)
 
 
-def test_nothing_is_left_to_guess(home: Path) -> None:
-    made = settings_of(Session(), None, {})
-    assert made.daemon.state_dir == f"{home}/state/ffd"
-    assert made.daemon.listen == (f"unix:{home}/runtime/ffd/ffd.sock",)
+def test_default_state_directory_and_socket_are_filled_in(home: Path) -> None:
+    settings = settings_of(Session(), None, {})
+    assert settings.daemon.state_dir == f"{home}/state/ffd"
+    assert settings.daemon.listen == (f"unix:{home}/runtime/ffd/ffd.sock",)
 
 
-def test_a_named_state_has_its_own_socket_and_clients_find_it(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_daemon_and_client_use_the_socket_in_a_custom_state_directory(
+    home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("FFD_STATE", f"{home}/s")
     assert settings_of(Session(), None, {}).daemon.listen == (f"unix:{home}/s/ffd.sock",)
     assert Session().config.address.text == f"unix:{home}/s/ffd.sock"
 
 
-def test_given_addresses_are_all_there_is(home: Path) -> None:
-    made = settings_of(Session(), None, {"state_dir": "/s", "listen": ("grpc://localhost:1",)})
-    assert made.daemon.listen == ("grpc://localhost:1",)
+def test_explicit_listen_addresses_replace_the_default(home: Path) -> None:
+    settings = settings_of(Session(), None, {"state_dir": "/s", "listen": ("grpc://localhost:1",)})
+    assert settings.daemon.listen == ("grpc://localhost:1",)
 
 
-def test_a_file_that_cannot_be_read_is_refused(home: Path) -> None:
+def test_unreadable_config_file_is_rejected(home: Path) -> None:
     with pytest.raises(Refusal, match="No such file"):
         settings_of(Session(), str(home / "none.toml"), {})
 
 
-def test_a_token_for_somebody(ffd: Ffd, tmp_path: Path) -> None:
+def test_daemon_token_creates_a_valid_token(ffd: Ffd, tmp_path: Path) -> None:
     config, tokens = tmp_path / "ffd.toml", tmp_path / "tokens.toml"
     config.write_text(f'[daemon]\ntokens_file = "{tokens}"\n')
-    made = ffd("daemon", "token", "ci", "--project", "research/llm", "--config", str(config))
-    assert (made.exit_code, made.stderr) == (0, "")
+    result = ffd("daemon", "token", "ci", "--project", "research/llm", "--config", str(config))
+    assert (result.exit_code, result.stderr) == (0, "")
     auth = TokenAuth(tokens)
-    assert asyncio.run(auth.authenticate(made.stdout.strip(), "remote")).projects == ("research/llm",)
+    assert asyncio.run(auth.authenticate(result.stdout.strip(), "remote")).projects == ("research/llm",)
     assert "daemon.tokens_file" in ffd("daemon", "token", "ann", "--admin").stderr

@@ -1,4 +1,4 @@
-"""The command line as a process, with a real daemon inside `ffd run`: exit codes, output, and what stays behind."""
+"""End-to-end tests that run the CLI in a subprocess, with a real daemon embedded in `ffd run`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ COMMAND = (sys.executable, "-W", "error", "-m", "ffd.cli.main")
 
 @pytest.fixture
 def environment(home: Path) -> dict[str, str]:
-    """Our own environment, in an empty home."""
+    """Return the current environment with an empty home directory."""
     return {**os.environ, "HOME": str(home), "FFD_DEBUG": "1", "PYTHONPATH": str(ROOT)}
 
 
@@ -32,7 +32,7 @@ def ffd(environment: dict[str, str], *arguments: str, input: str = "") -> subpro
 
 
 @pytest.mark.parametrize(
-    ("document", "code", "said", "printed"),
+    ("source", "code", "expected", "printed"),
     [
         ("tasks: {a: {run: echo hello}}", 0, "stdin.1 succeeded in ", "hello\n"),
         ("tasks: {a: {run: echo hello}, b: {run: echo}}", 0, "stdin.1 succeeded in ", ""),
@@ -42,51 +42,51 @@ def ffd(environment: dict[str, str], *arguments: str, input: str = "") -> subpro
         ("tasks: {a: {run: x, needs: [nobody]}}", 3, "unknown task `nobody`", ""),
     ],
 )
-def test_run_ends_with_the_result(
-    environment: dict[str, str], document: str, code: int, said: str, printed: str
+def test_run_exit_code_and_output_reflect_the_result(
+    environment: dict[str, str], source: str, code: int, expected: str, printed: str
 ) -> None:
-    """What a single task prints is shown by default."""
-    result = ffd(environment, "run", "-", input=document)
+    """Check also that a single-task workflow prints its log by default."""
+    result = ffd(environment, "run", "-", input=source)
     assert result.returncode == code, result.stderr
-    assert said in result.stderr
+    assert expected in result.stderr
     assert "Traceback" not in result.stderr
     assert result.stdout == printed
 
 
-def test_everything_can_be_read_without_a_daemon(environment: dict[str, str], home: Path) -> None:
-    """After a run that failed: nobody leads, nothing starts, and `retry` brings its own daemon."""
-    mended = home / "mended"
-    script = f"echo tried; test -e {mended}"
-    document = f"name: w\ntasks: {{a: {{run: '{script}'}}, b: {{needs: [a], run: echo the answer}}}}"
-    assert ffd(environment, "run", "-", "--progress", "quiet", input=document).returncode == 1
-    for arguments, said in (
+def test_read_commands_work_without_a_daemon(environment: dict[str, str], home: Path) -> None:
+    """Inspect a failed workflow without starting any tasks, then retry it in an embedded daemon."""
+    fixed = home / "fixed"
+    script = f"echo tried; test -e {fixed}"
+    source = f"name: w\ntasks: {{a: {{run: '{script}'}}, b: {{needs: [a], run: echo the answer}}}}"
+    assert ffd(environment, "run", "-", "--progress", "quiet", input=source).returncode == 1
+    for arguments, expected in (
         (("ls",), "w.1"), (("logs", "w"), "tried"), (("why", "w"), "w.1 failed"), (("describe", "w"), "exit code 1"),
         (("items", "w/a"), "failed"), (("events", "w"), "accepted as w.1"),
         (("retry", "w", "--dry-run"), "2 of 2 tasks"),
     ):  # fmt: skip
         result = ffd(environment, *arguments)
         assert (result.returncode, result.stderr) == (0, ""), arguments
-        assert said in result.stdout
+        assert expected in result.stdout
     changed = ffd(environment, "cancel", "w")
     assert (changed.returncode, changed.stderr.splitlines()[0]) == (5, "error: no daemon is running")
-    mended.touch()
+    fixed.touch()
     retried = ffd(environment, "retry", "w")
     assert retried.returncode == 0, retried.stderr
     assert "  b | the answer\n" in retried.stderr
 
 
-def test_a_retry_simulates_the_same_nodes(environment: dict[str, str], home: Path) -> None:
-    """Without them the workflow would wait for GPUs that this machine has not."""
-    document = f"name: w\ntasks: {{a: {{resources: {{gpus: 'H100:8'}}, run: 'test -e {home}/mended'}}}}"
-    failed = ffd(environment, "run", "-", "--pretend", "1x8:H100", input=document)
+def test_retry_hint_includes_the_simulated_nodes(environment: dict[str, str], home: Path) -> None:
+    """Without the simulated nodes, the retry would wait for GPUs that this machine does not have."""
+    source = f"name: w\ntasks: {{a: {{resources: {{gpus: 'H100:8'}}, run: 'test -e {home}/fixed'}}}}"
+    failed = ffd(environment, "run", "-", "--pretend", "1x8:H100", input=source)
     assert failed.stderr.splitlines()[-1].endswith("ffd retry w.1 --pretend 1x8:H100")
-    (home / "mended").touch()
+    (home / "fixed").touch()
     retried = ffd(environment, "retry", "w.1", "--pretend", "1x8:H100")
     assert retried.returncode == 0, retried.stderr
 
 
-def test_what_was_left_behind_is_named_and_not_started(environment: dict[str, str], home: Path) -> None:
-    """`first` waits for a node that only the first command simulated; reading must not start it."""
+def test_ls_reports_unfinished_workflows_without_starting_them(environment: dict[str, str], home: Path) -> None:
+    """Kill `ffd run` while its task is pending, then check that reading the state does not start the task."""
     first = "name: first\ntasks: {a: {resources: {gpus: 1}, run: echo started}}"
     running = subprocess.Popen(
         [*COMMAND, "run", "-", "--pretend", "1x0"], stdin=subprocess.PIPE, stderr=subprocess.PIPE, env=environment,
@@ -102,20 +102,20 @@ def test_what_was_left_behind_is_named_and_not_started(environment: dict[str, st
         running.kill()
     result = ffd(environment, "ls")
     assert result.returncode == 0
-    assert result.stderr == "not finished: first.1. To continue: ffd daemon run\n"
+    assert result.stderr == "unfinished workflows: first.1; to continue them, run: ffd daemon run\n"
     assert "waiting" in result.stdout
 
 
-def test_params_go_all_the_way(environment: dict[str, str], home: Path) -> None:
-    document = "params: {n: {type: int, required: true}}\ntasks: {a: {run: 'test \"${{ params.n + 1 }}\" = 42'}}\n"
-    assert ffd(environment, "run", "-", "-p", "n=41", input=document).returncode == 0
-    wrong = ffd(environment, "run", "-", "-p", "n=many", input=document)
-    assert (wrong.returncode, wrong.stdout) == (2, "")
+def test_params_reach_the_task(environment: dict[str, str], home: Path) -> None:
+    source = "params: {n: {type: int, required: true}}\ntasks: {a: {run: 'test \"${{ params.n + 1 }}\" = 42'}}\n"
+    assert ffd(environment, "run", "-", "-p", "n=41", input=source).returncode == 0
+    invalid = ffd(environment, "run", "-", "-p", "n=many", input=source)
+    assert (invalid.returncode, invalid.stdout) == (2, "")
 
 
-def test_json_progress_of_a_gang_on_pretended_nodes(environment: dict[str, str]) -> None:
-    document = "tasks: {g: {gang: 2, resources: {gpus: 'H100:8'}, run: 'exit $FFD_RANK'}}"
-    result = ffd(environment, "run", "-", "--pretend", "2x8:H100", "--progress", "json", input=document)
+def test_json_progress_for_a_gang_on_simulated_nodes(environment: dict[str, str]) -> None:
+    source = "tasks: {g: {gang: 2, resources: {gpus: 'H100:8'}, run: 'exit $FFD_RANK'}}"
+    result = ffd(environment, "run", "-", "--pretend", "2x8:H100", "--progress", "json", input=source)
     assert result.returncode == 1, result.stderr
     events = [json.loads(line) for line in result.stdout.splitlines()]
     assert events[0]["kind"] == "WorkflowAccepted"
@@ -123,29 +123,29 @@ def test_json_progress_of_a_gang_on_pretended_nodes(environment: dict[str, str])
     assert ": g rank 1 on node-0001: exit code 1" in result.stderr
 
 
-def test_what_ran_is_sound_afterwards(environment: dict[str, str], home: Path) -> None:
+def test_fsck_passes_after_a_run(environment: dict[str, str], home: Path) -> None:
     state = str(home / "s")
-    done = ffd(environment, "run", "-", "--state", state, input="tasks: {a: {run: 'true'}}")
-    assert done.returncode == 0
-    assert done.stderr.endswith(f"output:  FFD_STATE={state} ffd logs stdin.1\n"), "elsewhere it is another stdin.1"
+    result = ffd(environment, "run", "-", "--state", state, input="tasks: {a: {run: 'true'}}")
+    assert result.returncode == 0
+    assert result.stderr.endswith(f"output:  FFD_STATE={state} ffd logs stdin.1\n"), "the hint must set FFD_STATE"
     checked = ffd(environment, "fsck", "--state", state, "-o", "json")
     assert checked.returncode == 0, checked.stderr
     assert json.loads(checked.stdout) == {"state": state, "faults": []}
 
 
-def test_fsck_makes_nothing(environment: dict[str, str], home: Path) -> None:
+def test_fsck_creates_no_files(environment: dict[str, str], home: Path) -> None:
     assert ffd(environment, "fsck", "--state", str(home / "nowhere")).returncode == 6
     assert not (home / "nowhere").exists()
     (home / "backup").mkdir()
     (home / "backup" / "monday.db").touch()
     checked = ffd(environment, "fsck", "--state", str(home / "backup"))
-    assert checked.returncode == 6 and "must be called ffd.db" in checked.stderr
+    assert checked.returncode == 6 and "must also be named ffd.db" in checked.stderr
     assert [path.name for path in (home / "backup").iterdir()] == ["monday.db"]
 
 
-def test_a_copy_needs_two_stores_and_state(environment: dict[str, str], home: Path) -> None:
+def test_store_copy_requires_two_valid_stores_and_existing_state(environment: dict[str, str], home: Path) -> None:
     same = ffd(environment, "store", "copy", "sqlite", "sqlite")
-    assert same.returncode == 2 and "sqlite is both FROM and TO" in same.stderr
+    assert same.returncode == 2 and "FROM and TO must be different stores, but both are sqlite" in same.stderr
     assert ffd(environment, "store", "copy", "sqlite", "postgres", "--state", str(home / "nowhere")).returncode == 6
     assert not (home / "nowhere").exists()
     (home / "empty").mkdir()
@@ -153,29 +153,29 @@ def test_a_copy_needs_two_stores_and_state(environment: dict[str, str], home: Pa
     assert unknown.returncode == 2 and "did you mean postgres?" in unknown.stderr
 
 
-def test_nobody_there_is_5(environment: dict[str, str], home: Path) -> None:
+def test_unreachable_daemon_exits_with_5(environment: dict[str, str], home: Path) -> None:
     result = ffd(environment, "ls", "--address", f"unix:{home}/none.sock")
     assert (result.returncode, result.stdout) == (5, "")
     assert result.stderr.startswith("error: cannot reach a daemon")
 
 
-def test_a_wrong_address_is_2(environment: dict[str, str]) -> None:
+def test_invalid_address_exits_with_2(environment: dict[str, str]) -> None:
     assert ffd(environment, "ls", "--address", "ftp://x").returncode == 2
 
 
-def test_a_daemon_that_cannot_start_says_why(environment: dict[str, str], home: Path) -> None:
+def test_daemon_startup_failure_reports_the_reason(environment: dict[str, str], home: Path) -> None:
     (home / "file").write_text("")
     blocked = ffd(environment, "daemon", "run", "--state", str(home / "file" / "x"))
     assert blocked.returncode == 7
     assert "error: " in blocked.stderr and "Traceback" not in blocked.stderr
     (home / "bad.toml").write_text("[limits]\ninbox = 1\n")
-    wrong = ffd(environment, "daemon", "run", "--config", str(home / "bad.toml"))
-    assert wrong.returncode == 2
-    assert "limits.inbox: unknown setting; did you mean inbox_count?" in wrong.stderr
+    invalid = ffd(environment, "daemon", "run", "--config", str(home / "bad.toml"))
+    assert invalid.returncode == 2
+    assert "limits.inbox: unknown setting; did you mean inbox_count?" in invalid.stderr
     assert ffd(environment, "daemon", "run", "--config", str(home / "none.toml")).returncode == 2
 
 
-def test_a_reader_that_leaves_is_no_error(environment: dict[str, str]) -> None:
+def test_broken_pipe_is_not_an_error(environment: dict[str, str]) -> None:
     with subprocess.Popen(
         [*COMMAND, "schema"], stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment, text=True
     ) as process:
@@ -185,18 +185,18 @@ def test_a_reader_that_leaves_is_no_error(environment: dict[str, str]) -> None:
     assert process.returncode == 0
 
 
-def test_a_full_disk_behind_stdout_is_said(environment: dict[str, str]) -> None:
+def test_full_disk_on_stdout_is_reported(environment: dict[str, str]) -> None:
     with open("/dev/full", "w") as full:
-        done = subprocess.run(
+        result = subprocess.run(
             [*COMMAND, "schema"], stdout=full, stderr=subprocess.PIPE, env=environment, text=True, check=False
         )
-    assert done.returncode == 7
-    assert "No space left on device" in done.stderr and "Traceback" not in done.stderr
+    assert result.returncode == 7
+    assert "No space left on device" in result.stderr and "Traceback" not in result.stderr
 
 
-def test_an_earlier_result_counts_while_the_files_are_as_they_were(environment: dict[str, str], home: Path) -> None:
-    """Also in a retry, before which one has mended them."""
-    document = """
+def test_cached_result_is_valid_while_its_input_files_are_unchanged(environment: dict[str, str], home: Path) -> None:
+    """A retry must also detect files that changed after the workflow was submitted."""
+    source = """
 name: w
 tasks:
   gate: {run: test -e open}
@@ -205,28 +205,28 @@ tasks:
     job, gate = home / "work" / "job.sh", home / "work" / "open"
     job.write_text("echo one")
     gate.touch()
-    assert "work running" in ffd(environment, "run", "-", input=document).stderr
-    assert "work succeeded with the result of w.1/work" in ffd(environment, "run", "-", input=document).stderr
-    assert "work running" in ffd(environment, "run", "-", "--no-cache", input=document).stderr
+    assert "work running" in ffd(environment, "run", "-", input=source).stderr
+    assert "work succeeded with the cached result of w.1/work" in ffd(environment, "run", "-", input=source).stderr
+    assert "work running" in ffd(environment, "run", "-", "--no-cache", input=source).stderr
     gate.unlink()
-    assert ffd(environment, "run", "-", input=document).returncode == 1
+    assert ffd(environment, "run", "-", input=source).returncode == 1
     gate.touch()
     job.write_text("echo two")
     assert "work running" in ffd(environment, "retry", "w.4").stderr
-    assert "w.4/work" in ffd(environment, "run", "-", input=document).stderr
+    assert "w.4/work" in ffd(environment, "run", "-", input=source).stderr
     assert ffd(environment, "logs", "w.5/work").stderr == (
-        "-- it did not run: it has the result of w.4/work, which has a log --\n"
+        "-- no output: a cached result was used; see the logs of w.4/work --\n"
     )
     job.unlink()
-    refused = ffd(environment, "run", "-", input=document)
-    assert refused.returncode == 2
-    assert "`cache.files` names job.sh, which cannot be read in " in refused.stderr
+    rejected = ffd(environment, "run", "-", input=source)
+    assert rejected.returncode == 2
+    assert "cannot read the `cache.files` entry job.sh in " in rejected.stderr
 
 
-def test_artifacts_are_handed_on_and_an_earlier_result_has_to_have_them_still(
+def test_artifacts_are_passed_downstream_and_must_be_intact_for_a_cache_hit(
     environment: dict[str, str], home: Path
 ) -> None:
-    document = """
+    source = """
 name: w
 tasks:
   train:
@@ -240,56 +240,56 @@ tasks:
       echo " ${{ sum(tasks.train.artifacts.model.size) }} ${{ tasks.train.artifacts.log.uri[0] }}"
 """
     model = home / "work" / "model-22.bin"
-    first = ffd(environment, "run", "-", "--logs", input=document)
+    first = ffd(environment, "run", "-", "--logs", input=source)
     assert first.stdout == "eval#1 | 22 3 s3://runs/w/1\n", first.stderr
     page = json.loads(ffd(environment, "describe", "w.1/train[1]", "-o", "json").stdout)
     assert f'"uri": "{model}"' in json.dumps(page) and sha256(b"22").hexdigest() in json.dumps(page)
     assert f"{model} (2B)" in ffd(environment, "items", "w.1/train").stdout
 
-    def ran() -> int:
-        told = ffd(environment, "run", "-", "--progress", "json", input=document)
-        assert told.returncode == 0, told.stderr
+    def rerun_count() -> int:
+        result = ffd(environment, "run", "-", "--progress", "json", input=source)
+        assert result.returncode == 0, result.stderr
         items = json.loads(ffd(environment, "items", "w/train", "-o", "json").stdout)
         return sum(not item["reused_from"] for item in items)
 
-    assert ran() == 0
+    assert rerun_count() == 0
     model.write_text("23")
-    assert (ran(), ran()) == (1, 0)
+    assert (rerun_count(), rerun_count()) == (1, 0)
     model.unlink()
-    assert (ran(), ran()) == (1, 0)
+    assert (rerun_count(), rerun_count()) == (1, 0)
 
 
-def test_a_retry_looks_again_whether_artifacts_are_there(environment: dict[str, str], home: Path) -> None:
-    document = """
+def test_retry_rechecks_that_cached_artifacts_exist(environment: dict[str, str], home: Path) -> None:
+    source = """
 name: w
 tasks:
   gate: {run: test -e open}
   work: {run: "echo x > $FFD_ARTIFACT_m", needs: [gate], cache: {key: [v1]}, artifacts: {m: {path: made}}}
 """
-    made, gate = home / "work" / "made", home / "work" / "open"
+    artifact, gate = home / "work" / "made", home / "work" / "open"
     gate.touch()
-    assert "work running" in ffd(environment, "run", "-", input=document).stderr
-    for is_gone, said in ((False, "work succeeded with the result of w.1/work"), (True, "work running")):
+    assert "work running" in ffd(environment, "run", "-", input=source).stderr
+    for is_deleted, expected in ((False, "work succeeded with the cached result of w.1/work"), (True, "work running")):
         gate.unlink()
-        assert ffd(environment, "run", "-", input=document).returncode == 1
+        assert ffd(environment, "run", "-", input=source).returncode == 1
         gate.touch()
-        if is_gone:
-            made.unlink()
-        assert said in ffd(environment, "retry", "w").stderr
+        if is_deleted:
+            artifact.unlink()
+        assert expected in ffd(environment, "retry", "w").stderr
 
 
-def test_params_that_a_program_asks_for_count(environment: dict[str, str], home: Path) -> None:
-    """No document tells what it does with them."""
+def test_params_read_through_the_sdk_affect_cache_hits(environment: dict[str, str], home: Path) -> None:
+    """The workflow file does not show which parameters a program reads at run time."""
     (home / "work" / "ask.py").write_text("import ffd\nprint('lr', ffd.params()['lr'])\n")
     task = f"{{command: ['{sys.executable}', ask.py], env: {{PYTHONPATH: '{ROOT}'}}, cache: {{files: [ask.py]}}}}"
-    document = f"name: w\nparams: {{lr: 1}}\ntasks: {{t: {task}}}"
+    source = f"name: w\nparams: {{lr: 1}}\ntasks: {{t: {task}}}"
     for lr, printed in (("1", "lr 1\n"), ("1", ""), ("2", "lr 2\n"), ("1", "")):
-        result = ffd(environment, "run", "-", "-p", f"lr={lr}", input=document)
+        result = ffd(environment, "run", "-", "-p", f"lr={lr}", input=source)
         assert (result.returncode, result.stdout) == (0, printed), result.stderr
 
 
-def test_a_workflow_that_uses_others(environment: dict[str, str], home: Path) -> None:
-    """From their files to their logs; a failure in one is mended there."""
+def test_subworkflows_end_to_end(environment: dict[str, str], home: Path) -> None:
+    """Run and retry sub-workflows, read their logs, and check that validation errors name the sub-workflow file."""
     work = home / "work"
     (work / "parts").mkdir()
     (work / "parts" / "train.yaml").write_text("""
@@ -319,17 +319,17 @@ tasks:
     assert ffd(environment, "retry", "main.1").returncode == 0
     assert ffd(environment, "logs", "main.1/train_1__load").stdout == "loads /data\n"
     assert ffd(environment, "logs", "main.1/report").stdout == "best 0.1\n"
-    assert "main.1/train succeeded: so did its workflow" in ffd(environment, "why", "main.1/train").stdout
+    assert "main.1/train succeeded: its sub-workflow has finished" in ffd(environment, "why", "main.1/train").stdout
     (work / "parts" / "train.yaml").write_text("tasks:\n  fit: {rum: x}\n")
-    for verb in ("lint", "run"):
-        refused = ffd(environment, verb, "main.yaml")
-        assert refused.returncode == 3
+    for command in ("lint", "run"):
+        rejected = ffd(environment, command, "main.yaml")
+        assert rejected.returncode == 3
         assert "parts/train.yaml:2:9: tasks.fit.rum: unknown field `rum`\n  2 |   fit: {rum: x}" in (
-            refused.stdout + refused.stderr
+            rejected.stdout + rejected.stderr
         )
 
 
-def test_what_a_document_uses_is_read_within_bounds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_subworkflow_file_discovery_and_size_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "a.yaml").write_text('tasks: {x: {use: \'b c.yaml\'}, y: {"use": "a.yaml"}}')
     (tmp_path / "b c.yaml").write_text("tasks:\n  x:\n    use: ./gone.yaml\n")
@@ -339,5 +339,5 @@ def test_what_a_document_uses_is_read_within_bounds(tmp_path: Path, monkeypatch:
     for line in (b"use: ./b c.yaml # comment", b"use: b c.yaml\r", b"{use: b c.yaml, with: {x: 1}}"):
         assert list(used_files(line + b"\n", "main.yaml")) == ["b c.yaml"]
     (tmp_path / "a.yaml").write_bytes(b"#" * (FILES_BYTES + 1))
-    with pytest.raises(Refusal, match="at most 200 files and 2 MiB can be sent along"):
+    with pytest.raises(Refusal, match="exceed the limit of 200 files or 2 MiB in total"):
         used_files(text, "main.yaml")

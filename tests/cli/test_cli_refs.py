@@ -1,4 +1,4 @@
-"""What people type to name a workflow, task, item, attempt or replica."""
+"""Tests for parsing references to workflows, tasks, items, attempts and replicas."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from ffd.cli.refs import Target, format_ref, parse
         ("llm.42/", Target("llm.42")),
     ],
 )
-def test_forms(text: str, target: Target) -> None:
+def test_valid_references_are_parsed(text: str, target: Target) -> None:
     assert parse(text) == target
 
 
@@ -33,7 +33,7 @@ def test_forms(text: str, target: Target) -> None:
     "text",
     ["", "/", "/a", "a b", "a/B", "a/b[", "a/b[x]", "a/b[-1]", "a/b#", "a/b.", "a/b/c", "a/b[1][2]", "a/b[9999999999]"],
 )
-def test_what_names_nothing_is_refused(text: str) -> None:
+def test_invalid_references_are_rejected(text: str) -> None:
     with pytest.raises(click.BadParameter, match="not a valid reference"):
         parse(text)
 
@@ -45,5 +45,5 @@ def test_what_names_nothing_is_refused(text: str) -> None:
     st.integers(0, 10**9 - 1),
     st.integers(-1, 10**9 - 1),
 )
-def test_what_is_shown_is_read_back(workflow: str, task: str, item: int, attempt: int, rank: int) -> None:
+def test_formatted_references_round_trip(workflow: str, task: str, item: int, attempt: int, rank: int) -> None:
     assert parse(format_ref(workflow, task, item, attempt, rank)) == Target(workflow, task, item, attempt, rank)

@@ -1,4 +1,4 @@
-"""Settings: the file with all of them equals the code, and a wrong one is refused by name, all at once."""
+"""Tests that config/ffd.toml matches the defaults in the code and that invalid settings are reported by name."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from ffd.errors import Refusal
 
 ROOT = Path(__file__).parents[2]
 FILE = ROOT / "config" / "ffd.toml"
-UNITS = ("_ms", "_bytes", "_percent", "_count", "_chars", "_id")  # an ID is no amount
+UNITS = ("_ms", "_bytes", "_percent", "_count", "_chars", "_id")  # IDs have no unit
 
 
 def fields() -> list[tuple[str, str, object]]:
-    """(group, name, default) of every setting, those of the plugins that ship with ffd too."""
+    """Return (group, name, default) for every setting, including the settings of built-in plugins."""
     tables = settings.all_tables(settings.Settings())
     return [(group, name, getattr(table, name)) for group, table in tables.items() for name in table.__struct_fields__]
 
 
-def test_the_file_is_all_settings_with_their_defaults() -> None:
+def test_example_config_lists_every_setting_with_its_default() -> None:
     text = FILE.read_text()
     assert settings.all_tables(settings.load(text, str(FILE))) == settings.all_tables(settings.Settings())
     shown = {f"{group}.{name}" for group, values in tomllib.loads(text).items() for name in values}
@@ -45,8 +45,8 @@ def test_numbers_carry_their_unit_in_the_name() -> None:
     assert [name for name in numbers if not name.endswith(UNITS)] == []
 
 
-def test_each_setting_is_read_by_somebody() -> None:
-    """A setting that nobody reads does nothing. Plugins read by the name of a parameter, others by attribute."""
+def test_every_setting_is_used() -> None:
+    """Search for bare names, because plugins receive settings as parameters and other code reads attributes."""
     text = ""
     for path in (ROOT / "ffd").rglob("*.py"):
         if not path.name.endswith("settings.py") and "proto" not in path.parts:
@@ -55,28 +55,28 @@ def test_each_setting_is_read_by_somebody() -> None:
     assert [name for _, name, _ in fields() if not re.search(rf"\b{name}\b", text)] == []
 
 
-def test_the_limits_are_those_of_the_core_and_of_the_api() -> None:
+def test_limits_combine_core_and_api_limits() -> None:
     limits = settings.Limits()
     assert isinstance(limits, CoreLimits)
     assert isinstance(limits, ApiLimits)
 
 
-def test_a_byte_order_mark_is_no_setting() -> None:
+def test_byte_order_mark_is_ignored() -> None:
     assert settings.load("\ufeff[daemon]\nruntime = 'virtual'\n", "x.toml").daemon.runtime == "virtual"
 
 
-def test_texts_with_units() -> None:
+def test_durations_and_sizes_accept_units() -> None:
     loaded = settings.load('[daemon]\nlease_ttl_ms = "1m30s"\n[limits]\nlog_bytes = "64MiB"\n', "x.toml")
     assert (loaded.daemon.lease_ttl_ms, loaded.limits.log_bytes) == (90_000, 64 << 20)
     assert loaded.limits.inbox_count == settings.Limits().inbox_count
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("[deamon]", "[deamon]: unknown table; did you mean daemon?"),
         ("[limits]\nlog_byte = 1", "limits.log_byte: unknown setting; did you mean log_bytes?"),
-        ("[local]\nzzz = 1", "local.zzz: unknown setting; known: slot_count"),
+        ("[local]\nzzz = 1", "local.zzz: unknown setting; expected one of: slot_count"),
         ("[virtal]", "[virtal]: unknown table; did you mean virtual?"),
         ("[virtual]\nspair = 1", "virtual.spair: unknown setting; did you mean spare?"),
         ("[virtual]\nspare_life_ms = -1", "virtual.spare_life_ms: expected 0 or more, got -1"),
@@ -97,23 +97,23 @@ def test_texts_with_units() -> None:
             '[telemetry]\nlog_level = "loud"',
             'telemetry.log_level: expected one of debug, info, warning, error, got "loud"',
         ),
-        ("[daemon]\naccept_loss = true", "daemon.accept_loss: only for the command line"),
-        ("[daemon", "not TOML"),
+        ("[daemon]\naccept_loss = true", "daemon.accept_loss: cannot be set in a file; pass --accept-loss"),
+        ("[daemon", "invalid TOML"),
     ],
 )
-def test_a_wrong_setting_is_refused_by_name(text: str, said: str) -> None:
+def test_invalid_setting_is_named_in_the_error(text: str, expected: str) -> None:
     with pytest.raises(Refusal) as caught:
         settings.load(text, "x.toml")
-    assert caught.value.message.startswith(f"x.toml: {said}")
+    assert caught.value.message.startswith(f"x.toml: {expected}")
 
 
-def test_all_faults_at_once() -> None:
+def test_all_errors_are_reported_together() -> None:
     with pytest.raises(Refusal) as caught:
         settings.load("[limits]\na = 1\ninbox_count = 0\n[daemon]\nruntime = 3\n", "x.toml")
     assert len(caught.value.message.splitlines()) == 3
 
 
-class Elsewhere(msgspec.Struct, frozen=True):
+class ThirdPartySettings(msgspec.Struct, frozen=True):
     """Settings of a plugin from another package."""
 
     endpoint: str = "nowhere"
@@ -123,28 +123,28 @@ class Elsewhere(msgspec.Struct, frozen=True):
 
 
 @pytest.fixture
-def elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
+def third_party_plugin(monkeypatch: pytest.MonkeyPatch) -> None:
     places = extensions.places
     monkeypatch.setattr(
         extensions, "places", lambda group: places(group) | ({"far": "far:S"} if group == "ffd.settings" else {})
     )
     load = extensions.load
-    monkeypatch.setattr(extensions, "load", lambda place: Elsewhere if place == "far:S" else load(place))
+    monkeypatch.setattr(extensions, "load", lambda place: ThirdPartySettings if place == "far:S" else load(place))
 
 
-def test_a_plugin_from_elsewhere_has_a_table_like_all_others(elsewhere: None) -> None:
+def test_third_party_plugin_settings_are_loaded_and_validated(third_party_plugin: None) -> None:
     loaded = settings.load('[far]\ntimeout_ms = "2s"\nmode = "fast"\n', "x.toml")
-    assert loaded.of_plugin("far") == Elsewhere(timeout_ms=2_000, mode="fast")
-    assert settings.Settings().of_plugin("far") == Elsewhere()
+    assert loaded.of_plugin("far") == ThirdPartySettings(timeout_ms=2_000, mode="fast")
+    assert settings.Settings().of_plugin("far") == ThirdPartySettings()
     with pytest.raises(Refusal) as caught:
         settings.load('[far]\ntimeout = 1\nretries_count = 10\nmode = "slow"\n', "x.toml")
-    said = caught.value.message.splitlines()
-    assert said[0] == "x.toml: far.timeout: unknown setting; did you mean timeout_ms?"
-    assert "far.retries_count: Expected `int` <= 9" in said[1]
-    assert "far.mode: Invalid enum value 'slow'" in said[2]
+    errors = caught.value.message.splitlines()
+    assert errors[0] == "x.toml: far.timeout: unknown setting; did you mean timeout_ms?"
+    assert "far.retries_count: Expected `int` <= 9" in errors[1]
+    assert "far.mode: Invalid enum value 'slow'" in errors[2]
 
 
-def test_config_daemon_shows_every_setting_and_what_the_file_says(elsewhere: None, tmp_path: Path) -> None:
+def test_config_daemon_shows_every_setting_with_its_origin(third_party_plugin: None, tmp_path: Path) -> None:
     file = tmp_path / "ffd.toml"
     file.write_text('[far]\nendpoint = "here"\n[limits]\ninbox_count = 7\n')
     shown = CliRunner().invoke(main, ["config", "daemon", "--config", str(file), "-o", "json"])

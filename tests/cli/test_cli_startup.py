@@ -1,4 +1,7 @@
-"""Start-up stays cheap: what a verb does not need is not imported. Names, not times: those depend on the machine."""
+"""Tests that commands import only the modules that they need, which keeps startup fast.
+
+The tests check module names because timings depend on the machine.
+"""
 
 from __future__ import annotations
 
@@ -25,15 +28,15 @@ finally:
 
 
 def imported(*arguments: str, **environment: str) -> set[str]:
-    """Which of the heavy modules one call of ffd imports."""
-    done = subprocess.run(
+    """Return the slow-to-import modules that one CLI invocation loads."""
+    result = subprocess.run(
         [sys.executable, "-c", SCRIPT, *arguments],
         capture_output=True,
         text=True,
         check=False,
         env={"PATH": "/usr/bin:/bin", "PYTHONPATH": str(ROOT), **environment},
     )
-    return HEAVY & {name.partition(".")[0] for name in done.stderr.rpartition("MODULES")[2].split()}
+    return HEAVY & {name.partition(".")[0] for name in result.stderr.rpartition("MODULES")[2].split()}
 
 
 @pytest.mark.parametrize("arguments", [("--help",), ("--version",), ("version",), ("nonsense",), ("ls", "--help")])
@@ -43,5 +46,5 @@ def test_help_and_version_import_nothing_heavy(arguments: tuple[str, ...]) -> No
         assert imported(*arguments) == set()
 
 
-def test_ls_imports_the_client_and_no_more(tmp_path: Path) -> None:
+def test_ls_imports_only_the_client_dependencies(tmp_path: Path) -> None:
     assert imported("ls", "--address", f"unix:{tmp_path}/none.sock") == CLIENT

@@ -1,4 +1,4 @@
-"""What the verbs about tenants ask of the daemon."""
+"""Tests for the requests that the tenant, quota and share commands send."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ffd.cli.tenants import read_changes
 
 
 @pytest.mark.parametrize(
-    ("words", "asked"),
+    ("words", "expected"),
     [
         ("gpus=64", {"gpus": {"nominal": 64, "borrow_max": 0, "lend_max": None}}),
         ("gpus=64 gpus.borrow=16", {"gpus": {"nominal": 64, "borrow_max": 16, "lend_max": None}}),
@@ -24,17 +24,17 @@ from ffd.cli.tenants import read_changes
         ("gpus=1.5 pods=none", {"gpus": {"nominal": "1.5", "borrow_max": 0, "lend_max": None}, "pods": None}),
     ],
 )
-def test_changes_of_quotas(words: str, asked: dict[str, Any]) -> None:
-    assert read_changes(tuple(words.split())) == asked
+def test_quota_changes_are_parsed(words: str, expected: dict[str, Any]) -> None:
+    assert read_changes(tuple(words.split())) == expected
 
 
 @pytest.mark.parametrize("word", ["gpus", "gpus=", "=3", ".nominal=3", ""])
-def test_what_is_no_change_is_a_wrong_call(word: str) -> None:
+def test_malformed_quota_change_is_a_usage_error(word: str) -> None:
     with pytest.raises(click.BadParameter, match="expected RESOURCE=AMOUNT"):
         read_changes((word,))
 
 
-def test_each_verb_asks_once_and_gives_the_key(ffd: Ffd, network: Network) -> None:
+def test_each_command_sends_one_request_with_its_idempotency_key(ffd: Ffd, network: Network) -> None:
     for line in (
         "tenant set a --disable --idempotency-key k",
         "tenant set a --enable --weight 2",
@@ -44,13 +44,13 @@ def test_each_verb_asks_once_and_gives_the_key(ffd: Ffd, network: Network) -> No
         "tenant rm a/b",
     ):
         assert ffd(*line.split()).exit_code == 0
-    nothing = {"weight": None, "enabled": None}
-    assert network.asked("set_tenant") == [
-        {"tenant": "a", **nothing, "enabled": False, "key": "k"},
+    unset = {"weight": None, "enabled": None}
+    assert network.calls_to("set_tenant") == [
+        {"tenant": "a", **unset, "enabled": False, "key": "k"},
         {"tenant": "a", "weight": 2.0, "enabled": True, "key": ""},
         {"tenant": "a/b", "parent": "c", "key": ""},
         {"tenant": "a", "weight": 0.5, "key": ""},
     ]
-    assert network.asked("remove_tenant") == [{"tenant": "a/b", "key": ""}]
-    (asked,) = network.asked("set_quota")
-    assert (asked["tenant"], list(asked["changes"])) == ("/", ["pods"])
+    assert network.calls_to("remove_tenant") == [{"tenant": "a/b", "key": ""}]
+    (call,) = network.calls_to("set_quota")
+    assert (call["tenant"], list(call["changes"])) == ("/", ["pods"])

@@ -1,4 +1,4 @@
-"""No byte from data steers a terminal, whatever it is and wherever it comes through."""
+"""Tests for terminal output, in particular that control characters in untrusted data are always escaped."""
 
 from __future__ import annotations
 
@@ -19,13 +19,15 @@ from ffd.core.model import Cause
 from ffd.core.pages import Explain, TaskPage, WorkflowPage
 from ffd.view import terminal
 
-STEERING = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+CONTROL_CHARACTERS = re.compile(
+    "[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
+)
 ANY_TEXT = st.text(st.one_of(st.characters(), st.sampled_from("\x1b\x9b\x07\r\n\t\x00\x7f\u202e\ud800")))
-EVIL = "a\x1b[2J\x9b31m\x07\r\u202eb\x00"
+UNSAFE_TEXT = "a\x1b[2J\x9b31m\x07\r\u202eb\x00"
 
 
-class Screen(io.TextIOWrapper):
-    """A stdout that is a terminal."""
+class FakeTerminal(io.TextIOWrapper):
+    """An in-memory stdout that reports itself as a terminal."""
 
     def __init__(self) -> None:
         super().__init__(io.BytesIO(), encoding="utf-8", write_through=True)
@@ -40,9 +42,9 @@ class Screen(io.TextIOWrapper):
 
 
 @given(ANY_TEXT)
-def test_no_control_byte_leaves_sanitise(text: str) -> None:
+def test_sanitized_text_has_no_control_characters(text: str) -> None:
     safe = terminal.sanitise(text)
-    assert STEERING.search(safe) is None
+    assert CONTROL_CHARACTERS.search(safe) is None
     assert terminal.sanitise(safe) == safe
     safe.encode()
 
@@ -50,28 +52,28 @@ def test_no_control_byte_leaves_sanitise(text: str) -> None:
 @given(ANY_TEXT)
 def test_a_cell_is_one_safe_line(text: str) -> None:
     safe = terminal.cell(text)
-    assert STEERING.search(safe) is None
+    assert CONTROL_CHARACTERS.search(safe) is None
     assert "\n" not in safe and "\t" not in safe
 
 
 @given(st.text(st.characters(exclude_categories=["Cc", "Cf", "Cs", "Zl", "Zp"])))
-def test_plain_text_stays_as_it_is(text: str) -> None:
+def test_plain_text_is_unchanged(text: str) -> None:
     assert terminal.sanitise(text) == terminal.cell(text) == text
 
 
 @given(st.text(st.characters(exclude_categories=["Cs"])))
-def test_json_and_yaml_are_safe_and_the_same_value(text: str) -> None:
+def test_json_and_yaml_are_escaped_and_round_trip(text: str) -> None:
     encoded = output.encode({"a": text})
-    assert STEERING.search(encoded) is None
+    assert CONTROL_CHARACTERS.search(encoded) is None
     assert json.loads(encoded) == {"a": text}
     dumped = output.to_yaml({"a": text})
-    assert STEERING.search(dumped) is None
+    assert CONTROL_CHARACTERS.search(dumped) is None
     assert yaml.safe_load(dumped) == {"a": text}
 
 
 @given(st.binary(), st.binary())
-def test_logs_on_a_screen_are_safe(first: bytes, second: bytes) -> None:
-    screen = Screen()
+def test_logs_on_a_terminal_are_escaped(first: bytes, second: bytes) -> None:
+    screen = FakeTerminal()
     before, sys.stdout = sys.stdout, screen
     try:
         printer = logs.Printer({}, is_one=False)
@@ -79,15 +81,15 @@ def test_logs_on_a_screen_are_safe(first: bytes, second: bytes) -> None:
         printer.end()
     finally:
         sys.stdout = before
-    assert STEERING.search(re.sub("\x1b\\[[0-9]*m", "", screen.shown())) is None  # our own colours apart
+    assert CONTROL_CHARACTERS.search(re.sub("\x1b\\[[0-9]*m", "", screen.shown())) is None  # ignore ffd's own colors
 
 
 @pytest.mark.parametrize(("bar_seconds", "shown"), [(0.0, ["1%", "3%", "done", "ok"]), (3600.0, ["1%", "done", "ok"])])
-def test_a_progress_bar_is_shown_while_it_goes_on(
+def test_progress_bar_updates_are_throttled_on_a_terminal(
     monkeypatch: pytest.MonkeyPatch, bar_seconds: float, shown: list[str]
 ) -> None:
-    """It ends its line only when all is over: until then its last state, not each, and not too often."""
-    screen = Screen()
+    """A progress bar writes no newline until it finishes, so its latest state is printed at intervals."""
+    screen = FakeTerminal()
     monkeypatch.setattr(sys, "stdout", screen)
     monkeypatch.setattr(logs, "BAR_SECONDS", bar_seconds)
     printer = logs.Printer({}, is_one=True)
@@ -96,13 +98,13 @@ def test_a_progress_bar_is_shown_while_it_goes_on(
     assert screen.shown().splitlines() == shown
 
 
-def test_a_progress_bar_goes_on_in_a_pipe(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+def test_progress_bar_updates_are_flushed_to_a_pipe(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     logs.Printer({}, is_one=True).take([lines("a", b"\r0%\r1%\r2")])
     assert capfdbinary.readouterr().out == b"\r0%\r1%\r"
 
 
 @given(st.lists(st.binary(max_size=20)))
-def test_logs_in_a_pipe_are_the_bytes_that_were_written(pieces: list[bytes]) -> None:
+def test_logs_are_written_verbatim_to_a_pipe(pieces: list[bytes]) -> None:
     pipe = io.TextIOWrapper(io.BytesIO(), write_through=True)
     before, sys.stdout = sys.stdout, pipe
     try:
@@ -117,7 +119,7 @@ def test_logs_in_a_pipe_are_the_bytes_that_were_written(pieces: list[bytes]) -> 
 
 
 @pytest.mark.parametrize(
-    "verb",
+    "command",
     [
         "ls",
         "ls -o wide",
@@ -129,17 +131,30 @@ def test_logs_in_a_pipe_are_the_bytes_that_were_written(pieces: list[bytes]) -> 
         "why w.1",
     ],
 )
-def test_no_verb_lets_evil_data_through(ffd: Ffd, network: Network, verb: str) -> None:
-    cause = Cause(kind="error", message=EVIL, tail=EVIL, task="t", node=EVIL)
+def test_commands_escape_control_characters_in_data(ffd: Ffd, network: Network, command: str) -> None:
+    cause = Cause(kind="error", message=UNSAFE_TEXT, tail=UNSAFE_TEXT, task="t", node=UNSAFE_TEXT)
     page = WorkflowPage(
-        id=1, handle="w.1", name=EVIL, project=EVIL, state="failed", by=EVIL, description=EVIL, cause=cause
+        id=1,
+        handle="w.1",
+        name=UNSAFE_TEXT,
+        project=UNSAFE_TEXT,
+        state="failed",
+        by=UNSAFE_TEXT,
+        description=UNSAFE_TEXT,
+        cause=cause,
     )
-    network.workflows = [msgspec.structs.replace(page, labels={EVIL: EVIL}, params={EVIL: EVIL})]
-    network.task_pages["w.1"] = [TaskPage(workflow="w.1", name="t", state="failed", reason=EVIL, nodes=(EVIL,))]
-    network.explains["w.1", "", -1] = Explain(subject=EVIL, state=EVIL, headline=EVIL, hints=(EVIL,), tail=EVIL)
-    result = ffd(*verb.split())
-    assert STEERING.search(result.stdout + result.stderr) is None
-    assert "[2J" in result.stdout  # it is shown, not left out
+    network.workflows = [
+        msgspec.structs.replace(page, labels={UNSAFE_TEXT: UNSAFE_TEXT}, params={UNSAFE_TEXT: UNSAFE_TEXT})
+    ]
+    network.task_pages["w.1"] = [
+        TaskPage(workflow="w.1", name="t", state="failed", reason=UNSAFE_TEXT, nodes=(UNSAFE_TEXT,))
+    ]
+    network.explains["w.1", "", -1] = Explain(
+        subject=UNSAFE_TEXT, state=UNSAFE_TEXT, headline=UNSAFE_TEXT, hints=(UNSAFE_TEXT,), tail=UNSAFE_TEXT
+    )
+    result = ffd(*command.split())
+    assert CONTROL_CHARACTERS.search(result.stdout + result.stderr) is None
+    assert "[2J" in result.stdout  # the sequence is escaped, not dropped
 
 
 @pytest.mark.parametrize(
@@ -165,24 +180,24 @@ def test_fit_counts_columns_not_characters() -> None:
     assert terminal.fit("abcd", 3) == "ab…"
 
 
-def test_colour_is_for_screens_without_no_color(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_color_requires_a_capable_terminal_and_respects_no_color(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("NO_COLOR", raising=False)
     monkeypatch.setenv("TERM", "xterm")
-    assert terminal.use_color(Screen())
+    assert terminal.use_color(FakeTerminal())
     assert not terminal.use_color(io.StringIO())
     monkeypatch.setenv("NO_COLOR", "1")
-    assert not terminal.use_color(Screen())
+    assert not terminal.use_color(FakeTerminal())
     monkeypatch.delenv("NO_COLOR")
     monkeypatch.setenv("TERM", "dumb")
-    assert not terminal.use_color(Screen())
+    assert not terminal.use_color(FakeTerminal())
     assert terminal.paint("failed", "failed", False) == "failed"
 
 
-def test_a_wide_table_is_not_cut(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A checksum of which the end is missing is none."""
+def test_wide_table_is_not_truncated(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A truncated checksum would be useless."""
     columns = [output.Column("NAME", str), output.Column("SHA256", lambda row: "0" * 200, wide=True)]
-    for form, is_there in (("table", False), ("wide", True)):
-        screen = Screen()
+    for form, is_complete in (("table", False), ("wide", True)):
+        screen = FakeTerminal()
         monkeypatch.setattr(sys, "stdout", screen)
         output.emit_list(["x" * 100], columns, form, str)
-        assert ("0" * 200 in screen.shown(), "x" * 100 in screen.shown()) == (is_there, is_there)
+        assert ("0" * 200 in screen.shown(), "x" * 100 in screen.shown()) == (is_complete, is_complete)

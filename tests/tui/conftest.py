@@ -1,4 +1,4 @@
-"""Fixtures: a client that pretends, and a dashboard over it with a clock that stands."""
+"""Fixtures that run the dashboard against a fake client with a frozen clock."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from contextlib import asynccontextmanager
 from typing import Any, cast
 
 import pytest
-from fake_client import NOW_MS, PretendClient
-from tui_driver import Hands, Open
+from fake_client import NOW_MS, FakeClient
+from tui_driver import Driver, Open
 
 from ffd.client.client import Client
 from ffd.tui.app import Dashboard
 
 
 @pytest.fixture
-def client() -> PretendClient:
-    return PretendClient()
+def client() -> FakeClient:
+    return FakeClient()
 
 
 @pytest.fixture(autouse=True)
@@ -31,16 +31,16 @@ def utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 @pytest.fixture
-def dashboard(client: PretendClient) -> Open:
-    """`async with dashboard((180, 48)) as hands`: a dashboard at 13:33:20, with the list of workflows."""
+def dashboard(client: FakeClient) -> Open:
+    """Return a function that opens the dashboard on the workflow list: `async with dashboard((180, 48)) as driver`."""
 
     @asynccontextmanager
-    async def opened(size: tuple[int, int] = (120, 24), **more: Any) -> AsyncIterator[Hands]:
-        more = {"start": "workflows", **more}
-        app = Dashboard(cast(Client, client), name="prod-a", now_ms=lambda: NOW_MS, **more)
+    async def opened(size: tuple[int, int] = (120, 24), **kwargs: Any) -> AsyncIterator[Driver]:
+        kwargs = {"start": "workflows", **kwargs}
+        app = Dashboard(cast(Client, client), name="prod-a", now_ms=lambda: NOW_MS, **kwargs)
         async with app.run_test(size=size) as pilot:
-            hands = Hands(app, pilot)
-            await hands.rest()
-            yield hands
+            driver = Driver(app, pilot)
+            await driver.wait_idle()
+            yield driver
 
     return opened

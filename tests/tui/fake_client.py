@@ -1,6 +1,6 @@
-"""What the dashboard talks to in tests: an object with the client's methods, over pages that a test puts there.
+"""A fake client for dashboard tests, which returns the pages that a test has set up.
 
-`change()` makes all live pages come again; `leave()` and `come_back()` are an outage.
+`change()` re-sends all live pages. `start_outage()` and `end_outage()` simulate an unavailable daemon.
 """
 
 from __future__ import annotations
@@ -41,49 +41,60 @@ from ffd.core.pages import (
 from ffd.errors import Refusal, Unavailable
 from ffd.protocol.shapes import Caller, EventBatch, LogBatch, LogLines
 
-NOW_MS = 1_790_000_000_000  # 13:33:20 UTC
+NOW_MS = 1_790_000_000_000  # 14:13:20 UTC
 SECOND, MINUTE, HOUR = 1_000, 60_000, 3_600_000
-VERBS = ("cancel", "suspend", "resume", "retry", "set_priority", "approve", "cordon", "uncordon", "drain", "set_quota")
+ACTIONS = (
+    "cancel",
+    "suspend",
+    "resume",
+    "retry",
+    "set_priority",
+    "approve",
+    "cordon",
+    "uncordon",
+    "drain",
+    "set_quota",
+)
 FAILED = Cause(
     kind="error", task="train", item=0, attempt=2, rank=5, node="n-0101", exit_code=1, message="", tail="loss is nan"
 )
 
 
-class PretendClient:
-    """Satisfies `ffd.client.client.Client` as far as the dashboard uses it. `calls`: what was changed."""
+class FakeClient:
+    """A fake of the `ffd.client.client.Client` methods that the dashboard uses. Changes are recorded in `calls`."""
 
     def __init__(self) -> None:
         self.pages: dict[type, list[Any]] = {
             WorkflowPage: workflows(), TaskPage: tasks(), ItemPage: items(), NodePage: nodes(), QueuePage: queue(),
             GpuPage: gpus(), SharePage: shares(),
         }  # fmt: skip
-        self.caller = Caller("ada", ("read", "write", "operate", "admin"), ("*",), VERBS)
+        self.caller = Caller("ada", ("read", "write", "operate", "admin"), ("*",), ACTIONS)
         self.explain = waiting()
         self.logs: list[LogLines] = log_lines()
         self.calls: list[tuple[Any, ...]] = []
-        self.watched: list[type] = []  # what live pages are sent of
-        self.is_away = False
+        self.watched: list[type] = []  # page types with an active live subscription
+        self.is_unavailable = False
         self._changed = anyio.Event()
 
     def change(self) -> None:
         self._changed.set()
         self._changed = anyio.Event()
 
-    def leave(self) -> None:
-        self.is_away = True
+    def start_outage(self) -> None:
+        self.is_unavailable = True
         self.change()
 
-    def come_back(self) -> None:
-        self.is_away = False
+    def end_outage(self) -> None:
+        self.is_unavailable = False
 
     def _check(self) -> None:
-        if self.is_away:
+        if self.is_unavailable:
             raise Unavailable("lost the daemon at unix:/run/ffd.sock", hint="start one with `ffd daemon run`")
 
     def look_for(self, away_ms: int) -> None:
         pass
 
-    def in_project(self, project: str) -> PretendClient:
+    def in_project(self, project: str) -> FakeClient:
         self.calls.append(("in_project", project))
         return self
 
@@ -137,7 +148,7 @@ class PretendClient:
         for page in self.pages[WorkflowPage]:
             if ref in (str(page.id), page.handle):
                 return page
-        raise Refusal(f"no workflow {ref!r}", code="not_found", hint="ffd ls shows what there is")
+        raise Refusal(f"no workflow {ref!r}", code="not_found", hint="list workflows with `ffd ls`")
 
     async def all_tasks(self, ref: str) -> AsyncIterator[TaskPage]:
         for page in self.pages[TaskPage]:
@@ -159,21 +170,21 @@ class PretendClient:
         return self.explain
 
     async def follow_log(self, ref: str, task: str = "", *, cursor: str = "", **query: Any) -> AsyncIterator[LogBatch]:
-        given = int(cursor or 0)
+        sent_count = int(cursor or 0)
         while True:
             self._check()
             changed = self._changed
-            for index, lines in enumerate(self.logs[given:], start=given + 1):
-                given = index
+            for index, lines in enumerate(self.logs[sent_count:], start=sent_count + 1):
+                sent_count = index
                 if not query["ranks"] or lines.rank in query["ranks"]:
                     yield LogBatch((lines,), str(index))
             await changed.wait()
 
     async def events(self, ref: str = "", *, token: str = "", **query: Any) -> AsyncIterator[EventBatch]:
-        told = ("accepted as llm-pretrain.7 by ada", "tokenize opened with 64 items", "train[0]#1 ended failed")
+        messages = ("accepted as llm-pretrain.7 by ada", "tokenize opened with 64 items", "train[0]#1 ended failed")
         found = [
             PublicEvent(version=1, id=f"{number}.0", at_ms=NOW_MS - (3 - number) * HOUR, type="", text=text)
-            for number, text in enumerate(told)
+            for number, text in enumerate(messages)
         ]
         yield EventBatch("3.0", tuple(found))
 
@@ -181,9 +192,9 @@ class PretendClient:
         train = {"name": "train", "script": "torchrun train.py\n", "resources": {}, "line": 3}
         return {"name": "llm-pretrain", "tasks": [train], "rules": 2}
 
-    async def _done(self, verb: str, ref: str, state: str) -> Done:
+    async def _done(self, method: str, ref: str, state: str) -> Done:
         self._check()
-        self.calls.append((verb, ref))
+        self.calls.append((method, ref))
         return Done(int(ref), (await self.get(ref)).handle, state)
 
     async def cancel(self, ref: str) -> Done:
@@ -210,8 +221,8 @@ class PretendClient:
         self.calls.append(("set_priority", ref, priority))
         return Done(int(ref), "", "running")
 
-    async def _mark(self, verb: str, nodes: Sequence[str], stopping_count: int = 0) -> NodesMarked:
-        self.calls.append((verb, *nodes))
+    async def _mark(self, method: str, nodes: Sequence[str], stopping_count: int = 0) -> NodesMarked:
+        self.calls.append((method, *nodes))
         return NodesMarked(tuple(nodes), stopping_count)
 
     async def cordon(self, nodes: Sequence[str], *, why: str = "") -> NodesMarked:
@@ -245,43 +256,43 @@ class PretendClient:
         return TenantSet(tenant)
 
 
-# ------------------------------------------------------------------------------------------------------ what is there
+# -------------------------------------------------------------------------------------------------------- sample data
 
 
 def workflows() -> list[WorkflowPage]:
-    def one(number: int, name: str, project: str, state: str, age_ms: int, **more: Any) -> WorkflowPage:
+    def row(number: int, name: str, project: str, state: str, age_ms: int, **kwargs: Any) -> WorkflowPage:
         accepted = NOW_MS - age_ms
         return WorkflowPage(
             id=number, handle=name, name=name.partition(".")[0], project=project, state=state, by="ada",
-            accepted_at_ms=accepted, started_at_ms=accepted + SECOND, **more,
+            accepted_at_ms=accepted, started_at_ms=accepted + SECOND, **kwargs,
         )  # fmt: skip
 
     return [
-        one(42, "llm-pretrain.7", "research/llm", "running", 3 * HOUR,
+        row(42, "llm-pretrain.7", "research/llm", "running", 3 * HOUR,
             counts={"running": 1, "ready": 2, "succeeded": 64}),
-        one(41, "etl-daily.311", "robotics/sim", "running", 9 * MINUTE,
+        row(41, "etl-daily.311", "robotics/sim", "running", 9 * MINUTE,
             counts={"running": 20, "ready": 4}, priority=700),
-        one(40, "asr.9", "speech/asr", "failed", 5 * HOUR,
+        row(40, "asr.9", "speech/asr", "failed", 5 * HOUR,
             ended_at_ms=NOW_MS - HOUR, counts={"failed": 1, "succeeded": 3}, cause=FAILED),
-        one(39, "sweep.2", "research/vision", "suspended", 26 * HOUR, counts={"ready": 12, "succeeded": 52}),
-        one(38, "hello.1", "default", "succeeded", 50 * HOUR, ended_at_ms=NOW_MS - 49 * HOUR, counts={"succeeded": 1}),
+        row(39, "sweep.2", "research/vision", "suspended", 26 * HOUR, counts={"ready": 12, "succeeded": 52}),
+        row(38, "hello.1", "default", "succeeded", 50 * HOUR, ended_at_ms=NOW_MS - 49 * HOUR, counts={"succeeded": 1}),
     ]  # fmt: skip
 
 
 def tasks() -> list[TaskPage]:
-    def one(name: str, state: str, **more: Any) -> TaskPage:
-        return TaskPage(workflow="llm-pretrain.7", name=name, state=state, **more)
+    def row(name: str, state: str, **kwargs: Any) -> TaskPage:
+        return TaskPage(workflow="llm-pretrain.7", name=name, state=state, **kwargs)
 
     return [
-        one("tokenize", "succeeded", fanout=True, item_count=64, counts={"succeeded": 64},
+        row("tokenize", "succeeded", fanout=True, item_count=64, counts={"succeeded": 64},
             outputs={"rows": [1_000, 1_200]}, opened_at_ms=NOW_MS - 3 * HOUR,
             started_at_ms=NOW_MS - 3 * HOUR, ended_at_ms=NOW_MS - 2 * HOUR),
-        one("train", "running", counts={"running": 1}, replicas=16, attempt=2, needs=("tokenize",),
+        row("train", "running", counts={"running": 1}, replicas=16, attempt=2, needs=("tokenize",),
             opened_at_ms=NOW_MS - 2 * HOUR, started_at_ms=NOW_MS - 20 * MINUTE,
             nodes=tuple(f"n-{rack:02}{slot:02}" for rack in (1, 2) for slot in range(8))),
-        one("evaluate", "ready", counts={"ready": 1}, replicas=4, needs=("tokenize",),
-            opened_at_ms=NOW_MS - 2 * HOUR, reason="waits for room: 4 x (8 GPUs)"),
-        one("publish", "waiting", counts={"waiting": 1}, needs=("train", "evaluate"), reason="waits for train"),
+        row("evaluate", "ready", counts={"ready": 1}, replicas=4, needs=("tokenize",),
+            opened_at_ms=NOW_MS - 2 * HOUR, reason="needs capacity: 4 x (8 GPUs)"),
+        row("publish", "waiting", counts={"waiting": 1}, needs=("train", "evaluate"), reason="waits for train"),
     ]  # fmt: skip
 
 
@@ -300,12 +311,12 @@ def items() -> list[ItemPage]:
 
 
 def waiting() -> Explain:
-    space = "asks 4 x (8 GPUs): 3 of 4 replicas fit now; closest: n-0104 has 6 of 8 GPUs free"
+    space = "needs 4 x (8 GPUs): 3 of 4 replicas fit now; closest: n-0104 has 6 of 8 GPUs free"
     return Explain(
         subject="llm-pretrain.7/evaluate", state="ready", headline=space, position=1, reason="space",
         checks=(
             Check(name="workflow", verdict="pass", detail="the workflow is running"),
-            Check(name="quota", verdict="pass", detail="research uses 3,168 of 3,200 gpus; 32 asked"),
+            Check(name="quota", verdict="pass", detail="research uses 3,168 of 3,200 gpus; 32 requested"),
             Check(name="space", verdict="wait", detail=space),
         ),
         start_at_ms=NOW_MS + 16 * MINUTE,
@@ -317,36 +328,36 @@ def waiting() -> Explain:
         hints=(
             "would start now with gang.replicas=3, on n-0101",
             "would start now with uncordon=n-0203, on n-0203",
-            "etl-daily.311/sim holds what it would use on n-0104: nobody knows until when",
+            "etl-daily.311/sim is using the required resources on n-0104; end time unknown",
         ),
     )  # fmt: skip
 
 
 def log_lines() -> list[LogLines]:
-    def one(rank: int, data: bytes) -> LogLines:
+    def row(rank: int, data: bytes) -> LogLines:
         return LogLines("train", 0, 2, rank, 0, data, 0, len(data))
 
     return [
-        one(0, b"step 1 loss 2.31\nstep 2 loss 2.27\n"),
-        one(5, b"step 1 loss 2.30\n\x1b[31mWARN\x1b[0m NCCL call took 1.1s\x07\nhalf a li"),
-        one(0, b"10%\r50%\r100%\n"),
+        row(0, b"step 1 loss 2.31\nstep 2 loss 2.27\n"),
+        row(5, b"step 1 loss 2.30\n\x1b[31mWARN\x1b[0m NCCL call took 1.1s\x07\nhalf a li"),
+        row(0, b"10%\r50%\r100%\n"),
     ]
 
 
 def nodes() -> list[NodePage]:
-    def one(name: str, used: int, state: str = "ready", why: str = "", **more: Any) -> NodePage:
+    def row(name: str, used: int, state: str = "ready", why: str = "", **kwargs: Any) -> NodePage:
         free = (0,) * used + (1_000,) * (8 - used)
         return NodePage(
             name=name, gpu_type="H100", gpu_count=8, gpu_used_count=used, cpu_millis=128_000,
             cpu_used_millis=used * 12_000, memory_bytes=1 << 40, memory_used_bytes=used << 36,
             state=state, why=why, gpu_free_millis=free,
-            labels={"rack": name[2:4]}, **more,
+            labels={"rack": name[2:4]}, **kwargs,
         )  # fmt: skip
 
     return [
-        one("n-0101", 8), one("n-0102", 8), one("n-0103", 8), one("n-0104", 2),
-        one("n-0201", 8), one("n-0202", 0, "quarantined", "3 failures of the node in 10m", until_at_ms=NOW_MS + HOUR),
-        one("n-0203", 0, "cordoned", "new driver"), one("n-0204", 8),
+        row("n-0101", 8), row("n-0102", 8), row("n-0103", 8), row("n-0104", 2),
+        row("n-0201", 8), row("n-0202", 0, "quarantined", "3 node failures in 10m", until_at_ms=NOW_MS + HOUR),
+        row("n-0203", 0, "cordoned", "new driver"), row("n-0204", 8),
     ]  # fmt: skip
 
 

@@ -1,4 +1,4 @@
-"""What keys do: moving, acting, asking; what is left out; and an outage."""
+"""Tests for dashboard navigation, actions, confirmations, permissions and outage handling."""
 
 from __future__ import annotations
 
@@ -8,451 +8,462 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 import anyio
 import msgspec
 import pytest
-from fake_client import FAILED, PretendClient, nodes, tasks, workflows
-from tui_driver import Hands, Open
+from fake_client import FAILED, FakeClient, nodes, tasks, workflows
+from tui_driver import Driver, Open
 
 from ffd.cli import why
 from ffd.core.pages import Explain, GpuPage, NodePage, TaskPage, WorkflowPage
 from ffd.errors import Refusal
 from ffd.protocol.shapes import Caller, LogLines
 from ffd.tui.screens.frame import Frame
-from ffd.tui.widgets.table import _natural
+from ffd.tui.widgets.table import _natural_key
 
-Steps = Callable[[Hands], Awaitable[None]]
+Steps = Callable[[Driver], Awaitable[None]]
 
 
-def play(dashboard: Open, steps: Steps, **more: object) -> None:
+def run_steps(dashboard: Open, steps: Steps, **kwargs: object) -> None:
     async def work() -> None:
-        async with dashboard(**more) as hands:
-            await steps(hands)
+        async with dashboard(**kwargs) as driver:
+            await steps(driver)
 
     anyio.run(work)
 
 
-def test_each_action_asks_once_and_tells_the_result(dashboard: Open, client: PretendClient) -> None:
-    async def steps(hands: Hands) -> None:
-        assert "Cancel llm-pretrain.7 (research/llm) for good?" in await hands.press("x")
-        await hands.press("n")
+def test_each_action_prompts_once_and_shows_the_result(dashboard: Open, client: FakeClient) -> None:
+    async def steps(driver: Driver) -> None:
+        assert "Cancel llm-pretrain.7 (research/llm)? Running tasks will be stopped." in await driver.press("x")
+        await driver.press("n")
         assert client.calls == []
-        assert "llm-pretrain.7 cancelling" in await hands.press("x", "y")
-        assert "priority of llm-pretrain.7, 0 to 1000; it is " in await hands.press("e")
-        assert "llm-pretrain.7 has priority 700" in await hands.type("700")
-        await hands.press("j", "j", "j")
-        assert "sweep.2 running" in await hands.press("s", "y")
-        await hands.press("colon")
-        await hands.type("nodes")
-        assert "n-0101 drained; 1 attempt is being stopped there" in await hands.press("D", "y")
-        assert "n-0101 cordoned" in await hands.press("u", "y")
-        await hands.paste("Ubad fan\n")
+        assert "llm-pretrain.7 cancelling" in await driver.press("x", "y")
+        assert "new priority for llm-pretrain.7 (0-1000, now 500)" in await driver.press("e")
+        assert "llm-pretrain.7 now has priority 700" in await driver.type("700")
+        await driver.press("j", "j", "j")
+        assert "sweep.2 running" in await driver.press("s", "y")
+        await driver.press("colon")
+        await driver.type("nodes")
+        assert "n-0101 drained; 1 attempt is being stopped" in await driver.press("D", "y")
+        assert "n-0101 cordoned" in await driver.press("u", "y")
+        await driver.paste("Ubad fan\n")
 
-    play(dashboard, steps)
+    run_steps(dashboard, steps)
     assert client.calls == [
         ("cancel", "42"), ("set_priority", "42", 700), ("resume", "39"), ("drain", "n-0101"), ("cordon", "n-0101"),
         ("cordon", "n-0101", "bad fan"),
     ]  # fmt: skip
 
 
-def test_a_task_is_approved_or_rejected(dashboard: Open, client: PretendClient) -> None:
-    """Offered only for the task under the cursor that waits for it."""
+def test_a_task_is_approved_or_rejected(dashboard: Open, client: FakeClient) -> None:
+    """The actions are offered only when the selected task is waiting for approval."""
     reason = "waits for the approval of group:leads"
     client.pages[TaskPage][-1] = msgspec.structs.replace(client.pages[TaskPage][-1], state="unapproved", reason=reason)
 
-    async def steps(hands: Hands) -> None:
-        assert "a approve" not in await hands.press("enter")
-        assert "a approve" in await hands.press("G")
-        assert "Approve llm-pretrain.7/publish, so that it starts?" in await hands.press("a")
-        assert "llm-pretrain.7/publish approved" in await hands.press("y")
-        await hands.press("A")
-        assert "llm-pretrain.7/publish rejected" in await hands.type("too low")
+    async def steps(driver: Driver) -> None:
+        assert "a approve" not in await driver.press("enter")
+        assert "a approve" in await driver.press("G")
+        assert "Approve llm-pretrain.7/publish and allow it to start?" in await driver.press("a")
+        assert "llm-pretrain.7/publish approved" in await driver.press("y")
+        await driver.press("A")
+        assert "llm-pretrain.7/publish rejected" in await driver.type("too low")
 
-    play(dashboard, steps)
+    run_steps(dashboard, steps)
     assert client.calls == [("approve", "42", "publish", False, ""), ("approve", "42", "publish", True, "too low")]
 
 
-def test_what_would_help_is_done_with_its_number(dashboard: Open, client: PretendClient) -> None:
-    async def steps(hands: Hands) -> None:
-        await hands.press("w")
-        await hands.press("1")  # another document: nothing that can be done from here
+def test_number_key_applies_a_suggested_change(dashboard: Open, client: FakeClient) -> None:
+    async def steps(driver: Driver) -> None:
+        await driver.press("w")
+        await driver.press("1")  # this suggestion requires editing the workflow file, which the dashboard cannot do
         assert client.calls == []
-        assert "uncordon=n-0203 set" in await hands.press("2", "y")
+        assert "applied uncordon=n-0203" in await driver.press("2", "y")
 
-    play(dashboard, steps)
+    run_steps(dashboard, steps)
     assert client.calls == [("uncordon", "n-0203")]
 
 
-def test_a_quota_is_raised_where_there_is_one(dashboard: Open, client: PretendClient) -> None:
+def test_suggested_quota_increase_applies_to_the_tenant_with_the_quota(dashboard: Open, client: FakeClient) -> None:
     what_if = msgspec.structs.replace(client.explain.what_ifs[0], changes=("quota.gpus=+32",))
     client.explain = msgspec.structs.replace(client.explain, what_ifs=(what_if,))
 
-    async def steps(hands: Hands) -> None:
-        await hands.press("w")
-        await hands.press("1", "y")
+    async def steps(driver: Driver) -> None:
+        await driver.press("w")
+        await driver.press("1", "y")
 
-    play(dashboard, steps)
+    run_steps(dashboard, steps)
     assert client.calls == [("set_quota", "research", {"gpus": {"nominal": 3_232}})]
 
 
 @pytest.mark.parametrize("is_readonly", [True, False])
-def test_who_may_not_is_not_offered_it(dashboard: Open, client: PretendClient, is_readonly: bool) -> None:
+def test_actions_are_hidden_without_permission(dashboard: Open, client: FakeClient, is_readonly: bool) -> None:
     if not is_readonly:
         client.caller = Caller("eve", ("read",), ("*",), ("get", "list"))
 
-    async def steps(hands: Hands) -> None:
-        screen = hands.screen()
+    async def steps(driver: Driver) -> None:
+        screen = driver.screen()
         assert "why" in screen and "cancel" not in screen and "priority" not in screen
-        assert "Cancel" not in await hands.press("x")
+        assert "Cancel" not in await driver.press("x")
         assert ("read-only" in screen) == is_readonly
 
-    play(dashboard, steps, is_readonly=is_readonly)
+    run_steps(dashboard, steps, is_readonly=is_readonly)
 
 
-def test_it_stays_while_the_daemon_is_away(dashboard: Open, client: PretendClient) -> None:
-    async def steps(hands: Hands) -> None:
-        client.leave()
-        screen = await hands.until("not live since 14:13:20")
+def test_dashboard_stays_usable_during_an_outage(dashboard: Open, client: FakeClient) -> None:
+    async def steps(driver: Driver) -> None:
+        client.start_outage()
+        screen = await driver.until("not live since 14:13:20")
         assert "llm-pretrain.7" in screen and "cancel" not in screen
-        await hands.press("j")
-        assert "2 of 5" in hands.screen()
+        await driver.press("j")
+        assert "2 of 5" in driver.screen()
         client.pages[WorkflowPage][0] = msgspec.structs.replace(client.pages[WorkflowPage][0], state="suspended")
-        client.come_back()
-        await hands.until("● live", "llm-pretrain.7  ‖ suspended")
-        assert "2 of 5" in hands.screen()
+        client.end_outage()
+        await driver.until("● live", "llm-pretrain.7  ‖ suspended")
+        assert "2 of 5" in driver.screen()
 
-    play(dashboard, steps, size=(80, 24))
+    run_steps(dashboard, steps, size=(80, 24))
 
 
-def test_the_cursor_stays_on_its_row(dashboard: Open, client: PretendClient) -> None:
-    async def steps(hands: Hands) -> None:
-        await hands.press("j")
+def test_the_cursor_stays_on_its_row(dashboard: Open, client: FakeClient) -> None:
+    async def steps(driver: Driver) -> None:
+        await driver.press("j")
         client.pages[WorkflowPage].insert(0, msgspec.structs.replace(workflows()[0], id=43, handle="newer.1"))
         client.change()
-        await hands.until("newer.1", "3 of 6")
-        assert "Cancel etl-daily.311" in await hands.press("x")
+        await driver.until("newer.1", "3 of 6")
+        assert "Cancel etl-daily.311" in await driver.press("x")
 
-    play(dashboard, steps)
+    run_steps(dashboard, steps)
 
 
-def test_long_lists_come_page_by_page(dashboard: Open, client: PretendClient) -> None:
+def test_long_lists_are_paginated(dashboard: Open, client: FakeClient) -> None:
     client.pages[NodePage] = [msgspec.structs.replace(nodes()[0], name=f"n-{number:04}") for number in range(1_200)]
 
-    async def steps(hands: Hands) -> None:
-        await hands.press("colon")
-        await hands.type("nodes")
-        await hands.until("1 of 500+")
-        await hands.press("G")
-        await hands.press("j")
-        await hands.until("501 of 1000+", "n-0500")
-        await hands.press("G")
-        await hands.press("j")
-        await hands.until("1001 of 1200", "n-1000")
-        await hands.press("k")
-        await hands.until("1000 of 1000+", "n-0999")
+    async def steps(driver: Driver) -> None:
+        await driver.press("colon")
+        await driver.type("nodes")
+        await driver.until("1 of 500+")
+        await driver.press("G")
+        await driver.press("j")
+        await driver.until("501 of 1000+", "n-0500")
+        await driver.press("G")
+        await driver.press("j")
+        await driver.until("1001 of 1200", "n-1000")
+        await driver.press("k")
+        await driver.until("1000 of 1000+", "n-0999")
 
-    play(dashboard, steps)
+    run_steps(dashboard, steps)
 
 
-def test_a_list_stays_sorted(dashboard: Open, client: PretendClient) -> None:
-    async def steps(hands: Hands) -> None:
+def test_a_list_stays_sorted(dashboard: Open, client: FakeClient) -> None:
+    async def steps(driver: Driver) -> None:
         def names() -> list[str]:
-            return re.findall(r"^(\S+\.\d+) ", hands.screen(), re.MULTILINE)
+            return re.findall(r"^(\S+\.\d+) ", driver.screen(), re.MULTILINE)
 
-        as_given = names()
-        assert "WORKFLOW↑" in await hands.press("o")
-        assert names() == sorted(as_given)
-        assert "WORKFLOW↓" in await hands.press("O")
-        assert names() == sorted(as_given, reverse=True)
-        while "TOOK↓" not in hands.screen():
-            await hands.press("o")
+        original_order = names()
+        assert "WORKFLOW↑" in await driver.press("o")
+        assert names() == sorted(original_order)
+        assert "WORKFLOW↓" in await driver.press("O")
+        assert names() == sorted(original_order, reverse=True)
+        while "TOOK↓" not in driver.screen():
+            await driver.press("o")
         longest = names()
         newer = msgspec.structs.replace(workflows()[0], id=43, handle="newer.1", started_at_ms=1)
         client.pages[WorkflowPage].append(newer)
         client.change()
-        await hands.until("newer.1")
+        await driver.until("newer.1")
         assert names() == ["newer.1", *longest]
-        assert "sort the other way round" in await hands.press("question_mark")
-        await hands.press("escape")
-        while re.search("[↑↓]", hands.screen()):
-            await hands.press("o")
-        assert names() == [*as_given, "newer.1"]
+        assert "reverse the sort order" in await driver.press("question_mark")
+        await driver.press("escape")
+        while re.search("[↑↓]", driver.screen()):
+            await driver.press("o")
+        assert names() == [*original_order, "newer.1"]
 
-    play(dashboard, steps)
-
-
-def test_numbers_in_texts_are_sorted_as_numbers() -> None:
-    assert sorted(["n-10", "n-9", "", "N-1", "1,204", "47"], key=_natural) == ["", "47", "1,204", "N-1", "n-9", "n-10"]
-    found = ["loss=-2e-05", "loss=-0.5", "loss=0.02", "loss=1e-05", "loss=3.5"]
-    assert sorted(found, key=_natural) == ["loss=-0.5", "loss=-2e-05", "loss=1e-05", "loss=0.02", "loss=3.5"]
+    run_steps(dashboard, steps)
 
 
-def test_a_workflow_of_another_project_is_named_as_on_the_command_line(dashboard: Open, client: PretendClient) -> None:
-    async def steps(hands: Hands) -> None:
-        await hands.press("colon")
-        assert "llm-pretrain.7 why" in await hands.type("why llm-pretrain.7 --project research/llm")
-        await hands.press("escape", "colon")
-        assert "no workflow 'x.1'" in await hands.type("logs --project=research x.1")
+def test_numbers_in_strings_sort_numerically() -> None:
+    assert sorted(["n-10", "n-9", "", "N-1", "1,204", "47"], key=_natural_key) == [
+        "",
+        "47",
+        "1,204",
+        "N-1",
+        "n-9",
+        "n-10",
+    ]
+    values = ["loss=-2e-05", "loss=-0.5", "loss=0.02", "loss=1e-05", "loss=3.5"]
+    assert sorted(values, key=_natural_key) == ["loss=-0.5", "loss=-2e-05", "loss=1e-05", "loss=0.02", "loss=3.5"]
 
-    play(dashboard, steps)
+
+def test_command_prompt_accepts_the_project_option(dashboard: Open, client: FakeClient) -> None:
+    async def steps(driver: Driver) -> None:
+        await driver.press("colon")
+        assert "llm-pretrain.7 why" in await driver.type("why llm-pretrain.7 --project research/llm")
+        await driver.press("escape", "colon")
+        assert "no workflow 'x.1'" in await driver.type("logs --project=research x.1")
+
+    run_steps(dashboard, steps)
     assert client.calls == [("in_project", "research/llm"), ("in_project", "research")]
 
 
-def test_a_filter_keeps_what_matches(dashboard: Open) -> None:
-    async def steps(hands: Hands) -> None:
-        await hands.press("slash")
-        screen = await hands.type("research sus")
+def test_filter_shows_only_matching_rows(dashboard: Open) -> None:
+    async def steps(driver: Driver) -> None:
+        await driver.press("slash")
+        screen = await driver.type("research sus")
         assert "sweep.2" in screen and "llm-pretrain.7" not in screen and "/research sus" in screen
-        assert "llm-pretrain.7" in await hands.press("escape")
-        await hands.press("g", "j", "slash")
-        assert "/research  1 of 2" in await hands.type("research")
+        assert "llm-pretrain.7" in await driver.press("escape")
+        await driver.press("g", "j", "slash")
+        assert "/research  1 of 2" in await driver.type("research")
 
-    play(dashboard, steps)
+    run_steps(dashboard, steps)
 
 
-def test_logs_are_searched_and_the_first_failure_is_a_key_away(dashboard: Open, client: PretendClient) -> None:
+def test_log_search_and_jump_to_the_first_failure(dashboard: Open, client: FakeClient) -> None:
     client.explain = Explain(subject="asr.9", state="failed", headline="failed", cause=FAILED)
 
-    async def steps(hands: Hands) -> None:
-        await hands.press("l")
-        await hands.press("slash")
-        assert "/loss: 3 found" in await hands.type("loss")
-        assert "NCCL" not in await hands.press("ampersand")
-        await hands.press("f")
-        screen = await hands.until("train[0]#2:5")
+    async def steps(driver: Driver) -> None:
+        await driver.press("l")
+        await driver.press("slash")
+        assert "/loss: 3 found" in await driver.type("loss")
+        assert "NCCL" not in await driver.press("ampersand")
+        await driver.press("f")
+        screen = await driver.until("train[0]#2:5")
         assert "step 1 loss 2.30" in screen and "step 1 loss 2.31" not in screen
 
-    play(dashboard, steps)
+    run_steps(dashboard, steps)
 
 
-def test_logs_begin_at_their_end(dashboard: Open, client: PretendClient) -> None:
+def test_logs_open_scrolled_to_the_end(dashboard: Open, client: FakeClient) -> None:
     written = b"".join(b"step %d\n" % number for number in range(500))
     client.logs = [LogLines("train", 0, 1, 0, 0, written, 0, len(written))]
 
-    async def steps(hands: Hands) -> None:
-        assert "step 499" in await hands.press("l")
-        assert "step 499" in await hands.resize(120, 12)
-        assert "step 499" in await hands.resize(120, 30)
-        screen = await hands.press("g")
+    async def steps(driver: Driver) -> None:
+        assert "step 499" in await driver.press("l")
+        assert "step 499" in await driver.resize(120, 12)
+        assert "step 499" in await driver.resize(120, 30)
+        screen = await driver.press("g")
         assert "step 0" in screen and "step 499" not in screen
 
-    play(dashboard, steps)
+    run_steps(dashboard, steps)
 
 
-def test_it_answers_what_ffd_why_answers(dashboard: Open, client: PretendClient) -> None:
+def test_why_screen_matches_ffd_why(dashboard: Open, client: FakeClient) -> None:
     answer = why.text(client.explain)
 
-    async def steps(hands: Hands) -> None:
-        screen = re.sub(r"[○✓✗] ", "", await hands.press("w"))
+    async def steps(driver: Driver) -> None:
+        screen = re.sub(r"[○✓✗] ", "", await driver.press("w"))
         shown = " ".join(screen.split())
         for line in answer.splitlines():
-            said = " ".join(line.removeprefix("- ").split())
-            assert said in shown, said
+            expected = " ".join(line.removeprefix("- ").split())
+            assert expected in shown, expected
 
-    play(dashboard, steps, size=(180, 48))
+    run_steps(dashboard, steps, size=(180, 48))
 
 
-def test_no_control_byte_of_data_reaches_the_terminal(dashboard: Open, client: PretendClient) -> None:
-    evil = "\x1b[2J\x1b]0;x\x07\u202e\n"
-    cause = msgspec.structs.replace(FAILED, message=evil, node=evil, tail=evil)
-    client.explain = Explain(subject="a.1/b", state="failed", headline=evil, cause=cause, tail=evil, hints=(evil,))
+def test_control_characters_in_data_never_reach_the_terminal(dashboard: Open, client: FakeClient) -> None:
+    unsafe_text = "\x1b[2J\x1b]0;x\x07\u202e\n"
+    cause = msgspec.structs.replace(FAILED, message=unsafe_text, node=unsafe_text, tail=unsafe_text)
+    client.explain = Explain(
+        subject="a.1/b", state="failed", headline=unsafe_text, cause=cause, tail=unsafe_text, hints=(unsafe_text,)
+    )
     for kind in (WorkflowPage, TaskPage):
         client.pages[kind] = [msgspec.structs.replace(page, cause=cause) for page in client.pages[kind]]
-    client.pages[WorkflowPage][0] = msgspec.structs.replace(client.pages[WorkflowPage][0], by=evil, project=evil)
-    client.logs = [msgspec.structs.replace(client.logs[0], data=evil.encode() * 3)]
+    client.pages[WorkflowPage][0] = msgspec.structs.replace(
+        client.pages[WorkflowPage][0], by=unsafe_text, project=unsafe_text
+    )
+    client.logs = [msgspec.structs.replace(client.logs[0], data=unsafe_text.encode() * 3)]
 
-    async def steps(hands: Hands) -> None:
+    async def steps(driver: Driver) -> None:
         for keys in (("j",), ("w",), ("escape", "d"), ("escape", "l"), ("escape", "enter"), ("j", "d")):
-            screen = await hands.press(*keys)
+            screen = await driver.press(*keys)
             assert not re.search("[\x00-\x09\x0b-\x1f\x7f-\x9f\u202e]", screen), keys
 
-    play(dashboard, steps, size=(250, 30))
+    run_steps(dashboard, steps, size=(250, 30))
 
 
-def test_time_passes_while_the_program_ends(dashboard: Open) -> None:
-    """Screens lose what is on them before they are gone themselves."""
+def test_clock_tick_during_shutdown_is_harmless(dashboard: Open) -> None:
+    """During shutdown, a screen's widgets are removed before the screen itself."""
 
-    async def steps(hands: Hands) -> None:
+    async def steps(driver: Driver) -> None:
         for key in ("w", "d"):
-            await hands.press(key)
-            frame = hands.app.screen
+            await driver.press(key)
+            frame = driver.app.screen
             assert isinstance(frame, Frame)
             await frame.query("*").remove()
             frame.on_screen_resume()
-            hands.app.tick()
+            driver.app.tick()
 
-    play(dashboard, steps)
-
-
-def test_a_workflow_is_seen_from_six_sides(dashboard: Open) -> None:
-    async def steps(hands: Hands) -> None:
-        await hands.press("enter", "j")
-        assert "2 of 4" in await hands.press("2")  # the cursor stays on its task, here and in the graph
-        assert "2 of 4" in await hands.press("j", "k", "3")
-        assert "train[0]#1 ended failed" in await hands.press("4")
-        assert "tokenize.rows  [1000,1200]" in await hands.press("5")
-        assert "torchrun train.py" in await hands.press("6")
-        assert "› train why" in await hands.press("w")
-        assert "pulse › workflows  1 of 5" in await hands.press("escape", "escape")
-
-    play(dashboard, steps, size=(150, 40))
+    run_steps(dashboard, steps)
 
 
-def test_each_part_of_the_pulse_has_its_keys(dashboard: Open, client: PretendClient) -> None:
-    async def steps(hands: Hands) -> None:
-        assert "Cancel llm-pretrain.7" in await hands.press("x")
-        screen = await hands.press("n", "tab")
+def test_workflow_screen_has_six_tabs(dashboard: Open) -> None:
+    async def steps(driver: Driver) -> None:
+        await driver.press("enter", "j")
+        assert "2 of 4" in await driver.press("2")  # the cursor stays on its task, here and in the graph
+        assert "2 of 4" in await driver.press("j", "k", "3")
+        assert "train[0]#1 ended failed" in await driver.press("4")
+        assert "tokenize.rows  [1000,1200]" in await driver.press("5")
+        assert "torchrun train.py" in await driver.press("6")
+        assert "› train why" in await driver.press("w")
+        assert "pulse › workflows  1 of 5" in await driver.press("escape", "escape")
+
+    run_steps(dashboard, steps, size=(150, 40))
+
+
+def test_each_overview_panel_has_its_own_keys(dashboard: Open, client: FakeClient) -> None:
+    async def steps(driver: Driver) -> None:
+        assert "Cancel llm-pretrain.7" in await driver.press("x")
+        screen = await driver.press("n", "tab")
         assert "$ ffd queue" in screen and "cancel" not in screen
-        assert "llm-pretrain.7/evaluate why" in await hands.press("enter")
-        await hands.press("escape", "tab")
-        assert "asr.9 running" in await hands.press("r", "y")
+        assert "llm-pretrain.7/evaluate why" in await driver.press("enter")
+        await driver.press("escape", "tab")
+        assert "asr.9 running" in await driver.press("r", "y")
 
-    play(dashboard, steps, size=(150, 40), start="pulse")
+    run_steps(dashboard, steps, size=(150, 40), start="pulse")
     assert client.calls == [("retry", "40")]
 
 
-def test_the_cursor_goes_through_all_parts_of_the_pulse(dashboard: Open) -> None:
-    async def steps(hands: Hands) -> None:
-        assert "1 of 3  $ ffd ls" in hands.screen()
-        assert "1 of 3  $ ffd queue" in await hands.press("j", "j", "j")
-        assert "3 of 3  $ ffd ls" in await hands.press("k")
-        assert "$ ffd gpus" in await hands.press("k", "k", "k", "k")
+def test_cursor_moves_across_overview_panels(dashboard: Open) -> None:
+    async def steps(driver: Driver) -> None:
+        assert "1 of 3  $ ffd ls" in driver.screen()
+        assert "1 of 3  $ ffd queue" in await driver.press("j", "j", "j")
+        assert "3 of 3  $ ffd ls" in await driver.press("k")
+        assert "$ ffd gpus" in await driver.press("k", "k", "k", "k")
 
-    play(dashboard, steps, start="pulse", size=(100, 40))
+    run_steps(dashboard, steps, start="pulse", size=(100, 40))
 
 
-def test_a_cursor_that_nobody_moved_stays_near_what_is_new(dashboard: Open, client: PretendClient) -> None:
-    async def steps(hands: Hands) -> None:
+def test_new_rows_stay_visible_until_the_cursor_is_moved(dashboard: Open, client: FakeClient) -> None:
+    async def steps(driver: Driver) -> None:
         first = workflows()[0]
         for number in range(43, 73):
             client.pages[WorkflowPage].insert(0, msgspec.structs.replace(first, id=number, handle=f"newer.{number}"))
             client.change()
-            assert f"newer.{number} " in await hands.rest()
-        await hands.press("j")
+            assert f"newer.{number} " in await driver.wait_idle()
+        await driver.press("j")
         for number in range(73, 103):
             client.pages[WorkflowPage].insert(0, msgspec.structs.replace(first, id=number, handle=f"newer.{number}"))
             client.change()
-            await hands.rest()
-        assert "newer.102" not in hands.screen()
+            await driver.wait_idle()
+        assert "newer.102" not in driver.screen()
 
-    play(dashboard, steps)
+    run_steps(dashboard, steps)
 
 
-def test_the_daemon_finds_what_a_filter_names(dashboard: Open) -> None:
-    async def steps(hands: Hands) -> None:
-        await hands.press("slash")
-        assert "1 of 2" in await hands.type("state=failed,suspended")
-        assert "1 of 5" in await hands.press("escape")
+def test_state_filter_is_applied_by_the_daemon(dashboard: Open) -> None:
+    async def steps(driver: Driver) -> None:
+        await driver.press("slash")
+        assert "1 of 2" in await driver.type("state=failed,suspended")
+        assert "1 of 5" in await driver.press("escape")
 
-    play(dashboard, steps)
+    run_steps(dashboard, steps)
 
 
 def test_a_terminal_without_unicode_gets_ascii(dashboard: Open) -> None:
-    async def steps(hands: Hands) -> None:
-        assert hands.screen().isascii() and "* running" in hands.screen() and "> open" in hands.screen()
-        assert "+----" in await hands.press("x")
-        assert "? " not in (await hands.press("n", "enter", "2")).replace("? keys", "")
+    async def steps(driver: Driver) -> None:
+        assert driver.screen().isascii() and "* running" in driver.screen() and "> open" in driver.screen()
+        assert "+----" in await driver.press("x")
+        assert "? " not in (await driver.press("n", "enter", "2")).replace("? keys", "")
 
-    play(dashboard, steps, is_ascii=True)
+    run_steps(dashboard, steps, is_ascii=True)
 
 
-def test_a_terminal_may_be_without_colour(dashboard: Open, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_color_disables_colors(dashboard: Open, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NO_COLOR", "1")
 
-    async def steps(hands: Hands) -> None:
-        assert "llm-pretrain.7" in hands.screen()
-        strips = hands.app.screen._compositor.render_strips()
+    async def steps(driver: Driver) -> None:
+        assert "llm-pretrain.7" in driver.screen()
+        strips = driver.app.screen._compositor.render_strips()
         styles = [segment.style for strip in strips for segment in strip if segment.style]
         assert all(style.color is None or style.color.is_default for style in styles)
         assert any(style.reverse for style in styles)
 
-    play(dashboard, steps)
+    run_steps(dashboard, steps)
 
 
 @pytest.mark.parametrize("word", ["why", "logs", "describe"])
-def test_a_refusal_stays_on_the_screen(dashboard: Open, client: PretendClient, word: str) -> None:
-    async def refuse(*asked: object, **more: object) -> None:
+def test_error_stays_on_the_screen(dashboard: Open, client: FakeClient, word: str) -> None:
+    async def fail(*args: object, **kwargs: object) -> None:
         raise Refusal("'train.1' may be 6 or 1", hint="write the number")
 
-    async def refuse_all(ref: str) -> AsyncIterator[TaskPage]:
-        await refuse()
+    async def fail_all(ref: str) -> AsyncIterator[TaskPage]:
+        await fail()
         yield tasks()[0]
 
-    client.why, client.get, client.all_tasks = refuse, refuse, refuse_all  # type: ignore[assignment, method-assign]
+    client.why, client.get, client.all_tasks = fail, fail, fail_all  # type: ignore[assignment, method-assign]
 
-    async def steps(hands: Hands) -> None:
-        await hands.paste(f":{word} train.1\n")
-        hands.app.screen._unsay()  # type: ignore[attr-defined]
-        assert "may be 6 or 1" in await hands.rest()
+    async def steps(driver: Driver) -> None:
+        await driver.paste(f":{word} train.1\n")
+        driver.app.screen._clear_flash_message()  # type: ignore[attr-defined]
+        assert "may be 6 or 1" in await driver.wait_idle()
 
-    play(dashboard, steps)
+    run_steps(dashboard, steps)
 
 
-def test_an_answer_that_comes_while_it_ends_harms_nothing(dashboard: Open) -> None:
+def test_response_during_shutdown_is_harmless(dashboard: Open) -> None:
     async def work() -> None:
-        async with dashboard() as hands:
+        async with dashboard() as driver:
             pass
-        hands.app.update_frame()
-        hands.app.tick()
+        driver.app.update_frame()
+        driver.app.tick()
 
     anyio.run(work)
 
 
-def test_a_simulated_cluster_is_called_so(dashboard: Open) -> None:
-    async def steps(hands: Hands) -> None:
-        assert "ffd simulated cluster" in hands.screen() and "prod-a" in hands.screen()
-        await hands.press("colon")
-        assert "The simulated cluster ends with it." in await hands.type("quit")
+def test_demo_is_labeled_as_a_simulated_cluster(dashboard: Open) -> None:
+    async def steps(driver: Driver) -> None:
+        assert "ffd simulated cluster" in driver.screen() and "prod-a" in driver.screen()
+        await driver.press("colon")
+        assert "The simulated cluster will stop." in await driver.type("quit")
 
-    play(dashboard, steps, is_demo=True)
+    run_steps(dashboard, steps, is_demo=True)
 
 
-def test_what_is_covered_asks_for_nothing(dashboard: Open, client: PretendClient) -> None:
-    async def steps(hands: Hands) -> None:
+def test_covered_screen_unsubscribes_from_updates(dashboard: Open, client: FakeClient) -> None:
+    async def steps(driver: Driver) -> None:
         assert GpuPage in client.watched
-        await hands.paste(":nodes\n")
+        await driver.paste(":nodes\n")
         client.change()
-        await hands.rest()
+        await driver.wait_idle()
         assert client.watched == [NodePage]
-        await hands.press("escape")
+        await driver.press("escape")
         assert GpuPage in client.watched
 
-    play(dashboard, steps, start="pulse", size=(150, 40))
+    run_steps(dashboard, steps, start="pulse", size=(150, 40))
 
 
-def test_why_it_waited_is_not_said_of_what_runs(dashboard: Open, client: PretendClient) -> None:
+def test_pending_reason_is_cleared_once_the_workflow_runs(dashboard: Open, client: FakeClient) -> None:
     page = client.pages[WorkflowPage][0]
     client.pages[WorkflowPage][0] = msgspec.structs.replace(page, counts={"ready": 3})
 
-    async def steps(hands: Hands) -> None:
-        await hands.until("· waiting", "asks 4 x (8 GPUs)")
+    async def steps(driver: Driver) -> None:
+        await driver.until("· waiting", "needs 4 x (8 GPUs)")
         client.pages[WorkflowPage][0] = page
         client.change()
-        await hands.until("1 running, 2 queued")
+        await driver.until("1 running, 2 queued")
 
-    play(dashboard, steps, size=(180, 24))
+    run_steps(dashboard, steps, size=(180, 24))
 
 
-def test_keys_typed_ahead_go_where_they_are_meant(dashboard: Open, client: PretendClient) -> None:
-    async def steps(hands: Hands) -> None:
-        assert "n-0101" in await hands.paste(":nodes\n")
-        assert "llm-pretrain.7" in await hands.paste(":workflows\n")
-        screen = await hands.paste("/sweep sus\n")
+def test_keys_typed_ahead_reach_the_intended_input(dashboard: Open, client: FakeClient) -> None:
+    async def steps(driver: Driver) -> None:
+        assert "n-0101" in await driver.paste(":nodes\n")
+        assert "llm-pretrain.7" in await driver.paste(":workflows\n")
+        screen = await driver.paste("/sweep sus\n")
         assert "sweep.2" in screen and "llm-pretrain.7" not in screen and "/sweep sus" in screen
 
-    play(dashboard, steps)
+    run_steps(dashboard, steps)
     assert client.calls == []
 
 
-def test_where_one_can_go(dashboard: Open) -> None:
-    async def steps(hands: Hands) -> None:
-        await hands.press("colon")
-        assert "there is no 'nonsense'" in await hands.type("nonsense")
-        await hands.press("colon")
-        assert "not a valid reference" in await hands.type("why a/b/c")
-        await hands.press("colon")
-        assert "would start now" in await hands.type("why llm-pretrain.7/evaluate")
-        await hands.press("colon")
-        await hands.type("queue")
-        assert "llm-pretrain.7/evaluate why" in await hands.press("enter")
-        await hands.press("colon")
-        assert "Leave the dashboard? Workflows go on without it." in await hands.type("q")
+def test_command_prompt_navigation_and_errors(dashboard: Open) -> None:
+    async def steps(driver: Driver) -> None:
+        await driver.press("colon")
+        assert "unknown screen 'nonsense'" in await driver.type("nonsense")
+        await driver.press("colon")
+        assert "not a valid reference" in await driver.type("why a/b/c")
+        await driver.press("colon")
+        assert "would start now" in await driver.type("why llm-pretrain.7/evaluate")
+        await driver.press("colon")
+        await driver.type("queue")
+        assert "llm-pretrain.7/evaluate why" in await driver.press("enter")
+        await driver.press("colon")
+        assert "Quit the dashboard? Workflows will keep running." in await driver.type("q")
 
-    play(dashboard, steps, size=(180, 48))
+    run_steps(dashboard, steps, size=(180, 48))

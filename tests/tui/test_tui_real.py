@@ -1,4 +1,4 @@
-"""The real program in a terminal, over a real daemon that is killed meanwhile."""
+"""An end-to-end test that runs the dashboard in a terminal while a real daemon is killed and restarted."""
 
 from __future__ import annotations
 
@@ -19,33 +19,35 @@ import pytest
 
 WAIT_S = 90.0
 FFD = (sys.executable, "-m", "ffd.cli.main")
-STEERING = re.compile(rb"\x1b\][^\x07\x1b]*(\x07|\x1b\\)|\x1b[\[(][0-9;?<>=$]*[ -/]*[@-~]|\x1b[@-Z=>]")
+ESCAPE_SEQUENCES = re.compile(rb"\x1b\][^\x07\x1b]*(\x07|\x1b\\)|\x1b[\[(][0-9;?<>=$]*[ -/]*[@-~]|\x1b[@-Z=>]")
 
 
 class Terminal:
-    """A pseudo-terminal with the dashboard in it."""
+    """A pseudo-terminal that runs the dashboard."""
 
     def __init__(self, address: str, home: Path) -> None:
         self.master, slave = pty.openpty()
         fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 100, 0, 0))
-        kept = {name: value for name, value in os.environ.items() if not name.startswith(("FFD_", "XDG_", "NO_COLOR"))}
-        environment = {**kept, "TERM": "xterm-256color", "LC_ALL": "C.UTF-8", "HOME": str(home)}
+        inherited = {
+            name: value for name, value in os.environ.items() if not name.startswith(("FFD_", "XDG_", "NO_COLOR"))
+        }
+        environment = {**inherited, "TERM": "xterm-256color", "LC_ALL": "C.UTF-8", "HOME": str(home)}
         self.process = subprocess.Popen(
             [*FFD, "tui", "workflows", "--address", address], stdin=slave, stdout=slave, stderr=slave, env=environment,
             start_new_session=True,
         )  # fmt: skip
         os.close(slave)
-        self.text = ""  # since the last key
+        self.text = ""  # output since the last key press
 
     def until(self, *words: str) -> None:
-        """All of these have been written since the last key."""
+        """Wait until the output since the last key press contains all of `words`."""
         end_s = time.monotonic() + WAIT_S
         raw = b""
         while not all(word in self.text for word in words):
             ready, _, _ = select.select([self.master], [], [], WAIT_S)
-            assert ready and time.monotonic() < end_s, f"{words} did not come: {self.text[-3000:]}"
+            assert ready and time.monotonic() < end_s, f"timed out waiting for {words}: {self.text[-3000:]}"
             raw += os.read(self.master, 1 << 16)
-            self.text = STEERING.sub(b"", raw).decode(errors="replace")
+            self.text = ESCAPE_SEQUENCES.sub(b"", raw).decode(errors="replace")
 
     def press(self, keys: str) -> None:
         self.text = ""
@@ -53,7 +55,7 @@ class Terminal:
 
 
 def start(address: str, home: Path) -> subprocess.Popen[bytes]:
-    """A daemon that leads."""
+    """Start a daemon and wait until it is the leader."""
     daemon = subprocess.Popen(
         [*FFD, "daemon", "run", "--state", str(home / "state"), "--listen", address, "--pretend", "2x8:H100"],
         stderr=subprocess.PIPE, stdout=subprocess.DEVNULL,
@@ -77,7 +79,7 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
     os.close(opened.master)
 
 
-def test_it_outlives_the_daemon(terminal: Terminal, tmp_path: Path) -> None:
+def test_dashboard_survives_a_daemon_restart(terminal: Terminal, tmp_path: Path) -> None:
     address = f"unix:{tmp_path}/ffd.sock"
     terminal.until("not live since", "ffd daemon run")
     daemon = start(address, tmp_path)

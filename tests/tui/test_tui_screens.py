@@ -1,4 +1,4 @@
-"""Each screen as text, on a wide terminal and a small one. FFD_GOLDEN=write writes them anew: read the difference."""
+"""Golden tests for each screen at two terminal sizes. To regenerate, run with FFD_GOLDEN=write and review the diff."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ffd.tui.widgets.question import Question
 
 GOLDEN = Path(__file__).parent / "golden"
 SIZES = ((180, 48), (80, 24))
-SCREENS: dict[str, tuple[str, ...]] = {  # name -> keys that lead there from the list of workflows
+SCREENS: dict[str, tuple[str, ...]] = {  # screen name -> keys that open it from the workflow list
     "pulse": ("escape",),
     "workflows": (),
     "tasks": ("enter",),
@@ -41,16 +41,16 @@ SCREENS: dict[str, tuple[str, ...]] = {  # name -> keys that lead there from the
 
 
 @pytest.mark.parametrize("size", SIZES, ids=lambda size: f"{size[0]}x{size[1]}")
-def test_each_screen(dashboard: Open, size: tuple[int, int]) -> None:
+def test_each_screen_matches_its_golden_file(dashboard: Open, size: tuple[int, int]) -> None:
     async def shown() -> dict[str, str]:
         texts = {}
-        async with dashboard(size) as hands:
+        async with dashboard(size) as driver:
             for name, keys in SCREENS.items():
-                texts[name] = await hands.press(*keys)
-                if isinstance(hands.app.screen, Question):
-                    await hands.press("n")
-                hands.app.go("workflows")
-                await hands.rest()
+                texts[name] = await driver.press(*keys)
+                if isinstance(driver.app.screen, Question):
+                    await driver.press("n")
+                driver.app.go("workflows")
+                await driver.wait_idle()
         return texts
 
     for name, text in anyio.run(shown).items():

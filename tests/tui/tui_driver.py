@@ -1,4 +1,4 @@
-"""Somebody at the keyboard of a dashboard in a test."""
+"""Keyboard and screen helpers for dashboard tests."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ from textual.pilot import Pilot
 from ffd.tui.app import Dashboard
 
 WAIT_S = 30.0
-Open = Callable[..., AbstractAsyncContextManager["Hands"]]
+Open = Callable[..., AbstractAsyncContextManager["Driver"]]
 
 
-class Hands:
-    """Somebody at the keyboard of a dashboard."""
+class Driver:
+    """A test driver that sends keys to a dashboard and reads its screen."""
 
     def __init__(self, app: Dashboard, pilot: Pilot[None]) -> None:
         self.app = app
         self._pilot = pilot
 
     def screen(self) -> str:
-        """What is on the terminal."""
+        """Return the text on the screen."""
         strips = self.app.screen._compositor.render_strips()
         return "\n".join(strip.text.rstrip() for strip in strips).rstrip() + "\n"
 
-    async def rest(self) -> str:
-        """Until nothing moves any more."""
+    async def wait_idle(self) -> str:
+        """Wait until the screen stops changing, and return its text."""
         before = ""
         while (now := self.screen()) != before:
             before = now
@@ -39,28 +39,28 @@ class Hands:
 
     async def press(self, *keys: str) -> str:
         await self._pilot.press(*keys)
-        return await self.rest()
+        return await self.wait_idle()
 
     async def paste(self, text: str) -> str:
-        """All keys at once, as when the machine is slower than who types. `\n` is Enter."""
-        for each in text:
-            key = "enter" if each == "\n" else _character_to_key(each)
-            self.app.post_message(events.Key(key, None if each == "\n" else each))
-        return await self.rest()
+        """Send all keys at once, as if the user typed faster than the dashboard responds. A newline sends Enter."""
+        for character in text:
+            key = "enter" if character == "\n" else _character_to_key(character)
+            self.app.post_message(events.Key(key, None if character == "\n" else character))
+        return await self.wait_idle()
 
     async def resize(self, width: int, height: int) -> str:
         await self._pilot.resize_terminal(width, height)
-        return await self.rest()
+        return await self.wait_idle()
 
     async def until(self, *words: str) -> str:
-        """Until all of these words are on the screen."""
+        """Wait until the screen contains all of `words`."""
         with anyio.fail_after(WAIT_S):
             while not all(word in self.screen() for word in words):
                 await self._pilot.pause()
         return self.screen()
 
     async def type(self, text: str) -> str:
-        """A line, with Enter."""
+        """Type `text` and press Enter."""
         names = {
             " ": "space",
             "_": "underscore",
@@ -70,4 +70,4 @@ class Hands:
             "-": "minus",
             "=": "equals_sign",
         }
-        return await self.press(*(names.get(each, each) for each in text), "enter")
+        return await self.press(*(names.get(character, character) for character in text), "enter")
