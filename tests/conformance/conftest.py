@@ -1,4 +1,4 @@
-"""What the suites check is told in full when it fails, also from inside the shipped modules."""
+"""Enable detailed assertion messages in the conformance suites that ship with ffd."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Run as a program by test_runtime_local: launches replicas that wait, says who they are, and waits to be killed.
+"""A stand-in daemon for test_runtime_local. It launches blocking replicas, prints their PIDs and waits to be killed.
 
-crashing_daemon.py FOLDER TASK COUNT
+Usage: crashing_daemon.py DIRECTORY TASK COUNT
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from runtime_worlds import LocalWorld
 from ffd.testing.conformance.runtime import attempt_of, launched_waiting, opened
 
 
-async def main(folder: Path, task: str, count: int) -> None:
-    world = LocalWorld(folder)
+async def main(directory: Path, task: str, count: int) -> None:
+    world = LocalWorld(directory)
     async with opened(world) as watched:
         for item in range(count):
             (found,) = await launched_waiting(watched, world, attempt_of(task, item=item))

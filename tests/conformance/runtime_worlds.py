@@ -1,4 +1,4 @@
-"""The worlds in which runtimes are tested: this machine with real processes, and a virtual cluster."""
+"""Test environments for runtimes: real processes on this machine, and a virtual cluster."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ FOREVER_MS = 1e9
 A = attempt_of("a")
 
 
-def launch_of(attempt: AttemptId, replicas: int = 1, **more: object) -> Launch:
-    """An order on the node `here`."""
-    return msgspec.structs.replace(Launch(attempt, "test.7", "team/test", (Place("here"),) * replicas), **more)
+def launch_of(attempt: AttemptId, replicas: int = 1, **overrides: object) -> Launch:
+    """Build a launch request that places every replica on the node `here`."""
+    return msgspec.structs.replace(Launch(attempt, "test.7", "team/test", (Place("here"),) * replicas), **overrides)
 
 
 async def readable(fd: int) -> None:
-    """Wait until a descriptor can be read."""
+    """Wait until a file descriptor is readable."""
     loop = asyncio.get_running_loop()
     future = loop.create_future()
     loop.add_reader(fd, lambda: future.done() or future.set_result(None))
@@ -44,15 +44,18 @@ async def readable(fd: int) -> None:
 
 
 class LocalWorld:
-    """Scripts that talk to the test through named pipes in `folder`. `settings` go to the runtime."""
+    """A test environment whose replicas are shell scripts, controlled through named pipes in `directory`.
 
-    def __init__(self, folder: Path, **settings: object) -> None:
-        self.folder = folder
+    `settings` are passed to `LocalRuntime`.
+    """
+
+    def __init__(self, directory: Path, **settings: object) -> None:
+        self.directory = directory
         self.settings = settings
 
     @property
     def state_dir(self) -> Path:
-        return self.folder / "state"
+        return self.directory / "state"
 
     async def open(self) -> LocalRuntime:
         return LocalRuntime(self.state_dir, **self.settings)
@@ -60,7 +63,7 @@ class LocalWorld:
     def order(self, attempt: AttemptId, wish: Wish, replicas: int = 1) -> Launch:
         if wish.cannot_start:
             return launch_of(attempt, replicas, argv=("no-such-command",))
-        lines = [f'own="{self._own(attempt)}.$FFD_RANK"', 'echo >> "$own.starts"']
+        lines = [f'prefix="{self._path_prefix(attempt)}.$FFD_RANK"', 'echo >> "$prefix.starts"']
         lines += [f"echo '{name}={value}' >> \"$FFD_OUTPUT\"" for name, value in wish.outputs]
         if wish.ignores_term:
             lines.append("trap '' TERM")
@@ -68,16 +71,19 @@ class LocalWorld:
             for rank in range(replicas):
                 self.pipe(attempt, rank, "ready")
                 self.pipe(attempt, rank, "end")
-            lines += ['echo > "$own.ready"', 'read -r _ < "$own.end"']
+            lines += ['echo > "$prefix.ready"', 'read -r _ < "$prefix.end"']
         lines.append(f"exit {wish.exit_code}")
         return launch_of(attempt, replicas, script="\n".join(lines))
 
-    def _own(self, attempt: AttemptId) -> Path:
-        return self.folder / attempt.path().replace("/", "-")
+    def _path_prefix(self, attempt: AttemptId) -> Path:
+        return self.directory / attempt.path().replace("/", "-")
 
     def pipe(self, attempt: AttemptId, rank: int, name: str) -> str:
-        """`ready`: the replica writes to it; `end`: it waits for a line of it."""
-        path = f"{self._own(attempt)}.{rank}.{name}"
+        """Return the path of a replica's named pipe, and create the pipe if necessary.
+
+        The replica writes to the `ready` pipe, then blocks until it can read a line from the `end` pipe.
+        """
+        path = f"{self._path_prefix(attempt)}.{rank}.{name}"
         if not os.path.exists(path):
             os.mkfifo(path)
         return path
@@ -100,16 +106,16 @@ class LocalWorld:
             os.close(process)
 
     def starts(self, attempt: AttemptId, rank: int) -> int:
-        path = Path(f"{self._own(attempt)}.{rank}.starts")
+        path = Path(f"{self._path_prefix(attempt)}.{rank}.starts")
         return len(path.read_text().splitlines()) if path.exists() else 0
 
 
 class VirtualWorld:
-    """One virtual cluster, in real time."""
+    """A virtual cluster that runs in real time."""
 
     settings_table = VirtualSettings()
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         self.wishes: dict[AttemptId, Wish] = {}
         self.started: Counter[tuple[AttemptId, int]] = Counter()
         places_itself = self.settings_table.places_itself
@@ -123,8 +129,8 @@ class VirtualWorld:
         self.wishes[attempt] = wish
         return launch_of(attempt, replicas, argv=("true",))
 
-    def _behave(self, order: Launch, rank: int) -> Behaviour:
-        wish = self.wishes[order.attempt]
+    def _behave(self, request: Launch, rank: int) -> Behaviour:
+        wish = self.wishes[request.attempt]
         return Behaviour(
             FOREVER_MS if wish.waits else 0,
             wish.exit_code,
@@ -133,8 +139,8 @@ class VirtualWorld:
             launch_fault="there is no such command" if wish.cannot_start else "",
         )
 
-    def _on_start(self, order: Launch, rank: int) -> None:
-        self.started[order.attempt, rank] += 1
+    def _on_start(self, request: Launch, rank: int) -> None:
+        self.started[request.attempt, rank] += 1
 
     async def ready(self, attempt: AttemptId, rank: int) -> None:
         pass
@@ -150,13 +156,13 @@ class VirtualWorld:
 
 
 class PlacingWorld(VirtualWorld):
-    """The same, where the cluster chooses the nodes."""
+    """A virtual cluster that chooses the nodes for its replicas."""
 
     settings_table = VirtualSettings(places_itself=True)
 
 
 def in_loop(test: Callable[[LocalWorld], Awaitable[None]]) -> Callable[[Path], None]:
-    """A test of an empty world."""
+    """Wrap an async test so that it runs in an event loop with a new `LocalWorld`."""
 
     def plain(tmp_path: Path) -> None:
         asyncio.run(test(LocalWorld(tmp_path)))
@@ -165,11 +171,11 @@ def in_loop(test: Callable[[LocalWorld], Awaitable[None]]) -> Callable[[Path], N
     return plain
 
 
-async def run(world: LocalWorld, order: Launch) -> ReplicaExited:
+async def run(world: LocalWorld, request: Launch) -> ReplicaExited:
     """Launch one replica and wait for its exit."""
     async with opened(world) as watched:
-        await watched.launch(order)
-        return (await watched.exits(order.attempt))[0]
+        await watched.launch(request)
+        return (await watched.exits(request.attempt))[0]
 
 
 def log_of(world: LocalWorld, attempt: AttemptId = A, rank: int = 0) -> bytes:
@@ -180,5 +186,5 @@ def live_entries(world: LocalWorld) -> list[str]:
     return os.listdir(world.state_dir / "runs" / "live")
 
 
-def warden_pid(world: LocalWorld) -> int:
+def supervisor_pid(world: LocalWorld) -> int:
     return int((world.state_dir / "runs" / LOCK).read_text())

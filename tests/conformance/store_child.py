@@ -1,8 +1,12 @@
-"""A process with a store, to be killed and frozen: `store_child.py DIRECTORY MODE [SITE NUMBER]`. Tells each step.
+"""A process that holds a store, for tests to kill or freeze. It prints a line after each step.
 
-loop          lead, then commit for ever; one line per acknowledged commit
-die SITE N    the same, but kill -9 itself when commit N reaches SITE
-hold          lead, with a child of its own; then one commit per line on stdin, telling what came of it
+Usage: store_child.py DIRECTORY MODE [SITE NUMBER]
+
+Modes:
+    loop          Acquire the lease and commit forever. Print the number of each acknowledged commit.
+    die SITE N    Run like `loop`, but die from SIGKILL when commit N reaches SITE.
+    hold [FD]     Acquire the lease, then commit once per line on stdin and print the result.
+                  If FD is given, also start a child process that reads from it.
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ from ffd.testing.conformance.store_setup import accepted, added, batch, inventor
 TTL_MS = 1_000
 
 
-def say(text: str) -> None:
+def report(text: str) -> None:
     print(text, flush=True)
 
 
@@ -35,28 +39,28 @@ async def main(directory: str, mode: str, site: str = "", number: str = "0") -> 
     store = await SqliteStore.open(directory, probe=probe)
     lease = await store.hold(f"child-{os.getpid()}", "", TTL_MS, 0)
     assert isinstance(lease, Lease)
-    say(f"leading {lease.epoch}")
+    report(f"leading {lease.epoch}")
     current = (await store.head()).number
     if mode == "hold":
         if site:
-            subprocess.Popen(["cat"], stdin=int(site), close_fds=False)  # lives until the other end is closed
-        await obey(store, lease)
+            subprocess.Popen(["cat"], stdin=int(site), close_fds=False)  # Runs until the pipe is closed.
+        await commit_on_request(store, lease)
     while True:
         current += 1
         parts = (added("a"), accepted(current), progress(current, "train", range(50)), inventory(f"n{current}"))
         await store.commit(batch(lease.epoch, current, *parts))
-        say(str(current))
+        report(str(current))
 
 
-async def obey(store: SqliteStore, lease: Lease) -> None:
+async def commit_on_request(store: SqliteStore, lease: Lease) -> None:
     while await asyncio.to_thread(sys.stdin.readline):
         number = (await store.head()).number + 1
         try:
             await store.commit(batch(lease.epoch, number, added("a"), accepted(number)))
         except FfdError as error:
-            say(type(error).__name__)
+            report(type(error).__name__)
         else:
-            say(f"committed {number}")
+            report(f"committed {number}")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Every log store against the one conformance suite."""
+"""Run the conformance suite against every log store."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from ffd.testing.conformance.logs import CHECKS, Check, Writer  # noqa: E402
 
 
 class FileWriter:
-    """What a runtime that collects logs does, and the keeper of the local one."""
+    """A writer that appends log data like a runtime and records timestamps like the local log truncator."""
 
     def __init__(self, state_dir: Path, logs_dir: Path | None = None) -> None:
         self.store = FileLogs(state_dir, logs_dir)
@@ -69,18 +69,18 @@ def test_conformance(logs: Callable[[Path], AbstractAsyncContextManager[Writer]]
     asyncio.run(run())
 
 
-def test_a_shared_disk_that_stands_still_takes_no_more_than_its_threads() -> None:
-    """However many have asked it, and given up."""
+def test_stalled_shared_disk_uses_a_bounded_number_of_threads() -> None:
+    """Check that calls that time out do not accumulate threads."""
 
     async def run() -> None:
-        disk, moves = Disk(is_shared=True), threading.Event()
+        disk, unblocked = Disk(is_shared=True), threading.Event()
         before = threading.active_count()
         for _ in range(2 * THREADS_COUNT):
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.002):
-                    await disk.run(moves.wait)
+                    await disk.run(unblocked.wait)
         assert threading.active_count() <= before + THREADS_COUNT
-        moves.set()
+        unblocked.set()
         assert await disk.run(str, 7) == "7"
 
     asyncio.run(run())

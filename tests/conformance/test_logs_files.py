@@ -1,5 +1,4 @@
-"""Logs in files, beyond what every log store does: odd files, waits without inotify; and the keeper that bounds them
-and notes their times."""
+"""Tests specific to file-based logs: special files, polling without inotify, truncation and timestamps."""
 
 from __future__ import annotations
 
@@ -27,11 +26,11 @@ PATIENCE_MS = int(PATIENCE_S * 1000)
 
 
 class Log:
-    """A log as a replica writes it, and its readers."""
+    """A log file that a test writes like a replica and reads through the log store."""
 
-    def __init__(self, folder: Path) -> None:
-        self.store = FileLogs(folder)
-        self.path = folder / "runs" / f"{A.replica_path(0)}.log"
+    def __init__(self, directory: Path) -> None:
+        self.store = FileLogs(directory)
+        self.path = directory / "runs" / f"{A.replica_path(0)}.log"
 
     def write(self, data: bytes) -> None:
         self.path.parent.mkdir(parents=True, exist_ok=True)
@@ -65,22 +64,22 @@ def in_loop(test: Callable[[Log], Awaitable[None]]) -> Callable[[Path], None]:
 # ----------------------------------------------------------------------------------------------------------- reading
 
 
-def test_a_log_that_is_no_file_is_empty(log: Log) -> None:
+def test_log_that_is_not_a_regular_file_reads_as_empty(log: Log) -> None:
     log.path.parent.mkdir(parents=True)
     os.mkfifo(log.path)
     assert log.read(0) == Chunk(0, b"", 0, eof=True)
 
 
-def test_ranks_and_age(log: Log) -> None:
+def test_ranks_and_modification_time_come_from_the_log_files(log: Log) -> None:
     async def check() -> None:
         assert await log.store.ranks(A) == []
         assert await log.store.touched_at_ms(A) == 0
         log.write(b"x")
-        others = log.path.with_suffix("")
-        others.mkdir()
+        rank_dir = log.path.with_suffix("")
+        rank_dir.mkdir()
         for name in ("2.log", "10.log", "1.output", "x.log", "2.log.new"):
-            (others / name).touch()
-        for path, at_s in ((log.path, 100), (others / "2.log", 2_000), (others / "10.log", 300)):
+            (rank_dir / name).touch()
+        for path, at_s in ((log.path, 100), (rank_dir / "2.log", 2_000), (rank_dir / "10.log", 300)):
             os.utime(path, (at_s, at_s))
         assert await log.store.ranks(A) == [0, 2, 10]
         assert await log.store.touched_at_ms(A) == 2_000_000
@@ -92,7 +91,7 @@ def test_ranks_and_age(log: Log) -> None:
 
 
 @in_loop
-async def test_closing_lets_waiters_look_for_themselves(log: Log) -> None:
+async def test_waiters_fall_back_to_polling_when_the_store_closes(log: Log) -> None:
     log.write(b"abc")
     async with waiting(log.store, 3, A) as task:
         before = len(os.listdir("/proc/self/fd"))
@@ -102,24 +101,24 @@ async def test_closing_lets_waiters_look_for_themselves(log: Log) -> None:
         assert await task is True
 
 
-def test_without_inotify_a_wait_looks_from_time_to_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_polls_when_inotify_is_unavailable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inotify.FileWatcher, "next_change", lambda self, path: None)
-    in_loop(_waits)(tmp_path)
+    in_loop(_check_wait_sees_new_data)(tmp_path)
 
 
-async def _waits(log: Log) -> None:
+async def _check_wait_sees_new_data(log: Log) -> None:
     log.write(b"abc")
     async with waiting(log.store, 3, A) as task:
         log.write(b"d")
         assert await task is True
 
 
-# ----------------------------------------------------------------------------------------------------------- keeper
+# ------------------------------------------------------------------------------------------------------- truncation
 
 LIMIT = 64 * BLOCK_BYTES
 
 
-def test_a_log_within_its_limit_is_left_alone(log: Log) -> None:
+def test_log_within_its_limit_is_not_truncated(log: Log) -> None:
     log.write(b"x" * LIMIT)
     assert trim(str(log.path), LIMIT) == LIMIT
     assert not log.path.with_suffix(".dropped").exists()
@@ -127,12 +126,12 @@ def test_a_log_within_its_limit_is_left_alone(log: Log) -> None:
 
 
 def numbered(first: int, count: int) -> bytes:
-    """Lines of 16 bytes, each with its number."""
+    """Return `count` numbered lines of 16 bytes each."""
     return b"".join(b"%015d\n" % number for number in range(first, first + count))
 
 
 def test_a_log_over_its_limit_keeps_head_and_tail(log: Log) -> None:
-    """Time after time; readers are told how much is missing, and offsets stay true."""
+    """Check that offsets stay valid across repeated truncations, and that reads report the size of the gap."""
     lines = 0
     for _ in range(5):
         log.write(numbered(lines, 3 * LIMIT // 16))
@@ -154,13 +153,13 @@ def test_a_log_over_its_limit_keeps_head_and_tail(log: Log) -> None:
         assert log.read(-32).data == numbered(lines - 2, 2)
 
 
-def test_what_is_dropped_while_it_is_read_is_not_given_as_zeros(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_truncation_during_a_read_does_not_return_zeros(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
     log.write(numbered(0, 4 * LIMIT // 16))
     real_pread = os.pread
     trims = iter([LIMIT])
 
     def late_pread(fd: int, size: int, offset: int) -> bytes:
-        for limit in trims:  # once, between the look at what is dropped and the read
+        for limit in trims:  # Truncate once, after the reader has checked for gaps but before it reads.
             trim(str(log.path), limit)
         return real_pread(fd, size, offset)
 
@@ -171,45 +170,46 @@ def test_what_is_dropped_while_it_is_read_is_not_given_as_zeros(log: Log, monkey
     assert chunk.data == numbered(chunk.offset // 16, 10)
 
 
-def test_a_disk_that_cannot_punch_keeps_everything_and_readers_get_it(
-    log: Log, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_whole_log_stays_readable_without_hole_punching(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_truncation, "punch_hole", lambda path, start, end: False)
     log.write(numbered(0, 4 * LIMIT // 16))
     trim(str(log.path), LIMIT)
     assert log.read(0, 5 * LIMIT).data == numbered(0, 4 * LIMIT // 16)
 
 
-def test_a_hole_reads_as_zeros_and_moves_nothing(tmp_path: Path) -> None:
+def test_punched_hole_reads_as_zeros_and_preserves_offsets(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_bytes(b"x" * 3 * BLOCK_BYTES)
     assert punch_hole(str(path), BLOCK_BYTES, 2 * BLOCK_BYTES) is True
     assert path.read_bytes() == b"x" * BLOCK_BYTES + bytes(BLOCK_BYTES) + b"x" * BLOCK_BYTES
 
 
-# ------------------------------------------------------------------------------------------------------------- times
+# -------------------------------------------------------------------------------------------------------- timestamps
 
 
-def test_a_log_that_grows_for_long_tells_when(log: Log) -> None:
-    """Each part was written after the one before was noted; more is not known. What grows shortly has no times."""
+def test_timestamps_are_recorded_only_for_long_running_logs(log: Log) -> None:
+    """Check lower bounds only: each part was written at some time after the previous timestamp was recorded."""
     times = log.path.with_suffix(".times")
-    young = log_truncation.Log(str(log.path), noted_at_ms=time.time_ns() // 1_000_000 + 60_000)
+    recent = log_truncation.Log(str(log.path), noted_at_ms=time.time_ns() // 1_000_000 + 60_000)
     log.write(b"0\n")
-    assert log_truncation.check_logs([young], LIMIT) == 2
+    assert log_truncation.check_logs([recent], LIMIT) == 2
     assert not times.exists()
-    instants = []
+    timestamps = []
     for part in range(1, 4):
         log_truncation.check_logs([log_truncation.Log(str(log.path), noted_at_ms=0)], LIMIT)
-        instants.append(time.time_ns() // 1_000_000)
+        timestamps.append(time.time_ns() // 1_000_000)
         log.write(b"%d\n" % part)
-    since = [asyncio.run(log.store.offset_at(A, 0, at_ms)) for at_ms in (instants[0] - 60_000, *instants)]
+    since = [asyncio.run(log.store.offset_at(A, 0, at_ms)) for at_ms in (timestamps[0] - 60_000, *timestamps)]
     assert since[0] == 0
     assert since[-1] == 6
-    assert all(offset >= 2 * part for part, offset in enumerate(since))  # several may have one instant
+    assert all(offset >= 2 * part for part, offset in enumerate(since))  # Parts may share a timestamp.
 
 
-def test_times_are_thinned_out_and_stay_true(log: Log) -> None:
-    """The newest are all there; an older one may begin too early, never too late. Half a line counts as none."""
+def test_thinned_timestamps_never_skip_log_data(log: Log) -> None:
+    """Check that recent timestamps are exact and that older ones can only give an earlier offset.
+
+    An incomplete last line in the timestamp file is ignored.
+    """
     log.write(b"x")
     count = 4 * TIMES_BYTES // 20
     for number in range(count):
@@ -218,11 +218,11 @@ def test_times_are_thinned_out_and_stay_true(log: Log) -> None:
     assert times.stat().st_size <= TIMES_BYTES
     with times.open("a") as file:
         file.write("1000000 99")
-    found = [asyncio.run(log.store.offset_at(A, 0, 1_000_000 + number)) for number in range(0, count, 50)]
-    late = [number - offset for number, offset in zip(range(0, count, 50), found, strict=True)]
-    assert min(late) == 0
-    assert late[-1] == 0
-    assert max(late) < count / 4
+    offsets = [asyncio.run(log.store.offset_at(A, 0, 1_000_000 + number)) for number in range(0, count, 50)]
+    lags = [number - offset for number, offset in zip(range(0, count, 50), offsets, strict=True)]
+    assert min(lags) == 0
+    assert lags[-1] == 0
+    assert max(lags) < count / 4
 
 
 FLOOD = r"""
@@ -236,8 +236,8 @@ os.write(1, b"the end\n")
 """
 
 
-def test_a_flood_is_bounded_while_the_task_runs(tmp_path: Path) -> None:
-    """The task itself waits until its log was trimmed, then ends well."""
+def test_log_is_truncated_while_the_task_runs(tmp_path: Path) -> None:
+    """Run a task that floods its log and exits successfully only after the log has been truncated."""
     limit = 16 * MIN_LIMIT_BYTES
 
     async def check(world: LocalWorld) -> None:

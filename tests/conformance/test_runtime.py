@@ -1,4 +1,4 @@
-"""Every runtime against the one conformance suite."""
+"""Run the conformance suite against the local and virtual runtimes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Spare nodes of the virtual cluster: as many as are needed, for as long as they are lent."""
+"""Tests for the virtual cluster's autoscaler, which adds spare nodes for a limited time."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SETTINGS = VirtualSettings(spare="4x8:H100", spare_start_ms=10, spare_life_ms=1_
 
 
 class Clock:
-    """Time that moves when it is told to."""
+    """A clock that the test advances manually."""
 
     def __init__(self) -> None:
         self.at_ms = 5_000
@@ -27,7 +27,7 @@ class Clock:
     def call_later(self, delay_ms: float, call: Callable[[], None]) -> None:
         self.calls.append((self.at_ms + delay_ms, call))
 
-    def pass_ms(self, ms: int) -> None:
+    def advance_ms(self, ms: int) -> None:
         self.at_ms += ms
         due, self.calls = [c for c in self.calls if c[0] <= self.at_ms], [c for c in self.calls if c[0] > self.at_ms]
         for _, call in due:
@@ -38,27 +38,27 @@ def waiting(gang_count: int, duration_ms: int = 0) -> Waiting:
     return Waiting(Resources(gpu_count=8), Gang(replicas=2), gang_count, duration_ms)
 
 
-def test_as_many_come_as_are_needed_and_go_when_their_time_is_over() -> None:
+def test_spare_nodes_are_added_on_demand_and_removed_on_expiry() -> None:
     clock = Clock()
     cluster = VirtualCluster((Node("own"),), clock=clock)
     spare = SpareNodes(cluster, SETTINGS)
 
-    def there() -> list[int]:
+    def expiry_times() -> list[int]:
         return [node.ends_at_ms for node in cluster.inventory() if node.name != "own"]
 
     spare.scale_up(())
     spare.scale_up((waiting(1, duration_ms=1_000),))
-    assert not clock.calls, "nothing waits, or it takes longer than a spare node stays"
+    assert not clock.calls, "no pending gang can finish within a spare node's lifetime"
     spare.scale_up((waiting(1),))
     spare.scale_up((waiting(1),))
-    assert there() == [] and len(clock.calls) == 2, "told again, it needs no more"
-    clock.pass_ms(10)
-    assert there() == [6_010, 6_010]
+    assert expiry_times() == [] and len(clock.calls) == 2, "a repeated request must not add more nodes"
+    clock.advance_ms(10)
+    assert expiry_times() == [6_010, 6_010]
     spare.scale_up((waiting(5),))
-    clock.pass_ms(10)
-    assert len(there()) == 4, "there are no more"
-    clock.pass_ms(990)
-    assert len(there()) == 2
+    clock.advance_ms(10)
+    assert len(expiry_times()) == 4, "only four spare nodes exist"
+    clock.advance_ms(990)
+    assert len(expiry_times()) == 2
     spare.scale_up((waiting(1),))
-    clock.pass_ms(10)
-    assert there() == [7_020, 7_020], "they can be lent again"
+    clock.advance_ms(10)
+    assert expiry_times() == [7_020, 7_020], "expired nodes can be added again"

@@ -1,5 +1,4 @@
-"""What only real processes can show: a daemon killed with its tasks running, processes that escape, reused pids,
-descriptors, signals, full tables."""
+"""Tests for the local runtime that need real processes: crashes, orphans, PID reuse, descriptors and signals."""
 
 from __future__ import annotations
 
@@ -13,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from runtime_worlds import LocalWorld, in_loop, launch_of, live_entries, log_of, readable, run, warden_pid
+from runtime_worlds import LocalWorld, in_loop, launch_of, live_entries, log_of, readable, run, supervisor_pid
 
 from ffd.core.effects import Launch
 from ffd.core.reports import LaunchFailed, ReplicaExited
@@ -31,17 +30,17 @@ def pid_in(path: Path) -> int:
     return int(path.read_text())
 
 
-# ------------------------------------------------------------------------------------------------ a daemon is killed
+# ---------------------------------------------------------------------------------------------------- crash recovery
 
 
-class Doomed:
-    """A daemon process that launched `count` replicas of task `a`; `kill` is kill -9."""
+class CrashingDaemon:
+    """A daemon process that has launched `count` replicas of task `a`. `kill` sends it SIGKILL."""
 
-    def __init__(self, folder: Path, count: int) -> None:
+    def __init__(self, directory: Path, count: int) -> None:
         script = str(Path(__file__).with_name("crashing_daemon.py"))
         env = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
         self._process = subprocess.Popen(
-            [sys.executable, script, str(folder), "a", str(count)], stdout=subprocess.PIPE, env=env
+            [sys.executable, script, str(directory), "a", str(count)], stdout=subprocess.PIPE, env=env
         )
         assert self._process.stdout is not None
         lines = iter(self._process.stdout.readline, b"")
@@ -56,40 +55,40 @@ class Doomed:
 
 
 @in_loop
-async def test_tasks_outlive_a_killed_daemon_and_the_next_one_learns_everything(world: LocalWorld) -> None:
-    doomed = Doomed(world.folder, 5)
-    doomed.kill()
-    await world.finish(doomed.found[1])  # ends while no daemon is there
-    killed_process = processes.pidfd_open(int(doomed.found[3].ref))
-    os.kill(int(doomed.found[3].ref), signal.SIGKILL)
+async def test_tasks_survive_a_killed_daemon_and_are_adopted(world: LocalWorld) -> None:
+    daemon = CrashingDaemon(world.directory, 5)
+    daemon.kill()
+    await world.finish(daemon.found[1])  # This replica exits while no daemon is running.
+    killed_process = processes.pidfd_open(int(daemon.found[3].ref))
+    os.kill(int(daemon.found[3].ref), signal.SIGKILL)
     await readable(killed_process)
     os.close(killed_process)
     async with opened(world) as watched:
-        assert await watched.runtime.list() == [doomed.found[k] for k in (0, 2, 4)]
-        (ended,) = await watched.exits(doomed.found[1].attempt)
-        (killed,) = await watched.exits(doomed.found[3].attempt)
+        assert await watched.runtime.list() == [daemon.found[k] for k in (0, 2, 4)]
+        (ended,) = await watched.exits(daemon.found[1].attempt)
+        (killed,) = await watched.exits(daemon.found[3].attempt)
         assert (ended.exit_code, ended.signal) == (0, 0)
         assert (killed.exit_code, killed.signal, killed.kind) == (-1, signal.SIGKILL, "")
-        await world.finish(doomed.found[0])
-        assert (await watched.exits(doomed.found[0].attempt))[0].exit_code == 0
-        await watched.runtime.stop(doomed.found[2].attempt, 1, NEVER_MS, "cancelled")
-        assert (await watched.exits(doomed.found[2].attempt))[0].signal == signal.SIGTERM
-        await watched.runtime.stop(doomed.found[4].attempt, 1, 0, "cancelled")
-        assert (await watched.exits(doomed.found[4].attempt))[0].signal == signal.SIGKILL
+        await world.finish(daemon.found[0])
+        assert (await watched.exits(daemon.found[0].attempt))[0].exit_code == 0
+        await watched.runtime.stop(daemon.found[2].attempt, 1, NEVER_MS, "cancelled")
+        assert (await watched.exits(daemon.found[2].attempt))[0].signal == signal.SIGTERM
+        await watched.runtime.stop(daemon.found[4].attempt, 1, 0, "cancelled")
+        assert (await watched.exits(daemon.found[4].attempt))[0].signal == signal.SIGKILL
         assert await watched.runtime.list() == []
-    assert [world.starts(found.attempt, 0) for found in doomed.found] == [1] * 5
+    assert [world.starts(found.attempt, 0) for found in daemon.found] == [1] * 5
 
 
 @in_loop
-async def test_when_the_warden_is_killed_its_replicas_end_as_lost(world: LocalWorld) -> None:
-    """Nobody can learn how they would end. What is launched afterwards has another warden."""
+async def test_replicas_are_lost_when_the_supervisor_is_killed(world: LocalWorld) -> None:
+    """Expect `node-lost`, because the exit statuses cannot be collected. Later launches use a new supervisor."""
     async with opened(world) as watched:
         found = await launched_waiting(watched, world, A, 3)
-        handles = [processes.pidfd_open(int(one.ref)) for one in found]
-        await kill_warden(world)
+        handles = [processes.pidfd_open(int(replica.ref)) for replica in found]
+        await kill_supervisor(world)
         exits = await watched.exits(A, 3)
         assert [(exited.kind, exited.exit_code, exited.signal) for exited in exits] == [("node-lost", -1, 0)] * 3
-        assert "warden" in exits[0].message
+        assert "process supervisor" in exits[0].message
         assert [has_ended(handle) for handle in handles] == [True] * 3
         for handle in handles:
             os.close(handle)
@@ -102,11 +101,11 @@ async def test_when_the_warden_is_killed_its_replicas_end_as_lost(world: LocalWo
 
 
 @in_loop
-async def test_when_warden_and_daemon_are_killed_the_next_daemon_ends_what_lives(world: LocalWorld) -> None:
+async def test_next_daemon_kills_the_replicas_of_a_dead_supervisor(world: LocalWorld) -> None:
     async with opened(world) as watched:
         (found,) = await launched_waiting(watched, world, A)
     process = processes.pidfd_open(int(found.ref))
-    await kill_warden(world)
+    await kill_supervisor(world)
     async with opened(world) as watched:
         assert await watched.runtime.list() == []
         (exited,) = await watched.exits(A)
@@ -115,16 +114,16 @@ async def test_when_warden_and_daemon_are_killed_the_next_daemon_ends_what_lives
     os.close(process)
 
 
-async def kill_warden(world: LocalWorld) -> None:
-    warden = processes.pidfd_open(warden_pid(world))
-    os.kill(warden_pid(world), signal.SIGKILL)
-    await readable(warden)
-    os.close(warden)
+async def kill_supervisor(world: LocalWorld) -> None:
+    supervisor = processes.pidfd_open(supervisor_pid(world))
+    os.kill(supervisor_pid(world), signal.SIGKILL)
+    await readable(supervisor)
+    os.close(supervisor)
 
 
 @in_loop
-async def test_a_warden_killed_before_it_spawned_counts_as_a_start(world: LocalWorld) -> None:
-    """Whether its command ran cannot be known, so it must not run again."""
+async def test_claimed_record_without_a_pid_counts_as_started(world: LocalWorld) -> None:
+    """Simulate a supervisor that died while spawning. The command may have run, so it must not run again."""
     runs = world.state_dir / "runs"
     (runs / "live").mkdir(parents=True)
     os.close(claim(f"{runs}/live/7.a.0.1.0", processes.boot_id()))
@@ -137,22 +136,22 @@ async def test_a_warden_killed_before_it_spawned_counts_as_a_start(world: LocalW
 
 
 @in_loop
-async def test_a_warden_goes_when_nobody_needs_it(world: LocalWorld) -> None:
+async def test_supervisor_exits_when_unused(world: LocalWorld) -> None:
     async with opened(world) as watched:
         await watched.launch(world.order(A, Wish()))
         await watched.exits(A)
-        warden = processes.pidfd_open(warden_pid(world))
-    await readable(warden)
-    os.close(warden)
+        supervisor = processes.pidfd_open(supervisor_pid(world))
+    await readable(supervisor)
+    os.close(supervisor)
 
 
 @in_loop
-async def test_nonsense_does_not_hurt_the_warden(world: LocalWorld) -> None:
+async def test_supervisor_survives_malformed_messages(world: LocalWorld) -> None:
     async with opened(world) as watched:
         await launched_waiting(watched, world, A)
-        for nonsense in (b"{}\n", b"no json\n", b'{"do": "start", "name": 5}\n', b"[]\n", b'{"do": "__init__"}\n'):
+        for message in (b"{}\n", b"no json\n", b'{"do": "start", "name": 5}\n', b"[]\n", b'{"do": "__init__"}\n'):
             reader, writer = await asyncio.open_unix_connection(world.state_dir / "runs" / SOCKET)
-            writer.write(nonsense)
+            writer.write(message)
             assert await reader.read() == b""
             writer.close()
             await writer.wait_closed()
@@ -162,55 +161,55 @@ async def test_nonsense_does_not_hurt_the_warden(world: LocalWorld) -> None:
 
 def test_a_state_directory_may_have_a_long_name(tmp_path: Path) -> None:
     world = LocalWorld(tmp_path / ("long" * 30))
-    world.folder.mkdir()
+    world.directory.mkdir()
     assert asyncio.run(run(world, launch_of(A, script="exit 2"))).exit_code == 2
 
 
 @in_loop
-async def test_many_wardens_started_at_once_are_one(world: LocalWorld) -> None:
+async def test_concurrent_starts_yield_a_single_supervisor(world: LocalWorld) -> None:
     runs = world.state_dir / "runs"
     (runs / "live").mkdir(parents=True)
     await asyncio.gather(*(asyncio.to_thread(start_supervisor, str(runs)) for _ in range(4)))
-    first = warden_pid(world)
+    first = supervisor_pid(world)
     async with opened(world) as watched:
         await watched.launch(world.order(A, Wish()))
         await watched.exits(A)
-        assert warden_pid(world) == first
+        assert supervisor_pid(world) == first
 
 
 @in_loop
-async def test_two_daemons_that_launch_the_same_start_it_once(world: LocalWorld) -> None:
-    order = world.order(A, Wish(waits=True), 4)
-    async with opened(world) as one, opened(world) as other:
-        await asyncio.gather(one.launch(order), other.launch(order))
-        for watched in (one, other):
-            await watched.until(lambda told: {report.rank for report in told} == {0, 1, 2, 3})
+async def test_same_launch_from_two_daemons_starts_once(world: LocalWorld) -> None:
+    request = world.order(A, Wish(waits=True), 4)
+    async with opened(world) as first, opened(world) as other:
+        await asyncio.gather(first.launch(request), other.launch(request))
+        for watched in (first, other):
+            await watched.until(lambda reports: {report.rank for report in reports} == {0, 1, 2, 3})
         for rank in range(4):
             await world.ready(A, rank)
         assert [world.starts(A, rank) for rank in range(4)] == [1, 1, 1, 1]
-        for watched in (one, other):
+        for watched in (first, other):
             assert [(found.attempt, found.rank) for found in await watched.runtime.list()] == [(A, k) for k in range(4)]
-        await one.runtime.stop(A, 4, 0, "cancelled")
-        await one.exits(A, 4)
+        await first.runtime.stop(A, 4, 0, "cancelled")
+        await first.exits(A, 4)
         await other.exits(A, 4)
 
 
 @in_loop
-async def test_what_is_forgotten_costs_nothing_and_never_starts_again(world: LocalWorld) -> None:
+async def test_forgotten_attempt_has_no_live_record_and_never_restarts(world: LocalWorld) -> None:
     async with opened(world) as watched:
-        order = world.order(A, Wish(exit_code=7), 2)
-        await watched.launch(order)
+        request = world.order(A, Wish(exit_code=7), 2)
+        await watched.launch(request)
         await watched.exits(A, 2)
         assert len(live_entries(world)) == 2
         await watched.runtime.forget([A])
         assert live_entries(world) == []
-        await watched.launch(order)
+        await watched.launch(request)
         assert [exited.exit_code for exited in await watched.exits(A, 4)] == [7] * 4
     assert [world.starts(A, rank) for rank in (0, 1)] == [1, 1]
 
 
 @in_loop
-async def test_after_a_restart_of_the_machine_its_replicas_are_lost(world: LocalWorld) -> None:
+async def test_replicas_are_lost_after_a_reboot(world: LocalWorld) -> None:
     async with opened(world) as watched:
         await watched.launch(world.order(A, Wish()))
         await watched.exits(A)
@@ -223,7 +222,7 @@ async def test_after_a_restart_of_the_machine_its_replicas_are_lost(world: Local
 
 
 @in_loop
-async def test_files_that_are_not_ours_are_passed_over(world: LocalWorld) -> None:
+async def test_unrelated_files_in_the_record_directory_are_ignored(world: LocalWorld) -> None:
     live = world.state_dir / "runs" / "live"
     live.mkdir(parents=True)
     for name in ("notes.txt", "1.2.3.4", "1.a.b.1.0", "1.a.0.1.0.new"):
@@ -235,19 +234,20 @@ async def test_files_that_are_not_ours_are_passed_over(world: LocalWorld) -> Non
         assert {report.attempt for report in watched.reports} == {A}
 
 
-# -------------------------------------------------------------------------------------------- whom a stop reaches
+# -------------------------------------------------------------------------------------------- stopping processes
 
-# Leaves parent, group and session, closes what it inherited, ignores TERM, says its pid and waits.
+# This child leaves its process group and session, closes the inherited descriptors and ignores SIGTERM. It writes its
+# PID to a file and then sleeps.
 ESCAPED = """
 rm -f {ready}; mkfifo {ready}
 setsid sh -c 'trap "" TERM HUP; exec 9>&-; echo $$ > {pid}; echo > {ready}; while :; do sleep 1000; done' \
     > /dev/null 2>&1 < /dev/null &
 read -r _ < {ready}
 """
-# The same without a single variable, so that nothing tells whose it is.
+# This child also clears its environment, so no variable identifies its task.
 HIDDEN = ESCAPED.replace("setsid sh", "env -i setsid /bin/sh")
-# Stays in the group, ignores TERM.
-BEHIND = """
+# This child stays in the process group and ignores SIGTERM.
+BACKGROUND = """
 rm -f {ready}; mkfifo {ready}
 sh -c 'trap "" TERM HUP; echo $$ > {pid}; echo > {ready}; while :; do sleep 1000; done' &
 read -r _ < {ready}
@@ -255,21 +255,21 @@ read -r _ < {ready}
 
 
 def with_child(world: LocalWorld, template: str, name: str) -> str:
-    return template.format(ready=world.folder / f"{name}.fifo", pid=world.folder / f"{name}.pid")
+    return template.format(ready=world.directory / f"{name}.fifo", pid=world.directory / f"{name}.pid")
 
 
 def waiting_after(world: LocalWorld, script: str, **more: object) -> Launch:
-    order = world.order(A, Wish(waits=True))
-    return msgspec.structs.replace(order, script=script + order.script, **more)
+    request = world.order(A, Wish(waits=True))
+    return msgspec.structs.replace(request, script=script + request.script, **more)
 
 
 def has_ended(pidfd: int) -> bool:
-    """Also true of a process that its parent has not reaped."""
+    """Return whether the process has exited, even if it has not been reaped yet."""
     return bool(select.select([pidfd], [], [], 0)[0])
 
 
 async def stop_and_watch(watched: Watched, pids: list[int], grace_ms: int) -> ReplicaExited:
-    """Stop A; all these processes must be gone when its exit is told."""
+    """Stop attempt A, and check that all of `pids` have exited by the time its exit is reported."""
     handles = [processes.pidfd_open(pid) for pid in pids]
     try:
         await watched.runtime.stop(A, 1, grace_ms, "cancelled")
@@ -283,13 +283,13 @@ async def stop_and_watch(watched: Watched, pids: list[int], grace_ms: int) -> Re
 
 @pytest.mark.parametrize("grace_ms", [0, 50, NEVER_MS])
 @pytest.mark.parametrize("is_adopted", [False, True], ids=["own", "adopted"])
-def test_a_stop_reaches_what_escaped(tmp_path: Path, grace_ms: int, is_adopted: bool) -> None:
+def test_stop_kills_escaped_processes(tmp_path: Path, grace_ms: int, is_adopted: bool) -> None:
     async def check(world: LocalWorld) -> None:
-        script = with_child(world, ESCAPED, "escaped") + with_child(world, BEHIND, "behind")
+        script = with_child(world, ESCAPED, "escaped") + with_child(world, BACKGROUND, "behind")
         async with opened(world) as watched:
             await watched.launch(waiting_after(world, script))
             await world.ready(A, 0)
-            pids = [pid_in(world.folder / f"{name}.pid") for name in ("escaped", "behind")]
+            pids = [pid_in(world.directory / f"{name}.pid") for name in ("escaped", "behind")]
             if not is_adopted:
                 exited = await stop_and_watch(watched, pids, grace_ms)
         if is_adopted:
@@ -302,13 +302,13 @@ def test_a_stop_reaches_what_escaped(tmp_path: Path, grace_ms: int, is_adopted: 
 
 
 @in_loop
-async def test_what_a_task_leaves_behind_ends_with_it(world: LocalWorld) -> None:
+async def test_background_processes_are_killed_when_the_task_exits(world: LocalWorld) -> None:
     keeps_record = ESCAPED.replace("exec 9>&-; ", "")
-    script = with_child(world, BEHIND, "behind") + with_child(world, keeps_record, "escaped")
+    script = with_child(world, BACKGROUND, "behind") + with_child(world, keeps_record, "escaped")
     async with opened(world) as watched:
         await watched.launch(waiting_after(world, script))
         await world.ready(A, 0)
-        handles = [processes.pidfd_open(pid_in(world.folder / f"{name}.pid")) for name in ("behind", "escaped")]
+        handles = [processes.pidfd_open(pid_in(world.directory / f"{name}.pid")) for name in ("behind", "escaped")]
         (found,) = await watched.runtime.list()
         await world.finish(found)
         (exited,) = await watched.exits(A)
@@ -318,14 +318,16 @@ async def test_what_a_task_leaves_behind_ends_with_it(world: LocalWorld) -> None
             os.close(handle)
 
 
-@pytest.mark.parametrize("ask", [Resources(), Resources(gpu_count=1)], ids=["plain", "with a GPU"])
+@pytest.mark.parametrize("resources", [Resources(), Resources(gpu_count=1)], ids=["plain", "with a GPU"])
 @pytest.mark.parametrize("is_stopped", [False, True], ids=["ended", "stopped"])
-def test_what_hides_ends_with_its_task(tmp_path: Path, ask: Resources, is_stopped: bool) -> None:
+def test_process_with_a_cleared_environment_is_killed_with_its_task(
+    tmp_path: Path, resources: Resources, is_stopped: bool
+) -> None:
     async def check(world: LocalWorld) -> None:
         async with opened(world) as watched:
-            await watched.launch(waiting_after(world, with_child(world, HIDDEN, "hidden"), resources=ask))
+            await watched.launch(waiting_after(world, with_child(world, HIDDEN, "hidden"), resources=resources))
             await world.ready(A, 0)
-            pid = pid_in(world.folder / "hidden.pid")
+            pid = pid_in(world.directory / "hidden.pid")
             if is_stopped:
                 await stop_and_watch(watched, [pid], 0)
                 return
@@ -340,12 +342,12 @@ def test_what_hides_ends_with_its_task(tmp_path: Path, ask: Resources, is_stoppe
 
 
 @pytest.mark.parametrize("template", [ESCAPED, HIDDEN], ids=["marked", "hidden"])
-def test_what_another_task_has_in_the_background_is_spared(tmp_path: Path, template: str) -> None:
+def test_background_processes_of_other_tasks_are_not_killed(tmp_path: Path, template: str) -> None:
     async def check(world: LocalWorld) -> None:
         async with opened(world) as watched:
             await watched.launch(waiting_after(world, with_child(world, template, "helper")))
             await world.ready(A, 0)
-            handle = processes.pidfd_open(pid_in(world.folder / "helper.pid"))
+            handle = processes.pidfd_open(pid_in(world.directory / "helper.pid"))
             await watched.launch(launch_of(attempt_of("b"), script="exit 0"))
             await watched.exits(attempt_of("b"))
             assert not has_ended(handle)
@@ -356,9 +358,7 @@ def test_what_another_task_has_in_the_background_is_spared(tmp_path: Path, templ
     asyncio.run(check(LocalWorld(tmp_path)))
 
 
-def test_processes_are_signalled_by_a_python_that_knows_no_pidfds(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_signals_work_on_a_python_without_pidfd_support(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with subprocess.Popen(["sleep", "1000"], env={processes.MARK: str(tmp_path)}) as child:
         with monkeypatch.context() as old:
             old.delattr(os, "pidfd_open", raising=False)
@@ -370,8 +370,8 @@ def test_processes_are_signalled_by_a_python_that_knows_no_pidfds(
 def test_replicas_start_under_a_python_that_was_built_for_an_old_libc(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As conda's: there posix_spawn cannot make a session."""
-    program = tmp_path / "old_warden.py"
+    """Simulate conda's Python, whose posix_spawn cannot create a session."""
+    program = tmp_path / "old_supervisor.py"
     program.write_text(f"""
 import os, runpy
 def posix_spawn(*args, **more):
@@ -390,9 +390,9 @@ runpy.run_path({supervisor_client._PROGRAM!r}, run_name="__main__")
     asyncio.run(check(LocalWorld(tmp_path)))
 
 
-def test_a_kill_for_want_of_memory_is_told_apart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also where a shell tells it as its own exit code. Each such kill explains one exit."""
-    counts = iter((7, 8, 8, 9, 10))  # at the start, then at each exit that a kill would explain
+def test_oom_kills_are_distinguished_from_other_kills(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Check that each OOM kill is attributed to one exit, even if a shell turns the signal into an exit code."""
+    counts = iter((7, 8, 8, 9, 10))  # Read at startup, then at each exit that could be an OOM kill.
     monkeypatch.setattr(processes, "oom_kill_count", lambda: next(counts))
     kill = "kill -9 $$"
     scripts = {"direct": kill, "user": kill, "shell": f"sh -c '{kill}'; exit $?", "fails": "exit 3", "last": kill}
@@ -411,7 +411,7 @@ def test_a_kill_for_want_of_memory_is_told_apart(tmp_path: Path, monkeypatch: py
 
 @in_loop
 async def test_a_reused_pid_is_never_signalled(world: LocalWorld) -> None:
-    """A replica's pid belongs to somebody else by now, who leads a session of that number too."""
+    """Record the PID of an unrelated process that is a session leader, as a replica would be."""
     foreign = subprocess.Popen(["sleep", "1000"], start_new_session=True)
     runs = world.state_dir / "runs"
     (runs / "live").mkdir(parents=True)
@@ -431,7 +431,7 @@ async def test_a_reused_pid_is_never_signalled(world: LocalWorld) -> None:
 
 
 @in_loop
-async def test_the_notice_says_why_before_the_signal_comes(world: LocalWorld) -> None:
+async def test_stop_reason_is_written_before_the_signal_is_sent(world: LocalWorld) -> None:
     code = """
 import os, signal, sys
 
@@ -442,7 +442,7 @@ signal.signal(signal.SIGTERM, stopped)
 open(sys.argv[1], "w").write("ready")
 signal.pause()
 """
-    ready = world.folder / "ready"
+    ready = world.directory / "ready"
     os.mkfifo(ready)
     async with opened(world) as watched:
         await watched.launch(launch_of(A, argv=(sys.executable, "-c", code, str(ready))))
@@ -452,7 +452,7 @@ signal.pause()
     assert log_of(world) == b"preempted\n"
 
 
-# ------------------------------------------------------------------------------------------------ what a task inherits
+# ------------------------------------------------------------------------------------------------ process environment
 
 
 @in_loop
@@ -463,7 +463,7 @@ async def test_a_task_inherits_no_descriptor_but_its_own(world: LocalWorld) -> N
         await run(world, launch_of(A, argv=(sys.executable, "-c", "import os; print(*os.listdir('/proc/self/fd'))")))
     finally:
         os.close(leaky)
-    listing = 3  # the descriptor of the listing itself
+    listing = 3  # The descriptor that os.listdir opens.
     assert sorted(map(int, log_of(world).split())) == [0, 1, 2, listing, RECORD_FD]
 
 
@@ -471,7 +471,7 @@ async def test_a_task_inherits_no_descriptor_but_its_own(world: LocalWorld) -> N
 async def test_a_task_has_default_signals_a_session_and_no_input(world: LocalWorld) -> None:
     code = """
 import os, signal, sys
-own = (signal.SIGPIPE, signal.SIGXFSZ)  # what Python itself ignores
+own = (signal.SIGPIPE, signal.SIGXFSZ)  # Python itself ignores these signals.
 ignored = [n for n in range(1, 32) if signal.getsignal(n) == signal.SIG_IGN and n not in own]
 blocked = signal.pthread_sigmask(signal.SIG_BLOCK, ())
 print(ignored, blocked, sys.stdin.read() == "", os.getsid(0) == os.getpid())
@@ -488,29 +488,29 @@ print(ignored, blocked, sys.stdin.read() == "", os.getsid(0) == os.getpid())
 
 @in_loop
 async def test_a_broken_pipe_ends_a_task_as_in_a_login_shell(world: LocalWorld) -> None:
-    """Python ignores SIGPIPE; what it starts must not."""
+    """Check that tasks do not inherit Python's ignored SIGPIPE."""
     exited = await run(world, launch_of(A, script="set +o pipefail\n{ yes; echo $? >&2; } | head -n 1\n"))
     assert exited.exit_code == 0
     assert b"Broken pipe" not in log_of(world)
 
 
 @in_loop
-async def test_arguments_arrive_exactly(world: LocalWorld) -> None:
-    words = ("", " ", "a b", "-n", "--", "$HOME", "`x`", "*", "é\n\t'\"\\", "x=1")
+async def test_arguments_are_passed_unchanged(world: LocalWorld) -> None:
+    arguments = ("", " ", "a b", "-n", "--", "$HOME", "`x`", "*", "é\n\t'\"\\", "x=1")
     code = "import sys; print(ascii(sys.argv[1:]))"
-    await run(world, launch_of(A, argv=(sys.executable, "-c", code, *words)))
-    assert log_of(world).decode() == f"{list(words)!a}\n"
+    await run(world, launch_of(A, argv=(sys.executable, "-c", code, *arguments)))
+    assert log_of(world).decode() == f"{list(arguments)!a}\n"
 
 
 @in_loop
-async def test_a_shell_word_is_no_builtin(world: LocalWorld) -> None:
-    """`exit` of the shim would leave no exit code; `true` is the program."""
+async def test_command_is_never_run_as_a_shell_builtin(world: LocalWorld) -> None:
+    """Check that `exit` is looked up on PATH. As a builtin, it would end a wrapper shell without an exit record."""
     async with opened(world) as watched:
         await watched.launch(launch_of(A, argv=("exit", "3")))
-        await watched.until(lambda told: len(told) == 1)
+        await watched.until(lambda reports: len(reports) == 1)
         (failed,) = watched.reports
         assert isinstance(failed, LaunchFailed)
-        assert failed.message == "there is no command exit on the PATH of the task"
+        assert failed.message == "the command exit was not found on the task's PATH"
 
 
 @in_loop
@@ -528,14 +528,14 @@ async def test_the_shell_adds_nothing_to_the_log_of_a_crash(world: LocalWorld) -
 
 
 @in_loop
-async def test_a_failure_tells_its_last_lines(world: LocalWorld) -> None:
+async def test_failure_report_includes_the_log_tail(world: LocalWorld) -> None:
     exited = await run(world, launch_of(A, script='for k in $(seq 100); do echo "line $k"; done; exit 1'))
     assert exited.tail == "\n".join(f"line {k}" for k in range(81, 101))
 
 
 @in_loop
-async def test_what_python_printed_before_it_was_killed_is_in_the_log(world: LocalWorld) -> None:
-    """A file is no terminal: without more Python would hold it back, and take it along."""
+async def test_python_output_is_not_lost_on_sigkill(world: LocalWorld) -> None:
+    """Check that output is unbuffered. By default, Python buffers output to a file and loses it when killed."""
     code = "import os; print('epoch 7'); os.kill(os.getpid(), 9)"
     exited = await run(world, launch_of(A, argv=(sys.executable, "-c", code)))
     assert (exited.signal, exited.tail) == (signal.SIGKILL, "epoch 7")

@@ -1,4 +1,4 @@
-"""What runtimes say they have: this machine, pretend nodes; and how virtual replicas are told what to do."""
+"""Tests for hardware detection, pretend nodes and the configurable behavior of virtual replicas."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ A = attempt_of("a")
 # ------------------------------------------------------------------------------------------------------- this machine
 
 
-def test_this_machine_has_what_it_has(tmp_path: Path) -> None:
+def test_local_node_reports_the_machine_resources(tmp_path: Path) -> None:
     node, _ = this_machine(tmp_path)
     assert node.cpu_millis == 1000 * len(os.sched_getaffinity(0))
     assert node.slot_count == max(16, 4 * len(os.sched_getaffinity(0)))
@@ -39,7 +39,7 @@ def test_this_machine_has_what_it_has(tmp_path: Path) -> None:
 
 
 SMI = """#!/bin/sh
-echo "$@" > {told}
+echo "$@" > {arguments}
 cat <<END
 {lines}
 END
@@ -47,45 +47,43 @@ exit {code}
 """
 
 
-def a_driver(folder: Path, monkeypatch: pytest.MonkeyPatch, lines: str, code: int = 0) -> None:
-    """An nvidia-smi on the PATH that prints these lines."""
-    tool = folder / "nvidia-smi"
-    tool.write_text(SMI.format(told=folder / "told", lines=lines, code=code))
+def fake_driver(directory: Path, monkeypatch: pytest.MonkeyPatch, lines: str, code: int = 0) -> None:
+    """Put a fake nvidia-smi on PATH that prints `lines` and exits with `code`."""
+    tool = directory / "nvidia-smi"
+    tool.write_text(SMI.format(arguments=directory / "arguments", lines=lines, code=code))
     tool.chmod(0o755)
-    monkeypatch.setenv("PATH", f"{folder}:{os.environ['PATH']}")
+    monkeypatch.setenv("PATH", f"{directory}:{os.environ['PATH']}")
 
 
 @pytest.mark.parametrize(
-    ("lines", "code", "wanted"),
+    ("lines", "code", "expected"),
     [
         ("NVIDIA H100 80GB HBM3, 81559\nNVIDIA H100 80GB HBM3, 81559", 0, ("H100", 2, 81559 << 20)),
         ("NVIDIA A100-SXM4-40GB, 40960\nNVIDIA A100-SXM4-80GB, 81920", 0, ("A100", 2, 40960 << 20)),
         ("Tesla T4, 15360", 0, ("T4", 1, 15360 << 20)),
         ("No devices were found", 0, ("", 0, 0)),
-        ("NVIDIA H100, 81559", 14, ("H100", 1, 81559 << 20)),  # a warning: the infoROM is damaged
+        ("NVIDIA H100, 81559", 14, ("H100", 1, 81559 << 20)),  # Exit code 14 only warns of a corrupt infoROM.
         ("NVIDIA-SMI has failed", 9, ("", 0, 0)),
         ("NVIDIA DGX Display, 4096\nNVIDIA A100-SXM4-80GB, 81920", 0, ("A100", 1, 81920 << 20)),
     ],
 )
-def test_gpus_are_what_the_driver_says(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lines: str, code: int, wanted: tuple[str, int, int]
+def test_gpus_are_detected_from_nvidia_smi(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lines: str, code: int, expected: tuple[str, int, int]
 ) -> None:
-    a_driver(tmp_path, monkeypatch, lines, code)
+    fake_driver(tmp_path, monkeypatch, lines, code)
     node, _ = this_machine(tmp_path)
-    assert (node.gpu_type, node.gpu_count, node.gpu_memory_bytes) == wanted
-    assert "--query-gpu=name,memory.total" in (tmp_path / "told").read_text()
+    assert (node.gpu_type, node.gpu_count, node.gpu_memory_bytes) == expected
+    assert "--query-gpu=name,memory.total" in (tmp_path / "arguments").read_text()
 
 
-def test_a_gpu_that_shares_the_memory_of_the_machine_has_all_of_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    a_driver(tmp_path, monkeypatch, "NVIDIA GB10, [N/A]")
+def test_unified_memory_gpu_reports_all_system_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    fake_driver(tmp_path, monkeypatch, "NVIDIA GB10, [N/A]")
     node, _ = this_machine(tmp_path)
     assert node.gpu_memory_bytes == node.memory_bytes
 
 
-def test_a_driver_that_does_not_answer_is_asked_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    a_driver(tmp_path, monkeypatch, "NVIDIA-SMI has failed", code=9)
+def test_gpu_detection_is_retried_after_a_driver_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    fake_driver(tmp_path, monkeypatch, "NVIDIA-SMI has failed", code=9)
     monkeypatch.setattr("ffd.plugins.runtime.local.runtime.GPU_RETRY_INTERVAL_S", 0.01)
 
     async def check() -> None:
@@ -93,7 +91,7 @@ def test_a_driver_that_does_not_answer_is_asked_again(tmp_path: Path, monkeypatc
         async with contextlib.aclosing(runtime.watch()) as watched:
             (node,) = await runtime.inventory()
             assert node.gpu_count == 0
-            a_driver(tmp_path, monkeypatch, "NVIDIA H100, 81559")
+            fake_driver(tmp_path, monkeypatch, "NVIDIA H100, 81559")
             async for reports in watched:
                 assert [report.nodes[0].gpu_count for report in reports] == [1]
                 break
@@ -110,7 +108,7 @@ def test_a_driver_that_does_not_answer_is_asked_again(tmp_path: Path, monkeypatc
         ({"cpu.max": "150000 100000", "job/memory.max": "1000", "memory.max": "2000"}, 1500, 1000),
     ],
 )
-def test_control_groups_leave_less_than_the_machine_has(
+def test_cgroup_cpu_and_memory_limits_are_detected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, files: dict[str, str], cpu_millis: int, memory_bytes: int
 ) -> None:
     (tmp_path / "self").write_text("0::/job\n")
@@ -122,9 +120,7 @@ def test_control_groups_leave_less_than_the_machine_has(
     assert (cgroup.cpu_millis(), cgroup.memory_bytes()) == (cpu_millis, memory_bytes)
 
 
-def test_slices_and_numa_nodes_are_what_the_driver_and_the_kernel_say(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_mig_slices_and_numa_nodes_are_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     tool = tmp_path / "nvidia-smi"
     tool.write_text(
         """#!/bin/sh
@@ -161,14 +157,14 @@ def test_without_a_driver_there_are_no_gpus(tmp_path: Path, monkeypatch: pytest.
 
 
 @pytest.mark.parametrize(("name", "model"), [("NVIDIA RTX A6000", "A6000"), ("Quadro", "Quadro"), ("A B", "A-B")])
-def test_models_are_called_as_people_call_them(name: str, model: str) -> None:
+def test_gpu_model_names_are_shortened(name: str, model: str) -> None:
     assert short_model(name) == model
 
 
 # ------------------------------------------------------------------------------------------------------------- pretend
 
 
-def test_pretend_nodes_are_what_was_asked_for() -> None:
+def test_pretend_nodes_match_the_specification() -> None:
     nodes = parse_pretend("40x8:H100")
     assert len(nodes) == 40
     assert [node.name for node in nodes] == sorted({node.name for node in nodes})
@@ -184,7 +180,7 @@ def test_pretend_nodes_may_have_no_gpus(text: str) -> None:
     assert {(node.gpu_type, node.gpu_count, node.gpu_memory_bytes) for node in parse_pretend(text)} == {("", 0, 0)}
 
 
-def test_a_model_without_a_name_is_some_gpu() -> None:
+def test_pretend_gpu_model_has_a_default_name() -> None:
     assert parse_pretend("1x2")[0].gpu_type == "GPU"
 
 
@@ -195,7 +191,7 @@ def test_pretend_nodes_may_be_of_several_kinds() -> None:
     ]  # fmt: skip
 
 
-WRONG = [
+INVALID_SPECS = [
     "",
     "16",
     "1x8:H100,",
@@ -212,8 +208,8 @@ WRONG = [
 ]
 
 
-@pytest.mark.parametrize("text", WRONG)
-def test_a_wrong_text_is_refused_in_words(text: str) -> None:
+@pytest.mark.parametrize("text", INVALID_SPECS)
+def test_invalid_pretend_specification_is_rejected_with_a_hint(text: str) -> None:
     with pytest.raises(Refusal) as caught:
         parse_pretend(text)
     assert "expected NODESxGPUS:MODEL" in caught.value.message
@@ -225,7 +221,7 @@ def test_a_wrong_text_is_refused_in_words(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("env", "wanted"),
+    ("env", "expected"),
     [
         ({}, Behaviour()),
         ({"VIRTUAL_DURATION": "5s"}, Behaviour(5_000)),
@@ -236,8 +232,8 @@ def test_a_wrong_text_is_refused_in_words(text: str) -> None:
         ({"VIRTUAL_OUTPUTS": '{"loss": 0.5}'}, Behaviour(outputs=(("loss", 0.5),), outputs_are_json=True)),
     ],
 )
-def test_a_virtual_replica_does_as_its_environment_says(env: dict[str, str], wanted: Behaviour) -> None:
-    assert behavior_from_env(launch_of(A, env=env), 0) == wanted
+def test_virtual_replica_behavior_is_read_from_the_environment(env: dict[str, str], expected: Behaviour) -> None:
+    assert behavior_from_env(launch_of(A, env=env), 0) == expected
 
 
 @pytest.mark.parametrize(
@@ -250,22 +246,22 @@ def test_a_virtual_replica_does_as_its_environment_says(env: dict[str, str], wan
         {"VIRTUAL_OUTPUTS": "[1]"},
     ],
 )
-def test_what_a_virtual_replica_cannot_do_is_told(env: dict[str, str]) -> None:
-    fault = behavior_from_env(launch_of(A, env=env), 0).launch_fault
+def test_invalid_virtual_replica_setting_is_reported(env: dict[str, str]) -> None:
+    error = behavior_from_env(launch_of(A, env=env), 0).launch_fault
     (name,) = env
-    assert name in fault
-    assert repr(env[name]) in fault
+    assert name in error
+    assert repr(env[name]) in error
 
 
-def test_a_lost_node_takes_its_replicas_with_it() -> None:
+def test_replicas_on_a_lost_node_exit_as_lost() -> None:
     async def check() -> None:
-        cluster = VirtualCluster((Node("here"), Node("there")), lambda order, rank: Behaviour(1e9))
+        cluster = VirtualCluster((Node("here"), Node("there")), lambda request, rank: Behaviour(1e9))
         runtime = VirtualRuntime(cluster)
-        told = runtime.watch()
+        stream = runtime.watch()
         await runtime.launch(launch_of(A, 2), dict)
-        assert len(await anext(told)) == 2
+        assert len(await anext(stream)) == 2
         cluster.lose_node("here")
-        reports = await anext(told)
+        reports = await anext(stream)
         assert {(report.rank, report.kind) for report in reports if isinstance(report, ReplicaExited)} == {
             (0, "node-lost"),
             (1, "node-lost"),
@@ -273,7 +269,7 @@ def test_a_lost_node_takes_its_replicas_with_it() -> None:
         assert [report.nodes for report in reports if isinstance(report, InventoryReported)] == [(Node("there"),)]
         assert await runtime.inventory() == (Node("there"),)
         cluster.add_node(Node("here"))
-        assert await anext(told) == [InventoryReported((Node("here"), Node("there")))]
+        assert await anext(stream) == [InventoryReported((Node("here"), Node("there")))]
         assert await runtime.list() == []
         await runtime.close()
 

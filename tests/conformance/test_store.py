@@ -1,4 +1,4 @@
-"""Every store against the one conformance suite, and against each other with random operations."""
+"""Run the conformance suite against every store, and compare the stores on random operations."""
 
 from __future__ import annotations
 
@@ -60,9 +60,9 @@ def test_conformance(store: Callable[[Path], Opener], check: Check, tmp_path: Pa
 
 @given(operations())
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-def test_all_stores_answer_alike(sequence: list[Operation]) -> None:
-    told = []
+def test_all_stores_return_the_same_results(sequence: list[Operation]) -> None:
+    results = []
     for store in STORES:
         with tempfile.TemporaryDirectory() as directory:
-            told.append(asyncio.run(answers(store(Path(directory)), sequence)))
-    assert all(one == told[0] for one in told[1:])
+            results.append(asyncio.run(answers(store(Path(directory)), sequence)))
+    assert all(result == results[0] for result in results[1:])

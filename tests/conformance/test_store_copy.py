@@ -1,4 +1,4 @@
-"""`ffd store copy`: what comes out of a copy answers as its source, and an interruption changes nothing."""
+"""Tests for `ffd store copy`: the copy must match its source, and an interrupted copy must change nothing."""
 
 from __future__ import annotations
 
@@ -39,25 +39,25 @@ pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
 
 TTL_MS = 300
 WEEK_MS = 7 * 86_400_000
-Make = Callable[[Path, str], Any]
+StoreFactory = Callable[[Path, str], Any]
 
 
-def sqlite(folder: Path, name: str) -> SqliteStore:
-    return SqliteStore(folder / name)
+def sqlite(directory: Path, name: str) -> SqliteStore:
+    return SqliteStore(directory / name)
 
 
-def postgres(folder: Path, name: str) -> PostgresStore:
-    (folder / name).mkdir()
-    return PostgresStore(PostgresSettings(dsn=new_database(f"copy_{name}")), folder / name)
+def postgres(directory: Path, name: str) -> PostgresStore:
+    (directory / name).mkdir()
+    return PostgresStore(PostgresSettings(dsn=new_database(f"copy_{name}")), directory / name)
 
 
-WAYS = pytest.mark.parametrize(
+BOTH_DIRECTIONS = pytest.mark.parametrize(
     ("make_source", "make_target"), [(sqlite, postgres), (postgres, sqlite)], ids=["to_postgres", "to_sqlite"]
 )
 
 
 async def fill(store: CopiedStore) -> None:
-    """Live and ended workflows over three weeks, and one that retention took."""
+    """Commit three weeks of active and finished workflows, then let retention delete one workflow."""
     lease = await lead(store)
     weeks = (
         (inventory("n1"), added("a"), accepted(1), progress(1, "t", (0, 1))),
@@ -79,37 +79,41 @@ async def copy(source: CopiedStore, target: CopiedStore, replace: bool = False) 
         return await store_copy.copy(source, held, target, other, replace)
 
 
-async def answers(store: CopiedStore) -> list[Any]:
+async def read_all(store: CopiedStore) -> list[Any]:
     loaded = await store.load(None)
     rows = [await store.read_workflow(workflow) for workflow in range(1, 5)]
     listed = await store.list_workflows(ListQuery())
     return [loaded, rows, listed, await all_entries(store), await store.verify(), await store.head()]
 
 
-@WAYS
-def test_a_copy_answers_as_its_source_and_goes_on(make_source: Make, make_target: Make, tmp_path: Path) -> None:
+@BOTH_DIRECTIONS
+def test_copy_matches_its_source_and_accepts_new_commits(
+    make_source: StoreFactory, make_target: StoreFactory, tmp_path: Path
+) -> None:
     async def job(source: CopiedStore, target: CopiedStore) -> None:
         async with AsyncExitStack() as stack:
             for store in (source, target):
                 await stack.enter_async_context(store)
             await fill(source)
-            before = await answers(source)
+            before = await read_all(source)
             assert await copy(source, target) == before[-1]
-            assert await answers(source) == await answers(target) == before
-            assert await copy(source, target) == before[-1], "what is there already is checked"
+            assert await read_all(source) == await read_all(target) == before
+            assert await copy(source, target) == before[-1], "a repeated copy verifies the existing data"
             lease = await lead(target)
             assert (await target.load(lease)).head == before[-1]
             assert (await commit(target, lease, accepted(5), ended(3))).number == 4
             assert await target.sweep(AT_MS + 1, 1, 1, 9) == [2, 3]
             await target.release(lease)
-            assert await copy(target, source) == await target.head(), "the way back needs no word: nothing is given up"
-            assert await answers(source) == await answers(target)
+            assert await copy(target, source) == await target.head(), (
+                "copying back loses nothing, so it needs no `replace`"
+            )
+            assert await read_all(source) == await read_all(target)
 
     run(job(make_source(tmp_path, "source"), make_target(tmp_path, "target")))
 
 
-class Breaking:
-    """A store whose pages end in an error."""
+class FailingStore:
+    """A store wrapper that fails after it has returned `count` pages."""
 
     def __init__(self, store: CopiedStore, count: int) -> None:
         self._store, self._count = store, count
@@ -121,30 +125,32 @@ class Breaking:
         left = self._count
         async for page in self._store.pages():
             if not left:
-                raise Unavailable("the source is away")
+                raise Unavailable("the source is unavailable")
             left -= 1
             yield page
 
 
-@WAYS
-def test_an_interrupted_copy_changes_nothing_and_can_begin_again(
-    make_source: Make, make_target: Make, tmp_path: Path
+@BOTH_DIRECTIONS
+def test_interrupted_copy_changes_nothing_and_can_be_retried(
+    make_source: StoreFactory, make_target: StoreFactory, tmp_path: Path
 ) -> None:
     async def job(source: Any, target: Any) -> None:
         async with source, target:
             await fill(source)
-            before, empty = await answers(source), await answers(target)
+            before, empty = await read_all(source), await read_all(target)
             for count in (0, 3, 7):
-                await raises(Unavailable, copy(Breaking(source, count), target))  # type: ignore[arg-type]
-                assert (await answers(source), await answers(target)) == (before, empty)
+                await raises(Unavailable, copy(FailingStore(source, count), target))  # type: ignore[arg-type]
+                assert (await read_all(source), await read_all(target)) == (before, empty)
             await copy(source, target)
-            assert await answers(target) == before
+            assert await read_all(target) == before
 
     run(job(make_source(tmp_path, "source"), make_target(tmp_path, "target")))
 
 
-@WAYS
-def test_other_state_is_given_up_only_when_told(make_source: Make, make_target: Make, tmp_path: Path) -> None:
+@BOTH_DIRECTIONS
+def test_diverged_target_is_overwritten_only_with_replace(
+    make_source: StoreFactory, make_target: StoreFactory, tmp_path: Path
+) -> None:
     async def job(source: Any, target: Any) -> None:
         async with source, target:
             assert (await raises(Refusal, copy(source, target))).code == "not_found"
@@ -153,16 +159,16 @@ def test_other_state_is_given_up_only_when_told(make_source: Make, make_target: 
             for number in range(1, 6):
                 await commit(target, lease, inventory(f"other-{number}"))
             await target.release(lease)
-            other = await answers(target)
+            other = await read_all(target)
             assert (await raises(Refusal, copy(source, target))).code == "conflict"
-            assert await answers(target) == other
+            assert await read_all(target) == other
             await copy(source, target, replace=True)
-            assert await answers(target) == await answers(source)
+            assert await read_all(target) == await read_all(source)
 
     run(job(make_source(tmp_path, "source"), make_target(tmp_path, "target")))
 
 
-class Forgetful(Breaking):
+class LossyStore(FailingStore):
     """A store that loses a row."""
 
     async def pages(self) -> AsyncGenerator[Page]:
@@ -170,18 +176,18 @@ class Forgetful(Breaking):
             yield Page(page.table, page.rows[1:]) if page.table == "items" else page
 
 
-def test_a_copy_that_differs_is_told(tmp_path: Path) -> None:
+def test_mismatch_after_copying_is_reported(tmp_path: Path) -> None:
     async def job(source: Any, target: Any) -> None:
         async with source, target:
             await fill(source)
-            error = await raises(PluginError, copy(source, Forgetful(target, 0)))  # type: ignore[arg-type]
+            error = await raises(PluginError, copy(source, LossyStore(target, 0)))  # type: ignore[arg-type]
             assert "items differs" in error.message
 
     run(job(sqlite(tmp_path, "source"), sqlite(tmp_path, "target")))
 
 
-def test_a_holder_that_was_killed_is_waited_for(tmp_path: Path) -> None:
-    """Nobody can know at once whether a daemon on another machine is dead; one that is alive shows it."""
+def test_offline_lease_waits_for_a_dead_holder_and_rejects_a_live_one(tmp_path: Path) -> None:
+    """Check both outcomes of waiting. Only lease renewals show whether a daemon on another machine is alive."""
 
     async def renew(held: OfflineLease) -> None:
         while True:
@@ -194,7 +200,7 @@ def test_a_holder_that_was_killed_is_waited_for(tmp_path: Path) -> None:
             held = await stack.enter_async_context(hold_offline_lease(store, "one", TTL_MS, SystemClock()))
             assert held.lease.epoch == dead.epoch + 1
             alive = create_task(renew(held))
-            with pytest.raises(Refusal, match="a daemon runs"):
+            with pytest.raises(Refusal, match="in use by a running daemon"):
                 await stack.enter_async_context(hold_offline_lease(store, "other", TTL_MS, SystemClock()))
             alive.cancel()
 

@@ -1,4 +1,4 @@
-"""Bytes and rows of the SQLite database changed behind its back: `verify` finds them and says where."""
+"""Corrupt bytes and rows of a SQLite database, and check that `verify` locates the damage."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from ffd.testing.conformance.store_setup import (
 
 
 async def commits(store: SqliteStore, lease: Lease, count: int) -> None:
-    """Each with rows and story of its own workflow."""
+    """Make `count` commits, each with the rows and events of a new workflow."""
     for number in range(1, count + 1):
         await store.commit(batch(lease.epoch, number, added("a"), accepted(number), progress(number, "t", range(20))))
 
@@ -54,27 +54,27 @@ def _remove(table: str, where: str) -> Callable[[sqlite3.Connection], None]:
 
 
 @pytest.mark.parametrize(
-    ("damage", "told"),
+    ("damage", "message"),
     [
-        (_change("events", "story", "number = 4 AND idx = 1"), "the story entry at commit 4, event 1"),
-        (_change("workflow", "story", "number = 4 AND idx = 1"), "the story entry at commit 4, event 1"),
-        (_change("at_ms", "story", "number = 4 AND idx = 1"), "the story entry at commit 4, event 1"),
-        (_change("count", "story", "number = 4 AND idx = 1"), "the story entry at commit 4, event 1"),
-        (_change("idx", "story", "number = 4 AND idx = 1"), "the story entry at commit 4, event 2"),
-        (_change("digest", "story", "number = 4 AND idx = 1"), "the story entries of commit 4"),
+        (_change("events", "story", "number = 4 AND idx = 1"), "the event log entry at commit 4, event 1"),
+        (_change("workflow", "story", "number = 4 AND idx = 1"), "the event log entry at commit 4, event 1"),
+        (_change("at_ms", "story", "number = 4 AND idx = 1"), "the event log entry at commit 4, event 1"),
+        (_change("count", "story", "number = 4 AND idx = 1"), "the event log entry at commit 4, event 1"),
+        (_change("idx", "story", "number = 4 AND idx = 1"), "the event log entry at commit 4, event 2"),
+        (_change("digest", "story", "number = 4 AND idx = 1"), "the event log entries of commit 4"),
         (_change("digest", "commits", "number = 4"), "commit 4 does not match its digest"),
         (_change("payload", "commits", "number = 4"), "commit 4 does not match its digest"),
         (_change("epoch", "commits", "number = 4"), "commit 4 does not match its digest"),
         (_change("at_ms", "commits", "number = 4"), "commit 4 does not match its digest"),
-        (_change("row", "specs", "digest = 'a'"), "document a does not match"),
-        (_remove("specs", "digest = 'a'"), "document a, which is missing"),
+        (_change("row", "specs", "digest = 'a'"), "workflow definition a does not match"),
+        (_remove("specs", "digest = 'a'"), "workflow definition a, which is missing"),
         (_remove("commits", "number = 4"), "commits 4 to 4 are missing"),
         (_remove("commits", "number = 1"), "commit 1 is missing"),
         (_remove("commits", "number = 6"), "commit 6 is missing"),
-        (_remove("commits", "number = 6"), "commits are lost"),  # the high-water mark knows the last one
+        (_remove("commits", "number = 6"), "has lost commits"),  # Detected by the high-water mark.
     ],
 )
-def test_damage_is_found(tmp_path: Path, damage: Callable[[sqlite3.Connection], None], told: str) -> None:
+def test_verify_locates_damage(tmp_path: Path, damage: Callable[[sqlite3.Connection], None], message: str) -> None:
     async def make() -> None:
         async with await SqliteStore.open(tmp_path) as store:
             await commits(store, await lead(store), 6)
@@ -87,12 +87,12 @@ def test_damage_is_found(tmp_path: Path, damage: Callable[[sqlite3.Connection], 
     run(make())
     with closing(sqlite3.connect(tmp_path / "ffd.db")) as db, db:
         damage(db)
-    faults = run(check())
-    assert any(told in fault for fault in faults), faults
+    problems = run(check())
+    assert any(message in problem for problem in problems), problems
 
 
-def test_a_flipped_byte_of_the_file_is_found_and_does_not_end_the_process(tmp_path: Path) -> None:
-    needle = b"needle-in-the-story"
+def test_corrupt_byte_is_detected_without_a_crash(tmp_path: Path) -> None:
+    needle = b"needle-in-the-events"
 
     async def make() -> None:
         async with await SqliteStore.open(tmp_path) as store:
@@ -101,19 +101,19 @@ def test_a_flipped_byte_of_the_file_is_found_and_does_not_end_the_process(tmp_pa
 
     async def check() -> None:
         async with await SqliteStore.open(tmp_path) as store:
-            faults = (await store.verify()).faults
-            assert any("commit 1" in fault for fault in faults), faults
+            problems = (await store.verify()).faults
+            assert any("commit 1" in problem for problem in problems), problems
             assert (await store.head()).number == 2
 
     run(make())
     path = tmp_path / "ffd.db"
     content = path.read_bytes()
     assert needle in content
-    path.write_bytes(content.replace(needle, b"needle-on-the-story"))
+    path.write_bytes(content.replace(needle, b"needle-on-the-events"))
     run(check())
 
 
-def test_unreadable_events_are_damage_not_a_traceback(tmp_path: Path) -> None:
+def test_undecodable_events_are_reported_as_damage(tmp_path: Path) -> None:
     async def job() -> None:
         async with await SqliteStore.open(tmp_path) as store:
             await commit(store, await lead(store), added("a"), accepted(1))
@@ -125,7 +125,7 @@ def test_unreadable_events_are_damage_not_a_traceback(tmp_path: Path) -> None:
     run(job())
 
 
-def test_sqlite_checks_its_own_pages_too(tmp_path: Path) -> None:
+def test_verify_detects_corrupt_sqlite_pages(tmp_path: Path) -> None:
     async def make() -> None:
         async with await SqliteStore.open(tmp_path) as store:
             await commits(store, await lead(store), 3)

@@ -1,4 +1,4 @@
-"""A full disk, a read-only one, one that fails: what the SQLite store refuses, and that it goes on afterwards."""
+"""Test how the SQLite store reports a full, read-only or failing disk, and how it recovers."""
 
 from __future__ import annotations
 
@@ -32,22 +32,22 @@ from ffd.testing.conformance.store_setup import (
 
 @contextmanager
 def mounted(directory: Path, options: str) -> Iterator[Path]:
-    """A small memory file system, where we may mount one."""
+    """Mount a small tmpfs, or skip the test if mounting is not permitted."""
     directory.mkdir(exist_ok=True)
     if os.geteuid() != 0 or shutil.which("mount") is None:
         pytest.skip("only root can mount a small file system to fill")
-    made = subprocess.run(
+    result = subprocess.run(
         ["mount", "-t", "tmpfs", "-o", options, "tmpfs", str(directory)], capture_output=True, check=False
     )
-    if made.returncode:
-        pytest.skip(f"cannot mount a small file system to fill: {made.stderr.decode().strip()}")
+    if result.returncode:
+        pytest.skip(f"cannot mount a small file system to fill: {result.stderr.decode().strip()}")
     try:
         yield directory
     finally:
         subprocess.run(["umount", str(directory)], check=True)
 
 
-def test_a_full_disk_refuses_and_goes_on_when_there_is_space(tmp_path: Path) -> None:
+def test_commits_fail_on_a_full_disk_until_space_is_freed(tmp_path: Path) -> None:
     async def job(disk: Path) -> None:
         async with await SqliteStore.open(disk / "state") as store:
             lease = await lead(store)
@@ -74,7 +74,7 @@ def test_a_full_disk_refuses_and_goes_on_when_there_is_space(tmp_path: Path) -> 
 def test_a_leader_keeps_its_lease_on_a_full_disk(tmp_path: Path) -> None:
     async def job(disk: Path) -> None:
         async with await SqliteStore.open(disk / "state", tidy_ms=0) as store:
-            lease = await lead(store)  # with the log brought in now and then, renewals need no new space
+            lease = await lead(store)  # With regular WAL checkpoints, lease renewals need no new space.
             for number in range(1, 6):
                 await store.commit(batch(lease.epoch, number, added("a"), accepted(number)))
             _fill(disk / "ballast")
@@ -97,7 +97,7 @@ def _fill(path: Path) -> None:
                 continue
 
 
-def test_a_read_only_disk_is_named(tmp_path: Path) -> None:
+def test_read_only_disk_error_names_the_directory(tmp_path: Path) -> None:
     with mounted(tmp_path / "disk", "size=6m") as disk:
         asyncio.run(_make(disk / "state"))
         subprocess.run(["mount", "-o", "remount,ro", str(disk)], check=True)
@@ -115,8 +115,8 @@ async def _make(state: Path) -> None:
     await (await SqliteStore.open(state)).close()
 
 
-def test_a_failed_write_is_not_taken_for_a_commit(tmp_path: Path) -> None:
-    """A file size limit makes the log's growth fail in the middle of a commit, with an I/O error."""
+def test_failed_write_does_not_count_as_a_commit(tmp_path: Path) -> None:
+    """Use a file size limit to cause an I/O error when the write-ahead log grows during a commit."""
 
     async def job() -> None:
         async with await SqliteStore.open(tmp_path) as store:
@@ -143,7 +143,7 @@ def _file_size_limit(size_bytes: int) -> Iterator[None]:
 
 
 def _sqlite_error(code: int) -> sqlite3.OperationalError:
-    error = sqlite3.OperationalError("planted")
+    error = sqlite3.OperationalError("injected")
     error.sqlite_errorcode = code
     return error
 
@@ -163,22 +163,22 @@ def test_the_outcome_of_a_failed_commit_is_read_back(
     tmp_path: Path, code: int, site: str, number: int, kind: type[FfdError] | None
 ) -> None:
     async def job() -> None:
-        planted = [site]
+        pending_failures = [site]
 
         def probe(reached: str) -> None:
-            if planted == [reached]:
-                planted.clear()
+            if pending_failures == [reached]:
+                pending_failures.clear()
                 raise _sqlite_error(code)
 
         async with await SqliteStore.open(tmp_path, probe=probe) as store:
             lease = await lead(store)
-            asked = batch(lease.epoch, 1, added("a"), accepted(1))
+            first_batch = batch(lease.epoch, 1, added("a"), accepted(1))
             if kind is None:
-                assert (await store.commit(asked)).number == 1
+                assert (await store.commit(first_batch)).number == 1
             else:
-                await raises(kind, store.commit(asked))
+                await raises(kind, store.commit(first_batch))
             assert (await store.head()).number == number
-            assert (await store.commit(asked)).number == 1
+            assert (await store.commit(first_batch)).number == 1
             await raises(Fenced, store.commit(batch(lease.epoch, 1, accepted(2))))
             assert len(await all_entries(store)) == 2
 

@@ -1,4 +1,4 @@
-"""Killed, frozen, torn and restored: what the SQLite store still knows afterwards. Real processes, real files."""
+"""Test the SQLite store's durability with killed and frozen processes, torn writes and restored backups."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ CHILD = Path(__file__).with_name("store_child.py")
 
 
 async def commits(store: SqliteStore, lease: Lease, count: int) -> None:
-    """Each with rows and story of its own workflow."""
+    """Make `count` commits, each with the rows and events of a new workflow."""
     for number in range(1, count + 1):
         await store.commit(batch(lease.epoch, number, added("a"), accepted(number), progress(number, "t", range(20))))
 
@@ -61,26 +61,26 @@ def child(directory: Path, *mode: str, inherited: int = -1) -> Iterator[subproce
             process.kill()
 
 
-def heard(process: subprocess.Popen[str]) -> str:
+def read_line(process: subprocess.Popen[str]) -> str:
     assert process.stdout is not None
     return process.stdout.readline().strip()
 
 
-def ask(process: subprocess.Popen[str]) -> str:
+def request_commit(process: subprocess.Popen[str]) -> str:
     assert process.stdin is not None
     process.stdin.write("commit\n")
     process.stdin.flush()
-    return heard(process)
+    return read_line(process)
 
 
-async def check_whole(store: SqliteStore, number: int) -> None:
-    """Rows, story and head agree that exactly the child's commits up to `number` happened."""
+async def check_consistent(store: SqliteStore, number: int) -> None:
+    """Check that the rows, the event log and the head all reflect exactly the child's first `number` commits."""
     assert (await store.head()).number == number
     assert (await store.verify()).faults == ()
     entries = await all_entries(store)
     assert {entry.number for entry in entries} == set(range(1, number + 1))
     listings = await store.list_workflows(ListQuery(limit=number + 2))
-    assert [one.workflow for one in listings] == list(range(number, 0, -1))
+    assert [listing.workflow for listing in listings] == list(range(number, 0, -1))
     if number:
         assert len((await store.read_workflow(number)).items) == 50
 
@@ -89,22 +89,22 @@ async def check_whole(store: SqliteStore, number: int) -> None:
 
 
 @pytest.mark.parametrize("acknowledged", [1, 7, 40])
-def test_kill_in_the_middle_of_commits_loses_no_acknowledged_one(tmp_path: Path, acknowledged: int) -> None:
+def test_kill_loses_no_acknowledged_commit(tmp_path: Path, acknowledged: int) -> None:
     with child(tmp_path, "loop") as process:
-        assert heard(process) == "leading 1"
+        assert read_line(process) == "leading 1"
         for number in range(1, acknowledged + 1):
-            assert heard(process) == str(number)
+            assert read_line(process) == str(number)
         process.kill()
         assert process.stdout is not None
         last = [int(number) for number in process.stdout.read().split()[-1:]] or [acknowledged]
 
     async def job() -> None:
         async with await SqliteStore.open(tmp_path) as store:
-            lease = await lead(store)  # at once: the lock of a dead holder is free
+            lease = await lead(store)  # This succeeds immediately because the dead leader's lock is free.
             assert lease.epoch == 2
             number = (await store.head()).number
-            assert number in (last[0], last[0] + 1)  # the last one may not have been told any more
-            await check_whole(store, number)
+            assert number in (last[0], last[0] + 1)  # The child may have died before it printed its last commit.
+            await check_consistent(store, number)
             await commit(store, lease, accepted(number + 1))
             assert (await store.verify()).faults == ()
 
@@ -119,17 +119,17 @@ def test_kill_at_each_site_of_a_commit(tmp_path: Path, site: str, durable: int) 
 
     async def job() -> None:
         async with await SqliteStore.open(tmp_path) as store:
-            await check_whole(store, durable)
+            await check_consistent(store, durable)
 
     run(job())
 
 
-def test_a_killed_holder_is_succeeded_at_once_although_its_children_live(tmp_path: Path) -> None:
+def test_killed_leader_is_replaced_immediately_even_if_its_children_survive(tmp_path: Path) -> None:
     async def job(read_end: int) -> None:
         async with await SqliteStore.open(tmp_path) as store:
             with child(tmp_path, "hold", str(read_end), inherited=read_end) as process:
-                assert heard(process) == "leading 1"
-                assert ask(process) == "committed 1"  # by now it has its child
+                assert read_line(process) == "leading 1"
+                assert request_commit(process) == "committed 1"  # The leader has started its child by now.
                 assert isinstance(await store.hold("next", "", TTL_MS, 0), LeaseInfo)
                 process.kill()
                 process.wait()
@@ -140,15 +140,15 @@ def test_a_killed_holder_is_succeeded_at_once_although_its_children_live(tmp_pat
         run(job(read_end))
     finally:
         os.close(read_end)
-        os.close(write_end)  # its child ends
+        os.close(write_end)  # This makes the leader's child exit.
 
 
-def test_a_frozen_holder_is_succeeded_after_its_time_and_fenced(tmp_path: Path) -> None:
+def test_frozen_leader_is_replaced_after_the_lease_ttl_and_fenced(tmp_path: Path) -> None:
     async def job() -> None:
         async with await SqliteStore.open(tmp_path) as store, await SqliteStore.open(tmp_path) as third:
             with child(tmp_path, "hold") as process:
-                assert heard(process) == "leading 1"
-                assert ask(process) == "committed 1"
+                assert read_line(process) == "leading 1"
+                assert request_commit(process) == "committed 1"
                 process.send_signal(signal.SIGSTOP)
                 assert isinstance(await store.hold("next", "", TTL_MS, 0), LeaseInfo)
                 assert isinstance(await store.hold("next", "", TTL_MS, TTL_MS - 1), LeaseInfo)
@@ -157,12 +157,12 @@ def test_a_frozen_holder_is_succeeded_after_its_time_and_fenced(tmp_path: Path) 
                 assert isinstance(lease, Lease)
                 await commit(store, lease, accepted(2))
                 process.send_signal(signal.SIGCONT)
-                assert ask(process) == "Fenced"
+                assert request_commit(process) == "Fenced"
                 process.kill()
                 process.wait()
-            # The dead one had the lock, not we: that it is free must not cost us the lease.
+            # The old leader held the file lock until it died. The free lock must not make the new leader look dead.
             assert await third.hold("third", "", TTL_MS, 0) == LeaseInfo(2, "next", "")
-            assert await store.hold("next", "", TTL_MS, 0, epoch=2) == lease  # renewed, now with the lock
+            assert await store.hold("next", "", TTL_MS, 0, epoch=2) == lease  # The renewal acquires the lock.
         async with await SqliteStore.open(tmp_path) as third:
             assert await third.hold("third", "", TTL_MS, 0) == Lease(3, "third", TTL_MS)
 
@@ -174,7 +174,7 @@ def test_a_frozen_holder_is_succeeded_after_its_time_and_fenced(tmp_path: Path) 
 
 @pytest.fixture(scope="module")
 def torn(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A copy of a database whose last 12 commits are in the write-ahead log only, as a power cut would leave it."""
+    """Provide a database whose last 12 commits exist only in the write-ahead log, as after a power failure."""
     live, copy = tmp_path_factory.mktemp("live"), tmp_path_factory.mktemp("copy")
 
     async def job() -> None:
@@ -190,7 +190,7 @@ def torn(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @given(cut=st.floats(0, 1), fill=st.sampled_from((b"", b"\0" * 5000, b"garbage" * 700)))
 @settings(max_examples=30, deadline=None)
-def test_a_torn_log_opens_with_a_prefix_and_the_loss_is_noticed(
+def test_torn_wal_recovers_a_prefix_and_reports_the_lost_commits(
     torn: Path, tmp_path_factory: pytest.TempPathFactory, cut: float, fill: bytes
 ) -> None:
     directory = tmp_path_factory.mktemp("torn")
@@ -202,16 +202,16 @@ def test_a_torn_log_opens_with_a_prefix_and_the_loss_is_noticed(
     async def job() -> None:
         async with await SqliteStore.open(directory) as store:
             number = (await store.head()).number
-            faults = (await store.verify()).faults
-            lease = await lead_anew(store)
+            problems = (await store.verify()).faults
+            lease = await take_over(store)
             if cut == 1:
                 assert number == 12
             if number == 12:
-                assert faults == ()
+                assert problems == ()
                 assert (await store.load(lease)).head.number == 12
                 return
-            assert len(faults) == 1
-            assert "commits are lost" in faults[0]
+            assert len(problems) == 1
+            assert "has lost commits" in problems[0]
             error = await raises(PluginError, store.load(lease))
             assert error.code == "lost_commits"
             assert "--accept-loss" in error.hint
@@ -222,20 +222,20 @@ def test_a_torn_log_opens_with_a_prefix_and_the_loss_is_noticed(
     run(job())
 
 
-async def lead_anew(store: SqliteStore) -> Lease:
-    """Take over from a holder of another machine: no lock, so after its time."""
+async def take_over(store: SqliteStore) -> Lease:
+    """Acquire the lease, waiting for it to expire if the previous leader was on another machine."""
     for now_ms in (0, TTL_MS):
         answer = await store.hold("next", "", TTL_MS, now_ms)
         if isinstance(answer, Lease):
             return answer
-    raise AssertionError("not taken over")
+    raise AssertionError("the lease was not acquired")
 
 
 def _restore(directory: Path, copies: Path, name: str) -> None:
     shutil.copy(copies / name, directory / "ffd.db")
 
 
-def test_an_older_copy_is_led_only_when_told_so(tmp_path: Path) -> None:
+def test_outdated_backup_requires_accept_loss(tmp_path: Path) -> None:
     state, copies = tmp_path / "state", tmp_path / "copies"
     copies.mkdir()
 
@@ -246,12 +246,12 @@ def test_an_older_copy_is_led_only_when_told_so(tmp_path: Path) -> None:
                 await commit(store, lease, inventory("n1"))
             await store.release(lease)
 
-    async def refused(how: str) -> None:
+    async def check_rejected(message: str) -> None:
         async with await SqliteStore.open(state) as store:
             lease = await lead(store)
             error = await raises(PluginError, store.load(lease))
-            assert (error.code, how in error.message) == ("lost_commits", True)
-            assert how in (await store.verify()).faults[0]
+            assert (error.code, message in error.message) == ("lost_commits", True)
+            assert message in (await store.verify()).faults[0]
             await store.release(lease)
 
     async def accepted_loss(number: int) -> None:
@@ -266,19 +266,19 @@ def test_an_older_copy_is_led_only_when_told_so(tmp_path: Path) -> None:
     run(session(3))
     shutil.copy(state / "ffd.db", copies / "six")
     _restore(state, copies, "three")
-    run(refused("commits are lost"))
+    run(check_rejected("has lost commits"))
     run(accepted_loss(3))
-    run(session(5))  # another history: its commit 6 is not that of the copy
+    run(session(5))  # The history diverges, so commit 6 differs from the one in the backup.
     assert HighWater(state / "high-water").read() != Head(6, b"")
     _restore(state, copies, "six")
     (state / "high-water").write_text(f"6 {'00' * 32}\n")
-    run(refused("another history"))
+    run(check_rejected("the history has diverged"))
     run(accepted_loss(6))
     (state / "high-water").write_text("rubbish\n")
     run(accepted_loss(6))
 
 
-def test_a_mark_that_is_not_ours_is_refused(tmp_path: Path) -> None:
+def test_invalid_high_water_mark_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "high-water").write_text("rubbish\n")
 
     async def job() -> None:
@@ -303,14 +303,14 @@ def test_a_loss_is_accepted_once(tmp_path: Path) -> None:
     run(job())
 
 
-def test_the_mark_is_noted_soon_and_never_lowered(tmp_path: Path) -> None:
+def test_high_water_mark_is_written_promptly_and_never_lowered(tmp_path: Path) -> None:
     mark = HighWater(tmp_path / "high-water")
 
     async def job() -> None:
         async with await SqliteStore.open(tmp_path, tidy_ms=0) as store:
             lease = await lead(store)
             head = await commit(store, lease, inventory("n1"))
-            await store.head()  # behind the tidying that the commit asked for
+            await store.head()  # This call is queued after the maintenance job that the commit triggered.
             assert mark.read() == head
             higher = Head(9, b"\1" * 32)
             mark.write(higher)

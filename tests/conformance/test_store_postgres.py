@@ -1,5 +1,7 @@
-"""What only the Postgres store promises: lost answers, silence, lost commits, weeks, poolers, and what it says when it
-cannot work. Against a real server."""
+"""Tests specific to the Postgres store, run against a real server.
+
+They cover network failures, lost commits, weekly partitions, connection poolers and error messages.
+"""
 
 from __future__ import annotations
 
@@ -63,11 +65,11 @@ async def opened(dsn: str, directory: Path, *, accept_loss: bool = False) -> Asy
         yield store
 
 
-# ------------------------------------------------------------------------------------------------ the way to the server
+# ---------------------------------------------------------------------------------------------------------- connections
 
 
 @pytest.mark.parametrize("fault", ["request", "reply"])
-def test_a_commit_whose_answer_is_lost_is_made_once(tmp_path: Path, fault: Fault) -> None:
+def test_commit_is_applied_once_despite_a_lost_request_or_reply(tmp_path: Path, fault: Fault) -> None:
     async def job(name: str) -> None:
         async with Proxy(server().port) as proxy, opened(server().network_dsn(name, proxy.port), tmp_path) as store:
             lease = await lead(store)
@@ -79,15 +81,15 @@ def test_a_commit_whose_answer_is_lost_is_made_once(tmp_path: Path, fault: Fault
             assert proxy.fault == ""
             assert head == await store.head() == await store.commit(third)
             assert (await commit(store, lease, accepted(5))).number == 5
-            assert [one.workflow for one in await store.list_workflows(ListQuery())] == [5, 4, 3, 2, 1]
+            assert [listing.workflow for listing in await store.list_workflows(ListQuery())] == [5, 4, 3, 2, 1]
             assert (await store.verify()).faults == ()
 
     new_database("faults")
     run(job("faults"))
 
 
-def test_silence_ends_in_an_error_and_another_may_lead(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The network between the leader and the database is gone: nobody waits for ever, and nothing is made twice."""
+def test_network_partition_times_out_and_allows_a_takeover(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Cut the leader off from the database. No call may hang, and no commit may be applied twice."""
 
     async def job(dsn: str) -> None:
         async with (
@@ -99,10 +101,10 @@ def test_silence_ends_in_an_error_and_another_may_lead(tmp_path: Path, monkeypat
             await commit(store, lease, added("a"), accepted(1))
             proxy.fault = "silence"
             late = batch(lease.epoch, 2, accepted(2))
-            with monkeypatch.context() as hurried:  # only where no answer can come: a busy machine needs longer
-                hurried.setattr(postgres, "WRITE_S", 0.2)
-                hurried.setattr(postgres, "RENEWAL_S", 0.2)
-                hurried.setattr(connections, "CONNECT_S", 0.2)
+            with monkeypatch.context() as patch:  # Short timeouts elsewhere would be flaky on a busy machine.
+                patch.setattr(postgres, "WRITE_S", 0.2)
+                patch.setattr(postgres, "RENEWAL_S", 0.2)
+                patch.setattr(connections, "CONNECT_S", 0.2)
                 await raises(Unavailable, store.commit(late))
                 await raises(Unavailable, store.hold(lease.owner, "", TTL_MS, 0, lease.epoch))
             assert isinstance(await other.hold("other", "", TTL_MS, 0), LeaseInfo)
@@ -117,8 +119,8 @@ def test_silence_ends_in_an_error_and_another_may_lead(tmp_path: Path, monkeypat
     run(job(new_database("silence")))
 
 
-def test_a_server_that_restarts_is_found_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All connections break at once, as in a failover."""
+def test_store_reconnects_after_a_server_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Break all connections at once, as a failover does."""
     monkeypatch.setattr(connections, "PING_AFTER_IDLE_S", 0.0)
 
     async def job(dsn: str) -> None:
@@ -133,11 +135,11 @@ def test_a_server_that_restarts_is_found_again(tmp_path: Path, monkeypatch: pyte
     run(job(new_database("restart")))
 
 
-def test_of_several_servers_the_one_that_writes_is_taken(tmp_path: Path) -> None:
-    """As after a failover: the dsn names them all."""
+def test_multi_host_dsn_selects_the_writable_server(tmp_path: Path) -> None:
+    """List an unreachable server first, as the DSN would after a failover."""
     new_database("several")
-    away = f"127.0.0.1:{free_port()},127.0.0.1:{server().port}"
-    dsn = server().network_dsn("several").replace(f"127.0.0.1:{server().port}", away)
+    hosts = f"127.0.0.1:{free_port()},127.0.0.1:{server().port}"
+    dsn = server().network_dsn("several").replace(f"127.0.0.1:{server().port}", hosts)
 
     async def job() -> None:
         async with opened(f"{dsn}?target_session_attrs=read-write", tmp_path) as store:
@@ -151,16 +153,17 @@ HANG_UP = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname 
 
 @contextmanager
 def pgbouncer(directory: Path) -> Iterator[int]:
-    """In transaction mode, before the server of all tests."""
-    port, back = free_port(), server()
+    """Run PgBouncer in transaction mode in front of the shared test server, and yield its port."""
+    port, backend = free_port(), server()
     config = directory / "pgbouncer.ini"
     config.write_text(
-        f"[databases]\n* = host={back.directory} port={back.port} user=ffd\n[pgbouncer]\npool_mode = transaction\n"
+        f"[databases]\n* = host={backend.directory} port={backend.port} user=ffd\n"
+        "[pgbouncer]\npool_mode = transaction\n"
         f"listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\ndefault_pool_size = 3\n"
     )
     user = pwd.getpwnam("nobody").pw_uid if os.geteuid() == 0 else None
     command = [str(installed.pgbouncer()), str(config)]
-    with open(config) as opened_config:  # it may not be allowed into our directory
+    with open(config) as opened_config:  # PgBouncer's user may lack access to the test directory.
         command[-1] = f"/proc/self/fd/{opened_config.fileno()}"
         process = subprocess.Popen(command, user=user, stderr=subprocess.PIPE, pass_fds=(opened_config.fileno(),))
     try:
@@ -194,8 +197,8 @@ def _through(port: int, directory: Path) -> Opener:
 # --------------------------------------------------------------------------------------------------------- lost commits
 
 
-def test_a_database_without_its_last_commits_is_noticed_by_all(tmp_path: Path) -> None:
-    """As after a failover to a replica that was behind: by who led, and by who only looked on."""
+def test_leader_and_standby_both_detect_lost_commits(tmp_path: Path) -> None:
+    """Simulate a failover to a lagging replica."""
     leader, standby = tmp_path / "leader", tmp_path / "standby"
     leader.mkdir()
     standby.mkdir()
@@ -216,7 +219,7 @@ def test_a_database_without_its_last_commits_is_noticed_by_all(tmp_path: Path) -
                 taken = await lead(store)
                 error = await raises(WrongSettings, store.load(taken))
                 assert error.code == "lost_commits"
-                assert "ends at commit 1, but commit 2 was made" in error.message
+                assert "ends at commit 1, but previously reached commit 2" in error.message
                 assert error.message in (await store.verify()).faults
                 await store.release(taken)
             async with opened(server().dsn("behind"), directory, accept_loss=True) as store:
@@ -228,8 +231,8 @@ def test_a_database_without_its_last_commits_is_noticed_by_all(tmp_path: Path) -
     run(job(new_database("ahead")))
 
 
-def test_who_begins_to_stand_by_looks_for_lost_commits(tmp_path: Path) -> None:
-    """Not only when the leader dies and it is needed. Accepted once, the loss is known for good."""
+def test_standby_checks_for_lost_commits_at_startup(tmp_path: Path) -> None:
+    """Check that a standby reports the loss before any takeover, and that the loss must be accepted only once."""
     leader, standby = tmp_path / "leader", tmp_path / "standby"
     leader.mkdir()
     standby.mkdir()
@@ -241,7 +244,7 @@ def test_who_begins_to_stand_by_looks_for_lost_commits(tmp_path: Path) -> None:
                 await commit(store, lease, inventory(f"n{number}"))
             async with opened(dsn, standby) as other:
                 assert isinstance(await other.hold("standby", "", TTL_MS, 0), LeaseInfo)
-            await server().perform("DELETE FROM ffd.commits WHERE number = 3", "looks")
+            await server().perform("DELETE FROM ffd.commits WHERE number = 3", "standby_check")
             async with opened(dsn, standby) as other:
                 for _ in range(2):
                     error = await raises(WrongSettings, other.hold("standby", "", TTL_MS, 0))
@@ -253,11 +256,11 @@ def test_who_begins_to_stand_by_looks_for_lost_commits(tmp_path: Path) -> None:
             async with opened(dsn, standby) as other:
                 assert (await other.load(await lead(other))).head.number == 2
 
-    run(job(new_database("looks")))
+    run(job(new_database("standby_check")))
 
 
-def test_a_leader_notices_at_once_that_its_last_commit_is_gone(tmp_path: Path) -> None:
-    """Before the file could tell, and so does who stands by."""
+def test_leader_immediately_detects_the_loss_of_its_last_commit(tmp_path: Path) -> None:
+    """Check that both the leader and the standby detect the loss before the high-water mark file is updated."""
 
     async def job(dsn: str) -> None:
         (tmp_path / "standby").mkdir()
@@ -279,8 +282,8 @@ def test_a_leader_notices_at_once_that_its_last_commit_is_gone(tmp_path: Path) -
 # -------------------------------------------------------------------------------------------------------------- history
 
 
-def test_history_has_a_partition_a_week_and_retention_drops_it(tmp_path: Path) -> None:
-    """What outlives its week moves, and every reader sees what memory shows."""
+def test_history_is_partitioned_by_week_and_retention_drops_partitions(tmp_path: Path) -> None:
+    """Check that retained entries move out of a dropped partition, and that reads match the in-memory store."""
     quota = QuotaChanged("lab", "gpus", Quota(8_000), "me")
     weeks = (
         (inventory("n1"), Part([quota]), added("a"), accepted(1)),
@@ -295,7 +298,7 @@ def test_history_has_a_partition_a_week_and_retention_drops_it(tmp_path: Path) -
             at_ms = AT_MS + number * schema.WEEK_MS
             await store.commit(msgspec.structs.replace(batch(lease.epoch, number + 1, *parts), at_ms=at_ms))
 
-    async def look(store: Store) -> list[object]:
+    async def read_all(store: Store) -> list[object]:
         return [await all_entries(store), await store.verify(), await store.list_workflows(ListQuery())]
 
     async def partitions(table: str) -> list[int]:
@@ -312,29 +315,29 @@ def test_history_has_a_partition_a_week_and_retention_drops_it(tmp_path: Path) -
             assert await partitions("story") == await partitions("commits") == [0, 1, 2]
             for limit, left in ((1, [1, 2]), (1, [2])):
                 assert await store.sweep(AT_MS + 1, 1, 1, limit) == await memory.sweep(AT_MS + 1, 1, 1, limit)
-                assert await look(store) == await look(memory)
+                assert await read_all(store) == await read_all(memory)
                 assert await partitions("story") == left
             assert await partitions("commits") == [2]
-            told = [event for entry in await all_entries(store) for event in entry.events]
-            assert quota in told, "no workflow's, and nothing replaces it"
+            events = [event for entry in await all_entries(store) for event in entry.events]
+            assert quota in events, "the quota event belongs to no workflow and was not superseded"
 
     run(job(new_database("weeks")))
 
 
-# ------------------------------------------------------------------------------------------------------ what it refuses
+# --------------------------------------------------------------------------------------------------------------- errors
 
 
-def said(error: Refusal | PluginError | Unavailable) -> str:
+def error_text(error: Refusal | PluginError | Unavailable) -> str:
     return f"{error!r} {error.message} {error.hint} {error.field} {error.__cause__!r}"
 
 
-def refusal(dsn: str, directory: Path) -> PluginError | Unavailable:
-    """Why the store does not open."""
+def open_error(dsn: str, directory: Path) -> PluginError | Unavailable:
+    """Return the error that opening the store raises."""
 
     async def job() -> PluginError | Unavailable:
         try:
             async with opened(dsn, directory):
-                raise AssertionError("it was opened")
+                raise AssertionError("the store opened unexpectedly")
         except (PluginError, Unavailable) as error:
             return error
 
@@ -349,11 +352,11 @@ def refusal(dsn: str, directory: Path) -> PluginError | Unavailable:
         "postgres://u:s3cret@here:port/db", "postgres://u:[s3cret@here/db", "postgres://u:s3cret@here/db?sslmode=s3cret",
     ],
 )  # fmt: skip
-def test_what_is_no_dsn_is_refused_without_repeating_it(tmp_path: Path, dsn: str) -> None:
-    error = refusal(dsn, tmp_path)
+def test_invalid_dsn_is_rejected_without_being_echoed(tmp_path: Path, dsn: str) -> None:
+    error = open_error(dsn, tmp_path)
     assert isinstance(error, WrongSettings)
     assert error.field == "postgres.dsn" and error.hint
-    assert "s3cret" not in said(error)
+    assert "s3cret" not in error_text(error)
 
 
 @pytest.mark.parametrize(
@@ -361,32 +364,32 @@ def test_what_is_no_dsn_is_refused_without_repeating_it(tmp_path: Path, dsn: str
     [
         ("sslmode=required", "sslmode"),
         ("target_session_attrs=rw", "target_session_attrs"),
-        ("sslmode=verify-full", "who vouches"),
+        ("sslmode=verify-full", "requires a CA certificate"),
         ("sslmode=verify-full&sslrootcert=/nowhere/ca.pem", "cannot read /nowhere/ca.pem"),
         ("connect_timeout=3", 'unrecognized configuration parameter "connect_timeout"'),
     ],
 )
-def test_an_option_that_cannot_be_is_named(
+def test_error_names_the_invalid_dsn_option(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, option: str, word: str
 ) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))  # where libpq looks for certificates
     new_database("options")
-    error = refusal(f"{server().network_dsn('options')}?{option}", tmp_path)
+    error = open_error(f"{server().network_dsn('options')}?{option}", tmp_path)
     assert isinstance(error, WrongSettings)
     assert word in error.message and error.hint
 
 
-def test_a_refusal_of_the_server_names_the_database_but_no_password(tmp_path: Path) -> None:
+def test_connection_error_names_the_server_but_not_the_password(tmp_path: Path) -> None:
     new_database("refused")
     right = server().network_dsn("refused")
-    wrong = refusal(right.replace(PASSWORD, "s3cret2"), tmp_path)
-    missing = refusal(server().network_dsn("nowhere"), tmp_path)
-    away = refusal(server().network_dsn("refused", free_port()), tmp_path)
-    assert [type(error) for error in (wrong, missing, away)] == [WrongSettings, WrongSettings, Unavailable]
-    assert "wrong_password" not in (wrong.code, missing.code)  # what is in the settings stays wrong: no use to wait
-    for error in (wrong, missing, away):
+    wrong = open_error(right.replace(PASSWORD, "s3cret2"), tmp_path)
+    missing = open_error(server().network_dsn("nowhere"), tmp_path)
+    unreachable = open_error(server().network_dsn("refused", free_port()), tmp_path)
+    assert [type(error) for error in (wrong, missing, unreachable)] == [WrongSettings, WrongSettings, Unavailable]
+    assert "wrong_password" not in (wrong.code, missing.code)  # An inline DSN cannot change, so waiting is pointless.
+    for error in (wrong, missing, unreachable):
         assert "127.0.0.1" in error.message and error.hint
-        assert "s3cret" not in said(error)
+        assert "s3cret" not in error_text(error)
 
 
 @pytest.mark.parametrize(
@@ -396,19 +399,19 @@ def test_a_refusal_of_the_server_names_the_database_but_no_password(tmp_path: Pa
         ("default_transaction_read_only = on", Unavailable, "replica"),
     ],
 )
-def test_a_database_that_cannot_keep_a_promise_is_refused(tmp_path: Path, setting: str, kind: type, word: str) -> None:
+def test_non_durable_or_read_only_database_is_rejected(tmp_path: Path, setting: str, kind: type, word: str) -> None:
     dsn, name = new_database("weak"), setting.partition(" ")[0]
     run(server().perform(f"ALTER DATABASE weak SET {setting}"))
     try:
-        error = refusal(dsn, tmp_path)
+        error = open_error(dsn, tmp_path)
     finally:
         run(server().perform(f"ALTER DATABASE weak RESET {name}"))
     assert type(error) is kind
     assert word in error.message and error.hint
 
 
-def test_a_leader_that_could_not_renew_leads_again_at_once(tmp_path: Path) -> None:
-    """The database was away for longer than the lease: whoever held it last need not wait for its own end."""
+def test_leader_reacquires_its_expired_lease_immediately(tmp_path: Path) -> None:
+    """Check that, after a database outage longer than the TTL, the last leader need not wait out its own lease."""
 
     async def job(dsn: str) -> None:
         async with opened(dsn, tmp_path) as store, opened(dsn, tmp_path) as other:
@@ -422,44 +425,44 @@ def test_a_leader_that_could_not_renew_leads_again_at_once(tmp_path: Path) -> No
     run(job(new_database("again")))
 
 
-def test_doctor_says_what_a_database_lacks(tmp_path: Path) -> None:
+def test_doctor_reports_database_problems(tmp_path: Path) -> None:
     file = tmp_path / "dsn"
     file.touch(0o600)
 
-    def said(dsn: str) -> list[tuple[str, str]]:
+    def verdicts(dsn: str) -> list[tuple[str, str]]:
         file.write_text(dsn)
         findings = run(PostgresStore.checks(PostgresSettings(dsn_file=str(file))))
         assert PASSWORD not in str(findings)
-        assert all(one.hint for one in findings if one.verdict != "ok")
-        return [(one.check, one.verdict) for one in findings]
+        assert all(finding.hint for finding in findings if finding.verdict != "ok")
+        return [(finding.check, finding.verdict) for finding in findings]
 
     dsn = new_database("doctor")
-    assert said(dsn) == [("database", "ok")]
+    assert verdicts(dsn) == [("database", "ok")]
     run(server().perform("ALTER DATABASE doctor SET default_transaction_read_only = on"))
-    assert said(dsn) == [("database", "fail")]
+    assert verdicts(dsn) == [("database", "fail")]
     run(server().perform("ALTER DATABASE doctor RESET default_transaction_read_only"))
     run(server().perform("DROP ROLE IF EXISTS guest"))
     run(server().perform("CREATE ROLE guest LOGIN"))
-    assert said(dsn.replace("//ffd@", "//guest@")) == [("database", "fail")]  # it may make no tables
-    assert said(server().network_dsn("doctor", free_port())) == [("database", "fail")]
-    assert said(f"postgres://ffd:{PASSWORD}/x@there/doctor") == [("database", "fail")]
+    assert verdicts(dsn.replace("//ffd@", "//guest@")) == [("database", "fail")]  # It cannot create tables.
+    assert verdicts(server().network_dsn("doctor", free_port())) == [("database", "fail")]
+    assert verdicts(f"postgres://ffd:{PASSWORD}/x@there/doctor") == [("database", "fail")]
     file.chmod(0o644)
-    assert said(dsn) == [("database", "ok"), ("dsn-file", "warn")]
+    assert verdicts(dsn) == [("database", "ok"), ("dsn-file", "warn")]
 
 
-def test_doctor_says_that_no_replica_confirms_commits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reports_a_missing_synchronous_replica(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor, "COMMIT_S", 0.5)
-    lonely = PostgresServer(*FAST, "synchronous_standby_names=ANY 1 (db2, db3)")
+    primary = PostgresServer(*FAST, "synchronous_standby_names=ANY 1 (db2, db3)")
     try:
-        lonely.start()
-        (found,) = run(PostgresStore.checks(PostgresSettings(dsn=lonely.dsn("postgres"))))
-        assert (found.verdict, "no replica confirms" in found.detail) == ("fail", True)
+        primary.start()
+        (found,) = run(PostgresStore.checks(PostgresSettings(dsn=primary.dsn("postgres"))))
+        assert (found.verdict, "no synchronous replica confirms" in found.detail) == ("fail", True)
         assert "ANY 1 (db2, db3)" in found.hint
     finally:
-        lonely.remove()
+        primary.remove()
 
 
-def test_a_full_disk_of_the_server_is_said_so() -> None:
+def test_full_server_disk_is_reported_as_storage_full() -> None:
     error = errors.translate(asyncpg.DiskFullError("no space left on device"), "the database x")
     assert isinstance(error, Refusal)
     assert error.code == "storage_full" and error.hint
@@ -480,17 +483,17 @@ def test_the_dsn_may_be_in_a_file(tmp_path: Path) -> None:
         PostgresStore(PostgresSettings(dsn_file=str(file), dsn="postgres://x"), tmp_path)
 
 
-def test_a_daemon_outlives_a_change_of_its_password(tmp_path: Path) -> None:
-    """Between the server's new password and that of the file, connections are refused."""
+def test_store_survives_password_rotation(tmp_path: Path) -> None:
+    """Check that connections fail only until the DSN file contains the server's new password."""
     file = tmp_path / "dsn"
     new_database("changed")
     right = server().network_dsn("changed")
     file.write_text(right.replace(PASSWORD, "old"))
 
     async def job() -> None:
-        with pytest.raises(WrongSettings) as refused:
+        with pytest.raises(WrongSettings) as caught:
             await PostgresStore(PostgresSettings(dsn_file=str(file)), tmp_path).__aenter__()
-        assert refused.value.code == "wrong_password"  # one that starts waits for the file
+        assert caught.value.code == "wrong_password"  # On this code, a starting daemon waits for the file to change.
         file.write_text(right)
         async with PostgresStore(PostgresSettings(dsn_file=str(file)), tmp_path) as store:
             lease = await lead(store)

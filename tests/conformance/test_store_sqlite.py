@@ -1,4 +1,4 @@
-"""What only the SQLite store promises: its files, what it refuses to open, its threads, that cost follows change."""
+"""Tests specific to the SQLite store: files, errors on opening, threads, query cost and retention."""
 
 from __future__ import annotations
 
@@ -41,10 +41,10 @@ from ffd.testing.conformance.store_setup import (
     raises,
 )
 
-# --------------------------------------------------------------------------------------------------------- its files
+# ------------------------------------------------------------------------------------------------------------- files
 
 
-def test_files_are_for_their_owner_only(tmp_path: Path) -> None:
+def test_files_are_accessible_only_to_their_owner(tmp_path: Path) -> None:
     async def job() -> None:
         async with SqliteStore(tmp_path / "deep" / "state") as store:
             await commit(store, await lead(store), added("a"), accepted(1))
@@ -57,7 +57,7 @@ def test_files_are_for_their_owner_only(tmp_path: Path) -> None:
     try:
         run(job())
         (tmp_path / "deep" / "state" / "ffd.db").chmod(0o644)
-        run(job())  # an existing one is made private again
+        run(job())  # Opening an existing database resets its permissions.
     finally:
         os.umask(old)
     assert stat.S_IMODE((tmp_path / "deep" / "state" / "high-water").stat().st_mode) == 0o600
@@ -74,7 +74,7 @@ tmpfs /mnt/share/over tmpfs rw 0 0
 """
 
 
-def test_network_file_systems_are_known_by_their_mounts() -> None:
+def test_network_file_systems_are_detected_from_the_mount_table() -> None:
     assert filesystem_of(Path("/var/lib/ffd"), MOUNTS) == "ext4"
     assert filesystem_of(Path("/home/me/state"), MOUNTS) == "nfs4"
     assert filesystem_of(Path("/homeless"), MOUNTS) == "ext4"
@@ -87,7 +87,7 @@ def test_network_file_systems_are_known_by_their_mounts() -> None:
     refuse_network(Path("/var/lib/ffd"), MOUNTS)
 
 
-def test_a_directory_that_cannot_be_made_is_named(tmp_path: Path) -> None:
+def test_error_names_the_directory_that_cannot_be_created(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("in the way")
 
     async def job() -> None:
@@ -97,7 +97,7 @@ def test_a_directory_that_cannot_be_made_is_named(tmp_path: Path) -> None:
     run(job())
 
 
-def test_what_is_no_database_of_ours_is_refused(tmp_path: Path) -> None:
+def test_file_that_is_not_a_database_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "ffd.db").write_bytes(b"not a database, but long enough to look at" * 100)
 
     async def job() -> None:
@@ -107,7 +107,7 @@ def test_what_is_no_database_of_ours_is_refused(tmp_path: Path) -> None:
     run(job())
 
 
-def test_a_newer_format_is_refused(tmp_path: Path) -> None:
+def test_newer_format_is_rejected(tmp_path: Path) -> None:
     async def make() -> None:
         await (await SqliteStore.open(tmp_path)).close()
 
@@ -122,27 +122,29 @@ def test_a_newer_format_is_refused(tmp_path: Path) -> None:
     run(job())
 
 
-def test_several_may_make_the_same_database_at_once(tmp_path: Path) -> None:
+def test_database_can_be_created_concurrently(tmp_path: Path) -> None:
     async def job() -> None:
         stores = await asyncio.gather(*(SqliteStore.open(tmp_path) for _ in range(4)))
-        answers = [await store.hold(f"number {n}", "", TTL_MS, 0) for n, store in enumerate(stores)]
-        assert [isinstance(answer, Lease) for answer in answers] == [True, False, False, False]
+        results = [await store.hold(f"number {n}", "", TTL_MS, 0) for n, store in enumerate(stores)]
+        assert [isinstance(result, Lease) for result in results] == [True, False, False, False]
         for store in stores:
             await store.close()
 
     run(job())
 
 
-def test_who_else_makes_the_database_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """SQLite itself answers at once that it is locked, whatever its busy timeout."""
+def test_open_waits_while_another_connection_creates_the_database(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Check the store's own retry loop. In this case SQLite ignores its busy timeout and fails immediately."""
     with closing(sqlite3.connect(tmp_path / "ffd.db", isolation_level=None)) as other:
         other.execute("BEGIN IMMEDIATE")
 
-        def others_turn(_seconds: float) -> None:
+        def release_lock(_seconds: float) -> None:
             if other.in_transaction:
                 other.execute("COMMIT")
 
-        monkeypatch.setattr(sqlite_writer.time, "sleep", others_turn)
+        monkeypatch.setattr(sqlite_writer.time, "sleep", release_lock)
         writer = Writer(tmp_path / "ffd.db", busy_ms=60_000, probe=None)
         try:
             writer.call(writer.open)
@@ -150,7 +152,7 @@ def test_who_else_makes_the_database_is_waited_for(tmp_path: Path, monkeypatch: 
             writer.close()
 
 
-def test_a_document_is_stored_once(tmp_path: Path) -> None:
+def test_workflow_definition_is_stored_once(tmp_path: Path) -> None:
     async def job() -> None:
         size_bytes = 3_000_000
         large = added("large", size_bytes)
@@ -163,25 +165,25 @@ def test_a_document_is_stored_once(tmp_path: Path) -> None:
     run(job())
 
 
-# ------------------------------------------------------------------------------------------------------- its threads
+# ----------------------------------------------------------------------------------------------------------- threads
 
 
 class Gate:
-    """A probe that holds the writer thread at a site until told to go on."""
+    """A probe that blocks the writer thread at `site` until `resume` is set."""
 
     def __init__(self, site: str) -> None:
         self._site = site
         self.reached = threading.Event()
-        self.go_on = threading.Event()
+        self.resume = threading.Event()
 
     def __call__(self, site: str) -> None:
         if site == self._site:
             self.reached.set()
-            assert self.go_on.wait(60)
+            assert self.resume.wait(60)
 
 
 @pytest.mark.parametrize("site", ["commit.before", "commit.written", "commit.after"])
-def test_a_commit_goes_on_when_its_caller_is_cancelled(tmp_path: Path, site: str) -> None:
+def test_commit_completes_when_its_caller_is_cancelled(tmp_path: Path, site: str) -> None:
     async def job() -> None:
         gate = Gate(site)
         async with await SqliteStore.open(tmp_path, probe=gate) as store:
@@ -191,36 +193,36 @@ def test_a_commit_goes_on_when_its_caller_is_cancelled(tmp_path: Path, site: str
             caller.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await caller
-            gate.go_on.set()
-            assert (await store.head()).number == 1  # behind it in the queue, so it tells
+            gate.resume.set()
+            assert (await store.head()).number == 1  # This call is queued after the commit, so it sees the result.
             assert (await store.read_workflow(1)).workflows == {1: b"running"}
 
     run(job())
 
 
-def test_what_a_probe_raises_leaves_nothing_before_the_commit_and_all_after(tmp_path: Path) -> None:
-    class Planted(Exception):
+def test_commit_is_atomic_when_a_probe_raises(tmp_path: Path) -> None:
+    class InjectedError(Exception):
         pass
 
     async def job() -> None:
-        planted: set[str] = set()
+        failing_sites: set[str] = set()
 
         def probe(site: str) -> None:
-            if site in planted:
-                planted.remove(site)
-                raise Planted
+            if site in failing_sites:
+                failing_sites.remove(site)
+                raise InjectedError
 
         async with await SqliteStore.open(tmp_path, probe=probe) as store:
             lease = await lead(store)
             first = batch(lease.epoch, 1, added("a"), accepted(1))
             for site in ("commit.before", "commit.written"):
-                planted.add(site)
-                with pytest.raises(Planted):
+                failing_sites.add(site)
+                with pytest.raises(InjectedError):
                     await store.commit(first)
                 assert (await store.head()).number == 0
                 assert await all_entries(store) == []
-            planted.add("commit.after")
-            with pytest.raises(Planted):
+            failing_sites.add("commit.after")
+            with pytest.raises(InjectedError):
                 await store.commit(first)
             assert (await store.head()).number == 1
             assert (await store.commit(first)).number == 1
@@ -229,7 +231,7 @@ def test_what_a_probe_raises_leaves_nothing_before_the_commit_and_all_after(tmp_
     run(job())
 
 
-def test_a_commit_that_waits_is_made_when_its_caller_is_cancelled(tmp_path: Path) -> None:
+def test_queued_commit_completes_when_its_caller_is_cancelled(tmp_path: Path) -> None:
     async def job() -> None:
         gate = Gate("commit.before")
         async with await SqliteStore.open(tmp_path, probe=gate) as store:
@@ -237,11 +239,11 @@ def test_a_commit_that_waits_is_made_when_its_caller_is_cancelled(tmp_path: Path
             first = asyncio.create_task(store.commit(batch(lease.epoch, 1, added("a"), accepted(1))))
             assert await asyncio.to_thread(gate.reached.wait, 60)
             second = asyncio.create_task(store.commit(batch(lease.epoch, 2, accepted(2))))
-            await asyncio.wait([second], timeout=0)  # lets it begin: it waits behind the first
+            await asyncio.wait([second], timeout=0)  # Let the second commit enter the queue.
             second.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await second
-            gate.go_on.set()
+            gate.resume.set()
             assert (await first).number == 1
             assert (await store.head()).number == 2
 
@@ -249,33 +251,33 @@ def test_a_commit_that_waits_is_made_when_its_caller_is_cancelled(tmp_path: Path
 
 
 @pytest.mark.parametrize("quick_s", [math.inf, 0.0])
-def test_only_small_commits_on_a_quick_disk_are_made_in_the_loop(
+def test_only_small_commits_on_a_fast_disk_run_in_the_event_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quick_s: float
 ) -> None:
     monkeypatch.setattr(file_io, "QUICK_S", quick_s)
     threads: list[int] = []
 
     async def job() -> None:
-        here = threading.get_ident()
+        loop_thread = threading.get_ident()
         async with await SqliteStore.open(tmp_path, probe=lambda site: threads.append(threading.get_ident())) as store:
             lease = await lead(store)
             await commit(store, lease, accepted(1))
-            assert (here in threads) == (quick_s > 0)
+            assert (loop_thread in threads) == (quick_s > 0)
             threads.clear()
             await commit(store, lease, *map(accepted, range(1_000, 1_001 + sqlite.SMALL_COUNT)))
             await commit(store, lease, added("a"))
-            assert here not in threads
+            assert loop_thread not in threads
 
     run(job())
 
 
-def test_two_that_find_the_lease_free_do_not_both_get_it(tmp_path: Path) -> None:
+def test_race_for_a_free_lease_has_one_winner(tmp_path: Path) -> None:
     async def job() -> None:
         async with await SqliteStore.open(tmp_path) as store:
             with closing(sqlite3.connect(tmp_path / "ffd.db", isolation_level=None, check_same_thread=False)) as other:
 
                 def overtake(statement: str) -> None:
-                    if statement.startswith("BEGIN"):  # it has found the lease free and is about to take it
+                    if statement.startswith("BEGIN"):  # The store has seen a free lease and is about to acquire it.
                         other.execute("UPDATE lease SET epoch = 9, owner = 'other', held = 1")
 
                 await store._write(lambda: store._writer.db.set_trace_callback(overtake))
@@ -284,7 +286,7 @@ def test_two_that_find_the_lease_free_do_not_both_get_it(tmp_path: Path) -> None
     run(job())
 
 
-def test_a_leader_that_lost_its_lease_gives_up_the_lock(tmp_path: Path) -> None:
+def test_leader_releases_the_lock_after_losing_its_lease(tmp_path: Path) -> None:
     async def job() -> None:
         async with await SqliteStore.open(tmp_path) as old, await SqliteStore.open(tmp_path) as third:
             new = await SqliteStore.open(tmp_path)
@@ -292,14 +294,14 @@ def test_a_leader_that_lost_its_lease_gives_up_the_lock(tmp_path: Path) -> None:
             await new.hold("new", "", TTL_MS, 0)
             assert await new.hold("new", "", TTL_MS, TTL_MS) == Lease(2, "new", TTL_MS)
             assert await old.hold("leader", "", TTL_MS, 0, epoch=1) == LeaseInfo(2, "new", "")
-            await new.hold("new", "", TTL_MS, 0, epoch=2)  # now it gets the lock, so its death will show
+            await new.hold("new", "", TTL_MS, 0, epoch=2)  # Acquires the lock, so others can detect this leader's exit.
             await new.close()
             assert await third.hold("third", "", TTL_MS, 0) == Lease(3, "third", TTL_MS)
 
     run(job())
 
 
-def test_waiting_writes_are_bounded(tmp_path: Path) -> None:
+def test_write_queue_is_bounded(tmp_path: Path) -> None:
     async def job() -> None:
         gate = Gate("commit.before")
         async with await SqliteStore.open(tmp_path, probe=gate) as store:
@@ -308,7 +310,7 @@ def test_waiting_writes_are_bounded(tmp_path: Path) -> None:
             assert await asyncio.to_thread(gate.reached.wait, 60)
             error = await raises(Unavailable, store.commit(batch(lease.epoch, 2, accepted(2))))
             assert str(JOBS_COUNT) in error.message
-            gate.go_on.set()
+            gate.resume.set()
             heads = await asyncio.gather(*waiting)
             assert {head.number for head in heads} == {1}
             assert (await commit(store, lease, accepted(2))).number == 2
@@ -322,10 +324,10 @@ def test_a_standby_does_not_write_while_it_waits(tmp_path: Path) -> None:
         async with await SqliteStore.open(tmp_path, probe=gate) as leader, SqliteStore(tmp_path, busy_ms=0) as standby:
             lease = await lead(leader)
             caller = asyncio.create_task(leader.commit(batch(lease.epoch, 1, accepted(1))))
-            assert await asyncio.to_thread(gate.reached.wait, 60)  # a write transaction is open now
+            assert await asyncio.to_thread(gate.reached.wait, 60)  # A write transaction is now open.
             assert isinstance(await standby.hold("standby", "", TTL_MS, 0), LeaseInfo)
             assert (await standby.head()).number == 0
-            gate.go_on.set()
+            gate.resume.set()
             await caller
 
     run(job())
@@ -346,11 +348,11 @@ def test_a_database_locked_by_another_process_is_unavailable(tmp_path: Path) -> 
     run(job())
 
 
-# ---------------------------------------------------------------------------------------------------- what it costs
+# ------------------------------------------------------------------------------------------------------- query cost
 
 
 def _steps(database: Path, sql: str) -> int:
-    """How much work SQLite does for a statement, in steps of its virtual machine."""
+    """Return the number of SQLite virtual machine steps that a statement takes."""
     count = 0
 
     def step() -> None:
@@ -363,7 +365,7 @@ def _steps(database: Path, sql: str) -> int:
     return count
 
 
-def test_recovery_costs_nothing_for_history(tmp_path: Path) -> None:
+def test_recovery_cost_does_not_grow_with_history(tmp_path: Path) -> None:
     queries = (schema.LIVE_WORKFLOWS, schema.LIVE_TASKS, schema.LIVE_ITEMS, schema.LIVE_SPECS, schema.META)
 
     async def job() -> None:
@@ -375,7 +377,7 @@ def test_recovery_costs_nothing_for_history(tmp_path: Path) -> None:
                 parts = [p for w in range(first, first + 50) for p in (accepted(w), progress(w, "t", (0, 1)), ended(w))]
                 await commit(store, lease, *parts)
             after = [_steps(tmp_path / "ffd.db", query) for query in queries]
-            assert max(b - a for a, b in zip(before, after, strict=True)) < 5  # not one per finished workflow
+            assert max(b - a for a, b in zip(before, after, strict=True)) < 5  # Far below one step per workflow.
 
     run(job())
 
@@ -398,7 +400,7 @@ def test_retention_in_small_slices(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     asyncio.run(check(lambda: SqliteStore.open(tmp_path)))
 
 
-def test_a_removal_that_was_cut_short_is_finished_by_the_next_sweep(tmp_path: Path) -> None:
+def test_next_sweep_finishes_an_interrupted_deletion(tmp_path: Path) -> None:
     async def job() -> None:
         async with await SqliteStore.open(tmp_path) as store:
             lease = await lead(store)
@@ -416,7 +418,9 @@ def test_a_removal_that_was_cut_short_is_finished_by_the_next_sweep(tmp_path: Pa
     run(job())
 
 
-def test_an_old_sqlite_takes_few_variables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commits_respect_the_variable_limit_of_old_sqlite_versions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     real_connect = sqlite3.connect
 
     def connect(*args: Any, **options: Any) -> sqlite3.Connection:
@@ -435,8 +439,8 @@ def test_an_old_sqlite_takes_few_variables(tmp_path: Path, monkeypatch: pytest.M
     run(job())
 
 
-def test_the_log_has_its_length_from_the_beginning(tmp_path: Path) -> None:
-    """So that no commit has to make it longer, which would take it twice as long."""
+def test_write_ahead_log_is_preallocated(tmp_path: Path) -> None:
+    """Check that commits need not extend the log, which would double their latency."""
 
     async def job() -> None:
         log = tmp_path / "ffd.db-wal"
@@ -445,7 +449,7 @@ def test_the_log_has_its_length_from_the_beginning(tmp_path: Path) -> None:
             await store.commit(batch(lease.epoch, 1, added("a"), accepted(1)))
             assert log.stat().st_size == WAL_INITIAL_BYTES
             before = log.read_bytes()
-            async with await SqliteStore.open(tmp_path):  # a standby
+            async with await SqliteStore.open(tmp_path):  # Open it as a standby would.
                 assert log.read_bytes() == before
             assert (await store.commit(batch(lease.epoch, 2, accepted(2)))).number == 2
             assert (await store.verify()).faults == ()

@@ -1,6 +1,6 @@
-"""What earlier versions stored: opened whole, and stored anew by the first commit of a term, whenever that is killed.
+"""Test that databases from earlier versions load completely and that their migration is crash-safe.
 
-`tests/stored/format-N.sql` is the database of a daemon of format N.
+The first commit of a leader term migrates the database. `tests/stored/format-N.sql` is a database dump in format N.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ NODES = ["node-0000", "node-0001", "node-0002"]
 
 @pytest.fixture
 def old(tmp_path: Path) -> Path:
-    """A state directory of format 1."""
-    return stored(tmp_path, 1)
+    """Provide a state directory with a database in format 1."""
+    return restore_dump(tmp_path, 1)
 
 
-def stored(directory: Path, number: int) -> Path:
+def restore_dump(directory: Path, number: int) -> Path:
     with closing(sqlite3.connect(directory / "ffd.db")) as db:
         db.executescript((STORED / f"format-{number}.sql").read_text())
     return directory
@@ -50,7 +50,7 @@ def format_of(directory: Path) -> int:
 
 
 def first_batch(epoch: int, number: int, rows: Rows) -> Batch | None:
-    """What a daemon commits first in a term; None = nothing."""
+    """Return the first batch that a daemon commits in a leader term, or None if there is nothing to commit."""
     state = State.load(rows)
     decision = step(state, [InventoryReported(state.nodes), Recovered(())], 1_800_000_000_000)
     assert state.has_node_rows
@@ -75,13 +75,13 @@ async def migrate(store: Store) -> None:
     await store.commit(batch)
 
 
-def test_an_old_database_is_opened_whole_and_stored_anew(old: Path) -> None:
+def test_format_1_is_loaded_and_migrated(old: Path) -> None:
     async def job() -> None:
         async with SqliteStore(old) as store:
             before = State.load((await store.load(None)).rows)
             assert [node.name for node in before.nodes] == NODES and not before.has_node_rows
-            assert await check(store) == [], "fsck reads it as it is"
-            assert format_of(old) == 1, "to look changes nothing"
+            assert await check(store) == [], "fsck must accept the old format"
+            assert format_of(old) == 1, "reading must not migrate the database"
             await migrate(store)
             rows = (await store.load(None)).rows
             after = State.load(rows)
@@ -89,13 +89,13 @@ def test_an_old_database_is_opened_whole_and_stored_anew(old: Path) -> None:
             assert [name for name in rows.meta if name.startswith("inventory/")] == [f"inventory/{n}" for n in NODES]
             assert [live.row for live in after.workflows.values()] == [live.row for live in before.workflows.values()]
             assert await check(store) == []
-            assert first_batch(9, 9, rows) is None, "it is done once"
+            assert first_batch(9, 9, rows) is None, "the migration must run only once"
         assert format_of(old) == FORMAT
 
     asyncio.run(job())
 
 
-def test_a_store_in_memory_goes_the_same_way(old: Path) -> None:
+def test_memory_store_is_migrated_like_sqlite(old: Path) -> None:
     async def job() -> None:
         database = MemoryDatabase()
         async with SqliteStore(old) as source:
@@ -110,19 +110,19 @@ def test_a_store_in_memory_goes_the_same_way(old: Path) -> None:
 
 
 def _migrate_until(directory: Path, statement: int) -> None:
-    """In a process of its own: lead, load and commit, killed when the statement of this number begins."""
+    """Migrate the database in a forked child, which kills itself at the start of SQL statement number `statement`."""
     writer = Writer(directory / "ffd.db", 2_000, None)
     writer.open()
-    begun = 0
+    statement_count = 0
 
     def killed(sql: str) -> None:
-        nonlocal begun
-        begun += 1
-        if begun == statement:
+        nonlocal statement_count
+        statement_count += 1
+        if statement_count == statement:
             os.kill(os.getpid(), signal.SIGKILL)
 
     writer.db.set_trace_callback(killed)
-    lease = writer.call(writer.hold, Claim("doomed", "", 1_000, 0, 0))
+    lease = writer.call(writer.hold, Claim("crashing", "", 1_000, 0, 0))
     assert isinstance(lease, Lease)
     loaded = writer.load(lease, False)
     batch = first_batch(lease.epoch, loaded.head.number, loaded.rows)
@@ -131,8 +131,8 @@ def _migrate_until(directory: Path, statement: int) -> None:
     os._exit(0)
 
 
-def test_killed_at_any_statement_it_begins_again(old: Path) -> None:
-    """One directory through all the deaths, as an operator's would go who starts it again and again."""
+def test_migration_recovers_from_a_kill_at_any_statement(old: Path) -> None:
+    """Kill the migration at each statement in turn, and check that a restart in the same directory completes it."""
     original = (old / "ffd.db").read_bytes()
     formats = []
     for statement in range(1, 1_000):
@@ -170,9 +170,9 @@ def test_killed_at_any_statement_it_begins_again(old: Path) -> None:
     assert len(formats) > 10
 
 
-def test_format_2_is_opened_whole(tmp_path: Path) -> None:
+def test_format_2_is_loaded_completely(tmp_path: Path) -> None:
     async def job() -> None:
-        async with SqliteStore(stored(tmp_path, 2)) as store:
+        async with SqliteStore(restore_dump(tmp_path, 2)) as store:
             assert await check(store) == []
             rows = (await store.load(None)).rows
             state = State.load(rows)
@@ -192,15 +192,15 @@ def test_format_2_is_opened_whole(tmp_path: Path) -> None:
     assert format_of(tmp_path) == 2
 
 
-def test_known_results_are_kept_since_format_3(tmp_path: Path) -> None:
+def test_format_3_stores_cached_results(tmp_path: Path) -> None:
     async def job() -> None:
-        async with SqliteStore(stored(tmp_path, 3)) as store:
+        async with SqliteStore(restore_dump(tmp_path, 3)) as store:
             assert await check(store) == []
             state = State.load((await store.load(None)).rows)
-            known = {
+            cached = {
                 result.origin.ref for result, _ in filter(None, map(state.result_cache.find, dict(state.result_cache)))
             }
-            assert known == {"etl.1/prepare[1]", "etl.3/prepare[0]", "etl.4/prepare[2]", "etl.1/merge", "etl.3/merge"}
+            assert cached == {"etl.1/prepare[1]", "etl.3/prepare[0]", "etl.4/prepare[2]", "etl.1/merge", "etl.3/merge"}
             live = state.workflows[4]
             origins = [item.origin.ref if item.origin else "" for item in live.tasks["prepare"].items]
             assert origins == ["etl.3/prepare[0]", "etl.1/prepare[1]", ""]
@@ -210,11 +210,11 @@ def test_known_results_are_kept_since_format_3(tmp_path: Path) -> None:
     assert format_of(tmp_path) == 3
 
 
-def test_a_database_of_format_2_keeps_results_from_its_first_commit_on(tmp_path: Path) -> None:
-    """Nothing of it is written anew; an earlier version refuses it from then on."""
+def test_first_commit_upgrades_format_2_without_rewriting_rows(tmp_path: Path) -> None:
+    """Check that only the format number changes, which makes earlier versions reject the database."""
 
     async def job() -> None:
-        async with SqliteStore(stored(tmp_path, 2)) as store:
+        async with SqliteStore(restore_dump(tmp_path, 2)) as store:
             before = (await store.load(None)).rows
             assert len(State.load(before).result_cache) == 0
             lease = await lead(store)

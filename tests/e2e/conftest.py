@@ -1,4 +1,4 @@
-"""Makes `harness` importable for the tests beside it."""
+"""Make `harness` importable for the tests in this directory."""
 
 from __future__ import annotations
 

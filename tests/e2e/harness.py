@@ -1,4 +1,4 @@
-"""A real daemon in a real process, for end-to-end tests: started, killed and asked as a user would."""
+"""Run a daemon in a subprocess, so that end-to-end tests can start, query and kill it as a user would."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ START_S = 120.0
 
 
 class RealDaemon:
-    """`ffd daemon run` on `state`. `start`, `kill` (SIGKILL), `stop` (SIGTERM), as often as wanted."""
+    """An `ffd daemon run` process that can be restarted after `kill` (SIGKILL) or `stop` (SIGTERM)."""
 
     def __init__(self, state: Path, *args: str) -> None:
         self.state = state
         self.address = f"unix:{state}/s"
         self.args = args
-        self.lines: list[str] = []  # what it said on stderr before it led
+        self.lines: list[str] = []  # The lines read from the daemon's stderr so far.
         self.process: subprocess.Popen[bytes] | None = None
 
     def spawn(self) -> None:
@@ -36,32 +36,32 @@ class RealDaemon:
         )
 
     async def start(self) -> None:
-        """Until it leads."""
+        """Start the daemon and wait until it is the leader."""
         self.spawn()
         with anyio.fail_after(START_S):
             await self.says('"loaded"')
-            while not await self._leads():
+            while not await self._is_leader():
                 await anyio.lowlevel.checkpoint()
 
     async def stand_by(self) -> None:
-        """As `start`, where another one leads."""
+        """Start the daemon and wait until it is a standby for the current leader."""
         self.spawn()
         await self.says('"standing by"')
 
     async def says(self, word: str) -> None:
-        """Until a line of its log has this word."""
+        """Wait until the daemon logs a line that contains `word`."""
         with anyio.fail_after(START_S):
-            await anyio.to_thread.run_sync(self._until_it_says, word, abandon_on_cancel=True)
+            await anyio.to_thread.run_sync(self._read_log_until, word, abandon_on_cancel=True)
 
-    def _until_it_says(self, word: str) -> None:
+    def _read_log_until(self, word: str) -> None:
         assert self.process is not None and self.process.stderr is not None
         for line in self.process.stderr:
             self.lines.append(line.decode(errors="replace"))
             if word in self.lines[-1]:
                 return
-        raise AssertionError("the daemon ended: " + "".join(self.lines[-20:]))
+        raise AssertionError("the daemon exited: " + "".join(self.lines[-20:]))
 
-    async def _leads(self) -> bool:
+    async def _is_leader(self) -> bool:
         try:
             async with self.client() as client:
                 return (await client.status()).role == "leader"
@@ -84,7 +84,7 @@ class RealDaemon:
         return self.wait()
 
     def wait(self) -> int:
-        """Until it has ended."""
+        """Wait for the daemon to exit, and return its exit code."""
         assert self.process is not None and self.process.stderr is not None
         code = self.process.wait(60)
         self.lines += self.process.stderr.read().decode(errors="replace").splitlines()

@@ -1,4 +1,4 @@
-"""Work that writes down what it does, for tests that kill daemons under it: nothing may be lost, nothing run twice."""
+"""A workload that keeps a journal, so that crash tests can check that every replica ran exactly once."""
 
 from __future__ import annotations
 
@@ -7,12 +7,15 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
-SAY = 'echo "$FFD_WORKFLOW $FFD_TASK $FFD_ITEM $FFD_ATTEMPT $FFD_RANK'
+ECHO_REPLICA = 'echo "$FFD_WORKFLOW $FFD_TASK $FFD_ITEM $FFD_ATTEMPT $FFD_RANK'
 
 
 def document(journal: Path, gate: Path) -> bytes:
-    """A fan-out, a gang, an output bound into a later task; `held` runs until the test opens the gate."""
-    begin, end = f'{SAY} begin" >> {journal}\n', f'{SAY} end" >> {journal}\n'
+    """Return a workflow file with a fan-out, a gang and a task that uses upstream outputs.
+
+    The task `held` runs until the test creates the file `gate`.
+    """
+    begin, end = f'{ECHO_REPLICA} begin" >> {journal}\n', f'{ECHO_REPLICA} end" >> {journal}\n'
     tasks: dict[str, Any] = {
         "many": {
             "foreach": list(range(6)), "outputs": {"rows": "int"},
@@ -29,12 +32,12 @@ def lines_of(journal: Path) -> list[str]:
     return journal.read_text().splitlines() if journal.exists() else []
 
 
-def nothing_lost_or_doubled(lines: list[str], workflows: list[int]) -> None:
-    """Every replica began exactly once and ended exactly once; nothing needed a second attempt."""
+def assert_ran_exactly_once(lines: list[str], workflows: list[int]) -> None:
+    """Check that every replica started and finished exactly once, on its first attempt."""
     counts = Counter(lines)
     assert [line for line, count in counts.items() if count > 1] == []
-    wanted = [f"{w} {task} {item} 1 {rank}" for w in workflows for task, item, rank in _replicas()]
-    assert sorted(counts) == sorted(f"{who} {what}" for who in wanted for what in ("begin", "end"))
+    expected = [f"{w} {task} {item} 1 {rank}" for w in workflows for task, item, rank in _replicas()]
+    assert sorted(counts) == sorted(f"{replica} {phase}" for replica in expected for phase in ("begin", "end"))
 
 
 def _replicas() -> list[tuple[str, int, int]]:

@@ -1,4 +1,4 @@
-"""The database fails over to its replica: two real servers, the first one killed, the second one promoted."""
+"""Test database failover with two real Postgres servers: kill the primary and promote the replica."""
 
 from __future__ import annotations
 
@@ -41,15 +41,15 @@ until test -e {journal}.{name}; do sleep 0.05; done
 
 
 class Database:
-    """`primary`, and `replica`, which streams from it."""
+    """A Postgres primary and its streaming replica."""
 
     def __init__(self, primary: PostgresServer, replica: PostgresServer) -> None:
         self.primary, self.replica = primary, replica
         hosts = f"127.0.0.1:{primary.port},127.0.0.1:{replica.port}"
         self.dsn = f"postgres://{USER}:{PASSWORD}@{hosts}/postgres?target_session_attrs=read-write"
 
-    async def confirm_each_commit(self) -> None:
-        """Nothing counts as written until the replica has it, too."""
+    async def enable_synchronous_replication(self) -> None:
+        """Make the primary wait for the replica before it acknowledges a commit."""
         await self.primary.perform("ALTER SYSTEM SET synchronous_standby_names = '*'")
         await self.primary.perform("SELECT pg_reload_conf()")
 
@@ -71,26 +71,26 @@ def database() -> Iterator[Database]:
             server.remove()
 
 
-class Site:
-    """A daemon on that database, and the journal of its tasks."""
+class Deployment:
+    """A daemon that uses the replicated database, and the journal that its tasks write."""
 
-    def __init__(self, folder: Path, database: Database) -> None:
+    def __init__(self, directory: Path, database: Database) -> None:
         self.database = database
-        self.journal = folder / "journal"
-        config = folder / "ffd.toml"
+        self.journal = directory / "journal"
+        config = directory / "ffd.toml"
         config.write_text(SETTINGS.format(dsn=database.dsn))
-        self.daemon = RealDaemon(folder / "state", "--config", str(config))
+        self.daemon = RealDaemon(directory / "state", "--config", str(config))
 
     async def submit(self, client: Client, name: str) -> str:
-        """A workflow of one task, which runs until `let_end`."""
+        """Submit a single-task workflow and wait until it starts. The task runs until `release` is called."""
         work = WORK.format(name=name, journal=self.journal)
         accepted = await client.submit(json.dumps({"name": name, "tasks": {"work": {"run": work}}}).encode())
         await self.until(lambda: name in self.started())
         return str(accepted.workflow)
 
-    async def until(self, is_so: Callable[[], bool]) -> None:
+    async def until(self, condition: Callable[[], bool]) -> None:
         with anyio.fail_after(PATIENCE_S):
-            while not is_so():
+            while not condition():
                 await anyio.lowlevel.checkpoint()
 
     def started(self) -> list[str]:
@@ -99,7 +99,7 @@ class Site:
     def is_alive(self, name: str) -> bool:
         return Path("/proc", Path(f"{self.journal}.{name}.pid").read_text().strip()).exists()
 
-    def let_end(self, name: str) -> None:
+    def release(self, name: str) -> None:
         Path(f"{self.journal}.{name}").touch()
 
     async def succeeds(self, client: Client, workflow: str) -> None:
@@ -109,69 +109,74 @@ class Site:
         assert (await client.get(workflow)).state == "succeeded"
 
 
-def play(folder: Path, scene: Callable[[Site], Coroutine[Any, Any, None]]) -> None:
+def run_scenario(directory: Path, scenario: Callable[[Deployment], Coroutine[Any, Any, None]]) -> None:
     with database() as found:
-        site = Site(folder, found)
+        deployment = Deployment(directory, found)
         try:
-            anyio.run(scene, site)
+            anyio.run(scenario, deployment)
         finally:
-            for name in site.started():
-                site.let_end(name)
-            if site.daemon.process is not None and site.daemon.process.poll() is None:
-                site.daemon.stop()
+            for name in deployment.started():
+                deployment.release(name)
+            if deployment.daemon.process is not None and deployment.daemon.process.poll() is None:
+                deployment.daemon.stop()
 
 
-def test_the_daemon_goes_on_with_a_replica_that_has_all(tmp_path: Path) -> None:
-    async def scene(site: Site) -> None:
-        await site.database.confirm_each_commit()
-        await site.daemon.start()
-        async with site.daemon.client() as client:
-            before = await site.submit(client, "before")
-            await site.database.fail_over()
-            await site.submit(client, "after")
-            site.let_end("before")
-            await site.succeeds(client, before)
-        assert site.started() == ["before", "after"]
-        assert site.daemon.process is not None and site.daemon.process.poll() is None
+def test_daemon_survives_failover_to_a_synchronous_replica(tmp_path: Path) -> None:
+    async def scenario(deployment: Deployment) -> None:
+        await deployment.database.enable_synchronous_replication()
+        await deployment.daemon.start()
+        async with deployment.daemon.client() as client:
+            before = await deployment.submit(client, "before")
+            await deployment.database.fail_over()
+            await deployment.submit(client, "after")
+            deployment.release("before")
+            await deployment.succeeds(client, before)
+        assert deployment.started() == ["before", "after"]
+        assert deployment.daemon.process is not None and deployment.daemon.process.poll() is None
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
-def test_a_replica_without_the_last_commits_is_refused_until_told(tmp_path: Path) -> None:
-    """Also while there is nothing to write. What is lost is stopped, what is known goes on, and nothing runs twice."""
+def test_failover_to_a_lagging_replica_requires_accept_loss(tmp_path: Path) -> None:
+    """Check that even an idle daemon detects the loss.
 
-    async def scene(site: Site) -> None:
-        daemon, replica = site.daemon, site.database.replica
+    After the loss is accepted, the lost workflow's task is stopped, the other tasks continue, and no task runs twice.
+    """
+
+    async def scenario(deployment: Deployment) -> None:
+        daemon, replica = deployment.daemon, deployment.database.replica
         await daemon.start()
         async with daemon.client() as client:
-            known = [await site.submit(client, name) for name in ("one", "two")]
-            await until_level(site.database)
+            replicated = [await deployment.submit(client, name) for name in ("one", "two")]
+            await wait_for_replication(deployment.database)
             replica.stop()
-            lost = await site.submit(client, "lost")
-        site.database.primary.stop(signal.SIGKILL)
+            lost = await deployment.submit(client, "lost")
+        deployment.database.primary.stop(signal.SIGKILL)
         replica.start()
         await replica.perform("SELECT pg_promote()")
         assert await anyio.to_thread.run_sync(daemon.wait) == 2
-        said = "\n".join(daemon.lines)
-        assert "commits are lost" in said and "--accept-loss" in said
+        log = "\n".join(daemon.lines)
+        assert "has lost commits" in log and "--accept-loss" in log
         daemon.args += ("--accept-loss",)
         await daemon.start()
         async with daemon.client() as client:
-            await site.until(lambda: not site.is_alive("lost"))
+            await deployment.until(lambda: not deployment.is_alive("lost"))
             with pytest.raises(Refusal):
                 await client.get(lost)
             for name in ("one", "two"):
-                site.let_end(name)
-            for workflow in known:
-                await site.succeeds(client, workflow)
-        assert site.started() == ["one", "two", "lost"]
+                deployment.release(name)
+            for workflow in replicated:
+                await deployment.succeeds(client, workflow)
+        assert deployment.started() == ["one", "two", "lost"]
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
-async def until_level(database: Database) -> None:
-    """The replica has all that there is now."""
-    primary, replica = [await asyncpg.connect(one.dsn("postgres")) for one in (database.primary, database.replica)]
+async def wait_for_replication(database: Database) -> None:
+    """Wait until the replica has caught up with the primary."""
+    primary, replica = [
+        await asyncpg.connect(server.dsn("postgres")) for server in (database.primary, database.replica)
+    ]
     try:
         written = await primary.fetchval("SELECT pg_current_wal_lsn()::text")
         with anyio.fail_after(PATIENCE_S):

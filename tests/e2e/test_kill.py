@@ -1,4 +1,4 @@
-"""50 times kill -9 of the daemon under load: nothing lost, nothing run twice, running tasks adopted."""
+"""Kill the daemon 50 times under load, and check that running tasks are adopted and every task runs exactly once."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from random import Random
 
 import anyio
 from harness import RealDaemon
-from load import document, lines_of, nothing_lost_or_doubled
+from load import assert_ran_exactly_once, document, lines_of
 
 from ffd.errors import Unavailable
 
@@ -22,7 +22,7 @@ def test_fifty_kills_under_load(tmp_path: Path) -> None:
 
 async def _fifty_kills(tmp_path: Path) -> None:
     journal, gate, random = tmp_path / "journal", tmp_path / "gate", Random(50)
-    daemon = RealDaemon(tmp_path / "state", "--pretend", "4x8:H100")  # slots for all that is held
+    daemon = RealDaemon(tmp_path / "state", "--pretend", "4x8:H100")  # Enough slots for all the `held` tasks.
     accepted: dict[str, int] = {}
     await daemon.start()
     for cycle in range(CYCLES):
@@ -31,7 +31,7 @@ async def _fifty_kills(tmp_path: Path) -> None:
     gate.touch()
     async with daemon.client() as client:
         for key in [f"key-{cycle}" for cycle in range(CYCLES)]:
-            result = await client.submit(document(journal, gate), key=key)  # again, or for the first time
+            result = await client.submit(document(journal, gate), key=key)  # The key deduplicates resubmissions.
             assert accepted.setdefault(key, result.workflow) == result.workflow
         with anyio.fail_after(PATIENCE_S):
             for workflow in accepted.values():
@@ -40,14 +40,14 @@ async def _fifty_kills(tmp_path: Path) -> None:
         states = {workflow: (await client.get(str(workflow))).state for workflow in accepted.values()}
     assert Counter(states.values()) == {"succeeded": CYCLES}
     assert daemon.stop() == 0
-    nothing_lost_or_doubled(lines_of(journal), sorted(accepted.values()))
+    assert_ran_exactly_once(lines_of(journal), sorted(accepted.values()))
     assert (await anyio.run_process([*_ffd(), "fsck", "--state", str(daemon.state)])).returncode == 0
 
 
 async def _load_then_kill(
     daemon: RealDaemon, source: bytes, key: str, accepted: dict[str, int], random: Random
 ) -> None:
-    """Submit, and kill after some events of it: the acknowledgement, or any of them, may get lost on the way."""
+    """Submit a workflow and kill the daemon after a random number of events. If that number is 0, submit nothing."""
     events_left = random.randrange(0, 40)
     async with daemon.client() as client:
         try:

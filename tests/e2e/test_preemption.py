@@ -1,5 +1,8 @@
-"""Preemption as a task lives through it: the notice reaches `should_stop`, its grace is honoured, and the next attempt
-goes on from the checkpoint that was saved in it. A real daemon, real processes, one GPU that two priorities want."""
+"""Test preemption with a real daemon and two tasks of different priorities that compete for one GPU.
+
+The victim sees the notice through `should_stop` and saves a checkpoint during its grace period. Its next attempt
+resumes from that checkpoint.
+"""
 
 from __future__ import annotations
 
@@ -17,18 +20,18 @@ LOW = """\
 import os, pathlib, sys, time
 import ffd
 journal = pathlib.Path(sys.argv[1])
-def say(*words):
+def record(*words):
     with journal.open("a") as file:
         print(os.environ["FFD_ATTEMPT"], *words, file=file, flush=True)
 state = ffd.load_checkpoint() or {"step": 0}
-say("from", state["step"])
+record("from", state["step"])
 while state["step"] == 0 and not ffd.should_stop():
     time.sleep(0.02)
 if state["step"] == 0:
-    say("told", ffd.stop_reason())
-    time.sleep(0.5)  # what saving takes: the grace is longer
+    record("notified", ffd.stop_reason())
+    time.sleep(0.5)  # Simulate a slow save that fits in the grace period.
     ffd.save_checkpoint({"step": 7})
-    say("saved")
+    record("saved")
 """
 
 
@@ -51,9 +54,9 @@ with pathlib.Path(sys.argv[1]).open("a") as file:
 @pytest.mark.parametrize(
     ("is_killed", "is_script"),
     [(False, False), (True, False), (False, True)],
-    ids=["as-it-is", "daemon-killed", "script"],
+    ids=["command", "daemon-killed", "script"],
 )
-def test_a_preempted_task_saves_a_checkpoint_and_goes_on_from_it(
+def test_preempted_task_saves_a_checkpoint_and_resumes_from_it(
     tmp_path: Path, is_killed: bool, is_script: bool
 ) -> None:
     anyio.run(_preempted, tmp_path, is_killed, is_script)
@@ -65,9 +68,9 @@ async def _preempted(tmp_path: Path, is_killed: bool, is_script: bool) -> None:
     await daemon.start()
     async with daemon.client() as client:
         low = await client.submit(document("low", LOW, journal, is_script), priority=400)
-        await _until(journal, "1 from 0")
+        await _wait_for_line(journal, "1 from 0")
         high = await client.submit(document("high", HIGH, journal), priority=600)
-    if is_killed:  # with the notice given: the next one tells it again
+    if is_killed:  # The preemption notice is already out, and the next daemon re-sends it.
         daemon.kill()
         await daemon.start()
     async with daemon.client() as client:
@@ -75,13 +78,13 @@ async def _preempted(tmp_path: Path, is_killed: bool, is_script: bool) -> None:
             for workflow in (high.workflow, low.workflow):
                 async for _ in client.watch(str(workflow), token="0.0"):
                     pass
-        states = [(await client.get(str(one.workflow))).state for one in (low, high)]
+        states = [(await client.get(str(result.workflow))).state for result in (low, high)]
     assert states == ["succeeded", "succeeded"]
     assert daemon.stop() == 0
-    assert journal.read_text().splitlines() == ["1 from 0", "1 told preempted", "1 saved", "high 0", "2 from 7"]
+    assert journal.read_text().splitlines() == ["1 from 0", "1 notified preempted", "1 saved", "high 0", "2 from 7"]
 
 
-async def _until(journal: Path, line: str) -> None:
+async def _wait_for_line(journal: Path, line: str) -> None:
     with anyio.fail_after(PATIENCE_S):
         while not journal.exists() or line not in journal.read_text():
             await anyio.lowlevel.checkpoint()

@@ -1,4 +1,4 @@
-"""`ffd store copy` under a live workflow: from SQLite to Postgres and back, while its tasks go on."""
+"""Test `ffd store copy` from SQLite to Postgres and back while tasks keep running."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 import anyio
 import pytest
 from harness import RealDaemon
-from load import document, lines_of, nothing_lost_or_doubled
+from load import assert_ran_exactly_once, document, lines_of
 
 from ffd.testing.postgres import NO_POSTGRES, new_database, programs
 
@@ -35,22 +35,24 @@ async def _move(tmp_path: Path) -> None:
         return (await anyio.run_process(command)).stdout.decode()
 
     workflows = []
-    for store, other in (("sqlite", "postgres"), ("postgres", "sqlite"), ("sqlite", "")):
+    for store, next_store in (("sqlite", "postgres"), ("postgres", "sqlite"), ("sqlite", "")):
         daemon = RealDaemon(state, "--config", str(config), "--store", store, "--pretend", "4x8:H100")
         await daemon.start()
         async with daemon.client() as client:
-            assert [(await client.get(str(one))).state for one in workflows] == ["running"] * len(workflows)
-            if not other:
+            assert [(await client.get(str(workflow_id))).state for workflow_id in workflows] == ["running"] * len(
+                workflows
+            )
+            if not next_store:
                 gate.touch()
             workflows.append((await client.submit(document(journal, gate))).workflow)
             async for page in client.watch(str(workflows[-1]), token="0.0"):
-                if other and page.events:
+                if next_store and page.events:
                     break
-            for workflow in [] if other else workflows:
+            for workflow in [] if next_store else workflows:
                 async for _ in client.watch(str(workflow), token="0.0"):
                     pass
         assert daemon.stop() == 0
-        if other:
-            assert f"{store} and {other} both end at commit" in await ffd("store", "copy", store, other)
-    nothing_lost_or_doubled(lines_of(journal), workflows)
+        if next_store:
+            assert f"{store} and {next_store} both end at commit" in await ffd("store", "copy", store, next_store)
+    assert_ran_exactly_once(lines_of(journal), workflows)
     await ffd("fsck")
