@@ -1,10 +1,13 @@
-"""The documentation is true: what it says one types is typed here, and what it says comes out must come out.
+"""Run the examples in the documentation, and check its links and generated pages.
 
-In each document, in order: ```yaml file=NAME, ```csv file=NAME and ```python file=NAME blocks are written into a fresh
-directory; ```console blocks are run there. In a console block `$ ffd ...` or `$ python NAME` is typed, the lines below
-it must come out in this order (others may come between; `...` stands for anything); `exit=N` is the exit code of the
-block's last command, all others are 0; `skip=REASON` is not run. `$ ffd daemon run ... &` starts one
-and waits until it leads.
+Each page's code blocks are processed in order, in a fresh directory:
+
+* A `yaml`, `python`, `toml` or `csv` block with `file=NAME` is written to that file.
+* In a `console` block, each `$ ffd ...` or `$ python ...` line is run. The lines below it must appear in the output
+  in the same order, possibly with other lines between them. `...` matches any text.
+* Every command must exit with 0, unless `exit=N` gives another code for the block's last command.
+* A block with `skip=REASON` is not run.
+* `$ ffd daemon run ... &` starts a daemon and waits until it is the leader.
 """
 
 from __future__ import annotations
@@ -15,22 +18,25 @@ import re
 import shlex
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
 
 ROOT = Path(__file__).parent.parent
 FENCE = re.compile(r"^```(\w+)([^\n`]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-DOCUMENTS = [
+PAGES = [
     ROOT / "README.md",
-    *sorted(path for path in (ROOT / "docs").rglob("*.md") if path.parent.name != "parts"),  # parts of generated pages
+    # `parts` holds page fragments
+    *sorted(path for path in (ROOT / "docs").rglob("*.md") if path.parent.name != "parts"),
 ]
-RUNNABLE = [path for path in DOCUMENTS if "\n```console" in path.read_text()]
-COMMAND_S = 60.0  # a command that takes longer hangs
+RUNNABLE = [path for path in PAGES if "\n```console" in path.read_text()]
+LINKED_PAGES = [*PAGES, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md"]
+TIMEOUT_S = 60.0
 
 
-class Reader:
-    """One who reads a document and does what it says, in a directory and with daemons of their own."""
+class PageRunner:
+    """A runner for the examples on one page, with its own directory and daemon."""
 
     def __init__(self, home: Path) -> None:
         self.home = home
@@ -44,13 +50,13 @@ class Reader:
             "XDG_CONFIG_HOME": str(home / "config"),
             "XDG_RUNTIME_DIR": str(home / "run"),
             "PYTHONPATH": str(ROOT),
-            "PYTHONUNBUFFERED": "1",  # stdout and stderr in the order of a terminal
+            "PYTHONUNBUFFERED": "1",  # interleave stdout and stderr as a terminal would
             "PATH": os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]]),
             "COLUMNS": "120",
         }
 
-    def read(self, text: str) -> int:
-        """Do everything the text says; the number of commands that were typed. AssertionError where it is not true."""
+    def run(self, text: str) -> int:
+        """Run and check the examples in `text`. Return the number of commands that were run."""
         count = 0
         for kind, info, body in FENCE.findall(text):
             options = dict(word.split("=", 1) for word in shlex.split(info) if "=" in word)
@@ -70,30 +76,30 @@ class Reader:
             else:
                 steps[-1][1].append(line)
         for index, (command, expected) in enumerate(steps):
-            self._type(command, expected, exit_code if index == len(steps) - 1 else 0)
+            self._check_command(command, expected, exit_code if index == len(steps) - 1 else 0)
         return len(steps)
 
-    def _type(self, command: str, expected: list[str], exit_code: int) -> None:
+    def _check_command(self, command: str, expected: list[str], exit_code: int) -> None:
         words = shlex.split(command)
         known = ("ffd", "python")
-        assert words[0] in known, f"only {known} can be typed here (or mark the block skip=REASON): {command}"
+        assert words[0] in known, f"only {known} can be run here (or mark the block skip=REASON): {command}"
         if words[-1] == "&":
             self._start(words[1:-1])
             return
-        done = self._run(*words[1:]) if words[0] == "ffd" else self._python(*words[1:])
-        assert done.returncode == exit_code, f"$ {command}: exit code {done.returncode}\n{done.stdout}"
-        missing = first_missing(expected, done.stdout.splitlines())
-        assert missing is None, f"$ {command}: {missing!r} did not come out of\n{done.stdout}"
+        result = self._ffd(*words[1:]) if words[0] == "ffd" else self._python(*words[1:])
+        assert result.returncode == exit_code, f"$ {command}: exit code {result.returncode}\n{result.stdout}"
+        missing = first_missing(expected, result.stdout.splitlines())
+        assert missing is None, f"$ {command}: {missing!r} not found in the output:\n{result.stdout}"
         if words[1:3] == ["daemon", "stop"]:
             self._wait()
 
-    def _run(self, *words: str) -> subprocess.CompletedProcess[str]:
+    def _ffd(self, *words: str) -> subprocess.CompletedProcess[str]:
         return self._python("-m", "ffd.cli.main", *words)
 
     def _python(self, *words: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             [sys.executable, *words], cwd=self.home / "work", env=self.environment,
-            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=COMMAND_S,
+            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT_S,
         )  # fmt: skip
 
     def _start(self, words: list[str]) -> None:
@@ -108,26 +114,26 @@ class Reader:
             lines.append(line)
             if '"event": "loaded"' in line:
                 return
-        raise AssertionError(f"the daemon ended: {''.join(lines)}")
+        raise AssertionError(f"the daemon exited during startup: {''.join(lines)}")
 
-    def leave(self) -> None:
-        """Stop the daemon, if there is one, and wait until it is gone. Tasks outlive it: they are cancelled first."""
+    def close(self) -> None:
+        """Stop the daemon, if one is running. Cancel its workflows first, since tasks would outlive it."""
         if self.daemon is not None:
             live = [word for state in ("accepted", "running", "suspended") for word in ("--state", state)]
-            for workflow in json.loads(self._run("ls", "--all-projects", *live, "-o", "json").stdout):
-                self._run("cancel", "--now", str(workflow["id"]))
-                self._run("wait", str(workflow["id"]))
+            for workflow in json.loads(self._ffd("ls", "--all-projects", *live, "-o", "json").stdout):
+                self._ffd("cancel", "--now", str(workflow["id"]))
+                self._ffd("wait", str(workflow["id"]))
             self.daemon.terminate()
             self._wait()
 
     def _wait(self) -> None:
         if self.daemon is not None:
-            self.daemon.communicate(timeout=COMMAND_S)
+            self.daemon.communicate(timeout=TIMEOUT_S)
             self.daemon = None
 
 
 def first_missing(expected: list[str], lines: list[str]) -> str | None:
-    """The first expected line that does not come, in order, in `lines`; None when all do."""
+    """Return the first expected line that is missing from `lines` or out of order, or None if all match."""
     rest = iter(lines)
     for wanted in expected:
         pattern = re.compile(r"\s*" + ".*".join(map(re.escape, wanted.strip().split("..."))) + r"\s*")
@@ -137,21 +143,21 @@ def first_missing(expected: list[str], lines: list[str]) -> str | None:
 
 
 @pytest.mark.parametrize("path", RUNNABLE, ids=lambda path: path.relative_to(ROOT).as_posix())
-def test_what_a_document_says_is_true(path: Path, tmp_path: Path) -> None:
-    reader = Reader(tmp_path)
+def test_examples_produce_the_documented_output(path: Path, tmp_path: Path) -> None:
+    runner = PageRunner(tmp_path)
     try:
-        reader.read(path.read_text())
+        runner.run(path.read_text())
     finally:
-        reader.leave()
+        runner.close()
 
 
-def test_a_document_that_lies_is_found(tmp_path: Path) -> None:
-    reader = Reader(tmp_path)
-    assert reader.read("```console\n$ ffd version\nffd 0...\n```\n") == 1
-    with pytest.raises(AssertionError, match="did not come out"):
-        reader.read("```console\n$ ffd version\nfff 0...\n```\n")
+def test_wrong_output_or_exit_code_is_detected(tmp_path: Path) -> None:
+    runner = PageRunner(tmp_path)
+    assert runner.run("```console\n$ ffd version\nffd 0...\n```\n") == 1
+    with pytest.raises(AssertionError, match="not found in the output"):
+        runner.run("```console\n$ ffd version\nfff 0...\n```\n")
     with pytest.raises(AssertionError, match="exit code 0"):
-        reader.read("```console exit=1\n$ ffd version\n```\n")
+        runner.run("```console exit=1\n$ ffd version\n```\n")
 
 
 def test_lines_are_expected_in_order() -> None:
@@ -159,14 +165,40 @@ def test_lines_are_expected_in_order() -> None:
     assert first_missing(["c", "a"], ["a", "c"]) == "a"
 
 
-@pytest.mark.parametrize("path", DOCUMENTS, ids=lambda path: path.relative_to(ROOT).as_posix())
-def test_links_lead_somewhere(path: Path) -> None:
-    targets = re.findall(r"\]\(([^)#:]+)(?:#[^)]*)?\)", path.read_text())
-    assert [target for target in targets if not (path.parent / target).exists()] == []
+def anchors(path: Path) -> set[str]:
+    """Return the anchors that GitHub generates for a page's headings. Repeated headings get a numeric suffix."""
+    headings = re.findall(r"^#+ (.+)$", FENCE.sub("", path.read_text()), re.MULTILINE)
+    slugs = Counter(re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings)
+    return {f"{slug}-{index}" if index else slug for slug, count in slugs.items() for index in range(count)}
+
+
+def broken_links(path: Path) -> list[str]:
+    """Return the page's relative links whose file or anchor does not exist."""
+    broken = []
+    for link in re.findall(r"\]\(([^):]+)\)", path.read_text()):
+        name, _, anchor = link.partition("#")
+        target = path.parent / name if name else path
+        if not target.exists() or (anchor and anchor not in anchors(target)):
+            broken.append(link)
+    return broken
+
+
+@pytest.mark.parametrize("path", LINKED_PAGES, ids=lambda path: path.relative_to(ROOT).as_posix())
+def test_links_and_anchors_resolve(path: Path) -> None:
+    assert broken_links(path) == []
+
+
+def test_broken_links_and_anchors_are_detected(tmp_path: Path) -> None:
+    (tmp_path / "other.md").write_text("# Why `ffd run`?\n## Usage\n## Usage\n```sh\n# comment\n```\n")
+    valid = ["#title", "other.md", "other.md#why-ffd-run", "other.md#usage-1", "https://example.com/#top"]
+    broken = ["#usage", "missing.md", "other.md#usage-2", "other.md#comment"]
+    page = tmp_path / "page.md"
+    page.write_text("# Title\n" + " ".join(f"[text]({link})" for link in valid + broken))
+    assert broken_links(page) == broken
 
 
 def test_the_generated_reference_is_up_to_date() -> None:
-    """In a process of its own: what other tests did to the command line must not show."""
+    """Run the check in a subprocess, because other tests may have modified the CLI's command objects."""
     command = [sys.executable, str(ROOT / "docs" / "generate.py"), "--check"]
-    found = subprocess.run(command, capture_output=True, text=True, check=False, timeout=COMMAND_S)
-    assert (found.returncode, found.stderr) == (0, "")
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=TIMEOUT_S)
+    assert (result.returncode, result.stderr) == (0, "")

@@ -26,7 +26,7 @@ FFD = ROOT / "ffd"
 FILE_LINES, FUNCTION_LINES = 600, 70
 LONG_FILES = {"ffd/moved.py"}  # exceptions to FILE_LINES
 FORBIDDEN_NAMES = {"util", "utils", "common", "helper", "helpers", "base", "manager", "service", "services", "misc"}
-# the one door and what it keeps
+# Modules that may modify the state: `State.apply` and the data structures that it maintains.
 WRITERS = {
     "core/state/apply.py",
     "core/state/indexes.py",
@@ -48,12 +48,12 @@ UNREFERENCED = {
     "_restart",
     "run_dashboard",  # called by a benchmark's child process
 }
-CATCH_ALL = {"daemon/error_boundary.py"}  # what the roots of the daemon's tasks share
-VIRTUAL_TIME = {"daemon", "sim"}  # tests here run on a loop whose clock is theirs: to sleep is to move it
+CATCH_ALL = {"daemon/error_boundary.py"}  # the error handler for the daemon's top-level tasks
+VIRTUAL_TIME = {"daemon", "sim"}  # these tests use a virtual clock, so sleeping takes no real time
 
 
-def sources(*folders: Path) -> list[Path]:
-    found = [path for folder in folders for path in sorted(folder.rglob("*.py"))]
+def sources(*directories: Path) -> list[Path]:
+    found = [path for directory in directories for path in sorted(directory.rglob("*.py"))]
     return [path for path in found if "proto" not in path.relative_to(ROOT).parts]
 
 
@@ -66,7 +66,7 @@ def where(path: Path, node: ast.AST) -> str:
     return f"{path.relative_to(ROOT)}:{getattr(node, 'lineno', 0)}"
 
 
-EVERYTHING = sources(FFD, ROOT / "tests", ROOT / "bench")
+ALL_SOURCES = sources(FFD, ROOT / "tests", ROOT / "bench")
 CORE = sources(FFD / "core")
 
 
@@ -92,22 +92,24 @@ def test_files_and_functions_are_small() -> None:
     assert not large
 
 
-def test_no_room_is_called_after_nothing() -> None:
-    named = [path for path in EVERYTHING if FORBIDDEN_NAMES & {*path.relative_to(ROOT).parts, path.stem}]
-    assert not named
+def test_no_module_or_package_has_a_generic_name() -> None:
+    violations = [path for path in ALL_SOURCES if FORBIDDEN_NAMES & {*path.relative_to(ROOT).parts, path.stem}]
+    assert not violations
 
 
-def test_each_module_says_what_lives_there() -> None:
-    silent = [
+def test_every_module_has_a_docstring() -> None:
+    undocumented = [
         str(path.relative_to(ROOT)) for path in sources(FFD) if path.read_text() and not ast.get_docstring(parsed(path))
     ]
-    assert not silent
+    assert not undocumented
 
 
-def test_nothing_is_left_to_be_done() -> None:
+def test_there_are_no_markers_of_unfinished_work() -> None:
     words = ["TO" + "DO", "FIX" + "ME", "NotImplemented" + "Error"]
-    left = [f"{path.relative_to(ROOT)}: {word}" for path in EVERYTHING for word in words if word in path.read_text()]
-    assert not left
+    violations = [
+        f"{path.relative_to(ROOT)}: {word}" for path in ALL_SOURCES for word in words if word in path.read_text()
+    ]
+    assert not violations
 
 
 def references(tree: ast.Module) -> Iterator[str]:
@@ -137,45 +139,44 @@ def definitions(tree: ast.Module) -> Iterator[tuple[ast.AST, str]]:
 
 def test_there_is_no_dead_code() -> None:
     """This also finds a conformance check that its suite does not run."""
-    used = {name for path in (*EVERYTHING, *sources(ROOT / "docs")) for name in references(parsed(path))}
+    used = {name for path in (*ALL_SOURCES, *sources(ROOT / "docs")) for name in references(parsed(path))}
     unused = [
         f"{where(path, node)} {name}"
-        for path in EVERYTHING
+        for path in ALL_SOURCES
         for node, name in definitions(parsed(path))
         if name not in used and name not in UNREFERENCED and not name.startswith(CALLED_BY_NAME)
     ]
     assert not unused
 
 
-def test_no_path_of_a_machine_is_named() -> None:
-    """The product knows neither where it was made nor by what."""
-    places = ["/tmp" + "/x/", "/work" + "/main", "/work" + "/shared"]
-    folders = [ROOT / name for name in ("ffd", "tests", "bench", "docs", "config")]
-    files = [*ROOT.glob("*"), *(path for folder in folders for path in folder.rglob("*"))]
-    named = [
-        f"{path.relative_to(ROOT)}: {place}"
+def test_no_file_contains_a_development_machine_path() -> None:
+    prefixes = ["/tmp" + "/x/", "/work" + "/main", "/work" + "/shared"]
+    directories = [ROOT / name for name in ("ffd", "tests", "bench", "docs", "config")]
+    files = [*ROOT.glob("*"), *(path for directory in directories for path in directory.rglob("*"))]
+    violations = [
+        f"{path.relative_to(ROOT)}: {prefix}"
         for path in files
-        if path.is_file() and path.suffix != ".pyc" and path.name != ".git"  # a work tree's says where it belongs
-        for place in places
-        if place.encode() in path.read_bytes()
+        if path.is_file() and path.suffix != ".pyc" and path.name != ".git"  # a worktree's .git file contains a path
+        for prefix in prefixes
+        if prefix.encode() in path.read_bytes()
     ]
-    assert not named
+    assert not violations
 
 
-def test_each_rule_that_is_cited_by_number_is_explained() -> None:
+def test_every_cited_rule_number_is_documented() -> None:
     page = (ROOT / "docs" / "invariants.md").read_text()
     explained = set(re.findall(r"^\| ([SLR]\d+) \|", page, re.M)) | set(re.findall(r"^\| (\d+) ", page, re.M))
     cited = {
-        f"{path.relative_to(ROOT)}: {rule or law}"
-        for path in (*EVERYTHING, *(ROOT / "docs").rglob("*.md"))
-        for rule, law in re.findall(r"\b([SLR]\d{1,2})\b|\b[Dd]esign rule (\d+)\b", path.read_text())
-        if (rule or law) not in explained
+        f"{path.relative_to(ROOT)}: {invariant or design_rule}"
+        for path in (*ALL_SOURCES, *(ROOT / "docs").rglob("*.md"))
+        for invariant, design_rule in re.findall(r"\b([SLR]\d{1,2})\b|\b[Dd]esign rule (\d+)\b", path.read_text())
+        if (invariant or design_rule) not in explained
     }
     assert not cited
 
 
 def catches_all(handler: ast.ExceptHandler) -> bool:
-    """Anything at all, and it is not raised again."""
+    """Return whether the handler catches every exception without re-raising it."""
     caught = (
         {name.id for name in ast.walk(handler.type) if isinstance(name, ast.Name)} if handler.type else {"Exception"}
     )
@@ -183,7 +184,7 @@ def catches_all(handler: ast.ExceptHandler) -> bool:
     return bool(caught & {"Exception", "BaseException"}) and not raises
 
 
-def test_everything_is_caught_at_the_roots_of_tasks_only() -> None:
+def test_only_the_error_boundary_catches_all_exceptions() -> None:
     caught = {
         str(path.relative_to(FFD))
         for path in sources(FFD)
@@ -193,8 +194,8 @@ def test_everything_is_caught_at_the_roots_of_tasks_only() -> None:
     assert caught == CATCH_ALL
 
 
-def test_nobody_sleeps() -> None:
-    """Tests wait for what happens; the product sleeps by its clock, which is given to it."""
+def test_tests_and_core_never_sleep_in_real_time() -> None:
+    """Tests must wait for events, and product code must use its injected clock."""
     slept = []
     for path in (*sources(ROOT / "tests"), *sources(FFD / "core")):
         for node in ast.walk(parsed(path)):
@@ -204,22 +205,22 @@ def test_nobody_sleeps() -> None:
     assert not slept
 
 
-# ----------------------------------------------------------------------------------------------------- what is loaded
+# ------------------------------------------------------------------------------------------------------------ imports
 
 
 def loaded_by(code: str) -> set[str]:
-    """Names of top-level modules that are loaded after this code ran in a fresh interpreter."""
+    """Run `code` in a fresh interpreter, and return the names of the loaded modules."""
     code += (
         "\nimport sys; print('\\n'.join(sorted({name.partition('.')[0] for name in sys.modules} | set(sys.modules))))"
     )
-    told = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True, timeout=60,
         env={"PYTHONPATH": str(ROOT)},
     )  # fmt: skip
-    return set(told.stdout.split("\n"))
+    return set(result.stdout.split("\n"))
 
 
-def test_the_core_loads_nothing_that_does_io() -> None:
+def test_core_imports_no_io_modules() -> None:
     names = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in CORE]
     code = "\n".join(f"import {name.removesuffix('.__init__')}" for name in names)
     code += "\nfrom ffd.core.expr import Scope, compile_expr, evaluate"
@@ -227,7 +228,7 @@ def test_the_core_loads_nothing_that_does_io() -> None:
     assert not loaded_by(code) & {"asyncio", "anyio", "socket", "sqlite3", "aiohttp", "yaml", "ffd.daemon"}
 
 
-def test_the_sdk_is_light() -> None:
+def test_sdk_imports_no_heavy_modules() -> None:
     heavy = {
         "textual",
         "kubernetes_asyncio",
@@ -242,7 +243,7 @@ def test_the_sdk_is_light() -> None:
     assert not loaded_by("import ffd.sdk, ffd; ffd.current") & heavy
 
 
-def test_the_package_itself_is_lighter_still() -> None:
+def test_top_level_package_imports_lazily() -> None:
     assert not loaded_by("import ffd") & {"asyncio", "ffd.sdk", "ffd.core", "msgspec"}
 
 
@@ -264,7 +265,7 @@ def imported(tree: ast.Module) -> Iterator[tuple[ast.AST, str]]:
 
 
 def test_the_core_is_pure() -> None:
-    """No clock, chance, file, thread; and no `hash` or `id`, which differ from run to run."""
+    """The core must not use clocks, randomness, files or threads. `hash` and `id` are nondeterministic too."""
     impure = []
     for path in CORE:
         tree = parsed(path)
@@ -275,7 +276,7 @@ def test_the_core_is_pure() -> None:
     assert not impure
 
 
-# -------------------------------------------------------------------------------------------------------- the one door
+# ------------------------------------------------------------------------------------------------- single write path
 
 
 def row_fields() -> set[str]:
@@ -300,7 +301,7 @@ MUTATORS = {
 
 
 def written(tree: ast.Module) -> Iterator[ast.Attribute]:
-    """Attributes (not of `self`) that are assigned, deleted, assigned into, or told to change."""
+    """Yield the attributes that the code assigns, deletes or mutates, except for attributes of `self`."""
     for node in ast.walk(tree):
         targets: list[ast.expr] = []
         if isinstance(node, ast.Assign | ast.Delete):
@@ -317,17 +318,17 @@ def written(tree: ast.Module) -> Iterator[ast.Attribute]:
                     yield part
 
 
-def test_rows_are_written_through_the_one_door() -> None:
-    """Law 4. Also by nobody who holds the state outside the core."""
+def test_rows_change_only_through_the_single_write_path() -> None:
+    """Check design rule 4 in both the core and the daemon."""
     fields = row_fields()
-    wrong = [
+    violations = [
         f"{where(path, target)} writes {ast.unparse(target)}"
         for path in (*CORE, *sources(FFD / "daemon"))
         if str(path.relative_to(FFD)) not in WRITERS and path.parent.name not in ("document", "expr")
         for target in written(parsed(path))
         if target.attr in fields
     ]
-    assert not wrong
+    assert not violations
 
 
 def test_events_are_applied_by_the_step_and_by_replays_only() -> None:
@@ -345,7 +346,7 @@ def test_events_are_applied_by_the_step_and_by_replays_only() -> None:
 EVENTS = set(get_args(events.AnyEvent))
 
 
-def test_the_tables_of_the_step_are_complete() -> None:
+def test_dispatch_tables_are_complete() -> None:
     assert set(HANDLE) == {*get_args(commands.AnyCommand), *get_args(reports.AnyReport)}
     assert set(_APPLY) == EVENTS and set(EVENT_FORMATTERS) == EVENTS
     assert set(REACT) <= EVENTS and set(EFFECT) <= EVENTS
