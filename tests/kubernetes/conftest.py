@@ -1,4 +1,4 @@
-"""Makes the fakes beside the tests importable, and the real daemon of `tests/e2e`."""
+"""Make the fakes in this directory and the daemon harness in `tests/e2e` importable."""
 
 from __future__ import annotations
 

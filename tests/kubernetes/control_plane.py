@@ -1,10 +1,10 @@
-"""A real API server with its scheduler and controllers, on loopback, for as long as a test session.
+"""Run a real Kubernetes API server, scheduler and controller manager on the loopback interface.
 
-    with ControlPlane(folder) as plane:
+    with ControlPlane(directory) as plane:
         plane.kubectl("get", "nodes")
 
-Its programs are those of conda-forge, installed once with `micromamba` into the user's cache folder. There is no
-kubelet and no container: `fake_nodes` runs the pods.
+On first use, `micromamba` installs the binaries from conda-forge into the user's cache directory. There are no kubelets
+or containers. Instead, `fake_nodes` simulates the pods.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ffd-tests"
 PACKAGES = ("etcd=3.4.16", "kubernetes-client=1.34", "kubernetes-server=1.34")
 INSTALL_S, START_S = 300.0, 120.0
-TOKEN = "operator"  # who has it may do all; the server listens on loopback only
+TOKEN = "operator"  # Grants full access. The server listens only on the loopback interface.
 CONTROLLERS = (
     "endpointslice-controller", "garbage-collector-controller", "namespace-controller", "node-lifecycle-controller",
     "persistentvolume-binder-controller", "pod-garbage-collector-controller", "resourcequota-controller",
     "serviceaccount-controller", "taint-eviction-controller",
 )  # fmt: skip
 GATE = "--feature-gates=GenericWorkload=true"
-POD_GROUPS = {  # the flags that turn them on
+POD_GROUPS = {  # Flags that enable PodGroups.
     "kube-apiserver": (GATE, "--runtime-config=scheduling.k8s.io/v1beta1=true"),
     "kube-controller-manager": (GATE, "--controllers=podgroup-protection-controller"),
     "kube-scheduler": (GATE,),
@@ -40,54 +40,69 @@ POD_GROUPS = {  # the flags that turn them on
 
 
 class NotInstalled(Exception):
-    """Why there is no control plane here."""
+    """Error raised when a program that the test needs is unavailable."""
 
 
 def installed() -> Path:
-    """The folder of the programs. One session installs, others wait for it."""
-    folder = CACHE / "-".join(PACKAGES).replace("=", "-")
+    """Install the binaries if necessary and return their directory. Concurrent callers wait for the install."""
+    directory = CACHE / "-".join(PACKAGES).replace("=", "-")
     CACHE.mkdir(parents=True, exist_ok=True)
-    with open(f"{folder}.lock", "w") as lock:
+    with open(f"{directory}.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not folder.exists():
-            _install(folder)
-    return folder / "bin"
+        if not directory.exists():
+            _install(directory)
+    return directory / "bin"
 
 
-def _install(folder: Path) -> None:
+def _install(directory: Path) -> None:
     micromamba = shutil.which("micromamba")
     if micromamba is None:
         raise NotInstalled("micromamba, which installs Kubernetes for this test, is not on the PATH")
-    new = folder.with_suffix(".new")
-    shutil.rmtree(new, ignore_errors=True)
-    command = [micromamba, "create", "--yes", "--quiet", "--prefix", str(new), "--channel", "conda-forge", *PACKAGES]
+    staging = directory.with_suffix(".new")
+    shutil.rmtree(staging, ignore_errors=True)
+    command = [
+        micromamba,
+        "create",
+        "--yes",
+        "--quiet",
+        "--prefix",
+        str(staging),
+        "--channel",
+        "conda-forge",
+        *PACKAGES,
+    ]
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=INSTALL_S)
+        result = subprocess.run(command, capture_output=True, text=True, timeout=INSTALL_S)
     except subprocess.TimeoutExpired:
         raise NotInstalled(f"micromamba did not install Kubernetes within {INSTALL_S:.0f} s") from None
-    if done.returncode:
-        raise NotInstalled(f"micromamba cannot install Kubernetes: {(done.stderr or done.stdout).strip()[-500:]}")
-    new.rename(folder)
+    if result.returncode:
+        raise NotInstalled(f"micromamba cannot install Kubernetes: {(result.stderr or result.stdout).strip()[-500:]}")
+    staging.rename(directory)
 
 
 def free_ports(count: int) -> list[int]:
-    """Held until all are known, so that they differ."""
+    """Return `count` distinct free ports."""
     with ExitStack() as stack:
         sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [one.getsockname()[1] for one in sockets]
+        return [listener.getsockname()[1] for listener in sockets]
 
 
 class ControlPlane:
-    """`kubeconfig`: that of the operator. `certificate`: of the API server, with its key beside it."""
+    """A Kubernetes control plane that runs for the duration of a `with` block.
 
-    def __init__(self, folder: Path) -> None:
+    Attributes:
+        kubeconfig: Path of a kubeconfig with administrator credentials.
+        certificate: Path of the API server's certificate. The private key has the same path with the suffix `.key`.
+    """
+
+    def __init__(self, directory: Path) -> None:
         self._bin = Path(os.environ.get("FFD_KUBERNETES_BIN") or installed())
         version = subprocess.check_output([self._bin / "kube-apiserver", "--version"], text=True)
         self.has_pod_groups = int(version.split(".")[1]) >= 37
-        self.folder = folder
+        self.directory = directory
         self._running: list[subprocess.Popen[bytes]] = []
-        self.kubeconfig = folder / "kubeconfig"
-        self.certificate = folder / "apiserver.crt"
+        self.kubeconfig = directory / "kubeconfig"
+        self.certificate = directory / "apiserver.crt"
 
     def __enter__(self) -> ControlPlane:
         try:
@@ -98,32 +113,33 @@ class ControlPlane:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Nothing here is worth a graceful end."""
+        """Kill all processes. Their state is disposable, so they need no graceful shutdown."""
         for process in reversed(self._running):
             process.kill()
             process.wait()
 
-    def kubectl(self, *args: str, is_sure: bool = True) -> str:
-        """What it prints. `is_sure`: it must not fail."""
+    def kubectl(self, *args: str, check: bool = True) -> str:
+        """Run kubectl and return its stdout. If `check` is true, assert that it succeeds."""
         command = [self._bin / "kubectl", "--kubeconfig", self.kubeconfig, *args]
-        done = subprocess.run(command, capture_output=True, text=True)
-        assert done.returncode == 0 or not is_sure, f"kubectl {' '.join(args)}: {done.stderr}"
-        return done.stdout
+        result = subprocess.run(command, capture_output=True, text=True)
+        assert result.returncode == 0 or not check, f"kubectl {' '.join(args)}: {result.stderr}"
+        return result.stdout
 
-    def access_of_daemon(self, path: Path) -> Path:
-        """A kubeconfig for the daemon, made as in the how-to."""
+    def write_daemon_kubeconfig(self, path: Path) -> Path:
+        """Write a kubeconfig for the daemon, following the steps in docs/how-to/kubernetes.md."""
         path.write_text(self.kubectl("config", "view", "--minify", "--flatten"))
+        self.kubectl("--kubeconfig", str(path), "config", "unset", "users")
         token = self.kubectl("-n", "ffd", "create", "token", "ffd", "--duration", "720h").strip()
         self.kubectl("--kubeconfig", str(path), "config", "set-credentials", "ffd", "--token", token)
         self.kubectl("--kubeconfig", str(path), "config", "set-context", "--current", "--user=ffd", "--namespace=ffd")
         return path
 
-    # ------------------------------------------------------------------------------------------------------ starting
+    # ---------------------------------------------------------------------------------------------------------- startup
 
     def _start(self) -> None:
-        folder, (store, peer, port) = self.folder, free_ports(3)
+        directory, (store, peer, port) = self.directory, free_ports(3)
         self.server = f"https://127.0.0.1:{port}"
-        self._write_access()
+        self._write_config()
         etcd, peers = f"http://127.0.0.1:{store}", f"http://127.0.0.1:{peer}"
         self._run(
             "etcd", "--data-dir=etcd", f"--listen-client-urls={etcd}", f"--advertise-client-urls={etcd}",
@@ -132,27 +148,27 @@ class ControlPlane:
         )  # fmt: skip
         self._run(
             "kube-apiserver", f"--etcd-servers={etcd}", "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1",
-            f"--secure-port={port}", f"--cert-dir={folder}", "--token-auth-file=tokens.csv",
+            f"--secure-port={port}", f"--cert-dir={directory}", "--token-auth-file=tokens.csv",
             "--authorization-mode=RBAC", "--service-account-issuer=https://kubernetes.default.svc",
             "--service-account-key-file=accounts.key", "--service-account-signing-key-file=accounts.key",
             "--service-cluster-ip-range=10.0.0.0/24", "--endpoint-reconciler-type=none",
             "--kubelet-preferred-address-types=Hostname",
         )  # fmt: skip
         self._until_ready()
-        # Fake nodes send no heartbeats: they are ready until a test says something else.
+        # Fake nodes send no heartbeats. The long grace period keeps them ready until a test changes their status.
         self._run(
             "kube-controller-manager", "--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0",
             f"--controllers={','.join(CONTROLLERS)}", "--node-monitor-grace-period=24h",
         )  # fmt: skip
         self._run("kube-scheduler", "--config=scheduler.json", "--secure-port=0")
 
-    def _write_access(self) -> None:
-        """Who may do what, and how the parts find each other."""
+    def _write_config(self) -> None:
+        """Write the credentials and configuration files for the control plane components."""
         key = ec.generate_private_key(ec.SECP256R1()).private_bytes(
             serialization.Encoding.PEM, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()
         )
-        (self.folder / "accounts.key").write_bytes(key)
-        (self.folder / "tokens.csv").write_text(f"{TOKEN},operator,operator,system:masters\n")
+        (self.directory / "accounts.key").write_bytes(key)
+        (self.directory / "tokens.csv").write_text(f"{TOKEN},operator,operator,system:masters\n")
         self.kubeconfig.write_text(
             json.dumps(
                 {
@@ -168,7 +184,7 @@ class ControlPlane:
                 }
             )
         )  # fmt: skip
-        (self.folder / "scheduler.json").write_text(
+        (self.directory / "scheduler.json").write_text(
             json.dumps(
                 {
                     "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
@@ -179,24 +195,26 @@ class ControlPlane:
         )  # fmt: skip
 
     def _run(self, name: str, *args: str) -> None:
-        more = POD_GROUPS.get(name, ()) if self.has_pod_groups else ()
-        self.run(name, [str(self._bin / name), *args, *more], self.folder)
+        extra_flags = POD_GROUPS.get(name, ()) if self.has_pod_groups else ()
+        self.run(name, [str(self._bin / name), *args, *extra_flags], self.directory)
 
     def run(
         self, name: str, command: list[str], cwd: Path, env: dict[str, str] | None = None
     ) -> subprocess.Popen[bytes]:
-        """A program that ends with the control plane. Its log is `<name>.log`."""
-        with open(self.folder / f"{name}.log", "wb") as log:
+        """Start a process that logs to `<name>.log` and is killed when the control plane stops."""
+        with open(self.directory / f"{name}.log", "wb") as log:
             process = subprocess.Popen(command, cwd=cwd, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         self._running.append(process)
         return process
 
     def _until_ready(self) -> None:
-        until_s = time.monotonic() + START_S
+        deadline_s = time.monotonic() + START_S
         while True:
             try:
                 self.kubectl("get", "--raw", "/readyz")
                 return
             except AssertionError as error:
-                ended = [str(one.args) for one in self._running if one.poll() is not None]
-                assert not ended and time.monotonic() < until_s, f"{error}; ended: {ended}; logs: {self.folder}"
+                ended = [str(process.args) for process in self._running if process.poll() is not None]
+                assert not ended and time.monotonic() < deadline_s, (
+                    f"{error}; exited processes: {ended}; logs: {self.directory}"
+                )

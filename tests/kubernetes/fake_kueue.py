@@ -1,9 +1,11 @@
-"""What Kueue does to pods, on the fake API server: one queue with a quota of GPUs, groups of pods that are let in
-whole, and a preemption of what has no priority by what has one.
+"""Simulate Kueue on the fake API server.
+
+There is one queue with a GPU quota. Pod groups are admitted as a unit, and workloads with a priority class preempt
+workloads without one.
 
     kueue = FakeKueue(api, gpus=16)
 
-It says what the real one says; `test_control_plane` runs the same checks there.
+The status messages match Kueue's. `test_real_kueue` runs the same checks against a real Kueue.
 """
 
 from __future__ import annotations
@@ -30,7 +32,8 @@ PREEMPTED = (
 
 def gpus_of(pod: Json) -> int:
     return sum(
-        int(one.get("resources", {}).get("limits", {}).get("nvidia.com/gpu", 0)) for one in pod["spec"]["containers"]
+        int(container.get("resources", {}).get("limits", {}).get("nvidia.com/gpu", 0))
+        for container in pod["spec"]["containers"]
     )
 
 
@@ -40,7 +43,7 @@ class FakeKueue:
         self._api = api
         api.groups[GROUP] = ["v1beta1", "v1beta2"]
         api.webhooks.append(self._admit_pod)
-        api.controllers.append(self._see)
+        api.controllers.append(self._on_change)
         api.change(f"{ROOT}/resourceflavors/h100", FLAVOR)
         api.change(
             f"{ROOT}/namespaces/ffd/localqueues/{queue}",
@@ -49,20 +52,20 @@ class FakeKueue:
 
     @staticmethod
     def _admit_pod(pod: Json) -> None:
-        about = pod["metadata"]
-        if f"{GROUP}/queue-name" in about.get("labels", {}):
-            about["labels"][f"{GROUP}/managed"] = "true"
-            about["finalizers"] = [*about.get("finalizers", []), FINALIZER]
+        metadata = pod["metadata"]
+        if f"{GROUP}/queue-name" in metadata.get("labels", {}):
+            metadata["labels"][f"{GROUP}/managed"] = "true"
+            metadata["finalizers"] = [*metadata.get("finalizers", []), FINALIZER]
             pod["spec"]["schedulingGates"] = [
                 *pod["spec"].get("schedulingGates", []),
-                *[{"name": one} for one in GATES],
+                *[{"name": gate} for gate in GATES],
             ]
 
     # -------------------------------------------------------------------------------------------------------- groups
 
-    def _see(self, path: str, item: Json) -> None:
+    def _on_change(self, path: str, item: Json) -> None:
         if "/pods/" in path and FINALIZER in item["metadata"].get("finalizers", []):
-            self._compose(group_of(item))
+            self._ensure_workload(group_of(item))
             self._admit()
         elif "/workloads/" in path and path not in self._api.objects:
             for pod_path, pod in self._members(item["metadata"]["name"]):
@@ -72,51 +75,59 @@ class FakeKueue:
             self._admit()
 
     def _members(self, group: str) -> list[tuple[str, Json]]:
-        pods = [one for one in self._api.objects.items() if "/pods/" in one[0]]
+        pods = [entry for entry in self._api.objects.items() if "/pods/" in entry[0]]
         return [
-            one for one in pods if FINALIZER in one[1]["metadata"].get("finalizers", []) and group_of(one[1]) == group
+            entry
+            for entry in pods
+            if FINALIZER in entry[1]["metadata"].get("finalizers", []) and group_of(entry[1]) == group
         ]
 
-    def _compose(self, group: str) -> None:
-        """A Workload is there once all of its pods are; single pods that are deleted are let go."""
+    def _ensure_workload(self, group: str) -> None:
+        """Create a group's Workload once all its pods exist. Until then, remove the finalizer from deleted pods."""
         members = self._members(group)
         path = f"{ROOT}/namespaces/ffd/workloads/{group}"
         runnable = [pod for _, pod in members if "deletionTimestamp" not in pod["metadata"]]
         count = int(members[0][1]["metadata"].get("annotations", {}).get(f"{GROUP}/pod-group-total-count", 1))
         if path not in self._api.objects:
             if len(runnable) == count:
-                about = {"name": group, "namespace": "ffd", "uid": members[0][1]["metadata"]["uid"]}
-                self._api.change(path, {"metadata": about, "status": {"conditions": []}})
+                metadata = {"name": group, "namespace": "ffd", "uid": members[0][1]["metadata"]["uid"]}
+                self._api.change(path, {"metadata": metadata, "status": {"conditions": []}})
             for pod_path, pod in members:
                 if "deletionTimestamp" in pod["metadata"]:
                     self._api.change(pod_path, without_finalizer(pod))
 
     def _admit(self) -> None:
-        """Those that wait, in order, as far as the quota goes; who has priority may take it from who has none."""
+        """Admit pending workloads in order while quota remains. Workloads with a priority class may preempt others."""
         for path, workload in list(self._api.objects.items()):
-            if "/workloads/" not in path or state_of(workload, "QuotaReserved") or state_of(workload, "Evicted"):
+            if (
+                "/workloads/" not in path
+                or has_condition(workload, "QuotaReserved")
+                or has_condition(workload, "Evicted")
+            ):
                 continue
             group = workload["metadata"]["name"]
             members = self._members(group)
             if not members or any("deletionTimestamp" in pod["metadata"] for _, pod in members):
                 continue
-            asked = sum(gpus_of(pod) for _, pod in members)
-            lacks = self._used() + asked - self.gpus
-            if lacks <= 0:
-                self._set(path, "QuotaReserved", "True", "")
-                self._set(path, "Admitted", "True", "")
+            requested = sum(gpus_of(pod) for _, pod in members)
+            shortfall = self._used() + requested - self.gpus
+            if shortfall <= 0:
+                self._set_condition(path, "QuotaReserved", "True", "")
+                self._set_condition(path, "Admitted", "True", "")
                 for pod_path, pod in members:
-                    gates = [one for one in pod["spec"]["schedulingGates"] if one["name"] not in GATES]
+                    gates = [gate for gate in pod["spec"]["schedulingGates"] if gate["name"] not in GATES]
                     change = {"spec": {"schedulingGates": gates, "nodeSelector": FLAVOR["spec"]["nodeLabels"]}}
                     self._api.change(pod_path, merged(self._api.objects[pod_path], change))
                 continue
-            said = f"insufficient unused quota for nvidia.com/gpu in flavor h100, {lacks} more needed"
-            if asked > self.gpus:
-                requests = f"previously considered podsets requests (0) + current podset request ({asked})"
-                said = (
+            reason = f"insufficient unused quota for nvidia.com/gpu in flavor h100, {shortfall} more needed"
+            if requested > self.gpus:
+                requests = f"previously considered podsets requests (0) + current podset request ({requested})"
+                reason = (
                     f"insufficient quota for nvidia.com/gpu in flavor h100, {requests} > maximum capacity ({self.gpus})"
                 )
-            self._set(path, "QuotaReserved", "False", f"couldn't assign flavors to pod set 1a2b3c4d: {said}")
+            self._set_condition(
+                path, "QuotaReserved", "False", f"couldn't assign flavors to pod set 1a2b3c4d: {reason}"
+            )
             if f"{GROUP}/priority-class" in members[0][1]["metadata"]["labels"]:
                 self._preempt()
 
@@ -124,7 +135,7 @@ class FakeKueue:
         admitted = [
             item["metadata"]["name"]
             for path, item in self._api.objects.items()
-            if "/workloads/" in path and state_of(item, "QuotaReserved")
+            if "/workloads/" in path and has_condition(item, "QuotaReserved")
         ]
         pods = [pod for group in admitted for _, pod in self._members(group)]
         return sum(gpus_of(pod) for pod in pods if pod["status"]["phase"] not in ("Succeeded", "Failed"))
@@ -132,22 +143,22 @@ class FakeKueue:
     def _preempt(self) -> None:
         for path, workload in list(self._api.objects.items()):
             members = self._members(workload["metadata"]["name"]) if "/workloads/" in path else []
-            if not members or not state_of(workload, "Admitted") or state_of(workload, "Evicted"):
+            if not members or not has_condition(workload, "Admitted") or has_condition(workload, "Evicted"):
                 continue
             if f"{GROUP}/priority-class" in members[0][1]["metadata"]["labels"]:
                 continue
-            self._set(path, "Evicted", "True", PREEMPTED)
+            self._set_condition(path, "Evicted", "True", PREEMPTED)
             for pod_path, pod in members:
-                gone = {
+                condition = {
                     "type": "TerminationTarget",
                     "status": "True",
                     "reason": "WorkloadEvictedDueToPreempted",
                     "message": PREEMPTED,
                 }
-                self._api.change(pod_path, merged(pod, {"status": {"conditions": [gone]}}, is_strategic=True))
+                self._api.change(pod_path, merged(pod, {"status": {"conditions": [condition]}}, is_strategic=True))
                 self._api.delete(pod_path, 30)
 
-    def _set(self, path: str, kind: str, status: str, message: str) -> None:
+    def _set_condition(self, path: str, kind: str, status: str, message: str) -> None:
         condition = {"type": kind, "status": status, "reason": "Any", "message": message}
         item = self._api.objects[path]
         changed = merged(item, {"status": {"conditions": [condition]}}, is_strategic=True)
@@ -159,9 +170,14 @@ def group_of(pod: Json) -> str:
     return str(pod["metadata"]["labels"].get(f"{GROUP}/pod-group-name", f"pod-{pod['metadata']['name']}"))
 
 
-def state_of(item: Json, kind: str) -> bool:
-    return any(one["type"] == kind and one["status"] == "True" for one in item["status"].get("conditions", []))
+def has_condition(item: Json, kind: str) -> bool:
+    return any(
+        condition["type"] == kind and condition["status"] == "True"
+        for condition in item["status"].get("conditions", [])
+    )
 
 
 def without_finalizer(pod: Json) -> Json:
-    return merged(pod, {"metadata": {"finalizers": [one for one in pod["metadata"]["finalizers"] if one != FINALIZER]}})
+    return merged(
+        pod, {"metadata": {"finalizers": [name for name in pod["metadata"]["finalizers"] if name != FINALIZER]}}
+    )

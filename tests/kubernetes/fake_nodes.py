@@ -1,5 +1,6 @@
-"""Nodes whose pods run nothing: each lives as the test says. They talk to an API server as kubelets do, a fake or a
-real one, and serve the logs of their pods.
+"""Simulated nodes whose pods follow a behavior that the test specifies.
+
+Like kubelets, the nodes report pod status to an API server (fake or real) and serve pod logs.
 
     async with FakeNodes(server, behave) as nodes:
         await nodes.add(16)
@@ -31,8 +32,13 @@ INFO = (
 
 
 class Life(msgspec.Struct, frozen=True):
-    """What becomes of a pod. `waits`: until the test ends it. `fault`: it never starts (StartError, or what a container
-    waits for, as ErrImagePull), or how it ended (OOMKilled). `output`: what it writes to $FFD_OUTPUT."""
+    """The scripted lifecycle of a simulated pod.
+
+    Attributes:
+        waits: Whether the pod keeps running until the test ends it.
+        fault: The reason why the container never starts (e.g. StartError or ErrImagePull) or is killed (OOMKilled).
+        output: The text that the pod writes to $FFD_OUTPUT.
+    """
 
     exit_code: int = 0
     waits: bool = False
@@ -43,7 +49,7 @@ class Life(msgspec.Struct, frozen=True):
 
 
 class Pod(msgspec.Struct, eq=False):
-    """One that runs, or ran. `end` is its exit code."""
+    """A running or finished pod. The `end` future resolves to its exit code."""
 
     path: str
     uid: str
@@ -59,12 +65,16 @@ def now() -> str:
     return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%f000Z")
 
 
-def second() -> str:
+def now_in_seconds() -> str:
     return f"{now()[:19]}Z"
 
 
 class FakeNodes:
-    """`started` counts how often each pod began. `certificate`: of a real API server, with its key beside it."""
+    """A set of simulated nodes.
+
+    `started` counts how many times each pod has started. With a real API server, pass the server's `certificate`. Its
+    private key must have the same path with the suffix `.key`.
+    """
 
     def __init__(
         self, server: str, behave: Callable[[Json], Life], token: str = "", certificate: Path | None = None
@@ -72,9 +82,9 @@ class FakeNodes:
         self.started: dict[str, int] = {}
         self.behave = behave
         self._certificate = certificate
-        self._pods: dict[str, Pod] = {}  # by path
+        self._pods: dict[str, Pod] = {}  # Keyed by API path.
         self._lost: set[str] = set()
-        self._grown = asyncio.Condition()
+        self._log_changed = asyncio.Condition()
         tls = ssl.create_default_context(cafile=certificate) if certificate else True
         self._http = aiohttp.ClientSession(
             server, headers={"Authorization": f"Bearer {token}"}, connector=aiohttp.TCPConnector(ssl=tls, limit=64)
@@ -95,45 +105,45 @@ class FakeNodes:
         await self._http.close()
 
     async def call(self, method: str, path: str, body: Any = None, kind: str = "application/json") -> Json:
-        """What is gone, or there already, is no fault."""
+        """Send a request to the API server. HTTP 404 and 409 do not count as errors."""
         data = None if body is None else json.dumps(body)
-        async with self._http.request(method, path, data=data, headers={"Content-Type": kind}) as answer:
-            assert answer.status < 400 or answer.status in (404, 409), f"{method} {path}: {await answer.text()}"
-            found: Json = await answer.json()
+        async with self._http.request(method, path, data=data, headers={"Content-Type": kind}) as response:
+            assert response.status < 400 or response.status in (404, 409), f"{method} {path}: {await response.text()}"
+            found: Json = await response.json()
             return found
 
     # --------------------------------------------------------------------------------------------------------- nodes
 
     async def add(self, count: int, first: int = 0, gpus: int = 8, **labels: str) -> None:
-        """`node-0000` and so on, ready, eight in each rack."""
+        """Add ready nodes named `node-0000`, `node-0001` and so on, eight per rack."""
         for number in range(first, first + count):
-            name, room = (
+            name, capacity = (
                 f"node-{number:04d}",
                 {"cpu": "96", "memory": "1073741824Ki", "pods": "110", "nvidia.com/gpu": str(gpus)},
             )
-            known = {
+            default_labels = {
                 "kubernetes.io/hostname": name, "topology.kubernetes.io/rack": f"rack-{number // 8:03d}",
                 "nvidia.com/gpu.product": "NVIDIA-H100-80GB-HBM3", "nvidia.com/gpu.memory": "81559",
             }  # fmt: skip
             status = {
-                "capacity": room, "allocatable": room, "conditions": [_ready("True")],
+                "capacity": capacity, "allocatable": capacity, "conditions": [_ready("True")],
                 "addresses": [{"type": "Hostname", "address": "localhost"}], "nodeInfo": dict.fromkeys(INFO, ""),
                 "daemonEndpoints": {"kubeletEndpoint": {"Port": self._port}},
             }  # fmt: skip
-            node = {"metadata": {"name": name, "labels": {**known, **labels}}, "spec": {}, "status": status}
+            node = {"metadata": {"name": name, "labels": {**default_labels, **labels}}, "spec": {}, "status": status}
             await self.call("POST", "/api/v1/nodes", node)
-            # a real server puts a taint on each new node, which is taken off by a second write
+            # A real API server taints every new node, so remove the taint with a second request.
             await self.call("PATCH", f"/api/v1/nodes/{name}", {"spec": {"taints": None}}, MERGE)
 
     async def lose(self, name: str) -> None:
-        """It falls silent, and its pods with it."""
+        """Make a node unresponsive, so that it ignores further changes to its pods."""
         self._lost.add(name)
         await self.call(
             "PATCH", f"/api/v1/nodes/{name}/status", {"status": {"conditions": [_ready("Unknown")]}}, STRATEGIC
         )
 
     async def clear(self) -> None:
-        """Nothing is left: no pod, whoever keeps it, and no node."""
+        """Delete all nodes and pods, including pods with finalizers."""
         for pod in (await self.call("GET", "/api/v1/pods"))["items"]:
             path = f"/api/v1/namespaces/{pod['metadata']['namespace']}/pods/{pod['metadata']['name']}"
             await self.call("DELETE", path, {"gracePeriodSeconds": 0})
@@ -146,45 +156,45 @@ class FakeNodes:
         return next(pod for path, pod in self._pods.items() if path.endswith(f"/{name}"))
 
     async def finish(self, name: str) -> None:
-        """One that waits ends by itself; returns when the API server knows."""
+        """Let a waiting pod exit, and return once the API server has its final status."""
         pod = self.pod(name)
         pod.end.set_result(pod.life.exit_code)
         assert pod.task is not None
         await pod.task
 
     def rotate(self, name: str) -> None:
-        """What was written so far is in a file that nobody can ask for."""
+        """Rotate a pod's log, which makes all earlier lines unavailable."""
         self.pod(name).lines = []
 
     async def write(self, name: str, *lines: str) -> None:
-        """A running pod writes to its log."""
+        """Append lines to a running pod's log."""
         pod = self.pod(name)
         pod.lines = [*pod.lines, *[(now(), line) for line in lines]]
-        async with self._grown:
-            self._grown.notify_all()
+        async with self._log_changed:
+            self._log_changed.notify_all()
 
     def lose_log(self, name: str) -> None:
-        """As the kubelet does soon after a pod was deleted."""
+        """Discard a pod's log, as the kubelet does soon after the pod is deleted."""
         self.pod(name).has_log = False
 
     async def _watch(self) -> None:
-        where = "/api/v1/pods?fieldSelector=spec.nodeName!="
+        url = "/api/v1/pods?fieldSelector=spec.nodeName!="
         while True:
-            known = await self.call("GET", where)
-            for pod in known["items"]:
-                self._see(pod, "ADDED")
-            version = known["metadata"]["resourceVersion"]
+            listing = await self.call("GET", url)
+            for pod in listing["items"]:
+                self._on_pod_event(pod, "ADDED")
+            version = listing["metadata"]["resourceVersion"]
             with contextlib.suppress(aiohttp.ClientError, TimeoutError, json.JSONDecodeError, KeyError):
-                async with self._http.get(f"{where}&watch=1&resourceVersion={version}") as stream:
+                async with self._http.get(f"{url}&watch=1&resourceVersion={version}") as stream:
                     rest = b""
-                    async for piece in stream.content.iter_any():
-                        *lines, rest = (rest + piece).split(b"\n")
+                    async for chunk in stream.content.iter_any():
+                        *lines, rest = (rest + chunk).split(b"\n")
                         for event in map(json.loads, lines):
-                            self._see(event["object"], event["type"])
+                            self._on_pod_event(event["object"], event["type"])
 
-    def _see(self, seen: Json, kind: str) -> None:
-        about, node = seen["metadata"], seen["spec"]["nodeName"]
-        path = f"/api/v1/namespaces/{about['namespace']}/pods/{about['name']}"
+    def _on_pod_event(self, manifest: Json, kind: str) -> None:
+        metadata, node = manifest["metadata"], manifest["spec"]["nodeName"]
+        path = f"/api/v1/namespaces/{metadata['namespace']}/pods/{metadata['name']}"
         if node in self._lost or not node.startswith("node-"):
             return
         pod = self._pods.get(path)
@@ -194,14 +204,14 @@ class FakeNodes:
             self._pods.pop(path, None)
             return
         if pod is None:
-            pod = Pod(path, about["uid"], self.behave(seen), asyncio.get_running_loop().create_future())
+            pod = Pod(path, metadata["uid"], self.behave(manifest), asyncio.get_running_loop().create_future())
             self._pods[path] = pod
-            pod.task = asyncio.create_task(self._live(pod, seen))
-        if about.get("deletionTimestamp") and not pod.end.done():
-            self._end(pod, about["deletionGracePeriodSeconds"])
+            pod.task = asyncio.create_task(self._run_pod(pod, manifest))
+        if metadata.get("deletionTimestamp") and not pod.end.done():
+            self._terminate(pod, metadata["deletionGracePeriodSeconds"])
 
-    def _end(self, pod: Pod, grace_s: int) -> None:
-        """TERM; and KILL after the grace, the shortest of which counts."""
+    def _terminate(self, pod: Pod, grace_s: int) -> None:
+        """Simulate SIGTERM, followed by SIGKILL after the grace period. The earliest deadline applies."""
         if not pod.life.ignores_term:
             pod.end.set_result(TERM)
             return
@@ -211,45 +221,55 @@ class FakeNodes:
                 pod.kill_timer.cancel()
             pod.kill_timer = loop.call_later(grace_s, pod.end.set_result, KILL)
 
-    async def _live(self, pod: Pod, seen: Json) -> None:
-        life, began = pod.life, second()
+    async def _run_pod(self, pod: Pod, manifest: Json) -> None:
+        life, started_at = pod.life, now_in_seconds()
         if life.fault and life.fault not in ("StartError", "OOMKilled"):
-            await self._tell(pod, seen, "Pending", {"waiting": {"reason": life.fault, "message": "so"}})
+            await self._report_status(
+                pod, manifest, "Pending", {"waiting": {"reason": life.fault, "message": "details"}}
+            )
             await pod.end
-            await self._tell(
-                pod, seen, "Failed", {"terminated": {"exitCode": KILL, "reason": "ContainerStatusUnknown"}}
+            await self._report_status(
+                pod, manifest, "Failed", {"terminated": {"exitCode": KILL, "reason": "ContainerStatusUnknown"}}
             )
             return
         if life.fault == "StartError":
-            ended = {
+            terminated = {
                 "exitCode": 128,
                 "reason": life.fault,
                 "message": "no such file",
                 "startedAt": "1970-01-01T00:00:00Z",
             }
-            await self._tell(pod, seen, "Failed", {"terminated": {**ended, "finishedAt": second()}})
+            await self._report_status(
+                pod, manifest, "Failed", {"terminated": {**terminated, "finishedAt": now_in_seconds()}}
+            )
             return
-        name = seen["metadata"]["name"]
+        name = manifest["metadata"]["name"]
         self.started[name] = self.started.get(name, 0) + 1
         await self.write(name, *life.log)
-        await self._tell(pod, seen, "Running", {"running": {"startedAt": began}})
+        await self._report_status(pod, manifest, "Running", {"running": {"startedAt": started_at}})
         code = await pod.end if life.waits else life.exit_code
         if not pod.end.done():
             pod.end.set_result(code)
-        async with self._grown:
-            self._grown.notify_all()
+        async with self._log_changed:
+            self._log_changed.notify_all()
         reason = life.fault or ("Error" if code else "Completed")
-        ended = {"exitCode": code, "reason": reason, "message": life.output, "startedAt": began, "finishedAt": second()}
-        await self._tell(pod, seen, "Failed" if code else "Succeeded", {"terminated": ended})
+        terminated = {
+            "exitCode": code,
+            "reason": reason,
+            "message": life.output,
+            "startedAt": started_at,
+            "finishedAt": now_in_seconds(),
+        }
+        await self._report_status(pod, manifest, "Failed" if code else "Succeeded", {"terminated": terminated})
 
-    async def _tell(self, pod: Pod, seen: Json, phase: str, state: Json) -> None:
-        """The uid: never the next pod of that name."""
-        container = seen["spec"]["containers"][0]
-        told = {
+    async def _report_status(self, pod: Pod, manifest: Json, phase: str, state: Json) -> None:
+        """Report a pod's status. The patch includes the UID so that it cannot affect a later pod with the same name."""
+        container = manifest["spec"]["containers"][0]
+        container_status = {
             "name": container["name"], "image": container["image"], "imageID": "", "ready": phase == "Running",
             "restartCount": 0, "state": state,
         }  # fmt: skip
-        status = {"phase": phase, "containerStatuses": [told]}
+        status = {"phase": phase, "containerStatuses": [container_status]}
         await self.call("PATCH", f"{pod.path}/status", {"metadata": {"uid": pod.uid}, "status": status}, STRATEGIC)
         if phase in ("Succeeded", "Failed"):
             found = await self.call("GET", pod.path)
@@ -259,29 +279,29 @@ class FakeNodes:
     # ---------------------------------------------------------------------------------------------------------- logs
 
     async def read_log(self, path: str, request: web.Request) -> web.StreamResponse:
-        """As the kubelet gives it: with times, since some second, until the end."""
+        """Stream a pod's log with timestamps until the pod exits, honoring `sinceTime` and `tailLines`."""
         pod = self._pods.get(path)
         if pod is None:
             return web.Response(status=404, text="no such pod")
         if not pod.has_log:
             return web.Response(text="unable to retrieve container logs for containerd://1")
         since, tail = request.query.get("sinceTime", "")[:19], request.query.get("tailLines")
-        given = max(0, len(pod.lines) - int(tail)) if tail else 0
-        answer = web.StreamResponse()
-        await answer.prepare(request)
+        sent_count = max(0, len(pod.lines) - int(tail)) if tail else 0
+        response = web.StreamResponse()
+        await response.prepare(request)
         while True:
-            for at, line in pod.lines[given:]:
+            for at, line in pod.lines[sent_count:]:
                 if at[:19] >= since:
-                    await answer.write(f"{at} {line}\n".encode())
-            given = len(pod.lines)
-            async with self._grown:
-                if pod.end.done() and given == len(pod.lines):
-                    return answer
-                if given == len(pod.lines):
-                    await self._grown.wait()
+                    await response.write(f"{at} {line}\n".encode())
+            sent_count = len(pod.lines)
+            async with self._log_changed:
+                if pod.end.done() and sent_count == len(pod.lines):
+                    return response
+                if sent_count == len(pod.lines):
+                    await self._log_changed.wait()
 
     async def _serve_logs(self) -> int:
-        """The API server asks the node's port for them."""
+        """Start the kubelet endpoint from which the API server fetches logs, and return its port."""
 
         async def log(request: web.Request) -> web.StreamResponse:
             return await self.read_log("/api/v1/namespaces/{ns}/pods/{pod}".format(**request.match_info), request)
@@ -299,5 +319,5 @@ class FakeNodes:
 
 
 def _ready(status: str) -> Json:
-    at = second()
+    at = now_in_seconds()
     return {"type": "Ready", "status": status, "reason": "Fake", "lastHeartbeatTime": at, "lastTransitionTime": at}

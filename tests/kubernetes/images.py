@@ -1,4 +1,4 @@
-"""Container images for `real_nodes`, packed from files of this machine: no image registry is asked."""
+"""Build container images for `real_nodes` from local files, so that no image registry is needed."""
 
 from __future__ import annotations
 
@@ -14,42 +14,42 @@ from hashlib import sha256
 from pathlib import Path
 
 BUSYBOX, PYTHON = "docker.io/test/busybox:1", "docker.io/test/python:1"
-LEFT_OUT = {"site-packages", "dist-packages", "test", "__pycache__", "sitecustomize.py"}
+EXCLUDED = {"site-packages", "dist-packages", "test", "__pycache__", "sitecustomize.py"}
 
 
-def make_images(folder: Path, busybox: Path) -> None:
-    """One of busybox alone; one that also has this Python and its standard library, but no package."""
+def make_images(directory: Path, busybox: Path) -> None:
+    """Build a BusyBox image, and a second image that adds the current Python and its standard library."""
     tools = subprocess.run([busybox, "--list"], capture_output=True, text=True, check=True).stdout.split()
     links = {f"bin/{tool}": "busybox" for tool in tools if tool != "busybox"}
-    _pack(folder / "busybox.tar", BUSYBOX, {"bin/busybox": busybox}, links)
+    _pack(directory / "busybox.tar", BUSYBOX, {"bin/busybox": busybox}, links)
     python, library = Path(sys.executable).resolve(), Path(sysconfig.get_path("stdlib"))
     modules = [
         path
         for path in library.rglob("*")
-        if path.suffix in (".py", ".so") and path.is_file() and not LEFT_OUT & {*path.relative_to(library).parts}
+        if path.suffix in (".py", ".so") and path.is_file() and not EXCLUDED & {*path.relative_to(library).parts}
     ]
     linked = subprocess.run(["ldd", python, *library.glob("lib-dynload/*.so")], capture_output=True, text=True).stdout
     files = {os.path.normpath(path): Path(path) for path in (python, *modules, *re.findall(r"(/\S+) \(0x", linked))}
-    _pack(folder / "python.tar", PYTHON, {"bin/busybox": busybox, **files}, {**links, "bin/python3": str(python)})
+    _pack(directory / "python.tar", PYTHON, {"bin/busybox": busybox, **files}, {**links, "bin/python3": str(python)})
 
 
 def _pack(path: Path, name: str, files: dict[str, Path], links: dict[str, str]) -> None:
     content = io.BytesIO()
     with tarfile.open(fileobj=content, mode="w", dereference=True) as layer:
-        for place, source in files.items():
-            layer.add(source, place)
-        for place, target in links.items():
-            link = tarfile.TarInfo(place)
+        for member_path, source in files.items():
+            layer.add(source, member_path)
+        for member_path, target in links.items():
+            link = tarfile.TarInfo(member_path)
             link.type, link.linkname = tarfile.SYMTYPE, target
             layer.addfile(link)
     digest = sha256(content.getvalue()).hexdigest()
-    about = {
+    config = {
         "architecture": "amd64", "os": "linux", "rootfs": {"type": "layers", "diff_ids": [f"sha256:{digest}"]},
         "config": {"Env": ["PATH=/bin"], "Cmd": ["/bin/sleep", "2147483647"]},
     }  # fmt: skip
     manifest = [{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]
     parts = {
-        "manifest.json": json.dumps(manifest).encode(), "config.json": json.dumps(about).encode(),
+        "manifest.json": json.dumps(manifest).encode(), "config.json": json.dumps(config).encode(),
         "layer.tar": content.getvalue(),
     }  # fmt: skip
     with tarfile.open(path, "w") as archive:

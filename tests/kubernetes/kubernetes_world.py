@@ -1,4 +1,4 @@
-"""A cluster as the conformance suite wants one: fake nodes on some API server, which do as each replica is wished."""
+"""The Kubernetes environment for the runtime conformance suite: fake nodes on a fake or real API server."""
 
 from __future__ import annotations
 
@@ -39,17 +39,22 @@ def life_of(wish: Wish) -> Life:
 
 
 class TeamRuntime(KubernetesRuntime):
-    """As the daemon calls it: a stop says whose attempt it is."""
+    """A runtime whose `stop` defaults to the test project, because the daemon always passes the project."""
 
     async def stop(self, attempt: AttemptId, ranks: int, grace_ms: int, reason: str, project: str = TEAM) -> None:
         await super().stop(attempt, ranks, grace_ms, reason, project)
 
 
 class KubernetesWorld:
-    """`lives` of attempts; `api` when the server is a fake."""
+    """A test cluster.
 
-    def __init__(self, folder: Path, kubeconfig: Path, **settings: Any) -> None:
-        self.folder = folder
+    Attributes:
+        lives: The scripted pod lifecycle for each attempt.
+        api: The fake API server. Not set when the cluster uses a real control plane.
+    """
+
+    def __init__(self, directory: Path, kubeconfig: Path, **settings: Any) -> None:
+        self.directory = directory
         self.settings_table = KubernetesSettings(kubeconfig=str(kubeconfig), image="any", **settings)
         self.lives: dict[AttemptId, Life] = {}
         self.nodes_count = NODES_COUNT
@@ -61,21 +66,21 @@ class KubernetesWorld:
         return self.lives.get(key[0], Life(waits=True)) if key else Life(waits=True)
 
     async def open(self) -> KubernetesRuntime:
-        return TeamRuntime(self.folder / "state", FileLogs(self.folder / "state"), self.settings_table)
+        return TeamRuntime(self.directory / "state", FileLogs(self.directory / "state"), self.settings_table)
 
     def order(self, attempt: AttemptId, wish: Wish, replicas: int = 1) -> Launch:
         self.lives[attempt] = life_of(wish)
-        places = tuple(Place(f"node-{rank % NODES_COUNT:04d}") for rank in range(replicas))
-        return Launch(attempt, "test.7", TEAM, places, argv=("true",))
+        placements = tuple(Place(f"node-{rank % NODES_COUNT:04d}") for rank in range(replicas))
+        return Launch(attempt, "test.7", TEAM, placements, argv=("true",))
 
     async def ready(self, attempt: AttemptId, rank: int) -> None:
-        """A fake program is ready when it runs."""
+        """Return immediately, because a simulated program is ready as soon as it runs."""
 
     async def finish(self, found: Found) -> None:
         await self.nodes.finish(found.ref)
 
     def change_nodes(self) -> None:
-        """One more."""
+        """Add a node."""
         self.nodes_count += 1
         self._adding = asyncio.create_task(self.nodes.add(1, first=self.nodes_count))
 
@@ -87,10 +92,10 @@ class KubernetesWorld:
 
 
 @asynccontextmanager
-async def fake_world(folder: Path, **settings: Any) -> AsyncIterator[KubernetesWorld]:
-    """On the fake API server."""
-    async with FakeApi(folder) as api:
-        world = KubernetesWorld(folder, api.kubeconfig, **settings)
+async def fake_world(directory: Path, **settings: Any) -> AsyncIterator[KubernetesWorld]:
+    """Create a test cluster on the fake API server."""
+    async with FakeApi(directory) as api:
+        world = KubernetesWorld(directory, api.kubeconfig, **settings)
         async with FakeNodes(api.server, world.behave) as nodes:
             world.api, world.nodes, api.read_log = api, nodes, nodes.read_log
             await nodes.add(NODES_COUNT)
@@ -98,32 +103,32 @@ async def fake_world(folder: Path, **settings: Any) -> AsyncIterator[KubernetesW
 
 
 def in_cluster(test: Callable[[KubernetesWorld], Awaitable[None]]) -> Callable[[Path], None]:
-    """A test of an empty cluster with four nodes."""
+    """Decorate an async test to run in an empty fake cluster with four nodes."""
 
-    def plain(tmp_path: Path) -> None:
-        async def whole() -> None:
+    def wrapper(tmp_path: Path) -> None:
+        async def scenario() -> None:
             async with fake_world(tmp_path) as world:
                 await test(world)
 
-        asyncio.run(whole())
+        asyncio.run(scenario())
 
-    plain.__name__, plain.__doc__ = test.__name__, test.__doc__
-    return plain
+    wrapper.__name__, wrapper.__doc__ = test.__name__, test.__doc__
+    return wrapper
 
 
-async def end_of(watched: Watched, world: KubernetesWorld, life: Life) -> ReplicaExited | LaunchFailed:
-    """How a replica that lives so is reported."""
-    order = world.order(A, Wish())
+async def final_report(watched: Watched, world: KubernetesWorld, life: Life) -> ReplicaExited | LaunchFailed:
+    """Launch a replica with the given lifecycle and return its final report."""
+    launch = world.order(A, Wish())
     world.lives[A] = life
-    await watched.launch(order)
-    await watched.until(lambda told: isinstance(told[-1] if told else None, ReplicaExited | LaunchFailed))
+    await watched.launch(launch)
+    await watched.until(lambda reports: isinstance(reports[-1] if reports else None, ReplicaExited | LaunchFailed))
     last = watched.reports[-1]
     assert isinstance(last, ReplicaExited | LaunchFailed)
     return last
 
 
 def add_backend(world: KubernetesWorld) -> None:
-    """What the cluster needs for the gangs of these settings; without a limit."""
+    """Install a fake for the configured gang backend, with effectively unlimited quota."""
     if world.settings_table.gang_backend == "kueue":
         FakeKueue(world.api, gpus=1_000)
     elif world.settings_table.gang_backend == "podgroup":
@@ -132,10 +137,10 @@ def add_backend(world: KubernetesWorld) -> None:
 
 @asynccontextmanager
 async def real_world(
-    folder: Path, plane: ControlPlane, kubeconfig: Path, **settings: Any
+    directory: Path, plane: ControlPlane, kubeconfig: Path, **settings: Any
 ) -> AsyncIterator[KubernetesWorld]:
-    """On a real control plane, which is left as it was found."""
-    world = KubernetesWorld(folder, kubeconfig, **settings)
+    """Create a test cluster on a real control plane, and delete its nodes and pods afterward."""
+    world = KubernetesWorld(directory, kubeconfig, **settings)
     async with FakeNodes(plane.server, world.behave, TOKEN, plane.certificate) as nodes:
         world.nodes = nodes
         await nodes.add(NODES_COUNT)
@@ -148,12 +153,12 @@ async def real_world(
 
 
 async def _all_closed() -> None:
-    """Connections with TLS take a moment, in which their event loop must go on."""
-    known = asyncio.get_running_loop()._selector.get_map()  # type: ignore[attr-defined]
-    while len(known) > 1:  # the loop's own
+    """Keep the event loop running until all TLS connections have closed."""
+    sockets = asyncio.get_running_loop()._selector.get_map()  # type: ignore[attr-defined]
+    while len(sockets) > 1:  # The event loop always has one socket of its own.
         await anyio.lowlevel.checkpoint()
 
 
 def with_settings(world: KubernetesWorld, **changes: Any) -> None:
-    """For the runtimes that are opened from now on."""
+    """Change the settings for runtimes that are opened after this call."""
     world.settings_table = msgspec.structs.replace(world.settings_table, **changes)

@@ -1,5 +1,8 @@
-"""What happens to gangs that Kueue lets start, on any cluster that has it: a queue `default` with 16 GPUs in the
-namespace `ffd`, four nodes of 8. Somebody else has work in the same queue."""
+"""Gang scheduling checks that run against both the fake Kueue and a real one.
+
+The cluster must have four nodes with 8 GPUs each, and a queue named `default` with a quota of 16 GPUs in the `ffd`
+namespace. A pod that ffd does not manage competes for the quota.
+"""
 
 from __future__ import annotations
 
@@ -22,12 +25,12 @@ WORKLOADS = f"{ROOT}/namespaces/ffd/workloads"
 
 
 def gang(world: KubernetesWorld, attempt: AttemptId, wish: Wish) -> Launch:
-    """It takes the whole quota: two nodes."""
+    """Return a launch request for a two-node gang that needs the entire quota."""
     return msgspec.structs.replace(world.order(attempt, wish, 2), resources=Resources(gpu_count=8))
 
 
-async def other(world: KubernetesWorld, gpus: int, priority: str = "") -> None:
-    """Work of somebody else, on a node that ffd does not use here."""
+async def create_competing_pod(world: KubernetesWorld, gpus: int, priority: str = "") -> None:
+    """Create a competing pod in the same queue, on a node that ffd does not use in these checks."""
     labels = {f"{GROUP}/queue-name": "default", **({f"{GROUP}/priority-class": priority} if priority else {})}
     field = {"key": "metadata.name", "operator": "In", "values": ["node-0003"]}
     affinity = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{"matchFields": [field]}]}}
@@ -40,32 +43,32 @@ async def other(world: KubernetesWorld, gpus: int, priority: str = "") -> None:
 
 
 async def until(world: KubernetesWorld, condition: Callable[[], Awaitable[bool]]) -> None:
-    """Asked again each time the API server has answered something."""
+    """Poll `condition` until it is true, pausing for one API request between polls."""
     async with asyncio.timeout(PATIENCE_S):
         while not await condition():
             await names(world, PODS)
 
 
 async def names(world: KubernetesWorld, path: str) -> list[str]:
-    return [one["metadata"]["name"] for one in (await world.nodes.call("GET", path))["items"]]
+    return [item["metadata"]["name"] for item in (await world.nodes.call("GET", path))["items"]]
 
 
-async def other_runs(world: KubernetesWorld) -> bool:
+async def competing_pod_started(world: KubernetesWorld) -> bool:
     return "other" in world.nodes.started
 
 
-async def a_gang_waits_for_quota(world: KubernetesWorld) -> None:
-    """And is started whole, each pod on the node that ffd has chosen, when others have ended."""
-    await other(world, 8)
-    await until(world, lambda: other_runs(world))
+async def gang_waits_for_quota(world: KubernetesWorld) -> None:
+    """Check that each pod starts on the node that ffd chose once the competing pod has finished."""
+    await create_competing_pod(world, 8)
+    await until(world, lambda: competing_pod_started(world))
     async with opened(world) as watched:
         await watched.launch(gang(world, A, Wish(waits=True)))
-        lacks = {A: "it waits for quota of the Kueue queue default: 8 more nvidia.com/gpu needed"}
+        expected = {A: "waiting for quota in the Kueue queue default: 8 more nvidia.com/gpu needed"}
 
-        async def is_told() -> bool:
-            return bool(watched.runtime.obstacles(7) == lacks)  # type: ignore[attr-defined]
+        async def is_reported() -> bool:
+            return bool(watched.runtime.obstacles(7) == expected)  # type: ignore[attr-defined]
 
-        await until(world, is_told)
+        await until(world, is_reported)
         assert list(world.nodes.started) == ["other"]
         await world.nodes.finish("other")
         await watched.started(A, 2)
@@ -75,57 +78,62 @@ async def a_gang_waits_for_quota(world: KubernetesWorld) -> None:
             assert pod["spec"]["nodeName"] == f"node-{rank:04d}"
 
 
-async def a_gang_that_waits_can_be_cancelled(world: KubernetesWorld) -> None:
-    """Nothing is left of it, though Kueue keeps pods of groups."""
-    await other(world, 8)
-    await until(world, lambda: other_runs(world))
+async def pending_gang_can_be_cancelled(world: KubernetesWorld) -> None:
+    """Check that no pod or Workload remains, even though Kueue adds finalizers to grouped pods."""
+    await create_competing_pod(world, 8)
+    await until(world, lambda: competing_pod_started(world))
     async with opened(world) as watched:
         await watched.launch(gang(world, A, Wish()))
         await watched.runtime.stop(A, 2, 0, "cancelled")
-        assert [one.message for one in await watched.exits(A, 2)] == ["it was stopped before it started"] * 2
+        assert [report.message for report in await watched.exits(A, 2)] == [
+            "the replica was stopped before it started"
+        ] * 2
         await watched.runtime.forget([A])
-        await until(world, lambda: is_empty(world))
+        await until(world, lambda: only_competing_pod_remains(world))
         assert list(world.nodes.started) == ["other"]
 
 
-async def is_empty(world: KubernetesWorld) -> bool:
+async def only_competing_pod_remains(world: KubernetesWorld) -> bool:
     return await names(world, PODS) == ["other"] and len(await names(world, WORKLOADS)) == 1
 
 
-async def a_gang_is_preempted_whole(world: KubernetesWorld) -> None:
-    """By work of a higher priority, which needs one of its two nodes. It may start again when that has ended."""
-    again = attempt_of("a", 2)
+async def preemption_stops_entire_gang(world: KubernetesWorld) -> None:
+    """Check that a higher-priority pod that needs half the quota preempts both replicas, and that a retry runs."""
+    retry = attempt_of("a", 2)
     async with opened(world) as watched:
         await watched.launch(gang(world, A, Wish(waits=True)))
         await watched.started(A, 2)
-        await other(world, 8, "high")
+        await create_competing_pod(world, 8, "high")
         exits = await watched.exits(A, 2)
-        assert [one.kind for one in exits] == ["preempted"] * 2
-        assert exits[0].message == "Kueue gave its quota to other work: prioritization in the ClusterQueue"
+        assert [report.kind for report in exits] == ["preempted"] * 2
+        assert (
+            exits[0].message
+            == "Kueue preempted the task to free quota for another workload: prioritization in the ClusterQueue"
+        )
         await watched.runtime.forget([A])
-        await watched.launch(gang(world, again, Wish()))
-        await until(world, lambda: other_runs(world))
+        await watched.launch(gang(world, retry, Wish()))
+        await until(world, lambda: competing_pod_started(world))
         await world.nodes.finish("other")
-        await watched.exits(again, 2)
-        assert world.starts(again, 0) == world.starts(again, 1) == 1
+        await watched.exits(retry, 2)
+        assert world.starts(retry, 0) == world.starts(retry, 1) == 1
 
 
-async def a_gang_beyond_the_quota_fails(world: KubernetesWorld) -> None:
-    """It would hold its nodes for ever."""
+async def gang_larger_than_quota_fails(world: KubernetesWorld) -> None:
+    """Check that the gang fails instead of holding its nodes forever."""
     async with opened(world) as watched:
-        order = world.order(A, Wish(), 3)
-        await watched.launch(msgspec.structs.replace(order, resources=Resources(gpu_count=8)))
-        await watched.until(lambda told: len(told) == 3)
-        for one in watched.reports:
-            assert isinstance(one, LaunchFailed) and one.kind == "error"
-            assert one.message.endswith("it asks for 24 nvidia.com/gpu, and the queue never has more than 16")
+        launch = world.order(A, Wish(), 3)
+        await watched.launch(msgspec.structs.replace(launch, resources=Resources(gpu_count=8)))
+        await watched.until(lambda reports: len(reports) == 3)
+        for report in watched.reports:
+            assert isinstance(report, LaunchFailed) and report.kind == "error"
+            assert report.message.endswith("the task requests 24 nvidia.com/gpu, but the queue allows at most 16")
         await watched.runtime.forget([A])
         assert not world.nodes.started
 
 
 CHECKS = (
-    a_gang_beyond_the_quota_fails,
-    a_gang_waits_for_quota,
-    a_gang_that_waits_can_be_cancelled,
-    a_gang_is_preempted_whole,
+    gang_larger_than_quota_fails,
+    gang_waits_for_quota,
+    pending_gang_can_be_cancelled,
+    preemption_stops_entire_gang,
 )

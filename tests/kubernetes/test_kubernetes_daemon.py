@@ -1,4 +1,4 @@
-"""A real daemon whose tasks run on the fake cluster: the whole way of a document, and `kill -9` while gangs start."""
+"""Test a real daemon on the fake cluster, including end-to-end workflows and `kill -9` during gang startup."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import anyio
 import anyio.lowlevel
 import pytest
 from aiohttp import web
-from fake_api import refusal
+from fake_api import error_response
 from fake_nodes import Life
 from harness import RealDaemon
 from kubernetes_world import KubernetesWorld, add_backend, fake_world
@@ -26,7 +26,7 @@ from ffd.plugins.runtime.kubernetes.gang import BACKENDS
 
 KILLS_COUNT = 2
 PATIENCE_S = 60.0
-DOCUMENT = {
+WORKFLOW = {
     "name": "both",
     "tasks": {
         "prepare": {"command": ["prepare"], "outputs": {"rows": "int"}},
@@ -37,16 +37,16 @@ SETTINGS = ("kubeconfig", "namespace", "image", "gang_backend", "queue")
 
 
 def config_of(world: KubernetesWorld) -> str:
-    """A settings file for this cluster."""
-    path = world.folder / "ffd.toml"
+    """Write a daemon configuration file for this cluster and return its path."""
+    path = world.directory / "ffd.toml"
     settings = world.settings_table
     lines = [f'{name} = "{getattr(settings, name)}"' for name in SETTINGS]
     path.write_text("\n".join(['[daemon]\nruntime = "kubernetes"\n[kubernetes]', *lines, ""]))
     return str(path)
 
 
-async def run_document(world: KubernetesWorld) -> None:
-    """The output of one task is an argument of the next, a gang has two nodes for itself, and no pod is left."""
+async def run_workflow(world: KubernetesWorld) -> None:
+    """Run a workflow and check that outputs reach the downstream gang, the gang spans two nodes, and no pods remain."""
     seen: dict[str, Any] = {}
 
     def behave(pod: dict[str, Any]) -> Life:
@@ -55,10 +55,10 @@ async def run_document(world: KubernetesWorld) -> None:
         return Life(output="rows=12\n", log=("ready",)) if command == ["prepare"] else Life(log=("trained",))
 
     world.nodes.behave = behave
-    daemon = RealDaemon(world.folder / "d", "--config", config_of(world))
+    daemon = RealDaemon(world.directory / "d", "--config", config_of(world))
     await daemon.start()
     async with daemon.client() as client:
-        accepted = await client.submit(json.dumps(DOCUMENT).encode())
+        accepted = await client.submit(json.dumps(WORKFLOW).encode())
         name = str(accepted.workflow)
         await until_succeeded(client, name)
         assert (await client.read_log(name, "prepare")).data == b"ready\n"
@@ -78,26 +78,26 @@ async def until_succeeded(client: Client, name: str) -> None:
 
 
 async def until_empty(world: KubernetesWorld) -> None:
-    """No pod is left: each was forgotten when its end was durable."""
+    """Wait until no pods remain. The daemon deletes each pod once its exit is durably stored."""
     with anyio.fail_after(PATIENCE_S):
         while (await world.nodes.call("GET", "/api/v1/pods"))["items"]:
             await anyio.lowlevel.checkpoint()
 
 
 @pytest.mark.parametrize("namespace", ["", "ml-{tenant}"])
-def test_a_document_runs_on_the_cluster(namespace: str, tmp_path: Path) -> None:
-    async def whole() -> None:
+def test_workflow_runs_on_fake_cluster(namespace: str, tmp_path: Path) -> None:
+    async def scenario() -> None:
         async with fake_world(tmp_path, namespace=namespace) as world:
-            await run_document(world)
+            await run_workflow(world)
 
-    anyio.run(whole)
+    anyio.run(scenario)
 
 
-def test_a_new_store_gets_no_checkpoints_of_an_earlier_one_and_pods_have_their_grace(tmp_path: Path) -> None:
-    document = json.dumps({"tasks": {"train": {"command": ["train"], "checkpoint": {"grace": "90s"}}}}).encode()
+def test_pods_get_per_store_checkpoint_directory_and_grace_period(tmp_path: Path) -> None:
+    workflow_file = json.dumps({"tasks": {"train": {"command": ["train"], "checkpoint": {"grace": "90s"}}}}).encode()
     specs = []
 
-    async def whole() -> None:
+    async def scenario() -> None:
         async with fake_world(tmp_path) as world:
             world.nodes.behave = lambda pod: specs.append(pod["spec"]) or Life()
             config = Path(config_of(world))
@@ -106,11 +106,11 @@ def test_a_new_store_gets_no_checkpoints_of_an_earlier_one_and_pods_have_their_g
                 daemon = RealDaemon(tmp_path / store, "--config", str(config))
                 await daemon.start()
                 async with daemon.client() as client:
-                    await until_succeeded(client, str((await client.submit(document)).workflow))
+                    await until_succeeded(client, str((await client.submit(workflow_file)).workflow))
                     await until_empty(world)
                 await asyncio.to_thread(daemon.stop)
 
-    anyio.run(whole)
+    anyio.run(scenario)
     old, new = (spec["containers"][0] for spec in specs)
     assert old["volumeMounts"][-1]["subPath"] != new["volumeMounts"][-1]["subPath"]
     assert specs[0]["terminationGracePeriodSeconds"] == 90
@@ -118,11 +118,13 @@ def test_a_new_store_gets_no_checkpoints_of_an_earlier_one_and_pods_have_their_g
 
 
 async def run_kills(world: KubernetesWorld, on_first_pod: Callable[[Callable[[], None]], None]) -> None:
-    """Gangs start; the daemon is killed when the first pod of one is made. No pod runs twice, none is forgotten. The
-    submit may not have been answered."""
+    """Kill the daemon repeatedly during gang startup, and check that every pod runs exactly once.
+
+    The daemon may be killed before it responds to the submit request.
+    """
     gang = json.dumps({"name": "gang", "tasks": {"train": {"command": ["train"], "gang": 3}}}).encode()
     world.nodes.behave = lambda pod: Life()
-    daemon = RealDaemon(world.folder / "d", "--config", config_of(world))
+    daemon = RealDaemon(world.directory / "d", "--config", config_of(world))
     killed = asyncio.Event()
 
     def kill() -> None:
@@ -155,8 +157,8 @@ async def run_kills(world: KubernetesWorld, on_first_pod: Callable[[Callable[[],
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_no_pod_runs_twice_and_none_is_forgotten_when_the_daemon_is_killed(backend: str, tmp_path: Path) -> None:
-    async def whole() -> None:
+def test_every_pod_runs_exactly_once_when_daemon_is_killed(backend: str, tmp_path: Path) -> None:
+    async def scenario() -> None:
         async with fake_world(tmp_path, gang_backend=backend) as world:
             add_backend(world)
 
@@ -168,38 +170,40 @@ def test_no_pod_runs_twice_and_none_is_forgotten_when_the_daemon_is_killed(backe
 
             await run_kills(world, on_first_pod)
 
-    anyio.run(whole)
+    anyio.run(scenario)
 
 
 async def doctor(world: KubernetesWorld, **env: str) -> dict[str, tuple[str, str]]:
-    """What it says of each check."""
+    """Run `ffd doctor` and return the verdict and detail for each check."""
     command = [sys.executable, "-m", "ffd.cli.main", "doctor", "-o", "json", "--config", config_of(world)]
-    env = {**os.environ, "FFD_STATE": str(world.folder / "d"), **env}
-    done = await anyio.run_process(command, env=env, check=False)
-    return {one["check"]: (one["verdict"], one["detail"]) for one in json.loads(done.stdout)}
+    env = {**os.environ, "FFD_STATE": str(world.directory / "d"), **env}
+    result = await anyio.run_process(command, env=env, check=False)
+    return {finding["check"]: (finding["verdict"], finding["detail"]) for finding in json.loads(result.stdout)}
 
 
-def test_doctor_says_what_is_missing(tmp_path: Path) -> None:
-    async def whole() -> None:
+def test_doctor_reports_cluster_status_and_missing_permissions(tmp_path: Path) -> None:
+    async def scenario() -> None:
         async with fake_world(tmp_path) as world:
-            found = await doctor(world)
-            assert found["cluster"] == ("ok", f"Kubernetes v0.0.0-fake at {world.api.server}, namespace ffd")
-            assert found["rights"] == ("ok", "all that ffd needs")
-            assert found["nodes"] == ("ok", "4 of 4 take pods, with 32 GPUs")
-            assert found["topology"] == ("ok", "nodes are labelled with rack")
-            assert "pods" not in found and not list(world.api.pods())
+            findings = await doctor(world)
+            assert findings["cluster"] == ("ok", f"Kubernetes v0.0.0-fake at {world.api.server}, namespace ffd")
+            assert findings["rights"] == ("ok", "ffd has all required permissions")
+            assert findings["nodes"] == ("ok", "4 of 4 nodes accept task pods, with 32 GPUs")
+            assert findings["topology"] == ("ok", "nodes are labeled with rack")
+            assert "pods" not in findings and not list(world.api.pods())
             account = 'pods "x" is forbidden: error looking up service account ffd/bob: serviceaccount "bob" not found'
 
-            async def refuse(request: web.Request) -> web.Response:
-                return refusal(403, "Forbidden", account)
+            async def reject(request: web.Request) -> web.Response:
+                return error_response(403, "Forbidden", account)
 
-            world.api.on_request("POST", "dryRun=All", refuse)
+            world.api.on_request("POST", "dryRun=All", reject)
             assert (await doctor(world))["pods"] == ("warn", f"tasks cannot start in ffd: {account}")
-            assert "sdk" not in found
-            world.api.withheld = {"configmaps"}
-            assert (await doctor(world))["sdk"][1].startswith("may not create configmaps in ffd: `call`")
-            world.api.withheld = {"services", "nodes"}
-            found = await doctor(world)
-            assert found["rights"] == ("fail", "may not create services, list nodes, watch nodes")
+            assert "sdk" not in findings
+            world.api.denied_resources = {"configmaps"}
+            assert (await doctor(world))["sdk"][1].startswith(
+                "ffd lacks permission to create configmaps in ffd, so `call`"
+            )
+            world.api.denied_resources = {"services", "nodes"}
+            findings = await doctor(world)
+            assert findings["rights"] == ("fail", "ffd lacks permission to create services, list nodes, watch nodes")
 
-    anyio.run(whole)
+    anyio.run(scenario)

@@ -1,4 +1,4 @@
-"""Tokens of pods: which are good, and how often the cluster is asked for its keys."""
+"""Test pod token validation and the caching of the cluster's signing keys."""
 
 from __future__ import annotations
 
@@ -18,25 +18,25 @@ from ffd.plugins.runtime.kubernetes import pod_tokens
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.pod_tokens import ISSUER, PodTokens
 
-HERE = "https://cluster.example"
+ISSUER_URL = "https://cluster.example"
 KEYS = {name: rsa.generate_private_key(public_exponent=65537, key_size=2048) for name in ("one", "two")}
-CLAIMS = {"iss": HERE, "aud": ["ffd.task"], "kubernetes.io": {"pod": {"name": "p", "uid": "u-1"}}}
+CLAIMS = {"iss": ISSUER_URL, "aud": ["ffd.task"], "kubernetes.io": {"pod": {"name": "p", "uid": "u-1"}}}
 
 
 class Cluster:
-    """What of an Api is asked here."""
+    """A stub `Api` that serves only the token issuer and its signing keys."""
 
     def __init__(self) -> None:
         self.names = ["one"]
-        self.asked_count = 0
-        self.is_closed = False
+        self.fetch_count = 0
+        self.is_forbidden = False
 
     async def call(self, method: str, path: str, kind: Any) -> Any:
-        if self.is_closed:
+        if self.is_forbidden:
             raise Refused(403, "Forbidden", "no")
         if path == ISSUER:
-            return kind(HERE)
-        self.asked_count += 1
+            return kind(ISSUER_URL)
+        self.fetch_count += 1
         keys = [{**json.loads(RSAAlgorithm.to_jwk(KEYS[name].public_key())), "kid": name} for name in self.names]
         return msgspec.convert({"keys": [{**key, "alg": "RS256", "use": "sig"} for key in keys]}, kind)
 
@@ -46,7 +46,7 @@ def token(key: str = "one", name: str = "", **changes: Any) -> str:
     return jwt.encode(claims, KEYS[key], algorithm="RS256", headers={"kid": name or key})
 
 
-def opened(cluster: Cluster) -> PodTokens:
+def make_verifier(cluster: Cluster) -> PodTokens:
     return PodTokens(cast(Api, cluster))
 
 
@@ -58,38 +58,38 @@ def opened(cluster: Cluster) -> PodTokens:
         jwt.encode({**CLAIMS, "iat": 1, "exp": 1 << 40}, "x" * 32, algorithm="HS256", headers={"kid": "one"}),
     ],
 )  # fmt: skip
-def test_only_what_the_cluster_signed_for_ffd_is_good(bad: str) -> None:
-    async def whole() -> None:
-        tokens = opened(Cluster())
+def test_only_valid_pod_tokens_issued_for_ffd_are_accepted(bad: str) -> None:
+    async def scenario() -> None:
+        tokens = make_verifier(Cluster())
         assert await tokens.pod_uid(token()) == "u-1"
         with pytest.raises(Refusal) as refusal:
             await tokens.pod_uid(bad)
         assert refusal.value.code == "unauthenticated"
 
-    asyncio.run(whole())
+    asyncio.run(scenario())
 
 
-def test_keys_are_asked_for_once_and_when_one_is_new(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def whole() -> None:
+def test_signing_keys_are_cached_and_refetched_for_new_key_id(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
         cluster = Cluster()
-        tokens = opened(cluster)
+        tokens = make_verifier(cluster)
         for _ in range(3):
             await tokens.pod_uid(token())
-        for _ in range(3):  # whoever makes up names of keys makes no calls
-            with pytest.raises(Refusal, match="the cluster does not know its key"):
+        for _ in range(3):  # Unknown key IDs must not cause an API call each.
+            with pytest.raises(Refusal, match="the token's signing key is unknown to the cluster"):
                 await tokens.pod_uid(token("two"))
-        assert cluster.asked_count == 1
+        assert cluster.fetch_count == 1
         cluster.names = ["two", "one"]
         monkeypatch.setattr(pod_tokens, "MIN_FETCH_INTERVAL_S", 0)
         assert await tokens.pod_uid(token("two")) == "u-1"
-        assert cluster.asked_count == 2
+        assert cluster.fetch_count == 2
 
-    asyncio.run(whole())
+    asyncio.run(scenario())
 
 
-def test_who_may_not_read_the_keys_is_told() -> None:
+def test_denied_access_to_signing_keys_names_required_role() -> None:
     cluster = Cluster()
-    cluster.is_closed = True
-    with pytest.raises(PluginError, match="does not tell by which keys it signs tokens") as error:
-        asyncio.run(opened(cluster).pod_uid(token()))
+    cluster.is_forbidden = True
+    with pytest.raises(PluginError, match="cannot fetch the token signing keys from Kubernetes") as error:
+        asyncio.run(make_verifier(cluster).pod_uid(token()))
     assert "system:service-account-issuer-discovery" in error.value.hint

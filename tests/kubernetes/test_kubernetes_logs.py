@@ -1,4 +1,4 @@
-"""Logs of pods: whole, exact, and honest about what is missing. On the fake API server."""
+"""Test that pod logs are collected without loss or duplication, and that gaps are marked."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 
 from aiohttp import web
 from fake_nodes import Life, now
-from kubernetes_world import A, KubernetesWorld, end_of, in_cluster, with_settings
+from kubernetes_world import A, KubernetesWorld, final_report, in_cluster, with_settings
 
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
@@ -19,24 +19,24 @@ from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, 
 
 
 async def log_of(world: KubernetesWorld, until: bytes = b"") -> bytes:
-    """The log of A, once it ends so."""
-    logs = FileLogs(world.folder / "state")
-    while not (found := (await logs.read(A, 0, 0, 2 << 20)).data).endswith(until):
-        await logs.wait(A, 0, len(found), 10_000)
+    """Wait until attempt A's log ends with `until`, and return the log."""
+    logs = FileLogs(world.directory / "state")
+    while not (data := (await logs.read(A, 0, 0, 2 << 20)).data).endswith(until):
+        await logs.wait(A, 0, len(data), 10_000)
     await logs.close()
-    return found
+    return data
 
 
 @in_cluster
-async def test_a_log_is_whole_when_the_exit_is_told(world: KubernetesWorld) -> None:
+async def test_log_is_complete_when_exit_is_reported(world: KubernetesWorld) -> None:
     async with opened(world) as watched:
-        told = await end_of(watched, world, Life(3, log=tuple(f"line {number}" for number in range(100))))
-        assert isinstance(told, ReplicaExited) and told.tail.endswith("line 98\nline 99")
+        report = await final_report(watched, world, Life(3, log=tuple(f"line {number}" for number in range(100))))
+        assert isinstance(report, ReplicaExited) and report.tail.endswith("line 98\nline 99")
         assert await log_of(world) == b"".join(b"line %d\n" % number for number in range(100))
 
 
 @in_cluster
-async def test_another_daemon_goes_on_with_a_log_where_it_was(world: KubernetesWorld) -> None:
+async def test_restarted_daemon_resumes_log(world: KubernetesWorld) -> None:
     async with opened(world) as watched:
         await launched_waiting(watched, world, A)
         await world.nodes.write(world.name(A), "one", "two")
@@ -51,33 +51,33 @@ async def test_another_daemon_goes_on_with_a_log_where_it_was(world: KubernetesW
     assert await log_of(world) == b"one\ntwo\nthree\nfour\n"
 
 
-class StandingLogs(FileLogs):
-    """On a disk that stands still until it `goes_on`."""
+class StalledLogs(FileLogs):
+    """A log store that simulates a stalled disk by blocking writes until `unblocked` is set."""
 
     async def write(self, attempt: AttemptId, rank: int, data: bytes, at_ms: int, offset: int = -1) -> None:
         if data:
-            self.is_asked.set()
-            await self.goes_on.wait()
+            self.write_started.set()
+            await self.unblocked.wait()
         await super().write(attempt, rank, data, at_ms, offset)
 
 
 @in_cluster
-async def test_a_log_is_not_given_up_because_its_disk_stands_still(world: KubernetesWorld) -> None:
-    logs = StandingLogs(world.folder / "apart")
-    logs.is_asked, logs.goes_on = asyncio.Event(), asyncio.Event()
+async def test_collector_waits_for_stalled_disk(world: KubernetesWorld) -> None:
+    logs = StalledLogs(world.directory / "apart")
+    logs.write_started, logs.unblocked = asyncio.Event(), asyncio.Event()
     async with opened(world) as watched:
         await launched_waiting(watched, world, A)
         api = Api(await find_access(str(world.api.kubeconfig), ""))
-        collector = LogCollector(api, logs, str(world.folder / "apart/runs"), 1 << 20, 1)
+        collector = LogCollector(api, logs, str(world.directory / "apart/runs"), 1 << 20, 1)
         collector.follow((A, 0), f"/api/v1/namespaces/ffd/pods/{world.name(A)}")
         await world.nodes.write(world.name(A), "one")
-        await logs.is_asked.wait()
+        await logs.write_started.wait()
         ending = asyncio.create_task(collector.finish((A, 0), wait_s=0.01))
         await asyncio.wait([ending], timeout=0.1)
         assert not ending.done()
         (found,) = await watched.runtime.list()
         await world.finish(found)
-        logs.goes_on.set()
+        logs.unblocked.set()
         await ending
         await collector.close()
         await api.close()
@@ -85,8 +85,8 @@ async def test_a_log_is_not_given_up_because_its_disk_stands_still(world: Kubern
 
 
 @in_cluster
-async def test_two_daemons_that_follow_one_log_write_it_once(world: KubernetesWorld) -> None:
-    """One of them leads no more, and has not noticed."""
+async def test_two_daemons_following_same_log_do_not_duplicate_lines(world: KubernetesWorld) -> None:
+    """This happens when a daemon has lost leadership but has not noticed yet."""
     lines = [f"line {number}" for number in range(500)]
     async with opened(world) as watched:
         await launched_waiting(watched, world, A)
@@ -102,8 +102,8 @@ async def test_two_daemons_that_follow_one_log_write_it_once(world: KubernetesWo
 
 
 @in_cluster
-async def test_a_log_says_where_lines_are_missing(world: KubernetesWorld) -> None:
-    """While no daemon ran, the node began a new file."""
+async def test_missing_lines_are_marked_as_gap(world: KubernetesWorld) -> None:
+    """The node rotates the log while no daemon is running."""
     async with opened(world) as watched:
         await launched_waiting(watched, world, A)
         await world.nodes.write(world.name(A), "one", "two")
@@ -119,18 +119,18 @@ async def test_a_log_says_where_lines_are_missing(world: KubernetesWorld) -> Non
 
 
 @in_cluster
-async def test_a_log_whose_connection_ends_goes_on_where_it_was(world: KubernetesWorld) -> None:
-    """Meanwhile the node began a new file, with the last line that had come."""
+async def test_log_resumes_after_disconnect(world: KubernetesWorld) -> None:
+    """The node rotates the log before the reconnect, and the new file starts with the last line received."""
     lines = [(now(), "one"), (now(), "two")]
 
     async def end_early(request: web.Request) -> web.StreamResponse:
         world.nodes.pod(world.name(A)).lines = lines[1:]
-        answer = web.StreamResponse()
-        await answer.prepare(request)
+        response = web.StreamResponse()
+        await response.prepare(request)
         for at, line in lines:
-            await answer.write(f"{at} {line}\n".encode())
+            await response.write(f"{at} {line}\n".encode())
             await log_of(world, f"{line}\n".encode())
-        return answer
+        return response
 
     world.api.on_request("GET", "/log", end_early)
     async with opened(world) as watched:
@@ -142,18 +142,18 @@ async def test_a_log_whose_connection_ends_goes_on_where_it_was(world: Kubernete
 
 
 @in_cluster
-async def test_a_long_answer_may_end_before_the_log(world: KubernetesWorld) -> None:
-    """The last lines are in a file that the node began meanwhile."""
+async def test_log_is_requested_again_after_large_response(world: KubernetesWorld) -> None:
+    """The node rotates the log during the response, so the last lines are in a new file."""
     long = "x" * ONE_FILE_BYTES
 
     async def end_early(request: web.Request) -> web.StreamResponse:
-        answer = web.StreamResponse()
-        await answer.prepare(request)
-        await answer.write(f"{now()} {long}\n".encode())
+        response = web.StreamResponse()
+        await response.prepare(request)
+        await response.write(f"{now()} {long}\n".encode())
         world.nodes.rotate(world.name(A))
         await world.nodes.write(world.name(A), "last")
         await world.nodes.finish(world.name(A))
-        return answer
+        return response
 
     world.api.on_request("GET", "/log", end_early)
     async with opened(world) as watched:
@@ -163,33 +163,33 @@ async def test_a_long_answer_may_end_before_the_log(world: KubernetesWorld) -> N
 
 
 @in_cluster
-async def test_a_node_may_begin_a_file_whenever_it_is_read_from_the_start(world: KubernetesWorld) -> None:
-    """Who is not at the end of the last file by then hears of nothing more."""
+async def test_log_survives_rotation_during_every_full_read(world: KubernetesWorld) -> None:
+    """A reader that has not reached the end of the file when the log rotates receives no further data."""
     files = [
         ["x" * MIN_ROTATION_BYTES],
         *[[f"{name} {k}" for k in range(TAIL_COUNT + 1)] for name in ("two", "three")],
         ["end"],
     ]
-    left, read_log = iter(files[1:]), world.api.read_log
+    remaining, read_log = iter(files[1:]), world.api.read_log
     assert read_log is not None
 
     async def read_slowly(path: str, request: web.Request) -> web.StreamResponse:
-        following = None if "tailLines" in request.query else next(left, None)
-        if following is None:
+        next_file = None if "tailLines" in request.query else next(remaining, None)
+        if next_file is None:
             return await read_log(path, request)
-        answer = web.StreamResponse()
-        await answer.prepare(request)
-        await answer.write("".join(f"{at} {line}\n" for at, line in world.nodes.pod(world.name(A)).lines).encode())
+        response = web.StreamResponse()
+        await response.prepare(request)
+        await response.write("".join(f"{at} {line}\n" for at, line in world.nodes.pod(world.name(A)).lines).encode())
         world.nodes.rotate(world.name(A))
-        await world.nodes.write(world.name(A), *following)
+        await world.nodes.write(world.name(A), *next_file)
         await asyncio.Event().wait()
-        return answer
+        return response
 
     world.api.read_log = read_slowly
     async with opened(world) as watched:
-        order = world.order(A, Wish())
+        launch = world.order(A, Wish())
         world.lives[A] = Life(waits=True, log=tuple(files[0]))
-        await watched.launch(order)
+        await watched.launch(launch)
         await log_of(world, b"end\n")
         await world.nodes.write(world.name(A), "more")
         await log_of(world, b"more\n")
@@ -199,12 +199,12 @@ async def test_a_node_may_begin_a_file_whenever_it_is_read_from_the_start(world:
 
 
 @in_cluster
-async def test_a_log_keeps_its_last_lines_when_pod_and_node_are_gone(world: KubernetesWorld) -> None:
-    """The pod failed and was deleted while no daemon ran: Kubernetes has its last lines beside the exit code."""
+async def test_termination_message_supplies_last_lines_of_lost_log(world: KubernetesWorld) -> None:
+    """The pod fails and its log is deleted while no daemon is running. The pod status still has the last lines."""
     async with opened(world) as watched:
-        order = world.order(A, Wish(waits=True))
+        launch = world.order(A, Wish(waits=True))
         world.lives[A] = Life(1, waits=True, output="ValueError: no\n")
-        await watched.launch(order)
+        await watched.launch(launch)
         await watched.started(A)
         (found,) = await watched.runtime.list()
     await world.finish(found)
@@ -216,10 +216,10 @@ async def test_a_log_keeps_its_last_lines_when_pod_and_node_are_gone(world: Kube
 
 
 @in_cluster
-async def test_a_log_that_is_whole_is_not_asked_for_again(world: KubernetesWorld) -> None:
-    """The daemon ended before it could forget the replica."""
+async def test_complete_log_is_not_fetched_again(world: KubernetesWorld) -> None:
+    """The first daemon exits before it can clean up the replica."""
     async with opened(world) as watched:
-        await end_of(watched, world, Life(1, log=("all",)))
+        await final_report(watched, world, Life(1, log=("all",)))
     world.nodes.lose_log(world.name(A))
     async with opened(world) as watched:
         await watched.exits(A)
@@ -227,10 +227,10 @@ async def test_a_log_that_is_whole_is_not_asked_for_again(world: KubernetesWorld
 
 
 @in_cluster
-async def test_logs_beyond_the_limit_are_read_at_the_end(world: KubernetesWorld) -> None:
+async def test_logs_over_stream_limit_are_read_on_exit(world: KubernetesWorld) -> None:
     with_settings(world, log_streams_count=1)
     other = attempt_of("b")
     async with opened(world) as watched:
         await launched_waiting(watched, world, other)
-        await end_of(watched, world, Life(log=("late",)))
+        await final_report(watched, world, Life(log=("late",)))
         assert await log_of(world) == b"late\n"

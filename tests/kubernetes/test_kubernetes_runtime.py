@@ -1,4 +1,4 @@
-"""What happens to pods in a cluster, and what the API server does to its callers, on the fake one."""
+"""Test how the Kubernetes runtime handles pod failures and API server errors, using the fake API server."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import anyio.lowlevel
 import msgspec
 import pytest
 from aiohttp import web
-from fake_api import merged, refusal
+from fake_api import error_response, merged
 from fake_nodes import Life
-from kubernetes_world import A, KubernetesWorld, end_of, fake_world, in_cluster, with_settings
+from kubernetes_world import A, KubernetesWorld, fake_world, final_report, in_cluster, with_settings
 
 from ffd.core.reports import InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.errors import PluginError, Unavailable, WrongSettings
@@ -23,26 +23,28 @@ from ffd.testing.conformance.runtime import Wish, attempt_of, exits_of, launched
 PODS = "/api/v1/namespaces/ffd/pods"
 
 
-# ------------------------------------------------------------------------------------------------------------- causes
+# --------------------------------------------------------------------------------------------------------- pod failures
 
 
 @pytest.mark.parametrize(
     ("life", "kind", "message"),
     [
-        (Life(137, fault="OOMKilled"), "oom", "it used more memory than it asked for"),
-        (Life(fault="StartError"), "error", "its command cannot be started: no such file"),
-        (Life(fault="InvalidImageName"), "error", "its image has no valid name: InvalidImageName: so"),
-        (Life(fault="ImagePullBackOff"), "image-pull", "its image cannot be pulled: ImagePullBackOff: so"),
+        (Life(137, fault="OOMKilled"), "oom", "the container used more memory than the task requested"),
+        (Life(fault="StartError"), "error", "the command cannot be started: no such file"),
+        (Life(fault="InvalidImageName"), "error", "the image name is invalid: InvalidImageName: details"),
+        (Life(fault="ImagePullBackOff"), "image-pull", "the image cannot be pulled: ImagePullBackOff: details"),
     ],
 )  # fmt: skip
-def test_each_cause_is_told_in_words(life: Life, kind: str, message: str, tmp_path: Path) -> None:
-    async def whole() -> None:
+def test_container_failures_are_reported_with_kind_and_message(
+    life: Life, kind: str, message: str, tmp_path: Path
+) -> None:
+    async def scenario() -> None:
         async with fake_world(tmp_path, patience_ms=50) as world, opened(world) as watched:
-            told = await end_of(watched, world, life)
-            assert (told.kind, told.message) == (kind, message)
-            assert isinstance(told, LaunchFailed) == (kind != "oom")
+            report = await final_report(watched, world, life)
+            assert (report.kind, report.message) == (kind, message)
+            assert isinstance(report, LaunchFailed) == (kind != "oom")
 
-    asyncio.run(whole())
+    asyncio.run(scenario())
 
 
 PREEMPTED = {"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler"}]}
@@ -53,46 +55,48 @@ PREEMPTED = {"conditions": [{"type": "DisruptionTarget", "status": "True", "reas
     [
         ("12:05:00", 600, {}, "evicted"),
         ("12:05:00", 600, PREEMPTED, "preempted"),
-        ("12:00:02", 0, {}, "evicted"),  # as the kubelet leaves it
-        ("12:05:00", 0, {}, ""),  # cleaned up after it had finished
+        ("12:00:02", 0, {}, "evicted"),  # The kubelet has reset the grace period to 0.
+        ("12:05:00", 0, {}, ""),  # The pod was deleted after it had finished.
         ("", -1, {"phase": "Failed", "reason": "Evicted"}, "evicted"),
-        ("", -1, PREEMPTED, ""),  # announced, and never done
+        ("", -1, PREEMPTED, ""),  # The preemption was announced but never carried out.
     ],
 )
-def test_exit_code_0_is_no_success_after_an_eviction(deleted_at: str, grace_s: int, status: dict, kind: str) -> None:
+def test_evicted_pod_fails_even_with_exit_code_0(deleted_at: str, grace_s: int, status: dict, kind: str) -> None:
     container = {"name": "task", "state": {"terminated": {"exitCode": 0, "finishedAt": "2026-01-01T12:00:00Z"}}}
-    about = {"deletionTimestamp": deleted_at and f"2026-01-01T{deleted_at}Z", "deletionGracePeriodSeconds": grace_s}
-    pod = {"metadata": about, "status": {"phase": "Succeeded", "containerStatuses": [container], **status}}
+    metadata = {"deletionTimestamp": deleted_at and f"2026-01-01T{deleted_at}Z", "deletionGracePeriodSeconds": grace_s}
+    pod = {"metadata": metadata, "status": {"phase": "Succeeded", "containerStatuses": [container], **status}}
     assert classify_pod(msgspec.convert(pod, Pod), is_asked=False).kind == kind
 
 
 @in_cluster
-async def test_a_node_without_room_is_given_up(world: KubernetesWorld) -> None:
+async def test_launch_on_full_node_times_out(world: KubernetesWorld) -> None:
     with_settings(world, patience_ms=50)
     world.api.is_full = True
     async with opened(world) as watched:
-        told = await end_of(watched, world, Life())
-        assert isinstance(told, LaunchFailed) and told.kind == "launch"
-        assert told.message == "its node cannot take it: too little nvidia.com/gpu is free on it"
+        report = await final_report(watched, world, Life())
+        assert isinstance(report, LaunchFailed) and report.kind == "launch"
+        assert report.message == (
+            "the pod cannot be scheduled on its assigned node: the node does not have enough free nvidia.com/gpu"
+        )
     assert not world.nodes.started
 
 
 @in_cluster
-async def test_a_pod_that_stays_pending_without_a_fault_is_given_up(world: KubernetesWorld) -> None:
+async def test_pod_pending_without_error_times_out(world: KubernetesWorld) -> None:
     with_settings(world, pending_ms=50)
     async with opened(world) as watched:
-        told = await end_of(watched, world, Life(fault="ContainerCreating"))
-    assert isinstance(told, LaunchFailed) and told.kind == "launch"
-    assert told.message.startswith("its pod was pending for longer than kubernetes.pending_ms: its node ")
+        report = await final_report(watched, world, Life(fault="ContainerCreating"))
+    assert isinstance(report, LaunchFailed) and report.kind == "launch"
+    assert report.message.startswith("the pod was pending for longer than kubernetes.pending_ms: the node ")
 
 
 @in_cluster
-async def test_the_service_of_gangs_is_created_after_a_failed_try(world: KubernetesWorld) -> None:
-    async def refuse(request: web.Request) -> web.Response:
-        return refusal(503, "ServiceUnavailable", "not now")
+async def test_headless_service_creation_is_retried(world: KubernetesWorld) -> None:
+    async def reject(request: web.Request) -> web.Response:
+        return error_response(503, "ServiceUnavailable", "not now")
 
     async with opened(world) as watched:
-        world.api.on_request("POST", "/services", refuse)
+        world.api.on_request("POST", "/services", reject)
         with pytest.raises(Unavailable):
             await watched.launch(world.order(A, Wish(waits=True), 2))
         await launched_waiting(watched, world, A, 2)
@@ -100,61 +104,64 @@ async def test_the_service_of_gangs_is_created_after_a_failed_try(world: Kuberne
 
 
 @in_cluster
-async def test_the_first_inventory_counts_the_peak_of_foreign_pods(world: KubernetesWorld) -> None:
-    async def refuse(request: web.Request) -> web.Response:
-        return refusal(503, "ServiceUnavailable", "not now")
+async def test_first_inventory_includes_peak_requests_of_foreign_pods(world: KubernetesWorld) -> None:
+    async def reject(request: web.Request) -> web.Response:
+        return error_response(503, "ServiceUnavailable", "not now")
 
-    def asks(cpu: str, gpus: str = "0", **more: str) -> dict[str, object]:
-        return {"name": "c", "image": "any", "resources": {"requests": {"cpu": cpu, "nvidia.com/gpu": gpus}}, **more}
+    def container(cpu: str, gpus: str = "0", **extra: str) -> dict[str, object]:
+        return {"name": "c", "image": "any", "resources": {"requests": {"cpu": cpu, "nvidia.com/gpu": gpus}}, **extra}
 
     spec = {
-        "nodeName": "node-0000", "initContainers": [asks("1", restartPolicy="Always"), asks("500m", gpus="4")],
-        "containers": [asks("2", gpus="1")], "overhead": {"cpu": "250m"}, "resources": {"requests": {"memory": "1Gi"}},
-    }  # fmt: skip
+        "nodeName": "node-0000",
+        "initContainers": [container("1", restartPolicy="Always"), container("500m", gpus="4")],
+        "containers": [container("2", gpus="1")],
+        "overhead": {"cpu": "250m"},
+        "resources": {"requests": {"memory": "1Gi"}},
+    }
     await world.nodes.call("POST", PODS, {"metadata": {"name": "other"}, "spec": spec})
-    world.api.on_request("GET", "Succeeded", refuse)  # the list of foreign pods comes after that of the nodes
+    world.api.on_request("GET", "Succeeded", reject)  # Make the foreign pod list arrive after the node list.
     async with opened(world) as watched:
-        taken = (await watched.runtime.inventory())[0].others
-    assert (taken.cpu_millis, taken.gpu_count, taken.memory_bytes) == (3_250, 4, 1 << 30)
+        usage = (await watched.runtime.inventory())[0].others
+    assert (usage.cpu_millis, usage.gpu_count, usage.memory_bytes) == (3_250, 4, 1 << 30)
 
 
 @in_cluster
-async def test_what_a_pod_waits_for_can_be_asked(world: KubernetesWorld) -> None:
+async def test_pending_reason_is_reported(world: KubernetesWorld) -> None:
     async with opened(world) as watched:
-        order = world.order(A, Wish())
+        launch = world.order(A, Wish())
         world.lives[A] = Life(fault="ImagePullBackOff")
-        await watched.launch(order)
+        await watched.launch(launch)
         while not (found := watched.runtime.obstacles(7)):  # type: ignore[attr-defined]
             await anyio.lowlevel.checkpoint()
-        assert found == {A: "its image cannot be pulled: ImagePullBackOff: so"}
+        assert found == {A: "the image cannot be pulled: ImagePullBackOff: details"}
 
 
 @in_cluster
-async def test_what_runs_on_a_lost_node_is_lost_with_it(world: KubernetesWorld) -> None:
+async def test_replica_on_lost_node_is_reported_as_lost(world: KubernetesWorld) -> None:
     with_settings(world, lost_ms=50)
     async with opened(world) as watched:
         await launched_waiting(watched, world, A, 2)
         await world.nodes.lose("node-0001")
         (exited,) = await watched.exits(A)
-        assert (exited.rank, exited.kind, exited.message) == (1, "node-lost", "node-0001 does not answer")
+        assert (exited.rank, exited.kind, exited.message) == (1, "node-lost", "node node-0001 is not responding")
         pod = world.api.objects[f"{PODS}/{world.name(A, 1)}"]
-        assert pod["metadata"]["deletionTimestamp"], "its kubelet must end it, should it come back"
+        assert pod["metadata"]["deletionTimestamp"], "the kubelet must stop the pod if the node recovers"
         assert [found.rank for found in await watched.runtime.list()] == [0]
         taints = {node.name: node.taints for node in await watched.runtime.inventory()}
         assert taints["node-0001"] and not taints["node-0000"]
 
 
 @in_cluster
-async def test_a_pod_deleted_by_hand_was_evicted(world: KubernetesWorld) -> None:
+async def test_manually_deleted_pod_is_reported_as_evicted(world: KubernetesWorld) -> None:
     async with opened(world) as watched:
         await launched_waiting(watched, world, A)
         world.api.delete(f"{PODS}/{world.name(A)}", 30)
         (exited,) = await watched.exits(A)
-        assert (exited.signal, exited.kind, exited.message) == (15, "evicted", "somebody deleted its pod")
+        assert (exited.signal, exited.kind, exited.message) == (15, "evicted", "the pod was deleted outside of ffd")
 
 
 @in_cluster
-async def test_a_pod_removed_by_force_never_starts_again(world: KubernetesWorld) -> None:
+async def test_force_deleted_pod_is_not_recreated(world: KubernetesWorld) -> None:
     async with opened(world) as watched:
         await launched_waiting(watched, world, A)
         path = f"{PODS}/{world.name(A)}"
@@ -169,81 +176,83 @@ async def test_a_pod_removed_by_force_never_starts_again(world: KubernetesWorld)
 
 
 @in_cluster
-async def test_a_silent_api_server_is_told_as_what_a_task_waits_for(world: KubernetesWorld) -> None:
-    async def refuse(request: web.Request) -> web.Response:
-        return refusal(503, "ServiceUnavailable", "not now")
+async def test_unavailable_api_server_is_reported_as_pending_reason(world: KubernetesWorld) -> None:
+    async def reject(request: web.Request) -> web.Response:
+        return error_response(503, "ServiceUnavailable", "not now")
 
     async with opened(world) as watched:
-        world.api.on_request("POST", "/pods", refuse)
+        world.api.on_request("POST", "/pods", reject)
         with pytest.raises(Unavailable):
             await watched.launch(world.order(A, Wish()))
-        assert watched.runtime.obstacles(7)[A] == "the Kubernetes API server says 503: not now"  # type: ignore[attr-defined]
+        assert watched.runtime.obstacles(7)[A] == "the Kubernetes API server returned HTTP 503: not now"  # type: ignore[attr-defined]
         await watched.launch(world.order(A, Wish()))
         assert A not in watched.runtime.obstacles(7)  # type: ignore[attr-defined]
         await watched.exits(A)
 
 
 @in_cluster
-async def test_a_gang_starts_when_all_its_pods_are_there(world: KubernetesWorld) -> None:
-    """The namespace has room for two of three: none starts, and the third is made when it has."""
+async def test_gang_starts_once_all_pods_exist(world: KubernetesWorld) -> None:
+    """The namespace quota allows only two of the three pods, so none start until the quota is raised."""
     world.api.quota = 2
     async with opened(world) as watched:
-        order = world.order(A, Wish(), 3)
-        with pytest.raises(Unavailable, match="the quota of its namespace is used up"):
-            await watched.launch(order)
+        launch = world.order(A, Wish(), 3)
+        with pytest.raises(Unavailable, match="the namespace's resource quota is exhausted"):
+            await watched.launch(launch)
         assert "quota" in watched.runtime.obstacles(7)[A]  # type: ignore[attr-defined]
         assert len(list(world.api.pods())) == 2 and not world.nodes.started
         world.api.quota = 3
-        await watched.launch(order)
+        await watched.launch(launch)
         assert not watched.runtime.obstacles(7)  # type: ignore[attr-defined]
         await watched.exits(A, 3)
         assert [world.starts(A, rank) for rank in range(3)] == [1, 1, 1]
-        assert "/api/v1/namespaces/ffd/services/ffd" in world.api.objects, "it gives them their names"
+        assert "/api/v1/namespaces/ffd/services/ffd" in world.api.objects, "replicas need the Service for DNS"
 
 
 @in_cluster
-async def test_a_gang_that_was_let_go_in_part_is_let_go_whole(world: KubernetesWorld) -> None:
-    """The daemon died between two gates, and the first replica has succeeded since."""
+async def test_partially_ungated_gang_is_fully_ungated_after_restart(world: KubernetesWorld) -> None:
+    """The daemon stops after removing only the first pod's scheduling gate, and that replica succeeds."""
 
     async def fail(request: web.Request) -> web.StreamResponse:
-        return refusal(500, "InternalError", "away")
+        return error_response(500, "InternalError", "unavailable")
 
     for rank in (1, 2):
         world.api.on_request("PATCH", world.name(A, rank), fail)
-    order = world.order(A, Wish(), 3)
+    launch = world.order(A, Wish(), 3)
     async with opened(world) as watched:
         with pytest.raises(Unavailable):
-            await watched.launch(order)
+            await watched.launch(launch)
         await watched.exits(A)
     async with opened(world) as watched:
-        await watched.launch(order)
-        await watched.until(lambda told: {one.rank for one in exits_of(told, A)} == {0, 1, 2})
+        await watched.launch(launch)
+        await watched.until(lambda reports: {report.rank for report in exits_of(reports, A)} == {0, 1, 2})
     assert [world.starts(A, rank) for rank in range(3)] == [1, 1, 1]
 
 
 @in_cluster
-async def test_what_waits_for_quota_can_be_stopped(world: KubernetesWorld) -> None:
-    """The quota has no room for a pod that stands for the stopped one either."""
+async def test_attempt_waiting_for_quota_can_be_stopped(world: KubernetesWorld) -> None:
+    """The exhausted quota also prevents the runtime from creating a tombstone pod."""
     world.api.quota = 1
     async with opened(world) as watched:
         with pytest.raises(Unavailable):
             await watched.launch(world.order(A, Wish(), 2))
         await watched.runtime.stop(A, 2, 0, "cancelled")
-        assert [one.message for one in await watched.exits(A, 2)] == ["it was stopped before it started"] * 2
+        assert [report.message for report in await watched.exits(A, 2)] == [
+            "the replica was stopped before it started"
+        ] * 2
         await watched.runtime.forget([A])
         assert not list(world.api.pods()) and not world.nodes.started
 
 
 @in_cluster
-async def test_what_was_made_unseen_is_stopped(world: KubernetesWorld) -> None:
-    """Neither the answer of the create nor the watch told of it, and the quota is used up by now."""
+async def test_stop_deletes_pod_whose_creation_was_not_observed(world: KubernetesWorld) -> None:
+    """Neither the create response nor the watch has reported the pod, and the quota is now exhausted."""
 
     async def hang(request: web.Request) -> web.StreamResponse:
         await asyncio.Event().wait()
         return web.Response()
 
     world.api.on_request("GET", "ffd/pods?labelSelector=ffd/owner%3Dffd&watch", hang)
-    world.api.on_request("POST", "/pods", lambda request: lose_answer(world, request))
+    world.api.on_request("POST", "/pods", lambda request: drop_response(world, request))
     async with opened(world) as watched:
         with pytest.raises(Unavailable):
             await watched.launch(world.order(A, Wish(waits=True)))
@@ -254,7 +263,7 @@ async def test_what_was_made_unseen_is_stopped(world: KubernetesWorld) -> None:
 
 
 @in_cluster
-async def test_nothing_is_left_of_what_is_forgotten(world: KubernetesWorld) -> None:
+async def test_forget_deletes_only_the_attempts_pods(world: KubernetesWorld) -> None:
     foreign = {"metadata": {"name": "other", "annotations": {"ffd/replica": "x"}}, "spec": {}}
     await world.nodes.call("POST", PODS, foreign)
     async with opened(world) as watched:
@@ -264,61 +273,63 @@ async def test_nothing_is_left_of_what_is_forgotten(world: KubernetesWorld) -> N
         assert [pod["metadata"]["name"] for pod in world.api.pods()] == ["other"]
 
 
-# ---------------------------------------------------------------------------------------------- faults of the server
+# ---------------------------------------------------------------------------------------------------- API server errors
 
 
-async def lose_answer(world: KubernetesWorld, request: web.Request) -> web.StreamResponse:
-    """The call is carried out, but its caller never hears of it."""
-    answer = await world.api.handle(request)
+async def drop_response(world: KubernetesWorld, request: web.Request) -> web.StreamResponse:
+    """Handle the request, but close the connection before sending the response."""
+    response = await world.api.handle(request)
     assert request.transport is not None
     request.transport.close()
-    return answer
+    return response
 
 
 @in_cluster
-async def test_a_create_whose_answer_was_lost_is_found_again(world: KubernetesWorld) -> None:
-    world.api.on_request("POST", "/pods", lambda request: lose_answer(world, request))
+async def test_lost_create_response_does_not_start_pod_twice(world: KubernetesWorld) -> None:
+    world.api.on_request("POST", "/pods", lambda request: drop_response(world, request))
     async with opened(world) as watched:
-        order = world.order(A, Wish(waits=True))
+        launch = world.order(A, Wish(waits=True))
         with pytest.raises(Unavailable):
-            await watched.launch(order)
-        await watched.launch(order)
+            await watched.launch(launch)
+        await watched.launch(launch)
         await watched.started(A)
         assert world.starts(A, 0) == 1
 
 
 @pytest.mark.parametrize(
-    ("status", "message", "is_later"),
+    ("status", "message", "is_transient"),
     [
         (500, "failed calling webhook mpod.kb.io", True),
         (403, 'pods "x" is forbidden: violates PodSecurity "restricted:latest"', False),
         (422, "spec.containers[0].image: Required value", False),
     ],
 )
-def test_what_is_refused_for_now_is_tried_again(status: int, message: str, is_later: bool, tmp_path: Path) -> None:
-    async def refuse(request: web.Request) -> web.StreamResponse:
-        return refusal(status, "Whatever", message)
+def test_only_transient_create_errors_are_retried(
+    status: int, message: str, is_transient: bool, tmp_path: Path
+) -> None:
+    async def reject(request: web.Request) -> web.StreamResponse:
+        return error_response(status, "Whatever", message)
 
-    async def whole() -> None:
+    async def scenario() -> None:
         async with fake_world(tmp_path) as world, opened(world) as watched:
-            world.api.on_request("POST", "/pods", refuse)
-            order = world.order(A, Wish())
-            if is_later:
+            world.api.on_request("POST", "/pods", reject)
+            launch = world.order(A, Wish())
+            if is_transient:
                 with pytest.raises(Unavailable, match=message):
-                    await watched.launch(order)
-                await watched.launch(order)
+                    await watched.launch(launch)
+                await watched.launch(launch)
                 await watched.exits(A)
                 return
-            await watched.launch(order)
-            await watched.until(lambda told: bool(told))
-            (told,) = watched.reports
-            assert isinstance(told, LaunchFailed) and told.kind == "error" and message in told.message
+            await watched.launch(launch)
+            await watched.until(lambda reports: bool(reports))
+            (report,) = watched.reports
+            assert isinstance(report, LaunchFailed) and report.kind == "error" and message in report.message
 
-    asyncio.run(whole())
+    asyncio.run(scenario())
 
 
 @in_cluster
-async def test_a_busy_server_is_asked_again_when_it_says(world: KubernetesWorld) -> None:
+async def test_throttled_request_is_retried(world: KubernetesWorld) -> None:
     async def busy(request: web.Request) -> web.StreamResponse:
         return web.Response(status=429, text="Too many requests", headers={"Retry-After": "0"})
 
@@ -331,9 +342,9 @@ async def test_a_busy_server_is_asked_again_when_it_says(world: KubernetesWorld)
 
 
 @in_cluster
-async def test_an_expired_token_is_read_again(world: KubernetesWorld) -> None:
+async def test_expired_token_is_reloaded(world: KubernetesWorld) -> None:
     async def expire(request: web.Request) -> web.StreamResponse:
-        return refusal(401, "Unauthorized", "Unauthorized")
+        return error_response(401, "Unauthorized", "Unauthorized")
 
     async with opened(world) as watched:
         await watched.runtime.list()
@@ -342,49 +353,50 @@ async def test_an_expired_token_is_read_again(world: KubernetesWorld) -> None:
         await watched.exits(A)
         for _ in range(2):
             world.api.on_request("POST", "/pods", expire)
-        with pytest.raises(PluginError, match="does not know who we are"):
+        with pytest.raises(PluginError, match="authentication to the Kubernetes API server failed"):
             await watched.launch(world.order(attempt_of("b"), Wish()))
 
 
 @in_cluster
-async def test_a_pod_of_that_name_that_is_not_ours_stays(world: KubernetesWorld) -> None:
+async def test_unrelated_pod_with_same_name_is_not_deleted(world: KubernetesWorld) -> None:
     await world.nodes.call("POST", PODS, {"metadata": {"name": world.name(A)}, "spec": {}})
     async with opened(world) as watched:
         await watched.launch(world.order(A, Wish()))
-        await watched.until(lambda told: bool(told))
-        (told,) = watched.reports
-        assert isinstance(told, LaunchFailed) and "is the name of another pod" in told.message
+        await watched.until(lambda reports: bool(reports))
+        (report,) = watched.reports
+        assert isinstance(report, LaunchFailed)
+        assert f"an unrelated pod named {world.name(A)} already exists" in report.message
         assert len(list(world.api.pods())) == 1
 
 
 @pytest.mark.parametrize("how", ["end", "half a line", "expired"])
-def test_nothing_is_missed_when_a_watch_ends(how: str, tmp_path: Path) -> None:
-    """Also what was deleted meanwhile."""
+def test_no_events_are_missed_when_watch_ends(how: str, tmp_path: Path) -> None:
+    """Pods that exit while the watch is disconnected are reported exactly once."""
 
-    async def whole() -> None:
+    async def scenario() -> None:
         async with fake_world(tmp_path) as world, opened(world) as watched:
             await launched_waiting(watched, world, A, 2)
             for rank in range(2):
                 world.api.end_watches(how)
                 await world.nodes.finish(world.name(A, rank))
             await watched.exits(A, 2)
-            told = [type(one) for one in watched.reports if not isinstance(one, InventoryReported)]
-            assert told == [ReplicaStarted] * 2 + [ReplicaExited] * 2
+            report_types = [type(report) for report in watched.reports if not isinstance(report, InventoryReported)]
+            assert report_types == [ReplicaStarted] * 2 + [ReplicaExited] * 2
 
-    asyncio.run(whole())
+    asyncio.run(scenario())
 
 
 @in_cluster
-async def test_a_silent_watch_is_given_up(world: KubernetesWorld) -> None:
-    """The server holds the connection, and says nothing any more."""
+async def test_stalled_watch_is_restarted(world: KubernetesWorld) -> None:
+    """The server keeps the connection open but sends no data."""
     hung = asyncio.Event()
 
     async def hang(request: web.Request) -> web.StreamResponse:
-        answer = web.StreamResponse()
-        await answer.prepare(request)
+        response = web.StreamResponse()
+        await response.prepare(request)
         hung.set()
         await asyncio.Event().wait()
-        return answer
+        return response
 
     world.api.on_request("GET", "watch=1&allowWatchBookmarks=true&resourceVersion", hang)
     with pytest.MonkeyPatch.context() as patch:
@@ -398,29 +410,29 @@ async def test_a_silent_watch_is_given_up(world: KubernetesWorld) -> None:
 
 
 @pytest.mark.parametrize("path", ["ffd/pods?", "/nodes?"])
-def test_a_missing_right_is_for_the_operator(path: str, tmp_path: Path) -> None:
-    async def refuse(request: web.Request) -> web.StreamResponse:
-        return refusal(403, "Forbidden", 'User "ffd" cannot list resource')
+def test_missing_list_permission_raises_plugin_error(path: str, tmp_path: Path) -> None:
+    async def reject(request: web.Request) -> web.StreamResponse:
+        return error_response(403, "Forbidden", 'User "ffd" cannot list resource')
 
-    async def whole() -> None:
+    async def scenario() -> None:
         async with fake_world(tmp_path) as world, opened(world) as watched:
-            world.api.on_request("GET", path, refuse)
-            with pytest.raises(PluginError, match="does not let ffd read"):
+            world.api.on_request("GET", path, reject)
+            with pytest.raises(PluginError, match="denied ffd read access"):
                 await watched.runtime.list()
 
-    asyncio.run(whole())
+    asyncio.run(scenario())
 
 
 @in_cluster
-async def test_a_cluster_that_is_not_there_is_named(world: KubernetesWorld) -> None:
-    with_settings(world, kubeconfig=str(world.folder / "nothing"))
+async def test_missing_kubeconfig_is_reported(world: KubernetesWorld) -> None:
+    with_settings(world, kubeconfig=str(world.directory / "nothing"))
     async with opened(world) as watched:
-        with pytest.raises(WrongSettings, match="cannot be found: there is no file"):
+        with pytest.raises(WrongSettings, match=r"cannot load .*: the kubeconfig file .*/nothing does not exist"):
             await watched.runtime.list()
 
 
 @in_cluster
-async def test_outputs_that_kubernetes_would_cut_are_not_taken(world: KubernetesWorld) -> None:
+async def test_outputs_that_kubernetes_would_truncate_are_rejected(world: KubernetesWorld) -> None:
     async with opened(world) as watched:
-        told = await end_of(watched, world, Life(output=f"x={'y' * 4094}"))
-        assert isinstance(told, ReplicaExited) and told.outputs == () and "4 KiB" in told.output_fault
+        report = await final_report(watched, world, Life(output=f"x={'y' * 4094}"))
+        assert isinstance(report, ReplicaExited) and report.outputs == () and "4 KiB" in report.output_fault

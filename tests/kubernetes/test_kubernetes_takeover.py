@@ -1,5 +1,7 @@
-"""Two head nodes, each with a state directory of its own, on one Postgres and one fake cluster: the leader dies, or
-freezes, under a gang that runs."""
+"""Test failover when the leader is killed or frozen while a gang is running.
+
+The two daemons have separate state directories and share a Postgres database and a fake cluster.
+"""
 
 from __future__ import annotations
 
@@ -24,35 +26,35 @@ from ffd.testing.postgres import NO_POSTGRES, new_database, programs
 pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
 
 GANG = json.dumps({"name": "gang", "tasks": {"train": {"command": ["train"], "gang": 3}}}).encode()
-ONE = json.dumps({"name": "one", "tasks": {"first": {"command": ["true"]}}}).encode()
-Scene = Callable[[KubernetesWorld, RealDaemon, RealDaemon], Coroutine[Any, Any, None]]
+SINGLE_TASK = json.dumps({"name": "one", "tasks": {"first": {"command": ["true"]}}}).encode()
+Scenario = Callable[[KubernetesWorld, RealDaemon, RealDaemon], Coroutine[Any, Any, None]]
 
 
-def play(folder: Path, scene: Scene, logs_dir: str = "") -> None:
-    """With a leader and a standby."""
+def run_with_standby(directory: Path, scenario: Scenario, logs_dir: str = "") -> None:
+    """Run a test scenario with a leader and a standby."""
     dsn = new_database("kubernetes")
 
-    async def whole() -> None:
-        async with fake_world(folder) as world:
+    async def main() -> None:
+        async with fake_world(directory) as world:
             config = Path(config_of(world))
             daemon = f'[daemon]\nstore = "postgres"\nlease_ttl_ms = "1s"\nlogs_dir = "{logs_dir}"\n'
             config.write_text(f'{config.read_text().replace("[daemon]", daemon)}[postgres]\ndsn = "{dsn}"\n')
             world.nodes.behave = lambda pod: Life(waits=True)
-            leader, standby = [RealDaemon(folder / name, "--config", str(config)) for name in ("one", "two")]
+            leader, standby = [RealDaemon(directory / name, "--config", str(config)) for name in ("one", "two")]
             try:
                 await leader.start()
                 await standby.stand_by()
-                await scene(world, leader, standby)
+                await scenario(world, leader, standby)
             finally:
-                for one in (leader, standby):
-                    if one.process is not None and one.process.poll() is None:
-                        one.kill()
+                for head in (leader, standby):
+                    if head.process is not None and head.process.poll() is None:
+                        head.kill()
 
-    anyio.run(whole)
+    anyio.run(main)
 
 
 async def running_gang(client: Client) -> tuple[str, list[str]]:
-    """The workflow, and its pods."""
+    """Submit a gang, wait until it runs, and return the workflow ID and the pod names."""
     name = str((await client.submit(GANG)).workflow)
     async for page in client.watch(name, token="0.0"):
         if any(event.kind == "AttemptRunning" for event in page.events):
@@ -61,26 +63,26 @@ async def running_gang(client: Client) -> tuple[str, list[str]]:
 
 
 async def logs_of(client: Client, name: str) -> dict[int, bytes]:
-    """What `ffd logs` gives, by rank."""
-    found: dict[int, bytes] = {}
+    """Return the logs that `ffd logs` would show, by rank."""
+    logs: dict[int, bytes] = {}
     async for batch in client.follow_log(name, follow=False):
         for lines in batch.lines:
-            found[lines.rank] = found.get(lines.rank, b"") + lines.data
-    return found
+            logs[lines.rank] = logs.get(lines.rank, b"") + lines.data
+    return logs
 
 
-async def until_logs_are(client: Client, name: str, wanted: dict[int, bytes]) -> None:
+async def until_logs_are(client: Client, name: str, expected: dict[int, bytes]) -> None:
     with anyio.fail_after(30):
-        while await logs_of(client, name) != wanted:
+        while await logs_of(client, name) != expected:
             await anyio.lowlevel.checkpoint()
 
 
-def test_the_other_head_node_goes_on_with_the_pods_that_run(tmp_path: Path) -> None:
-    async def scene(world: KubernetesWorld, leader: RealDaemon, standby: RealDaemon) -> None:
+def test_new_leader_adopts_running_pods(tmp_path: Path) -> None:
+    async def scenario(world: KubernetesWorld, leader: RealDaemon, standby: RealDaemon) -> None:
         async with leader.client() as client:
             name, pods = await running_gang(client)
         await anyio.to_thread.run_sync(leader.kill)
-        await world.nodes.finish(pods[0])  # while nobody leads
+        await world.nodes.finish(pods[0])  # This pod exits while there is no leader.
         async with standby.client() as client:
             assert (await client.get(name)).state == "running"
             for pod in pods[1:]:
@@ -89,25 +91,25 @@ def test_the_other_head_node_goes_on_with_the_pods_that_run(tmp_path: Path) -> N
             await until_empty(world)
         assert world.nodes.started == dict.fromkeys(pods, 1)
 
-    play(tmp_path, scene)
+    run_with_standby(tmp_path, scenario)
 
 
-async def one_that_ended(world: KubernetesWorld, client: Client) -> str:
+async def finished_workflow(world: KubernetesWorld, client: Client) -> str:
     world.nodes.behave = lambda pod: Life(log=("done",))
-    name = str((await client.submit(ONE)).workflow)
+    name = str((await client.submit(SINGLE_TASK)).workflow)
     await until_succeeded(client, name)
     world.nodes.behave = lambda pod: Life(waits=True)
     return name
 
 
 @pytest.mark.parametrize("is_frozen", [False, True], ids=["killed", "frozen"])
-def test_logs_in_a_shared_directory_are_whole_whoever_leads(is_frozen: bool, tmp_path: Path) -> None:
-    """One that froze wakes up with lines that it has not written yet, and writes them."""
+def test_logs_in_shared_directory_are_complete_after_failover(is_frozen: bool, tmp_path: Path) -> None:
+    """When a frozen leader resumes, it writes its buffered lines. These must not appear twice in the log."""
     (tmp_path / "logs").mkdir()
 
-    async def scene(world: KubernetesWorld, leader: RealDaemon, standby: RealDaemon) -> None:
+    async def scenario(world: KubernetesWorld, leader: RealDaemon, standby: RealDaemon) -> None:
         async with leader.client() as client:
-            ended = await one_that_ended(world, client)
+            ended = await finished_workflow(world, client)
             name, pods = await running_gang(client)
             for pod in pods:
                 await world.nodes.write(pod, "one", "two")
@@ -120,7 +122,7 @@ def test_logs_in_a_shared_directory_are_whole_whoever_leads(is_frozen: bool, tmp
         for pod in pods:
             await world.nodes.write(pod, "three")
         async with standby.client() as client:
-            while (await client.status()).role != "leader":  # it would send us to one that is frozen
+            while (await client.status()).role != "leader":  # A standby would redirect to the frozen leader.
                 await anyio.lowlevel.checkpoint()
             await until_logs_are(client, name, dict.fromkeys(range(3), b"one\ntwo\nthree\n"))
             if is_frozen:
@@ -133,17 +135,17 @@ def test_logs_in_a_shared_directory_are_whole_whoever_leads(is_frozen: bool, tmp
             assert await logs_of(client, name) == dict.fromkeys(range(3), b"one\ntwo\nthree\nfour\n")
             assert await logs_of(client, ended) == {0: b"done\n"}
 
-    play(tmp_path, scene, str(tmp_path / "logs"))
+    run_with_standby(tmp_path, scenario, str(tmp_path / "logs"))
 
 
-def test_readers_are_told_of_logs_on_the_disk_of_another_head_node(tmp_path: Path) -> None:
-    async def scene(world: KubernetesWorld, leader: RealDaemon, standby: RealDaemon) -> None:
+def test_log_stored_on_other_head_node_shows_notice(tmp_path: Path) -> None:
+    async def scenario(world: KubernetesWorld, leader: RealDaemon, standby: RealDaemon) -> None:
         async with leader.client() as client:
-            ended = await one_that_ended(world, client)
+            ended = await finished_workflow(world, client)
             assert await logs_of(client, ended) == {0: b"done\n"}
-        await until_empty(world)  # whoever leads next would read the log of a pod that is still there
+        await until_empty(world)  # Otherwise the new leader would fetch the log from the pod.
         await anyio.to_thread.run_sync(leader.kill)
         async with standby.client() as client:
             assert await logs_of(client, ended) == {0: OTHER_NODE_NOTICE}
 
-    play(tmp_path, scene)
+    run_with_standby(tmp_path, scenario)

@@ -1,4 +1,4 @@
-"""The runtime `kubernetes` with a real Kueue, and with the rights of config/kubernetes/kueue."""
+"""Test the Kubernetes runtime against a real Kueue, with the permissions in config/kubernetes/kueue."""
 
 from __future__ import annotations
 
@@ -53,29 +53,29 @@ value: 1000
 
 @pytest.fixture(scope="module")
 def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
-    """Of its own: Kueue looks at every pod."""
+    """Start a separate control plane, because Kueue's webhooks intercept every pod."""
     try:
         with ControlPlane(tmp_path_factory.mktemp("plane")) as started:
-            for folder in (CONFIG, CONFIG / "kueue"):
-                started.kubectl("apply", "-k", str(folder))
+            for directory in (CONFIG, CONFIG / "kueue"):
+                started.kubectl("apply", "-k", str(directory))
             started.kubectl("wait", "--for=create", "--timeout=60s", "-n", "ffd", "serviceaccount/default")
             start_kueue(started)
             apply(started, *yaml.safe_load_all(QUEUES))
             yield started
-    except NotInstalled as why:
-        pytest.skip(str(why))
+    except NotInstalled as error:
+        pytest.skip(str(error))
 
 
 @pytest.mark.parametrize(
     "check", [*SAME_SIZE, *kueue_checks.CHECKS, kill_while_gangs_start], ids=lambda check: check.__name__
 )
 def test_conformance(check: Callable[[KubernetesWorld], Awaitable[None]], plane: ControlPlane, tmp_path: Path) -> None:
-    """Names of attempts are used once. Each check has its own: Kueue may still know a gang of the one before."""
-    kubeconfig = plane.access_of_daemon(tmp_path / "kubeconfig")
+    """Each check uses unique pod names, because Kueue may still track a gang from the previous check."""
+    kubeconfig = plane.write_daemon_kubeconfig(tmp_path / "kubeconfig")
     name = f"ffd-{next(NUMBERS)}"
 
-    async def whole() -> None:
+    async def scenario() -> None:
         async with real_world(tmp_path, plane, kubeconfig, gang_backend="kueue", name=name) as world:
             await check(world)
 
-    asyncio.run(whole())
+    asyncio.run(scenario())
