@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial, wraps
+from functools import partial, update_wrapper
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
@@ -60,7 +60,7 @@ class _Finder:
             # Earlier finders have already been asked, and one that delegates like this would call us again.
             for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
                 if hasattr(finder, "find_spec") and (spec := finder.find_spec(name, path, target)):
-                    spec.loader = _PatchingLoader(spec, self.patch)
+                    spec.loader = _PatchingLoader(spec, self._patch_executed)
                     return spec
         return None
 
@@ -93,6 +93,14 @@ class _Finder:
             class_name, _, member = name.rpartition(".")
             _adapt(getattr(module, class_name) if class_name else module, member, adapter)
 
+    def _patch_executed(self, module: ModuleType) -> None:
+        """Patch a module that was just executed. After a reload, this replaces the earlier patches."""
+        self._patched.discard(module)
+        for old in self._renamed.get(module.__name__, ()):
+            if old in self._old_calls.get(module.__name__, ()):
+                vars(module).pop(old, None)
+        self.patch(module)
+
     def _load(self, name: str) -> ModuleType:
         module = import_module(name)
         self.patch(module)  # compiled modules can import each other without consulting the finder
@@ -111,6 +119,9 @@ class _MemberAlias:
     def __set__(self, instance: object, value: object) -> None:
         setattr(instance, self._current, value)
 
+    def __delete__(self, instance: object) -> None:
+        delattr(instance, self._current)
+
 
 def _adapt(owner: object, name: str, adapter: str) -> None:
     """Wrap a function or method so that it also accepts its old calls. `adapter` is a value from OLD_CALLS."""
@@ -123,7 +134,11 @@ def _adapt(owner: object, name: str, adapter: str) -> None:
             kwargs[new] = kwargs.pop(old)
         return target(*args, **kwargs)
 
-    setattr(owner, name, wraps(current)(adapted) if current else adapted)
+    if current:
+        update_wrapper(adapted, current)
+    adapted.__name__ = name  # pickle looks functions up by name
+    adapted.__qualname__ = f"{owner.__qualname__}.{name}" if isinstance(owner, type) else name
+    setattr(owner, name, adapted)
 
 
 class _AliasLoader(Loader):
@@ -133,7 +148,13 @@ class _AliasLoader(Loader):
         self._current, self._patch = current, patch
 
     def create_module(self, spec: ModuleSpec) -> ModuleType | None:
-        return None  # Python creates a placeholder, which `exec_module` replaces
+        """Import the current module and return a placeholder, which `exec_module` replaces.
+
+        Another thread can find the placeholder in `sys.modules` and keep it, so it forwards attribute reads.
+        """
+        placeholder = ModuleType(spec.name)
+        vars(placeholder)["__getattr__"] = partial(getattr, import_module(self._current))
+        return placeholder
 
     def exec_module(self, module: ModuleType) -> None:
         current = sys.modules[module.__name__] = import_module(self._current)

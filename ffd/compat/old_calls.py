@@ -57,8 +57,10 @@ def workflow_ended(current: Any, self: Any, page: Any, lines: list[str] | None =
     if lines is None:
         from ffd.view import formatting, refs
 
-        has_failed = page.cause is not None and page.state != "succeeded"
-        lines = formatting.cause_block(refs.Target(page.handle), page.cause) if has_failed else []
+        lines = []
+        if page.cause is not None and page.state != "succeeded":
+            row = self.board.rows.get(page.cause.task)
+            lines = formatting.cause_block(refs.Target(page.handle), page.cause, row.page if row else None)
         lines.append(formatting.summary(page))
     current(self, page, lines)
 
