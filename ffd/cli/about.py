@@ -20,7 +20,7 @@ COMPLETION_ENV_VAR = "_FFD_COMPLETE"
 @click.command()
 @output.object_option
 def version(form: str) -> None:
-    """Print the client's version and storage format.
+    """Print the version of this client and of its storage format.
 
     To see the daemon's version, run `ffd daemon status`.
     """

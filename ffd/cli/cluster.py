@@ -221,12 +221,15 @@ def _format_drain_preview(page: DrainPage) -> str:
         Column("LOST WORK", lambda stop: terminal.duration(stop.lost_ms), right=True),
         Column("SINCE", lambda stop: "checkpoint" if stop.has_checkpoint else "start"),
         Column("GRACE", lambda stop: terminal.duration(stop.grace_ms), right=True),
-        Column("RESTARTS ON", lambda stop: formatting.truncated_list(stop.elsewhere, 4) if stop.elsewhere else "waits"),
+        Column(
+            "RESTARTS ON",
+            lambda stop: formatting.truncated_list(stop.elsewhere, 4) if stop.elsewhere else "(no capacity)",
+        ),
     ]
     count = len(page.stops)
     headline = f"draining {formatting.truncated_list(page.nodes, 4)} would stop {counted(count, 'attempt')}"
     if count:
-        headline += f" with {page.replica_count} replicas on {formatting.cpus(page.gpu_millis)} GPUs"
+        headline += f" with {counted(page.replica_count, 'replica')} on {formatting.cpus(page.gpu_millis)} GPUs"
         headline += f"; {terminal.duration(page.lost_gpu_ms)} of GPU time would be lost"
         headline += f", and {counted(page.waiting_count, 'attempt')} would wait for capacity"
     return terminal.cell(headline) + "\n" + (output.table(page.stops, columns) if count else "")
@@ -241,11 +244,11 @@ def _format_drain_preview(page: DrainPage) -> str:
 def gpus(session: Session, form: str) -> None:
     """Show GPU usage and availability by model.
 
-    The table also shows the largest gang of whole nodes that could start now. Extra columns count the free GPUs on
-    partly used (shared), cordoned and quarantined nodes, if there are any.
+    The table also shows the largest multi-node task (gang) that could start now using whole nodes. Extra columns appear
+    if there are free GPUs on nodes that are partly used (shared), cordoned or quarantined.
 
-    With -o wide, these columns always appear, and the PER DOMAIN column shows the largest gang that fits in one
-    topology domain, such as a rack.
+    With -o wide, the extra columns always appear. It also adds the PER DOMAIN column, which shows the largest gang that
+    fits in one topology domain, such as a rack.
     """
     pages = session.read(lambda client: client.gpus())
 
@@ -272,7 +275,7 @@ def gpus(session: Session, form: str) -> None:
 
 
 def _largest_gang(page: GpuPage) -> str:
-    """Describe the largest gang that fits now, e.g. `5 nodes x 8 GPUs`."""
+    """Describe the largest multi-node task that could start now on this GPU model, e.g. `5 nodes x 8 GPUs`."""
     if not page.gang_replicas:
         return "none"
     return f"{counted(page.gang_replicas, 'node')} x {page.gang_gpus_count} GPUs"
@@ -282,10 +285,10 @@ def _largest_gang(page: GpuPage) -> str:
 @output.output_option
 @pass_session
 def queue(session: Session, form: str) -> None:
-    """List pending items in scheduling order.
+    """List pending tasks in scheduling order.
 
-    Items with the same project and resource request share one row. Use `ffd why` to see the position of a single item,
-    and --project to show only one project.
+    Task instances (items) with the same project and resource request share one row. Use `ffd why` to see the queue
+    position of a single item. Use --project to show only one project.
     """
     columns = [
         Column("ORDER", lambda page: str(page.position), right=True),
@@ -297,11 +300,11 @@ def queue(session: Session, form: str) -> None:
         Column("WHY", lambda page: page.reason),
     ]
     pages = session.read(lambda client: client.queue(session.flags.get("project", "")))
-    output.emit_list(pages, columns, form, lambda page: str(page.head), "no items are waiting for resources")
+    output.emit_list(pages, columns, form, lambda page: str(page.head), "no tasks are waiting for resources")
 
 
 def _expected_start(page: QueuePage) -> str:
-    """Format the estimated time until the row's first item starts. Return "" if there is no estimate."""
+    """Format the estimated time until the first task in a queue row starts. Return "" if there is no estimate."""
     if not page.expected_at_ms:
         return ""
     return f"in {terminal.duration(max(page.expected_at_ms - terminal.now_ms(), 0))}"

@@ -127,7 +127,9 @@ def ls(form: str) -> None:
         Column("PROJECT", lambda row: str(row["project"])),
         Column("TOKEN", lambda row: str(row["token"]), wide=True),
     ]
-    output.emit_list(rows, columns, form, lambda row: str(row["name"]), "no contexts; create one with `ffd ctx set`")
+    output.emit_list(
+        rows, columns, form, lambda row: str(row["name"]), "no saved contexts; create one with `ffd ctx set`"
+    )
 
 
 @ctx.command("use")
@@ -149,7 +151,9 @@ def use(name: str) -> None:
 @click.option(
     "--project", metavar="PROJECT", default=None, help='Default project for this context. Pass "" to unset it.'
 )
-@click.option("--token-stdin", is_flag=True, help="Read a token from stdin, which keeps it out of the process list.")
+@click.option(
+    "--token-stdin", is_flag=True, help="Read the token from stdin, so that it is not visible in the process list."
+)
 def set_(name: str, where: str | None, project: str | None, token_stdin: bool) -> None:
     """Create or update a context.
 
@@ -176,7 +180,7 @@ def set_(name: str, where: str | None, project: str | None, token_stdin: bool) -
 @ctx.command("rm")
 @click.argument("name")
 def rm(name: str) -> None:
-    """Remove a context and its token."""
+    """Remove a saved connection (context), including its token."""
     file = contexts.read_user_file()
     if name not in file.contexts:
         raise Refusal(f'context "{name}" not found', code="not_found", hint="run `ffd ctx ls` to list contexts")

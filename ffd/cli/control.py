@@ -44,9 +44,10 @@ def for_each_workflow(
 def for_each_target(
     session: Session, targets: tuple[refs.Target, ...], act: Callable[[Client, refs.Target], Awaitable[str]]
 ) -> int:
-    """Call `act` for each target and print the string that it returns.
+    """Call `act` for each workflow or task in `targets`, and print the string that `act` returns.
 
-    A rejected request does not stop the remaining ones. Return the exit code of the first error, or 0.
+    If the daemon rejects one request, the remaining targets are still processed. Return the exit code of the first
+    error, or 0.
     """
 
     async def work(client: Client) -> int:
@@ -73,7 +74,7 @@ def for_each_target(
 def cancel(session: Session, targets: tuple[refs.Target, ...], now: bool, key: str) -> int:
     """Cancel workflows.
 
-    Running tasks are stopped, and no new tasks start except `finally` tasks.
+    Running tasks are stopped. No new tasks start, except for the cleanup tasks listed under `finally`.
     """
 
     async def act(client: Client, ref: str) -> Done:
@@ -203,18 +204,18 @@ def _report_wait_result(page: WorkflowPage, wanted: str) -> int:
         return exit_codes.BY_STATE[page.state]
     if wanted == page.state:
         return exit_codes.OK
-    terminal.say(f"error: {page.handle} has ended ({page.state}) and can no longer be {wanted}")
+    terminal.say(f"error: {page.handle} has ended ({page.state}), so it will not reach the state `{wanted}`")
     return exit_codes.BY_STATE[page.state] or exit_codes.FAILED
 
 
 async def wait_for_state(client: Client, page: WorkflowPage, wanted: str) -> WorkflowPage:
     """Wait until the workflow reaches the state `wanted` or ends, then return its current status.
 
-    The value "ended" matches any terminal state. The event subscription starts at the commit that `page` reflects, so
-    no state change is missed.
+    Pass "ended" as `wanted` to accept any terminal state. `page` is a previously fetched status of the workflow. This
+    function watches all events since that status was fetched, so it cannot miss a state change.
     """
     while page.state != wanted and page.state not in ENDED:
-        # Use raw events so that `ffd wait` also works with daemons that predate public events.
+        # Watch internal events, because older daemons do not support the stable (public) event format.
         async for batch in client.watch(str(page.id), token=f"{page.number}.0"):
             if batch.gap or any(not event.task for event in batch.events):
                 page = await client.get(str(page.id))

@@ -73,9 +73,11 @@ def run(
 
     Stop it with ctrl+c, SIGTERM or `ffd daemon stop`. Running tasks continue after the daemon stops.
 
-    Flags override the settings in the --config file. Unless --listen or daemon.listen is set, the daemon listens on
-    your default Unix socket, or on DIR/ffd.sock if you specify a state directory. Set FFD_STATE=DIR to connect other
-    commands to that socket.
+    Flags override the settings in the --config file.
+
+    By default, the daemon listens on a per-user Unix socket. If you specify a state directory DIR, the socket is
+    DIR/ffd.sock instead, and other commands need FFD_STATE=DIR to find it. To choose a different address, use --listen
+    or the daemon.listen setting.
     """
     session.flags["state"] = state or ""
     overrides = {
@@ -193,7 +195,7 @@ def stop(session: Session) -> None:
     "groups",
     metavar="GROUP",
     multiple=True,
-    help="Add the user to this group, which workflow files can list under `approve`. Can be repeated.",
+    help="Add the user to this group. Workflow files can name groups as task approvers. Can be repeated.",
 )
 @click.option("--config", metavar="FILE", envvar="FFD_CONFIG", help="Path to the daemon's settings file.")
 def token(
@@ -219,7 +221,7 @@ def token(
         raise Refusal(
             "daemon.tokens_file is not set",
             field="--config",
-            hint="set it in the daemon's settings file and pass that file with --config",
+            hint="set daemon.tokens_file in the daemon's settings file and pass that file with --config",
         )
     from ffd.plugins.auth.tokens import add_token
 

@@ -28,7 +28,7 @@ To use other ffd commands with this cluster, run this in another terminal:
 """
 EXAMPLE_COMMANDS = """
   ffd ls                 list workflows
-  ffd queue              list pending items in scheduling order
+  ffd queue              list pending tasks in scheduling order
   ffd why REF            explain why a workflow is waiting
   ffd logs REF -f        follow a workflow's logs
 """

@@ -37,7 +37,10 @@ MAX_EVENT_PAGES = 20  # users can read longer event logs with `ffd events`
 @output.object_option
 @pass_session
 def describe(session: Session, target: refs.Target, is_document: bool, form: str) -> None:
-    """Show the details of a workflow, task (REF/task) or item (REF/task[item])."""
+    """Show the details of a workflow, task or task instance (item).
+
+    Use REF/task to select a task, and REF/task[item] to select one instance of a fan-out task.
+    """
     if is_document:
         spec = document.readable(session.read(lambda client: client.spec(target.workflow)))
         output.emit_object(spec, form, lambda: document.to_yaml(spec), target.workflow)
@@ -65,7 +68,7 @@ async def _last_events(client: Client, workflow: str) -> list[EventPage]:
     last: deque[EventPage] = deque(maxlen=EVENTS_SHOWN)
     token = "0.0"
     for _ in range(MAX_EVENT_PAGES):
-        page = await client.story(workflow, token=token)  # raw events, because `-o json` prints that form
+        page = await client.story(workflow, token=token)  # internal events, which is the format that `-o json` prints
         if not page.events:
             return list(last)
         last.extend(event for event in page.events if event.kind not in INTERNAL)

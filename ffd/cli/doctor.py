@@ -183,7 +183,7 @@ def _check_plugins(settings: Settings, projects: tuple[str, ...]) -> list[Findin
 
 
 def _conflicting_packages() -> list[Finding]:
-    """Warn if ffd is installed under both its old and its current distribution name."""
+    """Warn if ffd is installed twice, under its old and its current package name. The two would share files."""
     from importlib import metadata
 
     from ffd.extensions import DISTRIBUTION
@@ -275,14 +275,14 @@ def _check_punch_hole(config: Config) -> Finding:
             mode = FALLOC_KEEP_SIZE | FALLOC_PUNCH_HOLE
             length = ctypes.c_long(1 << 16)
             if fallocate is not None and fallocate(stream.fileno(), mode, ctypes.c_long(0), length) == 0:
-                return Finding("punch-hole", OK, "can free space inside a file")
+                return Finding("punch-hole", OK, "the file system supports hole punching")
     except OSError as error:
         return Finding("punch-hole", WARN, str(error.strerror))
     return Finding(
         "punch-hole",
         WARN,
-        "cannot free space inside a file",
-        "logs that exceed their size limit will use more disk space",
+        "the file system does not support hole punching",
+        "oversized logs will use more disk space, because ffd cannot free the parts that it drops",
     )
 
 
@@ -323,7 +323,7 @@ def _check_clock(config: Config) -> Finding:
 def _check_socket(config: Config) -> Finding:
     address = config.address.text
     if not address.startswith("unix:"):
-        return Finding("socket", OK, f"not needed for {address}")
+        return Finding("socket", OK, f"no Unix socket is needed to connect to {address}")
     path = Path(address.removeprefix("unix:"))
     if len(os.fsencode(path)) > SOCKET_PATH_BYTES:
         return Finding(
@@ -369,9 +369,16 @@ def _check_gpus(config: Config) -> Finding:
     try:
         result = subprocess.run([program, "-L"], capture_output=True, timeout=NVIDIA_SECONDS, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
-        return Finding("gpus", WARN, f"nvidia-smi: {error}", "GPUs will not be offered to tasks")
+        return Finding(
+            "gpus", WARN, f"nvidia-smi: {error}", "tasks cannot use this machine's GPUs until nvidia-smi works"
+        )
     if result.returncode != 0:
-        return Finding("gpus", WARN, f"nvidia-smi: exit code {result.returncode}", "GPUs will not be offered to tasks")
+        return Finding(
+            "gpus",
+            WARN,
+            f"nvidia-smi: exit code {result.returncode}",
+            "tasks cannot use this machine's GPUs until nvidia-smi works",
+        )
     lines = result.stdout.splitlines()
     count = sum(line.startswith(b"GPU ") for line in lines)  # the other lines describe MIG slices
     return Finding("gpus", OK, f"{count} GPUs" + (f", {len(lines) - count} MIG slices" if len(lines) > count else ""))

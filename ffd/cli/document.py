@@ -205,7 +205,8 @@ def _summary_lines(totals: Summary) -> list[str]:
 def _compile_or_report(source: Source, params: dict[str, str] | None = None) -> Spec | None:
     """Compile a workflow file. If it is invalid, print the errors and return None.
 
-    The result omits fields that depend on a required parameter that is missing from `params`.
+    `params` does not have to include every required parameter. Fields that depend on a missing parameter are left out
+    of the result.
     """
     compiled = _compile(source, params)
     print_diagnostics(source, compiled.faults)

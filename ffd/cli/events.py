@@ -51,13 +51,13 @@ def event_line(event: EventPage | PublicEvent, form: str = "text") -> str:
 @click.option(
     "--export",
     is_flag=True,
-    help="Print JSON Lines in a stable format for other systems. Without REF, include all workflows you can access.",
+    help="Print events as JSON Lines in a stable format. Without REF, export events of all workflows you can access.",
 )
 @click.option("--since", default=START, metavar="ID", help="Show only events after this event ID.")
 @click.option(
     "--mark",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="Save the event log position in this file, and resume from that position on the next call.",
+    help="Save the event log position in this file, so that the next call prints only newer events.",
 )
 @click.option("--follow", is_flag=True, help="Keep printing events as they happen.")
 @FORMATS
@@ -102,7 +102,8 @@ def is_cluster_event(event: EventPage | PublicEvent) -> bool:
 def _project_filter(session: Session, ref: str) -> str:
     """Return the project to filter events by, or "" for no filter.
 
-    Only an explicit --project flag filters events. A configured default project is used only to resolve a REF.
+    Events are filtered only if the user passes --project and does not name a workflow. The default project from the
+    configuration never filters events.
     """
     return "" if ref else session.flags.get("project", "")
 

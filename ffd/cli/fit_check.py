@@ -38,16 +38,20 @@ def verdict(spec: Spec, nodes: Sequence[NodePage] | None) -> str:
 
 
 def _fits(task: Task, capacity: ClusterCapacity) -> bool:
-    """Return whether one item of the task can be placed, using the minimum size for an elastic gang."""
+    """Return whether one instance of the task fits in `capacity`.
+
+    If the task accepts a range of replica counts, the check uses the minimum.
+    """
     resources = msgspec.structs.replace(task.resources, gpu_memory_bytes=0, disk_bytes=0, rdma=False)
     replicas = task.gang.min_replicas or task.gang.replicas
     return find_places(capacity, resources, task.gang, replicas) is not None
 
 
 def _build_capacity(nodes: Sequence[NodePage], is_empty: bool) -> ClusterCapacity:
-    """Build the scheduler's capacity index from a node list.
+    """Convert a node list from the API to the scheduler's index of free resources.
 
-    If `is_empty` is true, treat every node as idle and schedulable, even if it was cordoned outside ffd.
+    If `is_empty` is true, treat every node as idle and schedulable, even if it was cordoned outside ffd. The caller
+    uses this mode to check whether a task could ever fit.
     """
     capacity = ClusterCapacity()
     capacity.replace(

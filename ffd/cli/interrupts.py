@@ -38,7 +38,10 @@ class Interrupts:
         self.pressed = False
 
     async def listen(self, client: Client, follower: Follower, scope: anyio.CancelScope) -> None:
-        """Handle signals until cancelled. Cancel `scope` if the user detaches or sends a second signal."""
+        """Handle SIGINT and SIGTERM while the command follows a workflow.
+
+        If the user detaches or sends a second signal, stop following the workflow by cancelling `scope`.
+        """
         async with anyio.create_task_group() as group:
             with anyio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
                 async for signum in signals:
@@ -70,7 +73,7 @@ class Interrupts:
             self.pressed = False
 
     async def _cancel(self, client: Client, follower: Follower) -> None:
-        """Request cancellation of the workflow. The follower keeps running until the workflow ends."""
+        """Ask the daemon to cancel the workflow. The command keeps showing progress until the workflow ends."""
         terminal.say(f"cancelling {follower.handle}; press ctrl+c again to exit immediately")
         try:
             await client.cancel(follower.ref)

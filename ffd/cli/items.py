@@ -1,6 +1,6 @@
-"""The `ffd items` command, which lists a task's items with their values, states and outputs.
+"""The `ffd items` command, which lists a task's instances (items) with their inputs, states and outputs.
 
-`ffd describe` also uses the item and attempt columns defined here.
+`ffd describe` also uses the table columns defined here.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ SORTED_BY: dict[str, Callable[[ItemPage], Any]] = {
 
 
 def outputs_and_metrics(page: ItemPage) -> dict[str, Any]:
-    """Return an item's outputs merged with its latest progress metrics."""
+    """Return one dict with a task instance's outputs and latest progress metrics. Outputs win if names clash."""
     return {**page.progress, **page.outputs}
 
 
 def columns(pages: Sequence[ItemPage]) -> list[Column]:
-    """Return the table columns for a task's items, including one column per fan-out variable and output."""
+    """Return the columns of the `ffd items` table, including one for each fan-out variable and each output."""
     values = list(dict.fromkeys(name for page in pages for name in formatting.values_of(page)))
     outputs = list(dict.fromkeys(name for page in pages for name in formatting.outputs(page)))
     progress = [Column("PROGRESS", lambda page: formatting.progress(page.progress))]
@@ -92,9 +92,10 @@ def _sha256(page: ItemPage, name: str) -> str:
 
 
 def sort_items(pages: list[ItemPage], by: str, descending: bool) -> list[ItemPage]:
-    """Sort items by a fan-out variable, an output, a metric, or one of `state`, `took` and `item`.
+    """Sort task instances (items) by the field `by`. Items without that field come last.
 
-    Items without that field come last. Raise `Refusal` if no item has it.
+    The field can be a fan-out variable, an output or a progress metric. It can also be `state`, `took` (run time) or
+    `item` (index). Raise `Refusal` if no item has the field.
     """
 
     def key(page: ItemPage) -> Any:
@@ -134,13 +135,13 @@ async def _only_fanout_task(client: Client, workflow: str) -> str:
     "by",
     default="",
     metavar="NAME",
-    help="Sort by a fan-out variable, an output, a metric, or one of `state`, `took` and `item`.",
+    help="Sort by the named fan-out variable, output or metric. Also accepts state, took (run time) and item (index).",
 )
 @click.option("--desc", "descending", is_flag=True, help="Sort in descending order.")
 @output.output_option
 @pass_session
 def items(session: Session, target: refs.Target, by: str, descending: bool, form: str) -> None:
-    """List a task's items with their values, states and outputs.
+    """List a task's instances (items) with their inputs, states and outputs.
 
     You can omit TASK if the workflow has exactly one fan-out task. For example, to list the results of a sweep with the
     lowest loss first:
@@ -150,7 +151,7 @@ def items(session: Session, target: refs.Target, by: str, descending: bool, form
     """
 
     async def work(client: Client) -> tuple[list[ItemPage], str]:
-        """Return the items and the message to print if there are none."""
+        """Fetch the task's instances, and return them with the message to print if the list is empty."""
         if target.item >= 0:
             return [await refs.find_item(client, target)], ""
         task_target = target if target.task else target._replace(task=await _only_fanout_task(client, target.workflow))

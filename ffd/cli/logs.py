@@ -1,7 +1,7 @@
 """The `ffd logs` command, which merges the log streams of replicas as their output arrives.
 
-Lines are sanitized for a terminal, but pipes and files receive the original bytes. If there are several streams, each
-line is prefixed with its source. The client library handles reconnection without gaps or duplicates.
+Control characters are escaped on a terminal, but pipes and files receive the original bytes. If there are several
+streams, each line is prefixed with its source. The client library reconnects without losing or repeating lines.
 """
 
 from __future__ import annotations
@@ -151,7 +151,10 @@ def logs(
 
 
 async def _cache_origin(client: Client, tasks: Mapping[str, TaskPage], target: refs.Target) -> str:
-    """Return a reference to the run whose cached result the target reused, or "" if it was not a cache hit."""
+    """Return the name of the earlier task that produced the target's cached result, e.g. `etl.3/merge`.
+
+    Return "" if the target did not use a cached result.
+    """
     page = tasks.get(target.task)
     if page is None or target.item < 0 or not page.reused_from:
         return page.reused_from if page is not None else ""
@@ -192,7 +195,7 @@ class Query(NamedTuple):
         )
 
     def is_single_stream(self, tasks: Mapping[str, TaskPage]) -> bool:
-        """Return whether the query currently matches exactly one log stream, whose lines then need no prefix."""
+        """Return whether the query currently matches exactly one log, so that its lines need no source prefix."""
         pages = [page for page in tasks.values() if self.target.task in ("", page.name)]
         return len(pages) == 1 and (
             (self.target.item >= 0 or not pages[0].fanout)
@@ -240,7 +243,7 @@ class Tail:
         self.buffer = b"".join(lines[-self.count - 1 :])
 
     def is_whole(self) -> bool:
-        """Return whether the buffer has enough complete lines, or the log was read from its beginning."""
+        """Return whether enough of the log has been read to print its last `count` lines in full."""
         return self.start == 0 or self.buffer.count(b"\n") > self.count
 
     def kept(self) -> list[bytes]:
@@ -274,8 +277,8 @@ async def _first_fail(query: Query) -> Query:
 class Printer:
     """A writer that merges the logs of several replicas on stdout.
 
-    To keep lines from different replicas apart, it buffers a partial line until the line is complete, reaches the size
-    limit, or the logs end.
+    It buffers each incomplete line so that output from different replicas is not mixed within a line. An incomplete
+    line is still printed if it grows too long or the logs end.
     """
 
     def __init__(self, tasks: Mapping[str, TaskPage], is_one: bool, grep: re.Pattern[bytes] | None = None) -> None:
@@ -295,7 +298,7 @@ class Printer:
             if lines.dropped_bytes:
                 self.lines(stream, [self.partial.pop(stream, b"")])
                 sys.stdout.flush()
-                terminal.say(f"-- {lines.dropped_bytes} bytes of {self._name(stream)} dropped --")
+                terminal.say(f"-- {lines.dropped_bytes} bytes dropped from the log of {self._name(stream)} --")
             data = self.partial.pop(stream, b"") + lines.data
             complete_end = data.rfind(b"\n") + 1
             if self.is_raw and not self.has_prefixes and self.grep is None:
@@ -309,9 +312,10 @@ class Printer:
         sys.stdout.flush()
 
     def _print_progress_bar(self, stream: Stream, line: bytes) -> bytes:
-        """Print the latest state of a progress bar at a limited rate, and return the bytes to keep buffered.
+        """Print a progress bar found in a task's log, and return the bytes that must stay buffered.
 
-        A progress bar redraws its line with carriage returns, so waiting for a newline would hide it until it finishes.
+        A progress bar redraws itself with carriage returns and writes no newline until it finishes. Normal line
+        buffering would therefore hide it. This method prints the bar's latest state instead, at a limited rate.
         """
         states, end, rest = line.rpartition(b"\r")
         state = states.rpartition(b"\r")[2]
@@ -349,7 +353,10 @@ class Printer:
         sys.stdout.write(f"{prefix}{terminal.sanitise(shown.decode(errors='backslashreplace'))}\n")
 
     def _name(self, stream: Stream) -> str:
-        """Format a stream name such as `train[3]#2:5`, omitting the item and rank if the task has only one."""
+        """Format a log stream's name as `TASK[ITEM]#ATTEMPT:RANK`, e.g. `train[3]#2:5`.
+
+        The item index appears only for a fan-out task, and the rank only for a task with several replicas.
+        """
         page = self.tasks.get(stream.task)
         item = f"[{stream.item}]" if page is None or page.fanout else ""
         rank = f":{stream.rank}" if page is None or page.replicas > 1 else ""

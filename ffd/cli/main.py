@@ -39,7 +39,7 @@ COMMANDS: dict[str, CommandEntry] = {
     "ls": CommandEntry(DAILY, "show:ls", "List workflows, newest first."),
     "get": CommandEntry(DAILY, "show:get", "Show a one-line summary of a workflow, task or item."),
     "describe": CommandEntry(DAILY, "describe:describe", "Show the details of a workflow, task or item."),
-    "items": CommandEntry(DAILY, "items:items", "List a task's items with their values and outputs."),
+    "items": CommandEntry(DAILY, "items:items", "List a task's instances (items) and their outputs."),
     "why": CommandEntry(DAILY, "why:why", "Explain why a workflow or task is waiting or has failed."),
     "logs": CommandEntry(DAILY, "logs:logs", "Print or follow task logs."),
     "watch": CommandEntry(DAILY, "events:watch", "Print events as they happen."),
@@ -58,7 +58,7 @@ COMMANDS: dict[str, CommandEntry] = {
     "schema": CommandEntry(DOCUMENTS, "document:schema", "Print the JSON Schema of workflow files."),
     "nodes": CommandEntry(CLUSTER, "cluster:nodes", "List, cordon and drain nodes."),
     "gpus": CommandEntry(CLUSTER, "cluster:gpus", "Show GPU usage and availability by model."),
-    "queue": CommandEntry(CLUSTER, "cluster:queue", "List pending items in scheduling order."),
+    "queue": CommandEntry(CLUSTER, "cluster:queue", "List pending tasks in scheduling order."),
     "demo": CommandEntry(CLUSTER, "demo:demo", "Try ffd on a busy simulated cluster."),
     "simulate": CommandEntry(CLUSTER, "simulate:simulate", "Simulate a workload to plan capacity and policy."),
     "tenant": CommandEntry(CLUSTER, "tenants:tenant", "Manage tenants."),
@@ -68,8 +68,8 @@ COMMANDS: dict[str, CommandEntry] = {
     "store": CommandEntry(CLUSTER, "store:store", "Copy the daemon's state between SQLite and Postgres."),
     "fsck": CommandEntry(CLUSTER, "fsck:fsck", "Check the integrity of a stopped daemon's state."),
     "whoami": CommandEntry(SETUP, "about:whoami", "Show your user and permissions."),
-    "doctor": CommandEntry(SETUP, "doctor:doctor", "Check this machine and suggest fixes."),
-    "sdk": CommandEntry(SETUP, "sdk:sdk", "Copy the Python SDK next to a program."),
+    "doctor": CommandEntry(SETUP, "doctor:doctor", "Check whether this machine can run a daemon."),
+    "sdk": CommandEntry(SETUP, "sdk:sdk", "Copy the Python SDK for use without installing ffd."),
     "ctx": CommandEntry(SETUP, "config:ctx", "Manage contexts (saved daemon connections)."),
     "config": CommandEntry(SETUP, "config:config", "Show client and daemon settings."),
     "completion": CommandEntry(SETUP, "about:completion", "Print a shell completion script."),
@@ -90,9 +90,12 @@ COMMAND_SUGGESTIONS = {
 EPILOG = {
     "References": "A REF argument identifies a workflow by its handle (train.3), ID, name or name prefix. "
     "A name (train) selects its newest run, and @latest selects the newest workflow. "
-    "Use train/eval for a task and 'train/eval[2]' for an item.",
-    "Exit codes": "0 success, 1 workflow failed, 2 usage error, 3 invalid workflow file, 4 permission denied, "
-    "5 daemon unavailable, 6 not found, 7 request rejected, 8 timed out, 9 cancelled, 130 interrupted.",
+    "Use train/eval for a task and 'train/eval[2]' for one instance (item) of a fan-out task.",
+    # `\b` stops click from rewrapping the lines, which could separate a code from its meaning.
+    "Exit codes": "\b\n"
+    "0 success, 1 workflow failed, 2 usage error, 3 invalid workflow file,\n"
+    "4 permission denied, 5 daemon unavailable, 6 not found, 7 request rejected,\n"
+    "8 timed out, 9 cancelled, 130 interrupted.",
 }
 
 
@@ -198,7 +201,10 @@ class LazyGroup(click.Group):
 
 
 def _report_usage_error(error: click.ClickException) -> int:
-    """Print a usage error and return its exit code. The message is sanitized because it quotes user input."""
+    """Print a usage error and return its exit code.
+
+    The message may quote user input, so control characters are escaped.
+    """
     context = getattr(error, "ctx", None)
     if context is not None:
         terminal.say(context.get_usage())

@@ -1,7 +1,7 @@
 """Write command results to stdout in the format selected by `-o`: table, wide, json, jsonl, yaml or name.
 
-Tables are sanitized plain text. Machine-readable formats include every field, even if it has its default value. Status
-messages go to stderr through `ffd.view.terminal` instead.
+Tables are plain text with control characters escaped. Machine-readable formats include every field, even if it has its
+default value. For status messages on stderr, see `ffd.view.terminal`.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Column(NamedTuple):
 
 
 def write(text: str) -> None:
-    """Write text to stdout without sanitizing it, and flush."""
+    """Write text to stdout and flush. Control characters are not escaped."""
     sys.stdout.write(text)
     sys.stdout.flush()
 
@@ -76,7 +76,8 @@ def emit_list(
 def emit_object(page: Any, form: str, text: Callable[[], str], name: str) -> None:
     """Print one object in the output format `form`.
 
-    The `text` callback produces the human-readable form and must sanitize it.
+    For human-readable output, this function prints the result of `text()` unchanged. That callback must therefore
+    escape any terminal control characters.
     """
     if form == "text":
         write(text())

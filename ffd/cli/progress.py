@@ -41,9 +41,10 @@ progress_option = click.option(
 class View(Protocol):
     """The interface for displaying a workflow's progress.
 
-    The `told` method is called for each event, in order, after the event has been applied to the workflow tracker
-    (`board`). If `is_raw` is true, the view receives the daemon's internal events instead, and the tracker is not
-    updated.
+    `begin` receives a tracker (`board`) that holds the current state of each task. For each event, the caller first
+    updates the tracker and then calls the view's `told` method.
+
+    A view that sets `is_raw` receives events in the daemon's internal format, and its tracker is not updated.
     """
 
     is_raw: bool
@@ -63,7 +64,10 @@ class View(Protocol):
     def resume(self) -> None: ...
 
     async def keep_fresh(self, client: Client) -> None:
-        """Refresh information that events do not carry, such as durations and pending reasons, until cancelled."""
+        """Periodically refresh the details that change without an event, such as elapsed times and reasons for waiting.
+
+        This coroutine runs in the background until it is cancelled.
+        """
         ...
 
 
@@ -156,7 +160,7 @@ class Follower:
     Args:
         document: The path of the workflow file, for the suggested retry command.
         logs: Whether to print task logs. None prints them only if the workflow has a single task and no fan-out.
-        known: The last commit whose events are hidden. A retry uses this to skip the earlier history.
+        known: Hide events up to and including this commit number. `ffd retry` uses this to show only new events.
         pretend: The value of --pretend, for the suggested retry command.
         state: The value of --state, which the suggested commands need in order to find the workflow.
     """
@@ -244,7 +248,7 @@ class Follower:
         printer.end()
 
     async def _stream_events(self, client: Client, board: WorkflowTracker) -> None:
-        """Apply each event to the board and pass it to the view, until the workflow ends."""
+        """Apply each event to the workflow tracker and pass the event to the progress view, until the workflow ends."""
         async for batch in client.events(self.ref, token=self.token):
             for event in batch.events:
                 changes = board.apply(event)
@@ -254,7 +258,10 @@ class Follower:
             self.token = batch.token
 
     async def _stream_raw_events(self, client: Client, view: Json) -> None:
-        """Pass each raw event to the view of `--progress json`. After a gap, resume from the last event received."""
+        """Stream the daemon's internal events to `view`, for `--progress json`.
+
+        If the daemon reports that it skipped events, subscribe again from the last event received.
+        """
         while True:
             async for page in client.watch(self.ref, token=self.token):
                 if page.gap:

@@ -1,4 +1,4 @@
-"""Status text for the progress views: state changes, reasons for waiting, task progress and sweep items."""
+"""Build the status text that progress views show for each task, such as why it is waiting or how far it has got."""
 
 from __future__ import annotations
 
@@ -49,9 +49,9 @@ async def steps(client: Client, board: WorkflowTracker) -> dict[str, str]:
 
 
 async def sweeps(client: Client, board: WorkflowTracker) -> dict[str, list[str]]:
-    """Fetch item summaries, such as `lr=0.001  loss 0.161`, for the first few running fan-outs.
+    """Fetch one-line summaries of the instances of running fan-out tasks, e.g. `lr=0.001  loss 0.161`.
 
-    The result is keyed by task name and lists running items first.
+    Only the first few tasks are queried. The result maps each task name to its summaries, with running instances first.
     """
     by_task = {}
     for row in [row for row in board.in_state("running") if row.fanout][:SWEEPS_COUNT]:

@@ -1,4 +1,4 @@
-"""Parse REF arguments, and fetch the task or item that a REF names."""
+"""Parse references (REF arguments) such as `train.3/eval[2]`, and fetch the task or task instance that they name."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ async def find_task(client: Client, target: Target) -> TaskPage:
 
 
 async def find_item(client: Client, target: Target) -> ItemPage:
-    """Fetch an item's status and attempt history. Raise `Refusal` (not_found) if the item does not exist."""
+    """Fetch a task instance's status and attempt history. Raise `Refusal` (not_found) if it does not exist."""
     pages = await client.items(target.workflow, target.task, after=target.item - 1, limit=1, history=True)
     if not pages or pages[0].item != target.item:
         raise Refusal(f"{target.workflow}/{target.task} has no item {target.item}", code="not_found")

@@ -39,10 +39,12 @@ if TYPE_CHECKING:
     "pairs",
     multiple=True,
     metavar="NAME=VALUE",
-    help="Set a parameter for the --with file. Can be repeated.",
+    help="Set a parameter of the workflow file given by --with. Can be repeated.",
 )
 @click.option("--dry-run", is_flag=True, help="Only show which tasks would run again.")
-@click.option("--yes", is_flag=True, help="Discard the results of changed tasks without asking.")
+@click.option(
+    "--yes", is_flag=True, help="Do not ask before discarding results that the updated workflow file invalidates."
+)
 @PRETEND
 @KEY
 @pass_session
@@ -69,7 +71,7 @@ def retry(
     if path is None and pairs:
         raise click.UsageError("-p requires --with")
     if path is not None and len(targets) > 1:
-        raise click.UsageError("--with can only be used with a single REF")
+        raise click.UsageError("--with can only be used when retrying a single workflow")
     source = Source(b"", "") if path is None else read_source(path)
     document = None if path is None else _submission(source, pairs)
 

@@ -32,7 +32,10 @@ if TYPE_CHECKING:
 OUTAGE_S = 30.0  # minimum interval between messages about a daemon outage
 TAKE_OVER_MS = 3_000  # how long to wait for a lost daemon before replacing it; long enough for a restart
 PRETEND = click.option(
-    "--pretend", metavar="NxG:MODEL", default="", help="Simulate GPU nodes, e.g. 16x8:H100, when no daemon is running."
+    "--pretend",
+    metavar="NxG:MODEL",
+    default="",
+    help="Simulate GPU nodes, e.g. 16x8:H100 for 16 nodes with 8 H100s each. Only allowed if no daemon is running.",
 )
 Begin = Callable[["Client"], Awaitable[Follower | int]]  # returns an exit code if there is no workflow to follow
 
@@ -44,7 +47,9 @@ Begin = Callable[["Client"], Awaitable[Follower | int]]  # returns an exit code 
     "--logs/--no-logs", default=None, help="Print task logs. Enabled by default if the workflow has a single task."
 )
 @click.option(
-    "--detach", is_flag=True, help="Submit the workflow, print its handle and exit. Requires a running daemon."
+    "--detach",
+    is_flag=True,
+    help="Submit the workflow, print its handle (e.g. train.3) and exit. Requires a running daemon.",
 )
 @click.option("--state", metavar="DIR", default="", help="State directory to use when no daemon is running.")
 @PRETEND
@@ -109,10 +114,10 @@ def pretend_usage_error(config: Config) -> click.UsageError:
 
 
 class Run:
-    """A runner that starts one workflow and follows it, using an embedded daemon if no daemon is running.
+    """A runner that starts one workflow and follows its progress.
 
-    If the runner is connected to another command's embedded daemon and that daemon exits, the runner starts its own and
-    continues. With `must_stay`, it requires a running daemon and never starts one.
+    If no daemon is running, the runner starts a temporary daemon in this process. It also does so if it was using
+    another command's temporary daemon and that command exits. Set `must_stay` to require an existing daemon instead.
     """
 
     def __init__(self, session: Session, begin: Begin, pretend: str = "", must_stay: bool = False) -> None:
@@ -180,10 +185,11 @@ class Run:
             return self._exit_code(page, is_embedded)
 
     def _report_outage(self, error: FfdError, left_s: float) -> None:
-        """Report a daemon outage, at most once per `OUTAGE_S` seconds.
+        """Tell the user that the daemon is unreachable, at most once per `OUTAGE_S` seconds.
 
-        The event stream and the log stream both report the same outage. Calls with a finite `left_s` come from the
-        progress view's polling and are ignored.
+        The rate limit avoids duplicate messages, because the event stream and the log stream each detect the outage.
+        Only these streams retry forever, so only they pass an infinite remaining timeout (`left_s`). Other calls are
+        ignored.
         """
         now_s = time.monotonic()
         if left_s == math.inf and now_s >= self.next_outage_report_s:

@@ -26,7 +26,7 @@ TAIL_BYTES = 4096  # bytes read from the end of a log to find its last line
 async def lines(
     client: Client, board: WorkflowTracker, page: WorkflowPage, again: dict[str, str], is_printed: bool, state: str = ""
 ) -> list[str]:
-    """Build the summary of a finished workflow as sanitized lines of text.
+    """Build the summary of a finished workflow as lines of text that are safe to print on a terminal.
 
     Args:
         again: Options for the suggested `ffd retry` command. Options with an empty value are omitted.
@@ -51,7 +51,7 @@ async def lines(
     else:
         commands = []
     options = "".join(f" {name} {formatting.quoted(value)}" for name, value in again.items() if value)
-    return [*summary, *_format_commands([*commands, ("after a fix", f"{ffd} retry", page.handle + options)])]
+    return [*summary, *_format_commands([*commands, ("to retry", f"{ffd} retry", page.handle + options)])]
 
 
 def _format_commands(suggestions: list[tuple[str, str, str]]) -> list[str]:

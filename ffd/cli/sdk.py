@@ -21,7 +21,11 @@ MARK = "COPY"  # this file marks a directory as an SDK copy that is safe to repl
 
 @click.command()
 @click.option(
-    "--copy", "directory", metavar="DIR", required=True, help="Create or update DIR/ffd, next to your program."
+    "--copy",
+    "directory",
+    metavar="DIR",
+    required=True,
+    help="Copy the SDK to DIR/ffd. DIR is usually the directory that contains your program.",
 )
 def sdk(directory: str) -> None:
     """Copy the Python SDK for use in an environment without ffd.

@@ -81,7 +81,10 @@ class Session:
         return run_async(lambda: self._with_fallback(body, _no_daemon))
 
     def read(self, work: Callable[[Client], Awaitable[T]]) -> T:
-        """Run the read-only function `work` with a client, using the saved state if no daemon is running."""
+        """Call `work` with a client for read-only requests.
+
+        If no daemon is running, the client reads the data that the last daemon saved on disk.
+        """
 
         async def body() -> T:
             async with self.client() as client:
@@ -131,7 +134,10 @@ def run_async(body: Callable[[], Awaitable[T]]) -> T:
 
 
 def _store_flag(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
-    """Store an option's value in the session. A value after the command name overrides one before it."""
+    """Store a global option's value in the session.
+
+    If the option appears both before and after the command name, the later value wins.
+    """
     if value and param.name:
         ctx.ensure_object(Session).flags[param.name] = value
 

@@ -64,7 +64,7 @@ def task_columns() -> list[Column]:
 
 
 async def fetch_pending_reasons(client: Client, pages: Iterable[WorkflowPage]) -> dict[int, str]:
-    """Fetch a short reason for each of the first few waiting workflows, keyed by workflow ID."""
+    """Ask the daemon why the first few waiting workflows are waiting. Return short reasons keyed by workflow ID."""
     reasons = {}
     for page in list(filter(formatting.may_wait, pages))[:REASONS_COUNT]:
         with suppress(Refusal):  # the workflow may have ended since it was listed

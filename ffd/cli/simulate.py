@@ -86,7 +86,7 @@ SOURCES = _options(
                  help="Format of FILE. By default, it is detected from the first lines."),
     click.option("--known-durations", "knows", is_flag=True, help="Tell the scheduler how long each task will take."),
     click.option("--for", "for_ms", type=DurationType(), default=None,
-                 help="Stop after this much simulated time. Unfinished tasks are counted separately."),
+                 help="Stop after this much simulated time, even if some tasks have not finished."),
     click.option("--assume", "assumed_ms", type=DurationType(), default=None,
                  help="Run time to assume for tasks whose duration is unknown.  [default: 1h]"),
 )  # fmt: skip
@@ -103,7 +103,7 @@ CHANGES = _options(
                  help="Set a parameter for the --submit workflows. Can be repeated."),
 )  # fmt: skip
 POLICIES = _options(
-    click.option("--config", metavar="FILE", default=None, help="Use the policy and limits from this settings file."),
+    click.option("--config", metavar="FILE", default=None, help="Read scheduling settings and limits from FILE."),
     click.option("--policy", metavar="POLICY", type=click.Choice(list(PRESETS)), default="default", show_default=True,
                  help=f"Scheduling policy: {', '.join(PRESETS)}."),
     click.option("--set", "pairs", metavar="KEY=VALUE", multiple=True,

@@ -101,9 +101,9 @@ def _columns(unit: str, is_comparison: bool) -> list[Column]:
 
 
 def _wait_columns(*names: str) -> list[Column]:
-    """Return columns with wait time statistics for finished gangs.
+    """Return table columns that show how long the finished tasks waited in the queue, e.g. the mean and p99.
 
-    If no gang has finished, the cells are empty rather than zero.
+    If no task has finished, the cells are empty rather than zero.
     """
 
     def formatter(name: str) -> Callable[[Any], str]:

@@ -69,9 +69,10 @@ def parse_params(pairs: Iterable[str]) -> dict[str, str]:
 
 
 def collect_params(pairs: Iterable[str], path: str | None) -> tuple[dict[str, Any], dict[str, str]]:
-    """Return the typed parameters from the file at `path` and the string parameters from NAME=VALUE `pairs`.
+    """Collect workflow parameters from a parameter file and from NAME=VALUE options.
 
-    A parameter in `pairs` overrides the same parameter in the file.
+    Return two dicts: the typed values from the file at `path`, and the unparsed strings from `pairs`. If a name appears
+    in both places, the value in `pairs` wins.
     """
     texts = parse_params(pairs)
     return {name: value for name, value in read_params(path).items() if name not in texts}, texts
@@ -129,5 +130,8 @@ def render_diagnostics(source: Source, faults: Iterable[Fault]) -> list[str]:
 
 
 def counted(count: int, what: str) -> str:
-    """Call `ffd.core.text.counted`. This wrapper preserves the released argument name `what`."""
+    """Format a count with its noun, e.g. `2 tasks`.
+
+    This wraps `ffd.core.text.counted` so that existing callers can still pass the noun as `what=`.
+    """
     return core_text.counted(count, what)

@@ -23,7 +23,7 @@ def store() -> None:
 @click.argument("target", metavar="TO")
 @click.option("--config", metavar="FILE", envvar="FFD_CONFIG", help="Path to the daemon's settings file.")
 @click.option("--state", metavar="DIR", help="The daemon's state directory.")
-@click.option("--replace", is_flag=True, help="Delete all existing data in TO and replace it with the copy.")
+@click.option("--replace", is_flag=True, help="Delete all existing data in the destination store (TO) before copying.")
 @pass_session
 def copy(session: Session, source: str, target: str, config: str | None, state: str | None, replace: bool) -> None:
     """Copy all data from one store to another.

@@ -261,8 +261,9 @@ def _share_columns() -> list[Column]:
 def share_ls(session: Session, form: str) -> None:
     """List the fair share of each tenant.
 
-    A tenant's share is the largest fraction of any one resource that it uses (its dominant resource), divided by its
-    weight. The tenant with the lowest share is scheduled first.
+    A tenant's dominant resource is the one of which it uses the largest fraction. Its share is that fraction divided by
+    its weight. For example, a tenant with weight 2 that uses 50% of the GPUs and 10% of the CPUs has a share of 25%.
+    The tenant with the lowest share is scheduled first.
     """
     pages = session.call(lambda client: client.shares())
     output.emit_list(pages, _share_columns(), form, lambda page: str(page.tenant), "no tenants")

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     "what_if",
     multiple=True,
     metavar="KEY=VALUE",
-    help="Preview the effect of a change without applying it. Repeat to combine changes. Supported changes: "
+    help="Show whether a change would let the task start, without applying it. Repeat to combine changes. "
+    "Supported changes: "
     "quota.RESOURCE=+N, gang.replicas=N, gang.min=N, topology=any|preferred|LEVEL, gpu_type=A|B, gpus=N, priority=N, "
     "nodes=+2x8:H100, uncordon=NODE.",
 )
@@ -74,6 +75,6 @@ def text(page: Explain, is_whole: bool = True) -> str:
 
 
 def _headline(page: Explain) -> str:
-    """Format the one-sentence answer, with the state highlighted in color."""
+    """Format the summary sentence of `ffd why`, with the state name highlighted in color."""
     before, state, after = map(terminal.cell, formatting.headline(page))
     return f"{before}{terminal.paint(state, page.state, terminal.use_color(sys.stdout))}{after}"

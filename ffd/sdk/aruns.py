@@ -165,14 +165,20 @@ class Task:
         return Outputs(f"{self._calls.handle}/{self.name}", page["state"], page.get("outputs", {}))
 
     async def progress(self) -> dict[str, Any]:
-        """Return the latest values reported with `ffd.progress`. For a fan-out, select an item first."""
+        """Return the latest values that the task reported with `ffd.progress`.
+
+        For a fan-out task, select one instance first, e.g. `await task[0].progress()`.
+        """
         return await join(self._calls.progress(self.name, self.item))
 
     def __getitem__(self, item: int) -> Task:
         return Task(self._calls, self.name, item)
 
     async def items(self) -> Table:
-        """Return a table with each item's index, `foreach` or `matrix` values, state and outputs."""
+        """Return a table with one row per task instance (item), showing its index, inputs, state and outputs.
+
+        The inputs are the instance's `foreach` or `matrix` values.
+        """
         return Table(map(item_row, await join(self._calls.items(self.name))))
 
     async def why(self) -> str:

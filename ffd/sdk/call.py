@@ -85,7 +85,7 @@ def find(target: str) -> Callable[..., Any]:
     if inspect.isgeneratorfunction(resolved) or inspect.isasyncgenfunction(resolved):
         raise Refusal(
             f"{target} is a generator function, so calling it would not run its code",
-            hint="wrap it in a function that iterates over the generator",
+            hint="call a regular function that iterates over the generator instead",
         )
     if not callable(resolved):
         raise Refusal(f"{target} is not callable: its type is {type(resolved).__name__}")
@@ -123,11 +123,12 @@ def check_arguments(function: Callable[..., Any], target: str, arguments: dict[s
 
 
 def publish(result: Any, target: str) -> None:
-    """Store the function's return value as task outputs, skipping undeclared and invalid values with a warning.
+    """Store the function's return value as task outputs. Undeclared and invalid outputs are skipped with a warning.
 
-    If `$FFD_OUTPUT` is empty and can hold all outputs, they are written to it as one JSON object. Otherwise each output
-    is passed to `set_output`. Under torchrun, the processes of a replica share the file, so only local rank 0 stores
-    outputs.
+    The outputs are normally written to the file `$FFD_OUTPUT` as one JSON object. If that file already has content or
+    cannot hold them, each output is passed to `set_output` instead.
+
+    Under torchrun, several processes share the file, so only the process with local rank 0 stores outputs.
     """
     if result is None or os.environ.get("LOCAL_RANK", "0") != "0":
         return
@@ -155,7 +156,7 @@ def _encode_outputs(outputs: dict[Any, Any], target: str) -> dict[str, str]:
     encoded = {}
     for name, value in outputs.items():
         try:
-            check_name(name, f"an output's name (a key of what {target} returned)")
+            check_name(name, f"each key of the dict returned by {target}")
             encoded[name] = encode_output(value, f"output {name}")
         except Refusal as error:
             notice(f"output discarded: {error.message}" + (f" ({error.hint})" if error.hint else ""))

@@ -141,7 +141,11 @@ class Calls:
         return error
 
     def _handle_connection_error(self, raised: BaseException) -> Unavailable:
-        """Drop the connections, switch back to the configured address, and return an error for the caller to raise."""
+        """Reset the client after a connection error, and return an exception for the caller to raise.
+
+        This closes all connections and forgets any redirect to a leader, so the next request uses the configured
+        address.
+        """
         self.cut()
         address, self._target.address = self._target.address, self._target.home
         is_local = address.startswith("unix:")

@@ -41,7 +41,7 @@ class TaskEnv(NamedTuple):
     def connected(self) -> bool:
         """Whether this process runs inside a task and has the address and token needed to call the daemon.
 
-        An address and a token are not sufficient, because users also set them in their shell for the `ffd` command.
+        The task name must be set too, because users may export an address and token in their own shell for the CLI.
         """
         return bool(self.address and self.token and self.task)
 
@@ -122,9 +122,10 @@ def _check_address(text: str) -> str:
 
 
 def _new_task_env(cls: type[TaskEnv], *args: Any, _new: Any = TaskEnv.__new__, **kwargs: Any) -> Any:
-    """Also accept the fields of release 2f07827, which lacked `restart` and `run_dir`.
+    """Create a `TaskEnv`, also accepting calls from older code that omits the `restart` and `run_dir` fields.
 
-    This adapter is not in `ffd.compat`, because the standalone SDK does not include that package.
+    Release 2f07827 did not have these fields. This adapter cannot be in `ffd.compat`, because the standalone SDK does
+    not include that package.
     """
     old_fields = [name for name in cls._fields if name not in ("restart", "run_dir", *cls._field_defaults)]
     if len(args) + len(kwargs) == len(old_fields):

@@ -35,14 +35,14 @@ class OutputFile:
         self._max_bytes = kept_bytes
 
     def can_hold(self, size_bytes: int) -> bool:
-        """Return whether a file of this size is within the runtime's limit. Kubernetes truncates larger files."""
+        """Return whether the runtime can read an output file of this size in full. Kubernetes truncates large files."""
         return not self._max_bytes or size_bytes <= self._max_bytes
 
     def mentions(self, name: str) -> bool:
-        """Return whether the SDK or the user's script has already written the named output to the file.
+        """Return whether `$FFD_OUTPUT` already contains a value for the output `name`.
 
-        When the task exits, values in the file override values sent to the daemon. Later values of such an output must
-        therefore also be written to the file.
+        When the task exits, values in this file override values sent to the daemon. Once an output is in the file,
+        every update to it must be written there too, or the stale value would win.
         """
         contents = self._read()
         if _is_json_object(contents):
@@ -169,7 +169,10 @@ class PendingCheckpoint:
             return None
 
     def clear(self, text: str) -> None:
-        """Remove a checkpoint that the daemon has accepted or rejected, unless a newer one has replaced it."""
+        """Delete the local copy of the checkpoint `text` after the daemon has accepted or rejected it.
+
+        Do nothing if a newer checkpoint has been stored in the meantime.
+        """
         if self.get() != text:
             return
         self._in_memory = None

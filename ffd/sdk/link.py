@@ -54,7 +54,8 @@ class Wire(Protocol):
     async def checkpoint(self, restart: int, timeout_s: float) -> str:
         """Return the last checkpoint that the daemon stored, as JSON, or "" if there is no checkpoint.
 
-        `restart` is torchrun's restart count. All callers that pass the same nonzero count get the same checkpoint.
+        `restart` is the number of times that torchrun has restarted its workers. After a restart, all workers that pass
+        the same number get the same checkpoint, so that they resume from the same step.
         """
         ...
 
@@ -93,10 +94,16 @@ class Link:
         self._has_warned = False
 
     async def call(self, call: Callable[[Wire, float], Awaitable[T]], deadline_s: float) -> T:
-        """Await `call(wire, timeout_s)`, retrying with backoff while it raises `Unavailable`.
+        """Make a request to the daemon, retrying with backoff while the daemon is unavailable.
 
-        `deadline_s` is an absolute time on the link's clock. The call is tried at least once, and `Unavailable` is
-        re-raised if the next try would start after the deadline. Other exceptions propagate immediately.
+        The request is tried at least once. Exceptions other than `Unavailable` propagate immediately.
+
+        Args:
+            call: An async function that makes the request, given a transport and a timeout in seconds.
+            deadline_s: The monotonic clock time after which no retry starts.
+
+        Raises:
+            Unavailable: If the request has failed and the next retry would start after the deadline.
         """
         delays = delays_s()
         can_retry = deadline_s > self._clock.now_s()

@@ -3,8 +3,8 @@
 Writes (`set_output` and `save_checkpoint`) are idempotent and are sent one at a time, in call order. Retries are
 therefore safe, and an older value cannot overwrite a newer one.
 
-Once a call exhausts its deadline, the daemon is considered down until another call succeeds. During that time, writes
-try once and then store their value locally, so they delay a task by only one deadline per outage.
+If a call retries until its deadline without success, the SDK considers the daemon down until another call succeeds.
+Meanwhile, each write is tried only once and then stored locally, so the task does not wait for the deadline again.
 
 An output that cannot be sent is appended to `$FFD_OUTPUT`, which the runtime reads at exit. The SDK does not resend it.
 Because the file overrides values sent to the daemon, later values of the same output are appended too. If the file
@@ -22,8 +22,8 @@ Progress reports never block. The background thread sends only the latest report
 A heartbeat is sent only if user code has called the SDK since the previous heartbeat. Unconditional heartbeats would
 prevent the idle timeout from detecting a hung program.
 
-A replica periodically repeats its arrival at the last barrier that it passed. The daemon forgets barriers when it
-restarts, and other replicas may still be waiting there.
+A replica periodically tells the daemon again that it has reached its most recent barrier. The daemon forgets barriers
+when it restarts, so replicas that are still waiting at that barrier would otherwise never be released.
 
 The methods `wait`, `join`, `progress`, `listen_for_stop` and `close` run in the caller's thread. All other coroutines
 run in the background thread.
@@ -57,7 +57,7 @@ T = TypeVar("T")
 
 HEARTBEAT_S = 10.0
 PROGRESS_INTERVAL_S = 1.0
-BARRIER_AGAIN_S = 30.0  # interval for repeating the arrival at the last barrier passed
+BARRIER_AGAIN_S = 30.0  # interval for telling the daemon again that this replica reached its last barrier
 MAX_BARRIERS_COUNT = 10_000  # maximum number of distinct barrier names per process
 
 
@@ -183,9 +183,10 @@ class Live:
                 return
 
     def _create_primitives(self) -> None:
-        """Create the lock and the event in the background thread.
+        """Create this session's `asyncio.Lock` and `asyncio.Event`.
 
-        Before Python 3.10, asyncio primitives bind to the event loop of the thread that creates them.
+        This must run in the background thread that uses them. Before Python 3.10, these objects bind to the event loop
+        of the thread that creates them.
         """
         self._write_lock = asyncio.Lock()
         self._progressed = asyncio.Event()
@@ -229,7 +230,7 @@ class Live:
                 f"the number of barrier names exceeds the limit MAX_BARRIERS_COUNT = {MAX_BARRIERS_COUNT}",
                 code="limit",
                 field="MAX_BARRIERS_COUNT",
-                hint="reuse a name, because each call creates a new barrier even if the name is the same",
+                hint="use fewer distinct barrier names; it is safe to call ffd.barrier repeatedly with the same name",
             )
         use_count = self._barrier_uses[name] = self._barrier_uses.get(name, 0) + 1
         return name if use_count == 1 else f"{name}#{use_count}"
@@ -237,7 +238,10 @@ class Live:
     # --------------------------------------------------------------------------------------------- background loops
 
     async def _run_background_loops(self) -> None:
-        """Run the background loops until the attempt is superseded. An exception in one loop cancels the others."""
+        """Run the loops that send heartbeats and other updates to the daemon, until this task attempt is superseded.
+
+        An exception in one loop cancels the others.
+        """
         loops = [self._progress_loop(), self._heartbeat_loop(), self._barrier_loop()]
         tasks = [asyncio.ensure_future(loop) for loop in loops]
         try:
@@ -284,7 +288,10 @@ class Live:
                 self._progress = None
 
     async def _deliver_checkpoint(self) -> None:
-        """Try once to send a checkpoint that this process, or an earlier process of the attempt, failed to deliver."""
+        """Try once to send a locally stored checkpoint that has not reached the daemon yet.
+
+        The checkpoint may have been saved by an earlier process of the same task attempt.
+        """
         if self._pending.get() is None:
             return
         async with self._write_lock:

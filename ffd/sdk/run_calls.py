@@ -97,7 +97,7 @@ def read_source(source: Source) -> tuple[str, str, str]:
 
 
 async def find(calls: Calls, ref: str) -> RunCalls:
-    """Look up a workflow by handle, handle prefix, numeric ID or `@latest`. A bare name selects its newest run."""
+    """Look up a workflow by a reference such as `llm.42`. See `ffd.run` for the accepted forms."""
     page = await calls.ask("GET", f"{WORKFLOWS}/{quote(str(ref), safe='')}", project=calls.project)
     return RunCalls(calls, page["id"], page["handle"])
 
@@ -140,7 +140,7 @@ class RunCalls:
     async def _until_ended(self) -> Page:
         """Watch the workflow's events until it ends, and return its final status.
 
-        The event stream starts at the commit number of the fetched status, so no change can be missed in between.
+        This method fetches the status first and then streams all events since that status, so no change is missed.
         """
         page = await self.get()
         while page["state"] not in ENDED:
@@ -187,12 +187,12 @@ class RunCalls:
         return await self._fetch_all(f"{self._path}/tasks/{quote(task, safe='')}/items", "items")
 
     async def task(self, name: str, item: int | None = None, history: bool = False) -> Page:
-        """Return the status of a task, or of one item if `item` is given.
+        """Return the status of a task, or of the task instance with the index `item`.
 
-        If `history` is true, an item's status includes its attempts.
+        If `history` is true, an instance's status includes its attempts.
 
         Raises:
-            Refusal: With code `not_found`, if the task or item does not exist.
+            Refusal: With code `not_found`, if the task or instance does not exist.
         """
         if item is not None:
             path = f"{self._path}/tasks/{quote(name, safe='')}/items"

@@ -211,7 +211,7 @@ class Run:
         return self._page
 
     def __repr__(self) -> str:
-        """Show the handle and the last known state, without contacting the daemon."""
+        """Show the workflow's name, run number and last known state, without contacting the daemon."""
         return f"<ffd run {self.handle}{' ' * bool(self._page)}{self._page.get('state', '')}>"
 
     def _repr_html_(self) -> str:
@@ -263,7 +263,10 @@ class Task:
         return Task(self._calls, self.name, item)
 
     def items(self) -> Table:
-        """Return a table with each item's index, `foreach` or `matrix` values, state and outputs."""
+        """Return a table with one row per task instance (item), showing its index, inputs, state and outputs.
+
+        The inputs are the instance's `foreach` or `matrix` values.
+        """
         return Table(map(item_row, wait(self._calls.items(self.name))))
 
     def why(self) -> str:

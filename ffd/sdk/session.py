@@ -125,9 +125,10 @@ def _create_session(env: TaskEnv) -> Session:
 def _register_hooks() -> None:
     """Register the exit and fork handlers, once per process.
 
-    Call this function after importing asyncio, which imports `logging`. Pre-fork handlers run in reverse order of
-    registration. The SDK's handler waits for imports, so it must run before the `logging` handler acquires a lock that
-    those imports need.
+    Call this function only after `logging` has been imported, which importing asyncio does. Otherwise a fork could
+    stall. Before a fork, the SDK's handler waits for background imports to finish, and the `logging` handler takes a
+    lock that those imports need. The SDK's handler must therefore run first, and Python runs the most recently
+    registered handler first.
     """
     global _hooks_registered
     if not _hooks_registered:

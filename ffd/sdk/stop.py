@@ -67,8 +67,8 @@ class StopNotice:
     def before_fork(self) -> None:
         """Block SIGTERM during a fork if the SDK's handler is installed.
 
-        Python discards signals that a child receives immediately after a fork, so the child could otherwise survive an
-        early `terminate()`.
+        Python discards signals that a child receives immediately after a fork. Blocking delays the signal instead, so
+        that the child still exits if its parent calls `terminate()` right away.
         """
         if self._has_sigterm():
             self._mask_at_fork = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})

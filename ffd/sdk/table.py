@@ -42,9 +42,10 @@ class Table(list[dict[str, Any]]):
 
 
 def item_row(page: Mapping[str, Any]) -> dict[str, Any]:
-    """Build a table row with an item's index, `matrix` and `foreach` values, state and outputs.
+    """Build the table row for one task instance (item).
 
-    If two columns have the same name, the first one in that order wins.
+    The columns are the index, the `matrix` and `foreach` variables, the state and the outputs. If two columns have the
+    same name, only the earlier column is kept.
     """
     row: dict[str, Any] = {"index": page["item"]}
     values = page.get("values", {})

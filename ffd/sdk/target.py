@@ -28,7 +28,10 @@ class Target:
         self.address = home
 
     def left(self, why: str, code: str = "") -> Unavailable:
-        """Switch back to the configured address after a connection error or timeout, and return the error to raise."""
+        """Handle a connection error or timeout, and return the exception to raise.
+
+        Any redirect to a leader is forgotten, so the next request goes to the configured address.
+        """
         address, self.address = self.address, self.home
         return Unavailable(f"the daemon at {address} {why}", code=code)
 

@@ -125,7 +125,9 @@ def _check_serializable(value: object, path: str) -> None:
         return
     if isinstance(value, int):
         if not -_INT_BOUND <= value < _INT_BOUND:
-            raise Refusal(f"{path} does not fit in a signed 64-bit integer", field=path, hint="pass it as a string")
+            raise Refusal(
+                f"{path} does not fit in a signed 64-bit integer", field=path, hint="pass the number as a string"
+            )
     elif isinstance(value, float):
         if not math.isfinite(value):
             raise Refusal(f"{path} is {value}, which JSON cannot represent", field=path, hint="pass None or a string")

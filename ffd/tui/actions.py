@@ -139,7 +139,7 @@ def _drain_preview_lines(page: DrainPage) -> Iterator[Text]:
 
 
 def _label(page: WorkflowPage) -> str:
-    """Format a workflow's handle with its project, because handles are only unique within a project."""
+    """Format a workflow's name with its project, because a name such as `train.3` is unique only within a project."""
     return f"{page.handle} ({page.project})"
 
 
@@ -209,9 +209,10 @@ class Remedy(NamedTuple):
 
 
 def remedies(page: Explain) -> dict[int, Remedy]:
-    """Return the suggested fixes that the dashboard can apply, keyed by hint number (starting at 1).
+    """Return the fixes suggested by `ffd why` that the dashboard can apply.
 
-    The first entries of `page.hints` correspond to `page.what_ifs`, in the same order.
+    Each fix is keyed by the number of the hint that describes it, starting at 1. The numbers match because `page.hints`
+    begins with one hint for each suggested change in `page.what_ifs`.
     """
     by_number = {}
     for number, what_if in enumerate(page.what_ifs, start=1):
@@ -242,7 +243,11 @@ async def _apply_uncordon(client: Client, ref: str, key: str, value: str) -> Non
 
 
 async def _apply_quota(client: Client, ref: str, key: str, value: str) -> None:
-    """Raise a resource's nominal quota by the suggested amount for each tenant on the project path that has one."""
+    """Raise the quotas that apply to a workflow by the amount that `ffd why` suggested.
+
+    For the project `research/llm`, this raises the nominal quotas of the tenants `/`, `research` and `research/llm`.
+    Tenants that have no nominal quota for the resource are skipped.
+    """
     resource = key.removeprefix("quota.")
     increase = int(value[1:-2]) * MIB if value.endswith("Mi") else int(value[1:])
     levels = (await client.get(ref)).project.split("/")

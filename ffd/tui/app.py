@@ -107,11 +107,14 @@ class Dashboard(App[None], inherit_bindings=False):
             frame.update_frame()
 
     def _active_frames(self) -> list[Frame]:
-        """Return a list containing the top screen, or an empty list during a dialog or at shutdown."""
+        """Return the visible screen as a one-element list, or an empty list during a dialog or at shutdown."""
         return [screen for screen in self.screen_stack[-1:] if isinstance(screen, Frame)]
 
     def may(self, verb: str) -> bool:
-        """Return whether the user has the permission `verb` and the dashboard is connected and not read-only."""
+        """Return whether an action that requires the permission `verb` is currently allowed.
+
+        No action is allowed while the dashboard is read-only or disconnected.
+        """
         caller = self.feed.caller
         return not self.is_readonly and self.feed.is_live and caller is not None and verb in caller.verbs
 

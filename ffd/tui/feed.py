@@ -3,7 +3,7 @@
 One background task polls the daemon. During an outage, streams wait for a successful poll and then resume where they
 stopped. A daemon restart or failover looks like this:
 
-    live stream    page, page   ... waits ...                            page with all missed changes
+    live stream    updates      ... waits ...                            one update with all missed changes
     health check   ok, ok       fails, retries after 0.2 s, 0.4 s, ...   ok
 
 The client can be any object with the methods of `ffd.client.client.Client`.

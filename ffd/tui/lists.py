@@ -46,7 +46,7 @@ def _why_item(page: ItemPage, now_ms: int) -> str:
 
 
 def _expected_start(page: QueuePage, now_ms: int) -> str:
-    """Format the estimated time until the first item of a queue entry starts."""
+    """Format the estimated time until the first task in a queue row starts."""
     left_ms = page.expected_at_ms - now_ms
     return "" if not page.expected_at_ms else f"in {terminal.duration(left_ms)}" if left_ms > 0 else "now"
 

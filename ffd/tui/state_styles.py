@@ -1,6 +1,6 @@
 """Symbols and colors for displaying states.
 
-Color never carries information that the symbol and state name do not. Like the CLI, the dashboard uses the terminal's
+The symbol and name identify each state, so color is never required. Like the CLI, the dashboard uses the terminal's
 16-color palette, which works with both light and dark themes.
 """
 
@@ -49,7 +49,7 @@ def with_symbol(word: str) -> str:
 
 
 def line(*parts: str | tuple[str, Style]) -> Text:
-    """Join strings and (string, style) pairs into one sanitized line."""
+    """Join strings and (string, style) pairs into one line of styled text, with control characters escaped."""
     text = Text()
     for part in parts:
         content, part_style = part if isinstance(part, tuple) else (part, PLAIN)

@@ -1,7 +1,7 @@
-"""Details of a workflow, task or item, as shown by `ffd describe` and the dashboard.
+"""Details of a workflow, task or task instance (item), as shown by `ffd describe` and the dashboard.
 
-Details are ordered (label, value) pairs, with empty values omitted. Callers must sanitize the values before printing
-them.
+Details are ordered (label, value) pairs, with empty values omitted. Callers must escape control characters in the
+values before printing them.
 """
 
 from __future__ import annotations

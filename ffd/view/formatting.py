@@ -1,6 +1,7 @@
-"""Format API responses as human-readable text: states, failure causes, item counts and node capacity.
+"""Format API responses, such as task states and failure causes, as human-readable text.
 
-Callers must sanitize the results before printing them. Only `cause_block` and `tail` return sanitized text.
+Callers must escape control characters in the results before printing them. The exceptions are `cause_block` and `tail`,
+which return text that is already escaped.
 """
 
 from __future__ import annotations
@@ -52,12 +53,12 @@ def counts(of: Mapping[str, int]) -> str:
 
 
 def succeeded(of: Mapping[str, int]) -> str:
-    """Format the number of successful items out of the total, e.g. `3/5`."""
+    """Format the number of successful task instances out of the total, e.g. `3/5`."""
     return f"{of.get('succeeded', 0)}/{sum(of.values())}"
 
 
 def finished_ratio(of: Mapping[str, int]) -> str:
-    """Format the number of finished items out of the total, e.g. `3/5`."""
+    """Format the number of finished task instances out of the total, e.g. `3/5`."""
     return f"{sum(of.get(name, 0) for name in TERMINAL)}/{sum(of.values())}"
 
 
@@ -87,9 +88,10 @@ def exit_description(cause: Cause) -> str:
 
 
 def _is_output_failure(cause: Cause) -> bool:
-    """Return whether the program itself succeeded but its outputs were invalid or an artifact was missing.
+    """Return whether a task failed only because an output was invalid or an artifact file was missing.
 
-    For a missing artifact, exit code 1 comes from the wrapper shell, not from the program.
+    In both cases the task's program succeeded. A missing artifact is still reported with exit code 1, which comes from
+    the shell script that ffd wraps around the program.
     """
     is_artifact_missing = cause.kind == "error" and cause.exit_code == 1 and cause.message not in ("", "exit code 1")
     return is_artifact_missing or cause.kind == "output"
@@ -104,10 +106,12 @@ def _signal_name(number: int) -> str:
 
 
 def cause_line(cause: Cause, task: TaskPage | None = None, own: bool = False) -> str:
-    """Describe in one line where and how a failure occurred.
+    """Describe in one line where and how a failure occurred, e.g. `train[3] rank 1 on n1: exit code 2`.
 
-    If `task` is given, it determines whether the item index and rank are shown. Set `own` to omit that task's name when
-    the name is already displayed next to the line.
+    Args:
+        task: The task's status, if known. It is used to omit the index for a task with no fan-out, and the rank for a
+            task with one replica.
+        own: Whether to omit the name of `task`, because the caller already displays it.
     """
     name = cause.task or (task.name if task else "")
     if (own and task is not None and name == task.name) or cause.message.startswith(name):
@@ -125,10 +129,9 @@ def cause_line(cause: Cause, task: TaskPage | None = None, own: bool = False) ->
 
 
 def cause_block(subject: refs.Target, cause: Cause, task: TaskPage | None = None, title: str = "cause") -> list[str]:
-    """Describe a failure as sanitized lines: a summary, the log tail, and the command that prints the full log.
+    """Return printable lines with a failure's summary, its last log lines, and the command that shows the full log.
 
-    `subject` is the workflow, task or item being described. The failure may have originated in a different task or
-    item.
+    `subject` is the workflow or task that the user asked about, which is not always the task that failed.
     """
     log = log_ref(subject, cause, task)
     command = [terminal.cell(f"full log:  ffd logs {log}")] if log else []
@@ -136,7 +139,7 @@ def cause_block(subject: refs.Target, cause: Cause, task: TaskPage | None = None
 
 
 def tail(cause: Cause) -> list[str]:
-    """Return the sanitized log tail of the first replica that failed."""
+    """Return the last log lines of the first replica that failed, with control characters escaped."""
     return [f"  | {line}" for line in terminal.sanitise(cause.tail).splitlines()]
 
 
@@ -185,45 +188,50 @@ def took(started_at_ms: int, ended_at_ms: int, now_ms: int) -> str:
 
 
 def state(word: str, verdict: str) -> str:
-    """Return a workflow's display state, given its current state (`word`) and its decided outcome (`verdict`).
+    """Return the state to display for a workflow.
 
-    A workflow is shown as `cancelling` or `failing` while its tasks are still stopping or its `finally` tasks are
-    running.
+    `word` is the current state. `verdict` is the state that the workflow will end in, if that is already known. A
+    cancelled or failed workflow keeps running until its tasks have stopped and its cleanup (`finally`) tasks have
+    finished. During that time it is displayed as `cancelling` or `failing`.
     """
     return ENDING.get(verdict, word) if word == "running" else word
 
 
 def workflow(page: WorkflowPage) -> str:
-    """Return a workflow's display state. A running workflow without active items is shown as `waiting`."""
+    """Return the state to display for a workflow. A running workflow is `waiting` if no task holds resources."""
     label = state(page.state, page.verdict)
     return "waiting" if label == "running" and page.counts and not any(map(page.counts.get, ACTIVE)) else label
 
 
 def may_wait(page: WorkflowPage) -> bool:
-    """Return whether a workflow is in progress but has no running items, so `ffd why` may explain the delay."""
+    """Return whether a workflow is in progress but none of its tasks is running.
+
+    Callers use this to decide whether to ask the daemon why the workflow is delayed.
+    """
     is_starting = page.state == "running" and page.counts.get("launching", 0) > 0 and not page.counts.get("running")
     return is_starting or workflow(page) == "waiting"
 
 
 def short_reason(page: WorkflowPage, headline: str) -> str:
-    """Extract the reason for a workflow's delay from the `ffd why` headline.
+    """Extract the reason for a workflow's delay from the summary sentence of `ffd why`.
 
-    For a waiting workflow, the reason is the first clause. For a launching workflow, it is the rest of the headline.
+    If the workflow is waiting, the reason is the text before the first semicolon. If its tasks are being launched, the
+    reason is the text after that semicolon.
     """
     first, _, rest = headline.partition("; ")
     return first if workflow(page) == "waiting" else rest
 
 
 def ran(page: ItemPage, now_ms: int) -> str:
-    """Format the run time of an item's current or last attempt."""
+    """Format the run time of a task instance's most recent attempt."""
     ran_ms = now_ms - page.since_at_ms if page.state == "running" else page.ran_ms
     return terminal.duration(ran_ms) if ran_ms else ""
 
 
 def reused(page: TaskPage | ItemPage) -> str:
-    """Name the source of a cached result, or return "" if no cached result was used.
+    """Name the earlier task whose cached result was reused, or return "" if no cached result was used.
 
-    Examples: `etl.3/merge`, or `etl.3/prepare[0] and 6 others` for a fan-out.
+    Examples: `etl.3/merge`, or `etl.3/prepare[0] and 6 others` for a fan-out task.
     """
     other_count = page.reused_count - 1 if isinstance(page, TaskPage) else 0
     return page.reused_from + (f" and {counted(other_count, 'other')}" if other_count > 0 else "")
@@ -250,9 +258,10 @@ def why_task(page: TaskPage) -> str:
 
 
 def subworkflow_hint(name: str, names: Iterable[str]) -> str:
-    """Return a hint that points to a sub-workflow's tasks, or "" if `name` is an ordinary task.
+    """Return a hint for a user who named a sub-workflow where a task was expected.
 
-    `names` lists all task names in workflow file order.
+    The hint suggests the sub-workflow's first task in `names`, the list of all task names. Return "" if `name` is not a
+    sub-workflow.
     """
     first = (
         next(filter(re.compile(rf"{re.escape(name)}(_\d+)?{SUBWORKFLOW_SEPARATOR}").match, names), "") if name else ""
@@ -269,9 +278,10 @@ def progress(values: Mapping[str, Any]) -> str:
 
 
 def values_of(page: ItemPage) -> dict[str, Any]:
-    """Return the `matrix` and `foreach` values that identify a fan-out item.
+    """Return the `matrix` and `foreach` variables of one instance of a fan-out task, e.g. `{"lr": 0.001}`.
 
-    If the `foreach` value is a map, its entries are included directly. Any other value appears under the key `item`.
+    If the `foreach` value is a map, each of its entries becomes a variable. Any other value is stored under the key
+    `item`.
     """
     item = page.values.get("item")
     named = item if isinstance(item, dict) else {"item": item} if "item" in page.values else {}
@@ -284,7 +294,7 @@ def assigned(values: Mapping[str, Any]) -> str:
 
 
 def item(page: ItemPage) -> str:
-    """Summarize an item as its fan-out values followed by its outputs or progress, e.g. `lr=0.001  loss 0.161`."""
+    """Summarize a task instance as its fan-out variables and its outputs or progress, e.g. `lr=0.001  loss 0.161`."""
     result = " ".join(f"{name} {_short_value(value)}" for name, value in outputs(page).items()) or progress(
         page.progress
     )
@@ -292,7 +302,7 @@ def item(page: ItemPage) -> str:
 
 
 def outputs(page: ItemPage) -> dict[str, Any]:
-    """Return an item's outputs with artifacts last, so that tables sort by the plain values first."""
+    """Return a task instance's outputs in display order, with plain values before artifacts (output files)."""
     return dict(sorted(page.outputs.items(), key=lambda pair: bool(artifact(pair[1]))))
 
 
@@ -342,7 +352,10 @@ def gpus(node: NodePage) -> str:
 
 
 def free_gpus(free_millis: Sequence[int]) -> str:
-    """List the indexes of idle GPUs and the free fraction of each shared GPU, e.g. `0-3,6, 0.5 of 4`."""
+    """Describe which of a node's GPUs are free.
+
+    For example, `0-3,6, 0.5 of 4` means that GPUs 0 to 3 and GPU 6 are idle, and that half of GPU 4 is free.
+    """
     whole = ranges([index for index, millis in enumerate(free_millis) if millis == 1000])
     shared = [f"{millis / 1000:g} of {index}" for index, millis in enumerate(free_millis) if 0 < millis < 1000]
     return ", ".join(filter(None, (whole, *shared))) or "none"

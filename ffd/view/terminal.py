@@ -82,7 +82,7 @@ def _json_escape(match: re.Match[str]) -> str:
 
 
 def width(text: str) -> int:
-    """Return the display width of a sanitized line, in terminal columns."""
+    """Return the width of a line in terminal columns. Control characters must already be escaped."""
     if text.isascii():
         return len(text)
     return sum(
@@ -129,12 +129,15 @@ def paint(text: str, state: str, on: bool) -> str:
 
 
 def say(text: str) -> None:
-    """Print a sanitized message to stderr."""
+    """Print a message to stderr, with control characters escaped."""
     print(accented(text, sys.stderr), file=sys.stderr, flush=True)
 
 
 def accented(text: str, stream: TextIO) -> str:
-    """Sanitize `text` and, if color is enabled, highlight prefixes such as `error:` and carets under source lines."""
+    """Prepare a message for printing on `stream` by escaping its control characters.
+
+    If color is enabled, also highlight prefixes such as `error:` and the `^` markers that point at errors.
+    """
     return _ACCENTS.sub(_accented, sanitise(text)) if use_color(stream) else sanitise(text)
 
 

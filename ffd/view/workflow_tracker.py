@@ -38,9 +38,10 @@ PROGRESS_STEPS = 10  # number of steps in which a fan-out's progress is reported
 
 
 class Row:
-    """The tracked state of one task and its items.
+    """The tracked state of one task and its instances (items).
 
-    Items that are still in their initial `ready` state are counted but not stored individually.
+    To keep large fan-outs cheap, an item is only counted until it first leaves the `ready` state. After that, its state
+    is stored individually.
     """
 
     def __init__(self, page: TaskPage) -> None:
@@ -54,7 +55,7 @@ class Row:
         self.items: dict[int, str] = {}
         self.counts: dict[str, int] = {"waiting": 1}
         self.attempt = 0
-        self.placed: dict[int, str] = {}  # rank -> node, for the most recently admitted attempt
+        self.placed: dict[int, str] = {}  # rank -> node, for the attempt that was scheduled most recently
         self.since_at_ms = 0
         self.retry_at_ms = 0
         self.cause: Cause | None = None
@@ -77,12 +78,12 @@ class Row:
 
     @property
     def finished_count(self) -> int:
-        """The number of items in a terminal state."""
+        """The number of this task's instances that have finished, whether or not they succeeded."""
         return sum(self.counts.get(state, 0) for state in TERMINAL)
 
     @property
     def reused(self) -> str:
-        """A phrase that names the source of the task's cached results, or "" if it used none."""
+        """A phrase such as `with the cached result of etl.3/merge`, or "" if the task used no cached result."""
         if not self.origin or not self.fanout:
             return f"with the cached result of {self.origin}" if self.origin else ""
         other_count = self.reused_count - 1
@@ -91,7 +92,7 @@ class Row:
         )
 
     def move(self, item: int, state: str) -> str:
-        """Set an item's state and return its previous state."""
+        """Set the state of one task instance, and return its previous state."""
         previous = self.items.get(item, "ready")
         remaining = self.counts.get(previous, 0) - 1
         if remaining > 0:
@@ -125,7 +126,7 @@ class WorkflowTracker:
 
     Attributes:
         rows: The tasks by name, in workflow file order.
-        by_word: The tasks grouped by state, in the order in which they entered that state.
+        by_state: The tasks grouped by state, in the order in which they entered that state.
     """
 
     def __init__(self, handle: str, tasks: Iterable[TaskPage]) -> None:
@@ -151,13 +152,13 @@ class WorkflowTracker:
         return self._workflow(event)
 
     def in_state(self, *words: str) -> list[Row]:
-        """Return the tasks in any of the given states, grouped in argument order."""
+        """Return the tasks that are in any of the given states. Tasks in the first state come first, and so on."""
         return [row for state in words for row in self.by_state.get(state, {}).values()]
 
     def _row(self, name: str) -> Row:
-        """Return a task's row, creating it if needed.
+        """Return the tracked state of a task, creating an entry if the task is unknown.
 
-        Old events can refer to a task that was later removed by a retry with an updated workflow file.
+        A task can be unknown because `ffd retry --with` removed it from the workflow. Its old events remain in the log.
         """
         if name not in self.rows:
             row = self.rows[name] = Row(TaskPage(workflow=self.handle, name=name, state="waiting"))
@@ -264,7 +265,10 @@ class WorkflowTracker:
         self.counts[state] = self.counts.get(state, 0) + count
 
     def _index_by_state(self, row: Row, at_ms: int = 0, state: str = "") -> None:
-        """Index a task under `state`, which defaults to the highest-precedence state among its items."""
+        """Set a task's state, and move the task to the matching group in `by_state`.
+
+        If `state` is omitted, use the first state in `STATE_PRECEDENCE` that any instance of the task is in.
+        """
         state = state or next((candidate for candidate in STATE_PRECEDENCE if candidate in row.counts), "waiting")
         if state != row.word or row.name not in self.by_state.get(state, {}):
             self.by_state[row.word].pop(row.name, None)
@@ -279,11 +283,14 @@ def _cause(data: dict[str, Any]) -> Cause | None:
 
 
 def _item_changes(row: Row, event: PublicEvent, state: str, cause: Cause | None) -> list[Change]:
-    """Return the changes to report for an item event.
+    """Decide which progress lines to print for an event about one task instance (item).
 
-    An ordinary task is reported when it starts running, starts stopping or enters backoff. Its outcome is reported by
-    `task.ended` instead. For a fan-out, each failed attempt and each 10% of progress is reported. Only the first
-    warning of any task is reported.
+    A task with no fan-out gets a line when it starts, begins to stop, or waits to be retried. Its final result is
+    printed later, for the `task.ended` event.
+
+    A fan-out task gets a line for each failed attempt, and each time another 10% of its items have finished.
+
+    Only the first warning of each task is printed.
     """
     if event.type == "attempt.ended" and event.data.get("warning") and not row.has_warned:
         row.has_warned = True

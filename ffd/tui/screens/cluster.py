@@ -70,7 +70,7 @@ class Nodes(LiveList):
 
 
 class Node(Report):
-    """A screen that shows a node's details and the attempts allocated to it."""
+    """A screen that shows a node's details and the tasks that hold resources on that node."""
 
     BINDINGS = action_bindings(NODE_ACTIONS)
     actions = NODE_ACTIONS
@@ -143,7 +143,7 @@ class NodeMap(Vertical):
 
 
 def _map_header(nodes: Sequence[NodePage]) -> list[Part]:
-    """Build the GPU map's header from the node counts by state and the legend."""
+    """Build the GPU map's header, which shows the number of nodes in each state and a legend."""
     counts = Counter(node.state for node in nodes)
     prefix = "FIRST " if len(nodes) == MAX_MAP_NODES else ""
     parts = [Part(f"{count:,} {state}", state_styles.style(state)) for state, count in counts.most_common()]
@@ -165,7 +165,7 @@ class Gpus(LiveList):
 
 
 class Queue(LiveList):
-    """A screen that lists pending work in scheduling order, with one row per kind of resource request."""
+    """A screen that lists pending tasks in scheduling order, grouped by project and resource request."""
 
     crumb = "queue"
     listing = lists.QUEUE

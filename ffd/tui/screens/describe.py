@@ -47,10 +47,10 @@ class Describe(Report):
         return self.subject
 
     async def find(self, client: Client) -> tuple[WorkflowPage | TaskPage | ItemPage, list[ItemPage]]:
-        """Fetch the workflow, task or item to describe.
+        """Fetch the workflow, task or task instance (item) to describe, and return a `(status, items)` pair.
 
-        Also returns a list containing the item with its attempt history. The list is empty for a workflow or a whole
-        fan-out.
+        If the screen describes a single task instance, `items` holds that instance with its attempt history. For a
+        workflow or a whole fan-out task, `items` is empty.
         """
         ref, name, item, *_ = self.subject
         if not name:

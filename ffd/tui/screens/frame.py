@@ -75,7 +75,7 @@ class Frame(Screen[None], inherit_bindings=False):
         raise AssertionError("subclasses of Frame must implement body()")
 
     def target(self) -> Target | None:
-        """Return the selected workflow, task or item, for use by the `why`, `logs` and `describe` keys."""
+        """Return a reference to the selected workflow or task, which the why, logs and describe shortcuts will open."""
         return None
 
     def target_label(self) -> str:
@@ -159,9 +159,9 @@ class Frame(Screen[None], inherit_bindings=False):
         self._keys.show([Part(self._flash_message, state_styles.WARNING)] if self._flash_message else self.keys())
 
     def keys(self) -> list[Part]:
-        """Return the key bar entries for the active bindings.
+        """Return the keyboard shortcuts to list at the bottom of the screen.
 
-        Navigation keys have the highest priority on a narrow terminal. The help screen (`?`) lists all keys.
+        If the terminal is too narrow for all shortcuts, the navigation keys are dropped last.
         """
         shown = {}
         for active in self.active_bindings.values():
@@ -177,7 +177,7 @@ class Frame(Screen[None], inherit_bindings=False):
         self.update_frame()
 
     def say(self, text: str) -> None:
-        """Show a message in place of the key bar for a few seconds."""
+        """Show a message for a few seconds in place of the keyboard shortcuts at the bottom of the screen."""
         self._flash_message = text
         self.update_frame()
         self.set_timer(MESSAGE_DURATION_S, self._clear_flash_message)
@@ -192,11 +192,14 @@ class Frame(Screen[None], inherit_bindings=False):
     # ------------------------------------------------------------------------------------------------------ actions
 
     def acted_on(self) -> Any | None:
-        """Return the object that this screen's actions currently apply to, if any."""
+        """Return the workflow, task or node that an action such as cancel or drain would apply to, or None."""
         return None
 
     def subject_of(self, one: Action) -> Any | None:
-        """Return the object that the given action applies to. Override this if actions have different targets."""
+        """Return the workflow, task or node that the given action would apply to.
+
+        By default, all actions on a screen apply to the same object. Override this method to choose one per action.
+        """
         return self.acted_on()
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:

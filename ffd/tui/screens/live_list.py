@@ -80,7 +80,7 @@ class Rows(Vertical):
         self.titles.show([Part(self.table.titles().rstrip(), state_styles.DIM)])
 
     def ask(self, **query: Any) -> None:
-        """Replace the query and, if it changed, reload from the first page."""
+        """Set the query that selects the table's rows. If the query changed, reload the table from its first page."""
         if query == self._query:
             return
         self._query = query
@@ -182,7 +182,7 @@ class LiveList(Frame):
         self.action_open()
 
     def action_open(self) -> None:
-        """Open the selected row. The key is disabled unless a subclass overrides this method."""
+        """Open the selected row. This action is disabled unless a subclass overrides the method."""
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
         if action == "open":

@@ -97,7 +97,10 @@ class Logs(Pager):
         return tasks
 
     def _line_prefix(self, lines: LogLines) -> str:
-        """Build a line prefix such as `train[3]#2:5`, omitting the item, attempt and rank where they are redundant."""
+        """Build the prefix that shows where a log line came from, in the form `TASK[ITEM]#ATTEMPT:RANK`.
+
+        Parts that are not needed to tell the logs apart are omitted.
+        """
         page = self._tasks.get(lines.task)
         item = f"[{lines.item}]" if page is None or page.fanout else ""
         attempt = f"#{lines.attempt}" if lines.attempt > 1 else ""

@@ -55,7 +55,7 @@ class Why(Report):
         return found.state in TERMINAL
 
     def _remedies(self) -> dict[int, Remedy]:
-        """Return the suggested fixes that the user has permission to apply, keyed by hint number."""
+        """Return the suggested fixes that the user has permission to apply, keyed by their number on the screen."""
         if self.found is None:
             return {}
         return {number: remedy for number, remedy in remedies(self.found).items() if self.dashboard.may(remedy.verb)}

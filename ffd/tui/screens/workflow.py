@@ -58,7 +58,7 @@ class WorkflowScreen(Frame):
         self.run_worker(self._follow_workflow())
 
     async def _follow_workflow(self) -> None:
-        """Keep `self.workflow` up to date by subscribing to a one-row page of the workflow list."""
+        """Keep `self.workflow` up to date by subscribing to this workflow's row in the daemon's workflow list."""
         after = str(self.workflow.id + 1)
         try:
             async with aclosing(self.live(WorkflowPage, after=after, limit=1)) as updates:
@@ -98,7 +98,10 @@ class WorkflowScreen(Frame):
 
 
 class Tasks(WorkflowScreen, LiveList):
-    """A view that lists a workflow's tasks in file order. A fan-out takes one row, which opens to show its items."""
+    """A view that lists a workflow's tasks in the order of the workflow file.
+
+    A fan-out task appears as a single row. Opening that row lists the task's instances.
+    """
 
     BINDINGS = action_bindings(TASK_ACTIONS)
     actions = (*WORKFLOW_ACTIONS, *TASK_ACTIONS)
@@ -215,7 +218,7 @@ class Document(WorkflowScreen, Report):
 
 
 class Items(LiveList):
-    """A screen that lists the items of one task."""
+    """A screen that lists the instances (items) of one task."""
 
     listing = lists.ITEMS
 

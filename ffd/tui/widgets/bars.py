@@ -31,7 +31,10 @@ class Part(NamedTuple):
 
 
 def fitting(parts: Sequence[Part], width: int, between: str) -> list[Part]:
-    """Fit the parts into `width` columns by truncating or dropping the lowest-priority parts. Order is preserved."""
+    """Fit status bar segments into `width` columns by truncating or dropping those with the lowest priority.
+
+    The remaining segments keep their order.
+    """
     kept = [part for part in parts if part.text]
     while (overflow := sum(part.size + len(between) for part in kept) - len(between) - width) > 0 and len(kept) > 1:
         lowest = min(reversed(kept), key=lambda part: part.worth)

@@ -44,7 +44,7 @@ def gpu_symbols(node: NodePage) -> str:
 
 
 def node_symbol(node: NodePage) -> str:
-    """Summarize a node's GPUs as one symbol: their common symbol, or `▓` if they differ."""
+    """Return one symbol for a whole node. If the node's GPUs are in different states, return `▓` (partly used)."""
     distinct = set(gpu_symbols(node))
     return distinct.pop() if len(distinct) == 1 else "▓"
 

@@ -1,4 +1,4 @@
-"""A live version of `ffd graph`, which draws each task below its dependencies and next to its table columns.
+"""A live version of `ffd graph`, which draws the dependency graph to the left of the task table.
 
 Example:
     ✓    tokenize   succeeded  64/64
@@ -26,7 +26,7 @@ MAX_GRAPH_WIDTH = 24  # maximum number of parallel edges; a wider graph is shown
 
 
 class Branch(NamedTuple):
-    """One line of the graph, consisting of its edge characters and the task on that line, if any."""
+    """One line of the drawn dependency graph. It holds the line-drawing characters and, optionally, a task."""
 
     edges: str
     page: TaskPage | None

@@ -116,7 +116,8 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
     def update_lines(self, *, is_later: bool = False) -> None:
         """Repaint the visible lines that have changed.
 
-        Set `is_later` to discard the render cache, so that elapsed times are updated too.
+        Set `is_later` when time has passed. Lines are then rendered again even if their data is unchanged, because they
+        may show an elapsed time.
         """
         count = self.count()
         if count != self._last_count:

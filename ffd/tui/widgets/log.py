@@ -36,9 +36,10 @@ class LineAssembler:
         self._styles: dict[str, Style] = {}
 
     def take(self, head: str, lines: LogLines, is_end: bool) -> list[Entry]:
-        """Consume a log chunk from the replica labeled `head` and return the completed lines.
+        """Add a chunk of one replica's log, and return the lines that are now complete. `head` is their prefix.
 
-        Set `is_end` when reading only the tail of a log. The first line is then dropped if it may be incomplete.
+        Set `is_end` when reading only the end of a log. Reading may then start in the middle of a line, so the first
+        line is dropped unless it is at the very start of the log.
         """
         if head not in self._styles:
             self._styles[head] = PREFIX_STYLES[len(self._styles) % len(PREFIX_STYLES)]
@@ -59,7 +60,7 @@ class LineAssembler:
 
 
 def as_text(line: bytes) -> str:
-    """Decode and sanitize a log line.
+    """Decode a log line and escape its control characters.
 
     If carriage returns overwrite the line, as in a progress bar, only the final text is kept.
     """

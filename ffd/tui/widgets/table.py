@@ -85,8 +85,10 @@ def arrange(
 class Table(Lines):
     """A table whose cursor stays on the selected row when rows are added or reordered.
 
-    `key` returns a row's identity. If the user has not moved the cursor and new rows push it out of view, it returns to
-    the first line so that the new rows stay visible.
+    The `key` function returns a unique identifier for a row.
+
+    Until the user first moves the cursor, the table favors showing new rows. If they push the selected row out of view,
+    the cursor returns to the top.
     """
 
     BINDINGS = [
