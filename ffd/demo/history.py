@@ -92,7 +92,10 @@ class History:
         return timestamps[::-1]
 
     def _round_to_step(self, at_ms: float) -> int:
-        """Round a past timestamp up to the next simulation step, or a future one to the next millisecond."""
+        """Round a timestamp up to the next simulation step, so that nearby events are processed in one batch.
+
+        A timestamp after the end of the simulated history is only rounded up to a whole millisecond.
+        """
         return math.ceil(at_ms) if at_ms > self._now_ms else self._steps_ms[bisect_left(self._steps_ms, at_ms)]
 
     def _behave(self, launch: Launch, tag: Any) -> Behaviour:
@@ -114,7 +117,7 @@ class History:
         return [self._launched[attempt] for attempt in world.running_attempts()]
 
     async def store(self, store: Store) -> None:
-        """Commit the simulated decisions to `store`, as if a previous leader had written them."""
+        """Write the simulated history to `store`, so that the daemon loads it as it would after a restart."""
         lease = await store.hold(OWNER, "", LEASE_MS, 0)
         assert isinstance(lease, Lease)
         number = 0

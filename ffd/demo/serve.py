@@ -82,7 +82,10 @@ class Demo:
         )
 
     async def prepare(self, parts: Dependencies) -> Dependencies:
-        """Store a day of simulated history and return `parts` with the demo's runtime and log store."""
+        """Simulate and store a day of history, and return the daemon dependencies to use for the demo.
+
+        The result is a copy of `parts` with a simulated runtime and log store.
+        """
         self._begin_ms = self._clock.wall_ms()
         history = History(self.work, self.nodes, parts.settings, self.logs, self._begin_ms)
         attempts = history.run()

@@ -119,7 +119,10 @@ class Work:
                 yield Submission(round(at_ms / self.speed), replace(self._with_team_prefix(command), by=user), tag)
 
     def _with_team_prefix(self, command: Submit) -> Submit:
-        """Prefix the workflow's name with its team, so that workflow handles are unique across projects."""
+        """Prefix a workflow's name with the last part of its project path, e.g. `llm-train` in `research/llm`.
+
+        This keeps run names such as `llm-train.1` unique across the demo's projects.
+        """
         key = command.spec_digest, command.project
         renamed = self._renamed.get(key)
         if renamed is None:

@@ -78,7 +78,7 @@ def waiting_chart(result: Result, colours: Mapping[str, int], scale: Scale) -> s
 
 
 def gantt(result: Result, colours: Mapping[str, int], scale: Scale) -> str:
-    """Draw a Gantt chart of the attempts that used the most GPU time (or slot time)."""
+    """Draw a Gantt chart of the attempts that used the most GPU time, or replica time if there are no GPUs."""
     lanes = _lanes(result.gantt)
     height = TOP + BOTTOM + max(1, len(lanes)) * (LANE + GAP)
     frame = _Frame(scale.length_s, 0, height)

@@ -66,7 +66,8 @@ def approve(workflow: int, task: str) -> Approve:
 class _RunningAttempt(msgspec.Struct, gc=False):
     """A running attempt with all of its replicas.
 
-    `token` identifies the attempt's currently scheduled exit. Scheduled exits with another token are stale.
+    Stopping an attempt can reschedule its exit, which leaves an outdated entry in the exit queue. `token` identifies
+    the current entry, so that outdated entries can be ignored.
     """
 
     token: int
@@ -78,16 +79,18 @@ class _RunningAttempt(msgspec.Struct, gc=False):
 
 
 class World:
-    """A simulated controller, runtime and timer service. It changes `state` only through `core.step`.
+    """A simulated daemon and cluster, which run the real scheduler (`core.step`) on a virtual clock.
 
-    All replicas of a gang exit together, and a nonzero exit code is attributed to rank 0. A stopped attempt of a task
-    with `checkpoint` keeps its progress, so the next attempt runs only for the remaining time.
+    All replicas of a gang exit together, and a nonzero exit code is attributed to rank 0. If a task with `checkpoint`
+    is stopped, its next attempt runs only for the remaining time.
 
     Args:
-        behave: Returns the behavior of the replicas, given the launch request and the workflow's tag.
+        behave: Decides how long an attempt runs and how it ends. It receives the launch request and the tag,
+            which is arbitrary data that was passed to `feed` with the workflow's submission.
         check_every_count: The number of steps between invariant checks, or 0 for none. A violation raises
             `InvariantViolation`.
-        keep: Receives the timestamp and decision of each step, including the changed rows, so that it can store them.
+        keep: A callback for storing each step's result. It receives the timestamp and the step's decision,
+            which includes the changed database rows.
     """
 
     def __init__(
@@ -136,11 +139,11 @@ class World:
     # -------------------------------------------------------------------------------- inputs
 
     def send(self, *inputs: AnyInput) -> None:
-        """Queue inputs for the current time, ahead of any exits, timers and fed inputs that are also due."""
+        """Queue commands or reports for the next simulation step, ahead of all other inputs that are due."""
         self._next_inputs += inputs
 
     def feed(self, inputs: Iterable[TimedInput]) -> None:
-        """Add a stream of inputs, which must be sorted by time.
+        """Schedule a stream of commands or reports, given as (timestamp, input, tag) tuples sorted by time.
 
         An input with a past timestamp is delivered immediately. Inputs with equal timestamps are delivered in the order
         in which their streams were added.
@@ -178,7 +181,10 @@ class World:
         return True
 
     def _next_at_ms(self) -> int | None:
-        """Return the time of the next input, or None if there is none. Discard stale exits and timers on the way."""
+        """Return the time of the next simulation input, or None if there is none.
+
+        Cancelled timers and outdated task exits at the front of their queues are discarded.
+        """
         exits, timers, feeds = self._exits_at_ms, self._timers, self._feeds
         while exits and not any(self._is_current_exit(*entry) for entry in self._exits[exits[0]]):
             del self._exits[heappop(exits)]  # these attempts were stopped or lost their nodes
@@ -223,7 +229,10 @@ class World:
             self._check()
 
     def _take_fed(self, inputs: list[AnyInput]) -> dict[int, Any]:
-        """Append the fed inputs that are due, with submissions last. Return the submissions' tags by input index."""
+        """Move the inputs that are now due from the `feed` streams to `inputs`, putting submissions last.
+
+        Return a map from each submission's index in `inputs` to its tag, the data that `behave` will receive.
+        """
         submits: list[AnyInput] = []
         tags: list[Any] = []
         while self._feeds and self._feeds[0][0] <= self.now_ms:
@@ -379,7 +388,10 @@ class World:
         self.tags.pop(effect.workflow, None)
 
     def _fire_timers(self, inputs: list[AnyInput]) -> None:
-        """Append a report for each expired timer. Simulated replicas never idle, so their last heartbeat is now."""
+        """Append a `TimerFired` report to `inputs` for each expired timer.
+
+        Each report gives the current time as the last heartbeat, so simulated tasks never hit an idle timeout.
+        """
         timers = self._timers
         while timers and timers[0][0] <= self.now_ms:
             at_ms, sequence, timer = heappop(timers)

@@ -82,7 +82,11 @@ class Estimates:
 
 
 def _with_environment(request: Launch, task: Task) -> Launch:
-    """Add the task's literal environment variables to a report-only launch request, which has no environment."""
+    """Fill in the environment of a launch request for an attempt that was already running in the snapshot.
+
+    Such requests omit the environment, but the simulator needs variables such as `VIRTUAL_DURATION`. Only variables
+    without expressions are added.
+    """
     if not request.report_only:
         return request
     env = {name: text for name, text in task.env.items() if isinstance(text, str)}

@@ -87,10 +87,10 @@ def _open(path: str) -> io.BufferedReader:
 
 
 def read_mapping(path: str, kind: type[T], finish: Callable[[T, Diagnostics, Parsed], Any]) -> Any:
-    """Decode a YAML or JSON file as the struct type `kind`, and return `finish(raw, faults, parsed)`.
+    """Decode a YAML or JSON file into the struct type `kind`, and return the result of the `finish` callback.
 
-    Invalid parts of the file are omitted from `raw`. Raises `InvalidInput` with all decoding errors and any errors that
-    `finish` adds to `faults`.
+    `finish` receives the struct without its invalid fields, an error collector and the parsed file. If decoding or
+    `finish` reports errors, they are raised together as `InvalidInput`.
     """
     try:
         data = sys.stdin.buffer.read() if path == STDIN else Path(path).read_bytes()

@@ -62,16 +62,16 @@ def read_nodes(text: str) -> tuple[Node, ...]:
             return parse_pretend(text)
         except Refusal:
             hint = "pass a value such as 16x8:H100, or the path of a YAML file with a `nodes:` list"
-            message = f"--nodes must be NODESxGPUS:MODEL or an existing file, got `{text}`"
+            message = f"the nodes must be NODESxGPUS:MODEL or an existing file, got `{text}`"
             raise Refusal(message, field="--nodes", hint=hint) from None
     nodes: tuple[Node, ...] = read_mapping(text, RawInventory, _nodes)
     return nodes
 
 
 def more_nodes(text: str, there: tuple[Node, ...]) -> tuple[Node, ...]:
-    """Parse the value of `--add-nodes`.
+    """Parse the value of `--add-nodes`, given the cluster's existing nodes in `there`.
 
-    The new nodes' names and topology domains get a prefix that distinguishes them from the existing nodes in `there`.
+    The names of the new nodes and of their topology domains, such as racks, get a prefix to avoid name conflicts.
     """
     taken = {node.name for node in there}
     added = read_nodes(text)

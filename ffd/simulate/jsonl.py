@@ -126,7 +126,7 @@ class _Reader:
         if self._first_ms < 0:
             self._first_ms = at_ms
         if abs(at_ms - self._first_ms) > LONGEST_MS:
-            message = "the submission time is more than ten years away from that of the first workflow"
+            message = "the submission time must be within ten years of the first submission in the trace"
             errors.append(Fault(message, "at_s", *locate(("at_s",))))
         if not errors:
             flat = array("q", (length for durations in lengths.values() for length in durations))
@@ -171,7 +171,10 @@ class _TraceFields:
         return 0
 
     def task(self, name: str, task: Any, lengths: dict[str, list[int]], codes: dict[str, int]) -> Any:
-        """Return the task without its trace fields. Store its durations in `lengths` and its exit code in `codes`."""
+        """Remove the trace-only fields `duration_s` and `exit_code` from a copy of the task, and return the copy.
+
+        Their values are stored in `lengths` and `codes` under the task's name.
+        """
         if not isinstance(task, dict):
             return task
         rest = dict(task)
@@ -193,7 +196,7 @@ class _TraceFields:
 
 
 def _suggest_trace_field(error: Fault) -> Fault:
-    """Add a spelling suggestion to an unknown-field error if the field resembles a trace field."""
+    """Add a "did you mean" hint if an unknown field looks like a misspelled trace field, such as `duration_s`."""
     field = error.path.rpartition(".")[2]
     hint = did_you_mean(field, TRACE_FIELDS)
     if error.code == "unknown_field" and error.hint.startswith("known") and hint.startswith("did you mean"):

@@ -82,9 +82,10 @@ def nodes_of(snapshot: Snapshot) -> tuple[Node, ...]:
 
 
 def load_snapshot(snapshot: Snapshot, limits: Limits, policy: Policy) -> tuple[State, Recovered]:
-    """Load the snapshot's state, and return it with the recovery report that lists the running replicas.
+    """Rebuild the scheduler's state from a daemon snapshot.
 
-    Raises `Refusal` if the rows cannot be decoded.
+    Return the state and a `Recovered` report, which tells the scheduler which replicas are still running. Raise
+    `Refusal` if the snapshot cannot be decoded.
     """
     try:
         state = State.load(snapshot.rows, limits, policy)
@@ -97,9 +98,10 @@ def load_snapshot(snapshot: Snapshot, limits: Limits, policy: Policy) -> tuple[S
 def changes_of(
     state: State, nodes: tuple[Node, ...], change: Change
 ) -> tuple[tuple[Node, ...], list[AnyCommand | AnyReport]]:
-    """Return the node list after `change`, and the commands for its quota changes, drains and submissions.
+    """Convert the user's hypothetical cluster changes to an updated node list and a list of commands.
 
-    The commands also approve every task that is waiting for approval.
+    The commands change quotas, drain nodes and submit workflows. They also approve every task that is waiting for
+    approval, because a simulation has no users to do that.
     """
     for text in change.add_nodes:
         nodes = tuple(sorted((*nodes, *more_nodes(text, nodes)), key=lambda node: node.name))
@@ -143,7 +145,7 @@ def quotas_of(state: State, texts: Sequence[str]) -> list[SetQuota]:
                 raise Refusal(
                     f"--quota {tenant}:{resource}={value}: {tenant or '/'} has no {resource} quota to change",
                     field="--quota",
-                    hint="the tenant has no limit of its own; use =AMOUNT without a sign to set one",
+                    hint="+ and - only adjust an existing quota; to set a new quota, omit the sign",
                 )
             change = parse_amount(resource, value[1:])
             return int(max(0, before + (change if value[0] == "+" else -change)))

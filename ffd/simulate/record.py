@@ -4,9 +4,9 @@
     world.run()
     result = result_of(recorder)
 
-In this module, a *gang* is one item together with all of its attempts. Its wait time is the total time that it was
-pending, including any time after a preemption. Memory use depends on the number of active gangs, not on the length of
-the simulation.
+Statistics are counted per gang, which here means one task instance (item) across all of its attempts. A gang's wait
+time is the total time that it was pending, including any time after a preemption. Memory use depends on the number of
+active gangs, not on the length of the simulation.
 """
 
 from __future__ import annotations
@@ -37,17 +37,17 @@ class TrackedWorkflow(msgspec.Struct, gc=False):
 
 
 class Gang(msgspec.Struct, gc=False):
-    """An unfinished item that has been admitted at least once.
+    """The statistics of a task instance (item) that has been allocated resources and has not finished yet.
 
-    `amount` is the size of its allocation in thousandths of a GPU, or of a replica if the cluster has no GPUs.
+    `amount` is the number of allocated GPUs times 1,000. If the cluster has no GPUs, replicas are counted instead.
     """
 
     flow: TrackedWorkflow
     attempt: AttemptId
     ready_at_ms: int
-    began_at_ms: int = 0  # time of the first admission
-    is_old: bool = False  # first admitted before recording began, so the wait time is unknown
-    admitted_at_ms: int = 0  # time of the latest admission
+    began_at_ms: int = 0  # when resources were first allocated
+    is_old: bool = False  # started before recording began, so the wait time is unknown
+    admitted_at_ms: int = 0  # when resources were last allocated
     stopping_at_ms: int = -1
     waited_ms: int = 0
     preemption_count: int = 0
@@ -72,7 +72,7 @@ class Bar(msgspec.Struct, frozen=True, gc=False):
 
 
 class Start(msgspec.Struct, frozen=True, gc=False):
-    """The predicted start of an item whose workflow existed when the simulation began.
+    """The predicted start time of a task instance (item) whose workflow existed when the simulation began.
 
     `in_s` is the number of seconds until the item starts, or -1 if it did not start during the simulation.
     """
@@ -123,7 +123,8 @@ OnGang = Callable[[Gang, Outcome, int], None]
 class Recorder:
     """A collector of statistics for one simulation. Create it before the simulation runs.
 
-    `on_gang(gang, outcome, ended_at_ms)` is called when a gang finishes, unless the gang was never admitted.
+    The optional callback `on_gang(gang, outcome, ended_at_ms)` runs when a gang finishes. It is not called for gangs
+    that were never allocated resources.
     """
 
     def __init__(self, world: World, on_gang: OnGang | None = None) -> None:
@@ -137,7 +138,7 @@ class Recorder:
         self.unit = ""  # "GPU", or "slot" if the cluster has no GPUs
         self.bars: list[tuple[int, int, Bar]] = []
         self.starts: list[Start] = []
-        self.running: dict[Key, Gang] = {}  # unfinished gangs that were admitted at least once
+        self.running: dict[Key, Gang] = {}  # unfinished gangs that were allocated resources at least once
         self._on_gang = on_gang
         self._workflows: dict[int, TrackedWorkflow] = {}
         self._bar_count = 0
@@ -159,7 +160,7 @@ class Recorder:
             world.on(kind, hook)
 
     def _adopt(self) -> None:
-        """Start tracking the pending and running items that were loaded from a snapshot."""
+        """Start tracking the task instances that were already pending or running in the daemon's snapshot."""
         for live in self.world.state.workflows.values():
             flow = self._track_workflow(live)
             for name, task in live.tasks.items():
@@ -296,9 +297,10 @@ class Recorder:
         self._record_bar(gang, at_ms, kind)
 
     def _record_lost_work(self, gang: Gang, at_ms: int, kind: str) -> None:
-        """Count the work that a failed or preempted attempt lost.
+        """Add the GPU time that a failed or preempted attempt wasted to the statistics.
 
-        If the attempt saved a checkpoint when it was asked to stop, only the time since that request is lost.
+        Normally the attempt's whole run time is wasted. If it saved a checkpoint when it was asked to stop, only the
+        time since the stop request is wasted.
         """
         task = gang.flow.live.dag.tasks[gang.attempt.task]
         is_saved = task.checkpoint is not None and gang.stopping_at_ms >= 0
@@ -354,7 +356,7 @@ class Recorder:
     # ------------------------------------------------------------------------------------------------------ bars
 
     def _record_bar(self, gang: Gang, at_ms: int, outcome: str) -> None:
-        """Keep the attempt for the Gantt chart if it is among the `MAX_BARS` largest by resources times duration."""
+        """Keep the attempt for the Gantt chart if it is among the `MAX_BARS` attempts that used the most GPU time."""
         area = gang.amount * (at_ms - gang.admitted_at_ms)
         if len(self.bars) >= MAX_BARS and area <= self.bars[0][0]:
             return
@@ -373,7 +375,7 @@ class Recorder:
 
 
 def name_of(live: LiveWorkflow, attempt: AttemptId) -> str:
-    """Return an item's display name, e.g. `llm.42/train` or `llm.42/roll[17]`."""
+    """Return a task instance's display name, e.g. `llm.42/train` or `llm.42/roll[17]`."""
     is_fanout = live.tasks[attempt.task].row.item_count > 1
     return f"{live.row.handle}/{attempt.task}" + (f"[{attempt.item}]" if is_fanout else "")
 

@@ -1,8 +1,10 @@
 """The result of a simulation, which is the source of the JSON output, the tables and the HTML report.
 
-`result_of` can be called at any time. It counts running gangs up to that time and reports pending gangs separately.
-Fields that end in `_s` are seconds. Fields that end in `_hours` are GPU-hours, or slot-hours if the cluster has no GPUs
-(see `Result.unit`).
+`result_of` can also be called before the simulation ends. The result then includes the usage of running gangs so far,
+and counts pending gangs separately.
+
+Fields that end in `_s` are seconds, and fields that end in `_hours` are GPU-hours. If the cluster has no GPUs, usage is
+measured in slots instead, where one slot is one running replica (see `Result.unit`).
 """
 
 from __future__ import annotations
@@ -61,9 +63,10 @@ class Share(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SizeWaits(msgspec.Struct, frozen=True):
-    """Wait time statistics for gangs that use between `least` and `most` GPUs (or slots) in total.
+    """Wait time statistics for gangs whose size is between `least` and `most`.
 
-    If `most` is 0 and `least` is not, the range has no upper bound.
+    The size is the total number of GPUs, or of replicas if the cluster has no GPUs. The largest size class has no upper
+    bound, which is written as `most=0` with a nonzero `least`.
     """
 
     least: int
@@ -75,8 +78,8 @@ class Line(msgspec.Struct, frozen=True):
     """One tenant's plotted time series, with the mean value for each time bin."""
 
     tenant: str
-    used: list[float]  # GPUs (slots)
-    waiting: list[float]  # gangs
+    used: list[float]  # GPUs in use, or running replicas if the cluster has no GPUs
+    waiting: list[float]  # pending gangs
 
 
 class Plot(msgspec.Struct, frozen=True):
@@ -153,9 +156,9 @@ def _bars(recorder: Recorder, end_ms: int) -> list[Bar]:
 
 
 def _starts(recorder: Recorder, end_ms: int) -> list[Start]:
-    """Return the predicted starts of items whose workflows existed when the simulation began.
+    """Return the predicted start times of task instances whose workflows existed when the simulation began.
 
-    Started items come first, in start order, followed by the items that are still pending.
+    The list is sorted by start time, and ends with the instances that are still pending.
     """
     starts = list(recorder.starts)
     for live in recorder.world.state.workflows.values():
@@ -203,7 +206,10 @@ def _size(upper_bound: int, distribution: Distribution) -> SizeWaits:
 
 
 def _plot(recorder: Recorder, tenants: list[Tenant], end_ms: int) -> Plot:
-    """Build time series with common bins: one for each of the largest tenants, and one for all others combined."""
+    """Build the time series for the charts, all with the same time resolution.
+
+    Each of the largest tenants gets its own series. The remaining tenants are combined into one.
+    """
     ranked = sorted(tenants, key=lambda tenant: (-tenant.used.integral, tenant.name))
     shown = sorted(ranked[:PLOTTED_COUNT], key=lambda tenant: tenant.name)
     series = [recorder.capacity, recorder.total.used, recorder.total.waiting]

@@ -113,7 +113,7 @@ class Run(msgspec.Struct):
 
 
 def start(scenario: Scenario) -> Run:
-    """Set up a simulation. Raise `Refusal` if a what-if change refers to a node or quota that does not exist."""
+    """Set up a simulation. Raise `Refusal` if the scenario changes a node or quota that does not exist."""
     snapshot, workload = scenario.snapshot, scenario.workload
     initial_inputs: list[AnyCommand | AnyReport] = []
     if snapshot is None:
@@ -138,7 +138,7 @@ def start(scenario: Scenario) -> Run:
 
 
 def _pending_reasons(state: State) -> list[str]:
-    """Return the `ffd why` explanations for the first few pending items."""
+    """Explain why the first few pending task instances cannot start, with the same text as `ffd why`."""
     waiting = (
         (live, name, number)
         for live in state.workflows.values()

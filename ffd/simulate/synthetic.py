@@ -235,7 +235,7 @@ class _Generator:
         if job.tasks is UNSET:
             if job.duration is not UNSET:
                 return self._duration_sampler((*location, "duration"), job.duration)
-            self._errors.add(location, "a job needs either `duration`, or `tasks` with a duration for each task")
+            self._errors.add(location, "the job has no duration: set `duration`, or list `tasks` with durations")
         elif job.duration is not UNSET or job.task is not UNSET:
             self._errors.add((*location, "tasks"), "`tasks` cannot be combined with `duration` or `task`")
         slots: dict[str, tuple[int, int]] = {}
@@ -290,7 +290,10 @@ class _WeightedChoice:
 
 
 def _parse_path(path_text: str, value: Any) -> Path:
-    """Split an error path such as `resources.gpus` or `needs[0]` into keys and indexes into `value`."""
+    """Split a field path into keys and list indexes, e.g. `needs[0]` into `("needs", 0)`.
+
+    `value` is the data that the path refers to. It is used to tell list indexes from numeric map keys.
+    """
     steps: list[str | int] = []
     for word in path_text.replace("[", ".").replace("]", "").split("."):
         step: str | int = int(word) if isinstance(value, list) and word.isdecimal() else word

@@ -25,11 +25,12 @@ _HASH_RANGE = 1 << 32
 
 
 class Durations(msgspec.Struct, gc=False):
-    """The durations and exit codes of the items in one workflow.
+    """The simulated durations and exit codes of one workflow's tasks.
 
     Attributes:
-        slots: The (start index, count) of each task's entries in `lengths_ms`. Extra items reuse the last entry.
-        lengths_ms: The item durations of all tasks, concatenated.
+        slots: Maps each task to the (start index, count) of its entries in `lengths_ms`. If a task has more
+            instances than entries, the remaining instances use its last entry.
+        lengths_ms: One duration per task instance (item), for all tasks in a single array.
         exit_codes: The exit code of each task that does not exit with 0.
     """
 
@@ -47,7 +48,7 @@ class Durations(msgspec.Struct, gc=False):
         return Behaviour(length_ms, self.exit_codes.get(attempt.task, 0))
 
     def longest_ms(self, task: str) -> int | None:
-        """Return the duration of the task's longest item, or None if the task's environment sets the duration."""
+        """Return the duration of the task's slowest instance, or None if the workload gives no duration for it."""
         first, count = self.slots.get(task, (0, 0))
         return max(self.lengths_ms[first : first + count], default=None)
 
@@ -102,10 +103,10 @@ class Workload:
         return len(self._templates) - 1
 
     def add(self, at_ms: int, shape: int, tag: int | Behaviour | Durations | None) -> None:
-        """Add a submission of the registered workflow with index `shape`.
+        """Schedule a workflow submission at `at_ms`. `shape` is the index that `add_template` returned.
 
-        `tag` describes how the tasks behave. An integer is the duration of the only task in milliseconds. With None,
-        each task's environment sets its duration.
+        `tag` gives the task durations, as a `Durations` object or, for a single task, in milliseconds. If it is None,
+        each task's `VIRTUAL_DURATION` environment variable applies.
         """
         if not isinstance(tag, int):
             self._tags[len(self._at_ms)] = tag
@@ -115,16 +116,20 @@ class Workload:
         self._durations_ms.append(tag)
 
     def begin_ms(self, *, comes_on_top: bool = False) -> int:
-        """Return the workload timestamp that corresponds to the start of the simulation.
+        """Return the workload timestamp at which the simulation starts.
 
-        Set `comes_on_top` if the workload is added to a daemon's snapshot. A trace with relative times then keeps the
-        delay before its first job. A trace with dates always starts at its first job.
+        A trace normally starts at its first job. Set `comes_on_top` when adding the trace to a daemon's snapshot.
+        Relative times then count from the snapshot, so a job at 60 s is submitted after one minute. The flag has no
+        effect on a trace with calendar dates.
         """
         first_ms = min(self._at_ms, default=0) if self._begins_with_first else 0
         return 0 if comes_on_top and first_ms <= LONGEST_MS else first_ms
 
     def feed(self, from_ms: int = 0, begin_ms: int = 0) -> Iterator[TimedInput]:
-        """Yield the submissions for `World.feed`, shifting workload time `begin_ms` to simulation time `from_ms`."""
+        """Yield the submissions for `World.feed`, with their timestamps converted to the simulation's clock.
+
+        A submission at `begin_ms` in the workload happens at `from_ms` in the simulation.
+        """
         at_ms, indexes, lengths, tags, submits = (
             self._at_ms,
             self._template_indexes,
@@ -149,7 +154,7 @@ class Workload:
 
 
 def declare_durations(spec: Spec, length_ms: Callable[[Task], int | None]) -> Spec:
-    """Return `spec` with each task's `timeout.run` set to its duration, which the scheduler then uses for planning.
+    """Return a copy of `spec` that tells the scheduler each task's duration by setting it as `timeout.run`.
 
     The tasks do not time out, because an exit is processed before a timer with the same timestamp. A task is left
     unchanged if `length_ms` returns None for it.

@@ -120,7 +120,7 @@ def parse_source(
     limit = limits.source_bytes if chosen == "json" else limits.yaml_bytes
     if len(data) > limit:
         limit_name = "source_bytes" if chosen == "json" else "yaml_bytes"
-        hint = "" if chosen == "json" else f"convert it to JSON, which allows up to {limits.source_bytes} bytes"
+        hint = "" if chosen == "json" else f"convert the file to JSON, which allows up to {limits.source_bytes} bytes"
         message = f"the workflow file is {len(data)} bytes, but the maximum is {limit} (limit {limit_name})"
         return _parse_failure(Fault(message, hint=hint, code="limit"))
     try:
@@ -198,9 +198,10 @@ def _compile_json(data: bytes, limits: DocumentLimits, name: str) -> Compiled | 
 
 
 class _FastPathLocator(Nowhere):
-    """The position lookup for the JSON fast path, which tracks no positions.
+    """A stub source locator for compiling JSON quickly, without tracking positions.
 
-    It aborts the fast path if the compiler needs the original formatting of a number such as `1.10`.
+    The stub cannot recover how a number was written, such as `1.10` instead of `1.1`. If the compiler needs that text,
+    the stub raises `TooManyErrors`, and the caller falls back to the full parser.
     """
 
     def __init__(self, data: bytes) -> None:

@@ -54,7 +54,7 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 def _decode_chunk(piece: bytes) -> tuple[Task, ...]:
-    """Decode a chunk of tasks and deduplicate their equal parts, which frees memory for the next chunk."""
+    """Decode a chunk of tasks. To save memory, make tasks with equal field values share one copy of each value."""
     tasks = _decode_tasks(piece)
     share_parts(tasks)
     return tasks

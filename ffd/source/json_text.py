@@ -18,10 +18,10 @@ _BYTE = re.compile(r"\(byte (\d+)\)")
 
 
 def has_duplicate_keys(data: bytes, decoded: Any) -> bool:
-    """Return whether decoding `data` dropped a duplicate key.
+    """Return whether a JSON object in `data` has a duplicate key, which decoding silently drops.
 
-    This compares the number of quotes in the source and in the re-encoded value. The test is exact, because a dropped
-    key removes at least its own two quotes.
+    The check encodes `decoded` again and counts the quote characters. If a key was dropped, the result has at least two
+    fewer quotes than `data`.
     """
     return _count_quotes(data) != _count_quotes(msgspec.json.encode(decoded))
 

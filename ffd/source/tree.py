@@ -51,9 +51,9 @@ class Positions:
         self.anchored: dict[int, str] = {}  # Maps a YAML alias's offset to the source text of its scalar.
 
     def open_map(self, container: dict[str, Any]) -> dict[str, Mark]:
-        """Register a map and return an empty dict for the positions of its entries.
+        """Start tracking a parsed map, and return an empty dict in which to record its entries' source positions.
 
-        `root` keeps the containers alive, so their `id()` values stay unique.
+        Maps are tracked by `id()`. This is safe because `self.root` keeps every map alive, so no ID is reused.
         """
         marks: dict[str, Mark] = {}
         self._maps[id(container)] = marks
@@ -181,12 +181,15 @@ class Builder:
         self._stack.append(_OpenContainer(container, self.positions.open_list(container), False, self.nodes_count))
 
     def close(self) -> tuple[Any, int]:
-        """Close the innermost map or list. Return it and its node count, which includes the container itself."""
+        """Finish the innermost open map or list. Return it and the number of values in it, counting itself."""
         opened = self._stack.pop()
         return opened.container, self.nodes_count - opened.nodes_before + 1
 
     def shared(self, value: Any, nodes_count: int, start: int, end: int) -> None:
-        """Insert the target of a YAML alias without copying it. Its nodes count toward the size limit again."""
+        """Insert the value that a YAML alias refers to, without copying it.
+
+        Each use of the alias counts in full toward the limit on the number of values in a file.
+        """
         self.count(nodes_count, start)
         self._insert(value, start, end)
 
@@ -242,4 +245,6 @@ class Builder:
         line, column = self.positions.at(self._key_offset)
         first_line = self.positions.at(first.key)[0]
         message = f"duplicate key `{show_path((key,))}`, first defined on line {first_line}"
-        self.faults.append(Fault(message, "", line, column, "remove or rename one of them", "duplicate_key"))
+        self.faults.append(
+            Fault(message, "", line, column, "remove or rename one of the duplicate keys", "duplicate_key")
+        )

@@ -89,7 +89,7 @@ def read_yaml(text: str, builder: Builder) -> None:
             return
         end = text.find("\n", offset)
         if match := _NO_BREAK.search(text, 0, end if end >= 0 else len(text)):
-            builder.fault(NO_BREAK, match.end() - 1, "replace it with a regular space")
+            builder.fault(NO_BREAK, match.end() - 1, "replace the non-breaking space with a regular space")
             return
         if match := _LINE_ENDS.search(text, text.rfind("\n", 0, offset) + 1, offset + 1):
             message = f"invalid YAML: found an invisible line break (U+{ord(match[0]):04X})"
@@ -158,7 +158,7 @@ class _Reader:
         if builder.wants_key:
             if value.strip("\u00a0") != value:
                 offset = self._text.find("\u00a0", self._text.rfind("\n", 0, start) + 1)
-                builder.fault(NO_BREAK, offset, "replace it with a regular space")
+                builder.fault(NO_BREAK, offset, "replace the non-breaking space with a regular space")
             builder.key(value, start)
             return
         tag = event.tag

@@ -20,7 +20,7 @@ PATH_CHARS = 1_000  # The records of all artifacts of a pod must fit in 4 KiB.
 
 
 def read_artifacts(name: str, raws: dict[str, RawArtifact], path: Path, texts: TextReader) -> dict[str, Text]:
-    """Validate a task's artifacts and return the path or URI of each, keyed by its environment variable."""
+    """Validate a task's artifacts and return a map from each FFD_ARTIFACT_<name> variable to its path or URI."""
     locations = {}
     for artifact, raw in raws.items():
         artifact_path = (*path, artifact)
@@ -42,15 +42,15 @@ def read_artifacts(name: str, raws: dict[str, RawArtifact], path: Path, texts: T
 
 
 def warn_of_shared_path(places: dict[str, Text], workdir: Text, path: Path, texts: TextReader) -> None:
-    """Warn if all items of a fan-out write an artifact to the same path, where they would overwrite each other."""
+    """Warn if all instances of a fan-out task write an artifact to the same path and would overwrite each other."""
     for variable, location in places.items():
         is_fixed = (
             isinstance(location, str) and "$" not in location.replace("$FFD_RUN_DIR", "") and not SCHEME.match(location)
         )
         if is_fixed and isinstance(workdir, str):
             name = variable.removeprefix(ARTIFACT)
-            message = f"all items of this task write to the same path, {quote(location)}"
-            hint = "include the item in the path, e.g. model-${{ item }}.bin"
+            message = f"all items of this fan-out task write to the same path, {quote(location)}"
+            hint = "make the path unique to each item, e.g. model-${{ item }}.bin"
             texts.faults.add((*path, name, "path"), message, hint=hint, warning=True)
 
 

@@ -2,12 +2,12 @@
 
 The two most common mistakes are:
 
-- A cached task depends on an uncached task. It then never gets a cache hit, unless it only uses that task's output
-  values.
+- A cached task depends on an uncached task, which runs every time. The cached task then runs every time too,
+  unless it reads only plain output values from the dependency and those values are unchanged.
 - A cached task runs `python train.py`, but `cache.files` does not list train.py. Editing the script then does not
   invalidate the cached result.
 
-`ffd.core.cache.cache_key` uses the same functions to compute cache keys at run time.
+`ffd.core.cache.cache_key` uses this module to compute cache keys at run time.
 """
 
 from __future__ import annotations
@@ -77,7 +77,10 @@ def cache_file_paths(spec: Spec) -> tuple[str, ...]:
 
 
 def tasks_with_files(spec: Spec) -> tuple[str, ...]:
-    """Return the names of the tasks whose cached results are valid only while their artifact files exist."""
+    """Return the names of the tasks that enable caching and declare a file artifact.
+
+    The daemon must check that these files still exist before it reuses a cached result.
+    """
     return tuple(task.name for task in spec.tasks if task.cache is not None and has_file_artifacts(task))
 
 
@@ -122,7 +125,10 @@ def _expressions_in_data(value: Any) -> Iterator[str]:
 
 
 def mentions(task: Task, variable: str) -> bool:
-    """Return whether the task's script, arguments, environment, files or working directory mention the variable."""
+    """Return whether the name of the environment variable `variable` appears in the task's definition.
+
+    The search covers the script, arguments, environment values, file contents and working directory.
+    """
     texts = (*task.argv, *task.env.values(), *task.files.values(), task.workdir)
     parts = (part for text in texts for part in ((text,) if isinstance(text, str) else text.parts[::2]))
     return variable in task.script or any(variable in part for part in parts)
@@ -137,10 +143,11 @@ def names_used(task: Task) -> frozenset[str]:
 
 
 def requires_same_result(need: Need, task: Task, tasks: Mapping[str, Task]) -> bool:
-    """Return whether a cache hit for `task` requires the very same result of the dependency `need`.
+    """Return whether running the dependency `need` again invalidates the cached result of `task`.
 
-    Otherwise it is enough that the output values that `task` reads are equal. Equal URIs are not enough, because the
-    data at a URI can change.
+    The answer is False only if the dependency is uncached and `task` reads plain output values from it, such as
+    numbers. The cached result then stays valid while those values are equal. URIs and artifacts are not plain values,
+    because the data that they point to can change.
     """
     parent = tasks[need.task]
     if parent.cache is not None:
@@ -219,7 +226,7 @@ def _check_files(task: Task, where: Path, faults: Diagnostics) -> None:
     missing = [path for path in paths if path[0] not in "/." and not _is_covered(path, task.cache.files)][:3]
     if missing:
         message = f"changes to {' and '.join(missing)} will not invalidate this task's cached result"
-        hint = f"write cache: {{files: [{', '.join((*task.cache.files, *missing))}]}} and add any files that they load"
+        hint = f"write cache: {{files: [{', '.join((*task.cache.files, *missing))}]}} and add the scripts' imports"
         faults.add(where, message, hint=hint, key=True, warning=True)
 
 
@@ -238,12 +245,15 @@ def _programs(task: Task) -> Iterator[str]:
 
 
 def _file_of(module: str) -> str:
-    """Return the file name of a top-level Python module, or the top-level package directory of a dotted module name."""
+    """Return the path to list in `cache.files` for a Python module: `train.py` for `train`, `pkg` for `pkg.train`."""
     first, _, more = module.partition(".")
     return first if more else f"{first}.py"
 
 
 def _is_covered(path: str, files: Sequence[str]) -> bool:
-    """Return whether `path` is in `files` or under one of its directories. A package `x` also covers `x.py`."""
+    """Return whether `files` lists `path` or one of its parent directories.
+
+    The entry `train` also matches `train.py`, because a Python module can be a directory or a file.
+    """
     names = {path, path.removesuffix(".py")}
     return any(file == "." or name == file or name.startswith(f"{file}/") for file in files for name in names)

@@ -258,9 +258,9 @@ class _Compiler:
         return ("finally" if raw.finally_ is not UNSET else "on_exit", *names)
 
     def _names(self, group: str, tasks: dict[str, RawTask]) -> list[str]:
-        """Validate and return the task names in a section of the file.
+        """Validate and return the task names in one section of the workflow file, such as `tasks` or `finally`.
 
-        Malformed tasks are included so that dependencies on them are not also reported as unknown.
+        The result includes invalid tasks, so that depending on one does not cause an extra "unknown task" error.
         """
         section = self.mapping.get(group) if isinstance(self.mapping, dict) else None
         names = [name for name in section if isinstance(name, str)] if isinstance(section, dict) else list(tasks)
@@ -314,7 +314,7 @@ class _Compiler:
     def _project(self, project: str) -> str:
         if project.count("/") >= PROJECT_LEVELS or len(project) > PROJECT_CHARS or not PROJECT.fullmatch(project):
             path = f"a project path with at most {PROJECT_LEVELS} levels, such as research/llm"
-            hint = "each level must start with a letter or digit and contain only letters, digits, `.`, `_` and `-`"
+            hint = "each path segment must start with a letter or digit and use only letters, digits, `.`, `_` and `-`"
             self.faults.add(("project",), f"expected {path}, got {quote(project)}", hint=hint)
         return project
 

@@ -66,9 +66,9 @@ def _blocked_tasks(tasks: Sequence[Task]) -> dict[str, bool]:
 
 
 def _find_cycle(start: str, parents: dict[str, list[str]], seen: set[str]) -> list[str]:
-    """Follow each task's first dependency from `start` and return the cycle that the walk reaches.
+    """Find a dependency cycle by starting at the task `start` and repeatedly following the first dependency.
 
-    Return an empty list if the walk reaches a task that an earlier call visited.
+    Return an empty list on reaching a task in `seen` from an earlier search, so that no cycle is reported twice.
     """
     trail: dict[str, int] = {}
     name = start

@@ -195,7 +195,7 @@ class _Cleaner:
         elif cls is raw.RawTask and key == "name":
             hint = "remove `name`: a task is named by its key under `tasks`"
         elif cls is raw.RawTask and key == "params":
-            hint = "pass values to `use` or `call` under `with`; declare the workflow's `params` at the top level"
+            hint = "move `params` to the top level, or rename it to `with` to pass arguments to `use` or `call`"
         elif cls is raw.RawTask and key in raw.RawDocument.__struct_fields__:
             hint = "this field applies to the whole workflow: move it to the top level, next to `tasks`"
         else:

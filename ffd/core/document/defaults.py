@@ -18,8 +18,8 @@ _ACTION_FIELDS = (*_ACTIONS, "args", "with")
 def with_defaults(defaults: dict[str, Any], task: Any) -> Any:
     """Return the task with the workflow's defaults applied.
 
-    A task with its own `run`, `command` or `call` does not inherit any of those fields, nor `args` or `with`. A task
-    with `use` inherits nothing, because a sub-workflow has its own defaults.
+    If the task defines what to run, it ignores the defaults for `run`, `command`, `call`, `args` and `with`. A task
+    that includes a sub-workflow (`use`) ignores all defaults, because the sub-workflow has its own.
     """
     if not isinstance(task, dict) or "use" in task:
         return task
@@ -46,7 +46,8 @@ def _merge(defaults: dict[str, Any], overrides: dict[str, Any]) -> dict[str, Any
 def _without_conflicts(inherited: Any, overrides: Any) -> Any:
     """Remove default GPU settings that conflict with the task's own resources.
 
-    MIG slices and whole GPUs replace each other. `gpus: 0` also removes the default GPU model and GPU memory.
+    A task that sets `mig` does not inherit `gpus`, and vice versa. A task with `gpus: 0` also does not inherit
+    `gpu_type` or `gpu_memory`.
     """
     if not isinstance(inherited, dict) or not isinstance(overrides, dict):
         return inherited

@@ -63,7 +63,10 @@ class Locate(Protocol):
         """
 
     def lines(self, path: Path) -> Mapping[str, int]:
-        """Return the line number of each key in the map at `path`, or an empty map if that would be expensive."""
+        """Return the line number of each key in the map at `path`.
+
+        An implementation may return an empty result if finding the lines would be slow.
+        """
 
     def written(self, path: Path) -> str:
         """Return the source text of the number or boolean at `path`, e.g. `1.10`, or "" if there is no source."""
@@ -111,9 +114,9 @@ class Compiled(msgspec.Struct, frozen=True):
 class Diagnostics:
     """A collector that deduplicates the errors and warnings of one workflow file.
 
-    It keeps up to `limit_count` errors. It then counts up to ten times as many additional errors before it raises
-    `TooManyErrors`. Warnings are kept separately and do not make the file invalid. With `is_strict`, the first error or
-    warning raises `TooManyErrors`.
+    The first `limit_count` errors are stored, and later ones are only counted. When that count grows to ten times
+    `limit_count`, the collector stops validation by raising `TooManyErrors`. With `is_strict`, it does so at the first
+    error or warning. Warnings are stored separately and do not make the file invalid.
     """
 
     def __init__(self, locate: Locate, limit_count: int, *, is_strict: bool = False) -> None:
@@ -141,8 +144,9 @@ class Diagnostics:
     ) -> None:
         """Record an error or warning for the field at `path`.
 
-        `key`, `text`, `offset` and `template` refine the position, as described in `Locate`. Pass an expensive hint as
-        a function, which is called only if the error will be displayed.
+        `key`, `text`, `offset` and `template` select the exact source position to report (see `Locate`). If `hint` is
+        slow to compute, pass a function instead of a string. The function is called only for errors that will be
+        displayed.
         """
         if self._is_strict:
             raise TooManyErrors

@@ -60,9 +60,10 @@ def check_expressions(spec: Spec, sites: list[Site], faults: Diagnostics, limits
 
 
 def _check_states(site: Site, program: Program, task: Task, tasks: Mapping[str, Task], faults: Diagnostics) -> None:
-    """Warn if `when` tests a dependency's state although `needs` already allows only one state.
+    """Warn if a `when` condition tests a dependency's state, but that state can only have one value.
 
-    A typical case is a cleanup task that tests for a failure but is skipped whenever its dependency fails.
+    For example, `needs: [train]` skips the task if `train` fails. The condition `tasks.train.state == "failed"` is
+    therefore never true.
     """
     states = {"success": "succeeded", "failed": "failed"}
     needs_by_variable = {f"tasks.{need.task}.state": need for need in task.needs if need.outcome in states}
@@ -73,7 +74,7 @@ def _check_states(site: Site, program: Program, task: Task, tasks: Mapping[str, 
             faults.add(
                 site.path,
                 f"`{value.name}` is always `{state}` here: any other outcome skips the task before `when` is checked",
-                hint=f"write needs: {{{need.task}: done}} to evaluate `when` however the dependency ends",
+                hint=f"write needs: {{{need.task}: done}} to evaluate `when` after any outcome of the dependency",
                 text=value.name,
                 warning=True,
             )
@@ -82,7 +83,8 @@ def _check_states(site: Site, program: Program, task: Task, tasks: Mapping[str, 
 def _check_outputs(site: Site, program: Program, task: Task, tasks: Mapping[str, Task], faults: Diagnostics) -> None:
     """Warn if an expression reads the outputs of a task that may not have succeeded.
 
-    A missing output fails the task that reads it, so a failure notification, for example, would never be sent.
+    Reading a missing output is an error. For example, a task that should send an alert when `train` fails would itself
+    fail if it read an output of `train`.
     """
     outcomes = {need.task: need.outcome for need in task.needs}
     guards = program.names if site.path[-1] == "when" else (*program.names, task.when)
@@ -100,7 +102,7 @@ def _check_outputs(site: Site, program: Program, task: Task, tasks: Mapping[str,
         faults.add(
             site.path,
             f"`{parent}` {status} by this point, so `{task.name}` would fail when reading its missing outputs",
-            hint="" if outcome == "failed" else f'check the state first: {state} == "succeeded" ? ... : ...',
+            hint="" if outcome == "failed" else f'read the output only on success: {state} == "succeeded" ? ... : ...',
             text=name,
             warning=True,
         )
@@ -127,8 +129,8 @@ def _check_quoting(site: Site, program: Program, task: Task, base: Scope, enums:
         quoted = "single quotes" if site.place == "single" else "a here-document with a quoted delimiter"
         faults.add(
             site.path,
-            f"{expression} is inside {quoted}, so the shell will not expand it and the task will see a variable name",
-            hint="use double quotes" if site.place == "single" else "remove the quotes from the delimiter",
+            f"{expression} is inside {quoted}, so the shell will not replace it with its value",
+            hint="use double quotes" if site.place == "single" else "write <<EOF instead of <<'EOF'",
             text=site.source,
             template=site.template,
             warning=True,

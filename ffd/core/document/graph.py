@@ -165,7 +165,7 @@ def _topological_order(edges: dict[str, list[str]]) -> list[str]:
 
 
 def _layered(tasks: tuple[Task, ...], depth: dict[str, int]) -> list[str]:
-    """Summarize each layer of the graph on one line, omitting the middle layers if there are too many."""
+    """Return one summary line for the tasks at each dependency depth. In a deep graph, omit the middle lines."""
     names_by_layer: dict[int, list[str]] = {}
     for task in tasks:
         names_by_layer.setdefault(depth[task.name], []).append(task.name)

@@ -53,7 +53,8 @@ class _Drawing:
     def edges(self, children: Sequence[str]) -> None:
         """Draw the edges from the current node to its children.
 
-        The first child without a column continues straight down. The other edges branch to the side.
+        Each child is reached through one column of the drawing. The first child that has no column yet takes over the
+        current node's column. The edges to all other children branch sideways.
         """
         self._is_leaf = not children
         before = list(self.lanes)

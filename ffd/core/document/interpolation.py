@@ -32,9 +32,10 @@ class Site(NamedTuple):
 
     Attributes:
         expect: The required result type.
-        once: True if it is evaluated once per task (`when` and `foreach`), and False if once per item.
-        template: Its position among the string's `${{ }}` expressions, from 1, or 0 if it is the whole field.
-        place: Its quoting context in a shell script, or "" outside scripts.
+        once: True for `when` and `foreach`, which are evaluated once per task. Other expressions are evaluated
+            for each task instance (item).
+        template: Which `${{ }}` in the string this is, counting from 1, or 0 if the whole field is the expression.
+        place: How the expression is quoted in a shell script, or "" outside scripts.
     """
 
     task: str
@@ -132,7 +133,9 @@ class TextReader:
             self.faults.add(path, "expected a shell script, got an empty string")
         if "\u00a0" in source:
             message = "the script contains a non-breaking space, which the shell does not treat as whitespace"
-            self.faults.add(path, message, hint="replace it with a regular space", text="\u00a0", warning=True)
+            self.faults.add(
+                path, message, hint="replace the non-breaking space with a regular space", text="\u00a0", warning=True
+            )
         for lookalike in find_lookalikes(source):
             self.faults.add(path, lookalike.message, hint=lookalike.hint, text=lookalike.text, warning=True)
         if source.startswith("#!") and not _SHELL_SHEBANG.match(source):
@@ -151,7 +154,7 @@ class TextReader:
         return script.text, script.bindings
 
     def deep(self, name: str, value: dict[str, Any], path: Path) -> dict[str, Any]:
-        """Validate a nested map such as `with`, and parse the expressions in all of its string values."""
+        """Validate a nested map, such as a task's `with` arguments, and parse the expressions in its strings."""
         if not self._check_json(value, path):
             return _EMPTY
         self.faults.warn_of_numbers(value, path)
@@ -165,7 +168,11 @@ class TextReader:
         return {key: self._deep_value(name, child, (*path, key)) for key, child in value.items()}
 
     def _deep_value(self, name: str, value: Any, path: Path) -> Any:
-        """Return a copy of a JSON value in which each string with expressions is replaced by `{"$cel": parts}`."""
+        """Return a copy of a JSON value with its `${{ }}` expressions parsed for later evaluation.
+
+        A string that contains expressions becomes `{"$cel": parts}`, where `parts` alternates between literal text and
+        expression source.
+        """
         if isinstance(value, str):
             text = self.text(name, value, path)
             return {"$cel": list(text.parts)} if isinstance(text, Template) else text

@@ -56,5 +56,5 @@ def _required_successes(name: str, graph: Mapping[str, Task], budget: Iterator[i
 
 
 def _required_failures(names: Mapping[str, None], graph: Mapping[str, Task]) -> Iterator[str]:
-    """Yield the tasks that must fail for the named tasks to run."""
+    """Yield the tasks whose failure is a precondition for a task in `names`, as in `needs: {train: failed}`."""
     return (need.task for name in names if name in graph for need in graph[name].needs if need.outcome == "failed")

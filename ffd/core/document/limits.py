@@ -11,10 +11,10 @@ from ffd.core.expr import LIMITS, ExprLimits
 
 
 class DocumentLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """Size limits for a workflow file. Each name ends with its unit.
+    """Size limits for a workflow file. Each field name ends with its unit, such as `_bytes` or `_count`.
 
-    An error names the limit that was exceeded. The time to reject a file does not depend on how far it exceeds the
-    limit.
+    Validation stops early when a file exceeds a limit, so even a huge file is rejected quickly. The error message names
+    the exceeded limit.
     """
 
     source_bytes: int = 32 << 20  # Size of a JSON workflow file.

@@ -298,7 +298,8 @@ def _check_constraints(param: Param, value: Any) -> None:
 def _matches(value: str, pattern: str) -> bool:
     """Return whether the entire value matches the regular expression.
 
-    The pattern is first compiled on its own, so that an unbalanced `)` cannot escape the anchoring group.
+    The match uses `^(?:pattern)$`. The pattern is first validated on its own, because this wrapper would make an
+    invalid pattern such as `a)|(b` valid.
     """
     evaluate(_match_program(), {"params.value": "", "params.pattern": pattern})
     return bool(evaluate(_match_program(), {"params.value": value, "params.pattern": f"^(?:{pattern})$"}))

@@ -71,7 +71,7 @@ class ResourceReader:
     def warn_of_unusable_gpus(self, resources: Resources, gang: Gang, path: Path) -> None:
         """Warn about GPU requests that ffd can schedule but CUDA or NCCL cannot fully use."""
         if resources.mig_count > 1:
-            message = f"a process can use only one MIG slice, which would leave {resources.mig_count - 1} idle"
+            message = f"the task requests {resources.mig_count} MIG slices, but a process can use only one"
             hint = "request one larger slice, or start one process for each entry in CUDA_VISIBLE_DEVICES"
             self.faults.add((*path, "resources", "mig"), message, hint=hint, warning=True)
         if gang.replicas > 1 and resources.gpu_millis < WHOLE_MILLIS:

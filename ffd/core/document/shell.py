@@ -21,7 +21,10 @@ _HEREDOC = re.compile(r"<<(-?)[ \t]*(?:'([^'\n]*)'|\"([^\"\n]*)\"|\\?([A-Za-z0-9
 
 
 class ShellReader:
-    """An incremental shell scanner. After each `feed`, `place` is the quoting context at the end of the text."""
+    """A scanner that tracks quoting in a shell script.
+
+    Pass the script to `feed` piece by piece. `place` then says how the next character would be quoted.
+    """
 
     def __init__(self) -> None:
         self._stack: list[str] = []  # Open delimiters: " ( ` { or (( for arithmetic.

@@ -93,8 +93,9 @@ class SubmitTimeEvaluator:
         return value
 
     def _evaluate_children(self, children: list[tuple[Any, Any]], path: Path) -> list[Any]:
-        """Evaluate every element of a list or map. If any cannot be evaluated, check the rest before raising an
-        exception.
+        """Evaluate the expressions in every element of a list or map.
+
+        If an element fails, `UnresolvedExpression` is raised only at the end, so that all errors are reported.
         """
         evaluated, is_complete = [], True
         for step, child in children:

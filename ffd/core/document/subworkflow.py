@@ -3,8 +3,8 @@
     train: {use: ./train.yaml, with: {lr: "${{ params.lr }}", data: "${{ tasks.prepare.outputs.path }}"}}
 
 The value of `lr` is known at submit time, so it becomes the parameter `train__lr` of the parent workflow. The value of
-`data` is only known at run time, so its expression replaces each `params.data` in the sub-workflow. A fan-out gets one
-copy of the sub-workflow per item.
+`data` is only known at run time, so its expression replaces each `params.data` in the sub-workflow. A task with
+`foreach` or `matrix` gets one copy of the sub-workflow for each combination of values.
 
 `subworkflow_inlining.py` then adds the tasks to the parent's graph. This module reads no files, because a submission
 includes all of its sub-workflow files.
@@ -36,7 +36,7 @@ _ALLOWED_FIELDS = (  # Fields allowed with `use`. `TaskReader` has already rejec
     "use", "with_", "needs", "when", "foreach", "matrix", "run", "command", "call",
 )  # fmt: skip
 _FIELD_HINTS = {  # Hints for fields that are not allowed with `use`.
-    "max_parallel": "set `max_parallel` at the top level of this file to limit all tasks together",
+    "max_parallel": "set `max_parallel` at the top level of this file to limit the whole workflow's concurrency",
     "outputs": "declare outputs in the sub-workflow's tasks, and read them as tasks.{name}.outputs.OUTPUT",
     "approve": "put `approve` on a separate task that this task depends on",
 }
@@ -79,7 +79,7 @@ class Library:
 
 
 class Place(NamedTuple):
-    """The location of a workflow file in a chain of `use` references.
+    """A workflow file's path and the chain of parent files that include it as a sub-workflow.
 
     Attributes:
         library: The files available as sub-workflows.
@@ -178,10 +178,10 @@ class SubworkflowReader:
     def read_all(
         self, tasks: tuple[Task, ...], raws: Mapping[str, RawTask], sites: Iterable[Site]
     ) -> tuple[tuple[Task, ...], dict[str, Subworkflow]]:
-        """Compile all sub-workflows and check the references to them.
+        """Compile all sub-workflows and check how other tasks refer to them.
 
-        Return the tasks, where each `use` task now declares its sub-workflow's outputs, and the sub-workflows keyed by
-        task name.
+        Return `(tasks, subworkflows)`. In `tasks`, each task with `use` has been given the outputs of its sub-workflow.
+        `subworkflows` maps the names of those tasks to their compiled sub-workflows.
         """
         subworkflows = {}
         for task in tasks:
@@ -205,9 +205,7 @@ class SubworkflowReader:
                     self.faults.add(("tasks", task.name, "needs", need.task), message, hint=hint)
             for name in task.gang.topology_with:
                 if name in subworkflows:
-                    message = (
-                        f"`topology.with` cannot refer to sub-workflow `{name}`, whose tasks are placed separately"
-                    )
+                    message = f"`topology.with` must list individual tasks, but `{name}` is a sub-workflow"
                     self.faults.add(("tasks", task.name, "gang", "topology", "with"), message)
         return tuple(
             [replace(entry, outputs=outputs[entry.name]) if entry.name in subworkflows else entry for entry in tasks]
@@ -299,7 +297,7 @@ class SubworkflowReader:
             return None
         parsed = self._place.library.find(file)
         if parsed is None:
-            hint = "the path is relative to this file; HTTP and gRPC clients must send the contents in `documents`"
+            hint = "`use` paths are relative to this file; API clients must send sub-workflow files in `documents`"
             if "\\" in use:
                 hint = "use / as the path separator"
             self.faults.add(
@@ -316,7 +314,10 @@ class SubworkflowReader:
             self.faults.include(_with_location(fault, document), warning=True)
 
     def _count_against_limits(self, spec: Spec, path: Path) -> bool:
-        """Count one copy of a sub-workflow against the limits. Report an error and return False if one is exceeded."""
+        """Add a sub-workflow to the submission's running totals of sub-workflows, tasks and parameters.
+
+        If a total exceeds its limit, report an error and return False.
+        """
         library = self._place.library
         library.uses_count += 1
         library.tasks_count += len(spec.tasks) + len(spec.finally_tasks) + len(spec.params)
@@ -343,7 +344,10 @@ class SubworkflowReader:
     # ----------------------------------------------------------------------------------------------- passing parameters
 
     def _bindings(self, task: Task, path: Path) -> list[dict[str, Any]] | None:
-        """Return the `item` and `matrix` values for each copy of a sub-workflow in item order, or None on error."""
+        """Expand a task's `foreach` and `matrix` into one dict of variables for each copy of its sub-workflow.
+
+        For example, `foreach: [a, b]` gives `[{"item": "a"}, {"item": "b"}]`. Return None on error.
+        """
         axes = [[(f"matrix.{key}", value) for value in values] for key, values in task.matrix.items()]
         if task.foreach is not None:
             items: Any = task.foreach
@@ -354,8 +358,8 @@ class SubworkflowReader:
                     if unresolved.is_later:
                         message = "with `use`, the `foreach` list must be known at submit time"
                         hint = (
-                            "write a literal list, or an expression that uses only `params`; to process each item "
-                            "of another fan-out, put both steps in one sub-workflow and fan out over that"
+                            "write a literal list, or an expression that uses only `params`. To run a follow-up "
+                            "step for each item of another task, move both steps into the sub-workflow"
                         )
                         self.faults.add((*path, "foreach"), message, hint=hint)
                         return None
@@ -377,7 +381,7 @@ class SubworkflowReader:
     def _split_arguments(
         self, task: Task, binding: Mapping[str, Any], path: Path
     ) -> tuple[dict[str, Any], dict[str, str]]:
-        """Split the task's `with` into values known at submit time and expressions to evaluate at run time."""
+        """Split a sub-workflow's arguments (`with`) into values known at submit time and run-time expressions."""
         known: dict[str, Any] = {}
         deferred: dict[str, str] = {}
         scope = self._scope.for_task(task)
@@ -415,7 +419,10 @@ class SubworkflowReader:
             raise _Unresolved(is_later=False) from None
 
     def _child_params(self, prefix: str, known: Mapping[str, Any], deferred: Iterable[str]) -> Given:
-        """Build a sub-workflow's parameter values. A submitted value such as `train__lr` overrides `with`."""
+        """Combine a sub-workflow's `with` arguments and the user's overrides into its parameter values.
+
+        For example, `-p train__lr=0.1` overrides the argument `lr` of the task `train`.
+        """
         overrides, texts = (
             {name.removeprefix(prefix): value for name, value in values.items() if name.startswith(prefix)}
             for values in (self._given.params, self._given.texts)
@@ -506,9 +513,10 @@ def _param_hint(name: str, declared: Iterable[str]) -> str:
 
 
 def _output_types(outputs: Mapping[str, list[Task]]) -> dict[str, OutputType]:
-    """Return a sub-workflow's output types as its parent sees them.
+    """Return the types of a sub-workflow's outputs, for type-checking expressions in the parent workflow.
 
-    The outputs of a fan-out are lists. They get the type `json`, because there is no list type for outputs.
+    A fan-out task produces a list for each output. Its outputs get the type `json`, because an output cannot be
+    declared as a list.
     """
     types: dict[str, OutputType] = {}
     for output, (task, *_) in outputs.items():

@@ -6,13 +6,13 @@ If train.yaml has the tasks `load` and `fit`, the result runs in this order:
 
     prepare -> train__load -> train__fit -> train
 
-`train` remains as a join task that has no items and runs nothing. Downstream tasks wait for the whole sub-workflow
-through it, and its state gives the outcome. References in expressions are rewritten to the new names.
+`train` remains as a join task, which runs nothing and only marks the end of the sub-workflow. A task that depends on
+`train` therefore waits for the whole sub-workflow. Expressions are rewritten to use the new task names.
 
     report: {needs: {train: done}}
 
-Here `report` gets a `done` dependency on each of `train`, `train__load` and `train__fit`. It needs these direct
-dependencies because `fail_fast` would otherwise prevent it from starting after one of those tasks fails.
+Here `report` must run even if the sub-workflow fails. It gets a direct `done` dependency on each of `train`,
+`train__load` and `train__fit`. Otherwise `fail_fast` would prevent it from starting after one of those tasks fails.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _NAME = re.compile(r"[\w.]+")
 
 
 class Child(NamedTuple):
-    """One copy of a sub-workflow.
+    """One instance of a sub-workflow. A task with `foreach` or `matrix` can create several instances.
 
     Attributes:
         prefix: The prefix for its task and parameter names, e.g. `train__`.
@@ -101,7 +101,7 @@ def _check_names(spec: Spec, used: Mapping[str, Subworkflow], faults: Diagnostic
                         return
                     if name in existing:
                         message = f"the sub-workflow's {kind} {quote(name)} has the same name as another {kind}"
-                        faults.add(("tasks", use_task), message, hint="rename one of them", key=True)
+                        faults.add(("tasks", use_task), message, hint=f"rename one of the two {kind}s", key=True)
                         return
                 existing.update(names)
 
@@ -151,9 +151,9 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
 
 
 class _Rewriter:
-    """A rewriter that redirects references and dependencies from `use` tasks to the inlined tasks.
+    """A rewriter that makes expressions and dependencies refer to a sub-workflow's tasks after inlining.
 
-    It allows at most `needs_count` dependencies to be added.
+    Rewriting can add dependencies. `needs_count` is the maximum number that may be added.
     """
 
     def __init__(self, used: Mapping[str, Subworkflow], needs_count: int) -> None:
@@ -161,7 +161,7 @@ class _Rewriter:
         self._limit = self._remaining = needs_count
 
     def take(self, needs_count: int) -> None:
-        """Count newly added dependencies, and raise `ExprError` if they exceed the limit."""
+        """Count dependencies added by inlining, and raise `ExprError` if the total exceeds the allowed number."""
         self._remaining -= needs_count
         if self._remaining < 0:
             raise ExprError(f"the sub-workflows add more than {self._limit} dependencies (limit edges_count)")
@@ -180,10 +180,13 @@ class _Rewriter:
         return f"[{', '.join(variables)}]" if used.is_fanout else variables[0]
 
     def needs(self, task: Task) -> tuple[Need, ...]:
-        """Return the task's dependencies, plus any direct dependencies that it needs on tasks inside sub-workflows.
+        """Return the task's dependencies, extended with direct dependencies on tasks inside sub-workflows.
 
-        A `done` dependency on a sub-workflow extends to all of its tasks. A cached task depends on the tasks whose
-        outputs it reads, or on all of them if it reads none, so that their results affect its cache key.
+        A dependency on a sub-workflow is extended in two cases:
+
+        - Its condition is `done`. The task then depends on every task of the sub-workflow.
+        - The task is cached, so its cache key must reflect the sub-workflow's results. It then depends on the
+          tasks whose outputs it reads. If it reads no outputs, it depends on every task of the sub-workflow.
         """
         dependencies = list(task.needs)
         for need in task.needs:
@@ -202,10 +205,10 @@ class _Rewriter:
 
 
 def _state_expression(task: str, children: Iterable[Child]) -> str:
-    """Build the expression for a sub-workflow's state.
+    """Build the expression that replaces `tasks.<task>.state` when the task is a sub-workflow.
 
-    The state is `failed` if any task without `allow_failure` has failed. The join task's own state would only be
-    `skipped` in that case.
+    After inlining, `task` is a placeholder that is merely skipped when a task inside the sub-workflow fails. The
+    expression returns `failed` in that case, unless the failed task has `allow_failure`.
     """
     states = [
         f"tasks.{child.prefix}{child_task.name}.state"
@@ -219,8 +222,9 @@ def _state_expression(task: str, children: Iterable[Child]) -> str:
 def _inline_child(child: Child, outer: Task, names: _Rewriter) -> tuple[list[Task], list[Task]]:
     """Return a sub-workflow's main tasks and `finally` tasks, rewritten for the parent's graph.
 
-    Entry tasks, which do not wait for another task to succeed, inherit `needs` and `when` from the `use` task `outer`.
-    The `finally` tasks run unless all entry tasks were skipped.
+    `outer` is the task that includes the sub-workflow. Its `needs` and `when` are copied to the sub-workflow's entry
+    tasks, which are those that do not wait for another task to succeed. If all entry tasks are skipped, the
+    sub-workflow never started, so its `finally` tasks are skipped too.
     """
     deferred = {name: _parenthesized(renamed(source, names.of)) for name, source in child.later.items()}
     reads_outer = False
@@ -264,15 +268,15 @@ def _prefixed_task(task: Task, prefix: str, rename: Rename) -> Task:
 
 
 def _prefixed_param(param: Param, child: Child) -> Param:
-    """Convert a sub-workflow parameter to a prefixed parameter of the parent.
+    """Expose a sub-workflow's parameter as a parameter of the parent workflow, e.g. `lr` as `train__lr`.
 
-    The value from `with` becomes the default, so that a submission can override it.
+    The value passed in the task's `with` field becomes the default, which the user can override when submitting.
     """
     return replace(param, name=child.prefix + param.name, required=False, default=child.values.get(param.name))
 
 
 def _exit_tasks(tasks: Iterable[Task]) -> list[str]:
-    """Return the names of the tasks whose failure would not cause any other task to be skipped."""
+    """Return the names of a sub-workflow's last tasks, on which no task has a `success` or `not-failed` dependency."""
     tasks = tuple(tasks)
     needed = {need.task for task in tasks for need in task.needs if need.outcome in ("success", "not-failed")}
     return [task.name for task in tasks if task.name not in needed]
@@ -320,7 +324,7 @@ def _rewrite_expression(source: str, rename: Rename) -> str:
 
 
 def _check_size(expanded: str, original: str) -> str:
-    """Return the expanded expression, or raise `ExprError` if it exceeds the limits on length or references."""
+    """Return an expression that inlining has rewritten. Raise `ExprError` if it has grown too large."""
     if len(expanded) > LIMITS.source_bytes or len(references(expanded)) > LIMITS.references:
         message = (
             f"`{original:.100}` is too large after sub-workflows are expanded: "
@@ -341,7 +345,10 @@ def _parenthesized(source: str) -> str:
 
 
 def as_cel(value: Any, binding: Mapping[str, Any]) -> str:
-    """Convert a `with` value to a CEL expression, substituting the `item` and `matrix` values from `binding`."""
+    """Convert a sub-workflow argument to a CEL expression.
+
+    The fan-out variables `item` and `matrix.<key>` are replaced by their values in `binding`.
+    """
     if isinstance(value, dict) and set(value) == {"$cel"}:
         parts = [
             renamed(part, lambda name: _literal(binding[name]) if name in binding else name) if index % 2 else part

@@ -12,8 +12,9 @@ class Summary(msgspec.Struct, frozen=True):
     """Size statistics of a workflow.
 
     Attributes:
-        gpus_count: The GPUs needed to run every item of every task at once.
-        is_exact: False if a `foreach` depends on parameters or outputs. Such a task is counted as one item.
+        gpus_count: The GPUs needed to run all instances of all tasks at once.
+        is_exact: False if a task's `foreach` list depends on parameters or outputs. The statistics then assume
+            that the task runs once.
     """
 
     tasks_count: int
@@ -56,7 +57,7 @@ def _or_one(count: int | None) -> int:
 
 
 def items_count(task: Task) -> int | None:
-    """Return the number of items that the task fans out to, or None if that is only known at run time."""
+    """Return the number of instances (items) that the task runs, or None if that is only known at run time."""
     count = 1
     for values in task.matrix.values():
         count *= len(values)

@@ -244,7 +244,10 @@ class TaskReader:
         return value
 
     def _secrets(self, value: dict[str, str], env: dict[str, Text], path: Path) -> dict[str, str]:
-        """Validate `secrets` and normalize each entry to NAME/KEY. The key defaults to the variable's name."""
+        """Validate a task's `secrets` and return a map from environment variables to NAME/KEY secret references.
+
+        An omitted KEY defaults to the variable's name, so `TOKEN: wandb` means `wandb/TOKEN`.
+        """
         secrets = {}
         for key, secret in value.items():
             self._check_variable(key, (*path, key))
@@ -288,7 +291,7 @@ class TaskReader:
             self._check_variable(key, (*path, key))
             others = [variable for variable in _VARIABLE.findall(str(value[key])) if variable != key]
             if others:
-                message = f"${others[0]} is not expanded in `env`: {key} can only refer to its previous value, `${key}`"
+                message = f"${others[0]} is not expanded in `env`: the only variable allowed in this value is `${key}`"
                 hint = "set the variable in the `run` script, or write out the full value"
                 self.faults.add((*path, key), message, hint=hint, warning=True)
         return {key: self.texts.text(name, child, (*path, key)) for key, child in value.items()}
@@ -380,9 +383,10 @@ class TaskReader:
         return need
 
     def check_failures(self, raws: Mapping[str, RawTask], path: Path) -> None:
-        """Warn about tasks that have a failure handler but do not set `allow_failure`.
+        """Warn if a task's failure is handled by another task but would still fail the workflow.
 
-        Users may assume that handling a failure with a `failed` or `done` dependency lets the workflow succeed.
+        A handler such as `needs: {train: failed}` does not make the workflow succeed unless `train` also sets
+        `allow_failure`. Users often expect that it does.
         """
         hint = "set `allow_failure: true` to let the workflow succeed, or `allow_failure: false` to hide this warning"
         for name in dict.fromkeys(name for name, outcome in self._needs if outcome in ("failed", "done")):

@@ -18,11 +18,11 @@ _LOOKALIKE = re.compile(r"[“”„‟]|(?<!\w)[‘’‚]|[‘’‚](?!\w)|(?
 _QUOTED = re.compile(r"[“„].*[”“]|[‘‚].*[’‘]", re.DOTALL)
 
 _QUOTE = ("the script contains a curly quote, which the shell does not treat as a quote", "replace it with \" or '")
-_DASH = ("the script contains a long dash, which does not start a command-line option", "replace it with - or --")
+_DASH = ("the script contains a long dash, which does not start a command-line option", "replace the dash with - or --")
 
 
 class Lookalike(NamedTuple):
-    """A warning about a lookalike character. `text` is an excerpt of the script that locates the character."""
+    """A warning about a curly quote or long dash in a script. `text` is an excerpt used to find its position."""
 
     message: str
     hint: str

@@ -61,7 +61,7 @@ class _InputSize(msgspec.Struct):
 
 
 class Meter(msgspec.Struct):
-    """A cost budget shared by consecutive evaluations, so that thousands of cheap ones cannot stall the daemon."""
+    """A cost budget shared by a batch of expressions, so that thousands of cheap ones cannot stall the daemon."""
 
     left_bytes: int = LIMITS.burst_bytes
 
@@ -70,7 +70,7 @@ class Meter(msgspec.Struct):
         self.left_bytes -= size_bytes
         if self.left_bytes < 0:
             raise ExprError(
-                "the tasks that became ready together process too much data in their expressions",
+                "too much data was read by the expressions of tasks that became ready at the same time",
                 field="burst_bytes",
                 hint="compute the value once in a task, and use that task's output",
             )
@@ -95,10 +95,11 @@ def check_cost(program: Program, data: Mapping[str, Any], limits: ExprLimits) ->
 
 
 def _check_loops(program: Program, load: _InputSize, limits: ExprLimits) -> int:
-    """Return the worst-case cost in bytes of an expression's loops. Raise `ExprError` if it exceeds a limit.
+    """Estimate the worst-case cost of an expression's loops in bytes. Raise `ExprError` if it is too high.
 
-    An iteration costs the size of its element plus the other values that the body reads. The cost grows quadratically
-    with uses of the loop variable, because `x + x + x` copies at every `+`. In chained loops, the growth compounds.
+    Each iteration costs the size of the current element plus the size of the other values that the loop body reads.
+    That cost is multiplied by a factor that is quadratic in the number of uses of the loop variable, because `x + x +
+    x` copies its operands at every `+`. If there are several loops, their factors are multiplied.
     """
     items = load.items + program.source.count(",")  # Commas bound the length of list literals.
     if program.builds_lists and load.items > limits.list_loop_items:
@@ -132,10 +133,10 @@ def _measure(value: Any, name: str, limits: ExprLimits) -> _ValueSize:
 
 
 def _measure_into(value: Any, name: str, weight: _ValueSize, depth: int) -> int:
-    """Return a value's estimated size in bytes, and update the maximums in `weight`.
+    """Return a JSON value's estimated size in bytes. Record its longest collection and largest element in `weight`.
 
-    Raise `ExprError` for NUL characters, lone surrogates or deep nesting, which the CEL library would truncate or crash
-    on.
+    Raise `ExprError` if the value contains NUL characters or lone surrogates, or is nested too deeply. The CEL library
+    would truncate such a value or crash.
     """
     if isinstance(value, str):
         return _NODE_BYTES + _measure_string(value, name)

@@ -60,9 +60,9 @@ def evaluate(
 
 
 def _lookup_element(element: Element, data: Mapping[str, Any]) -> Any:
-    """Look up a list element such as `rows[item].path` directly, or return None to fall back to the CEL library.
+    """Evaluate a simple list lookup such as `rows[item].path` in Python. Return None if the CEL library is needed.
 
-    The library would copy the whole list for every item of a fan-out.
+    This is a fast path. The library would copy the whole list once for every instance of a fan-out task.
     """
     value = data.get(element.slot)
     index = int(element.index) if element.index.isdecimal() else data.get(element.index)
@@ -83,7 +83,10 @@ def _missing_value_error(name: str, reason: str) -> ExprError:
 
 
 def _check_declared_type(program: Program, value: Any) -> Any:
-    """Check the declared type of a value that bypassed the CEL library, converting an int to float if needed."""
+    """Check that a result computed without the CEL library has the expression's declared type, and return it.
+
+    An int is converted if the declared type is float.
+    """
     name, kind = program.source.strip(), program.type
     if kind == "float" and type(value) is int:
         return float(value)

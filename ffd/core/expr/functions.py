@@ -22,7 +22,7 @@ def describe(value: Any) -> str:
 
 
 def apply(call: Computed, value: Any, limits: ExprLimits) -> Any:
-    """Apply a list function to its evaluated argument.
+    """Call one of ffd's expression functions, such as `sum` or `range`, with the argument `value`.
 
     `sum([])` is 0, while `min`, `max` and `avg` reject an empty list. `avg` always returns a float.
     """

@@ -53,7 +53,7 @@ class Reference(msgspec.Struct, frozen=True, gc=False):
 
 
 class Call(msgspec.Struct, frozen=True, gc=False):
-    """A call that ffd computes in Python: one of `FUNCTIONS`, or `size` applied directly to a variable.
+    """A function call that ffd evaluates in Python instead of CEL, such as `sum(...)` or `size(params.x)`.
 
     The call spans the offsets [start, end), and its argument spans [inner_start, inner_end).
     """
@@ -69,10 +69,10 @@ class Loop(msgspec.Struct, frozen=True, gc=False):
     """A use of a CEL loop macro, such as `target.map(variable, body)`.
 
     Attributes:
-        target_start, target_end: The offsets of the list that the loop iterates over.
+        target_start, target_end: The source offsets of `target`, the list that the loop iterates over.
         uses: How often the loop variable appears in the body.
-        direct: Whether the target is a variable, a field of one, an ffd function call or another loop.
-            If so, each iteration sees a single element of an input.
+        direct: Whether the cost estimate may assume that each iteration sees just one element of an input.
+            This holds if the list comes straight from a variable, an ffd function or another loop.
     """
 
     macro: str
@@ -215,7 +215,10 @@ class _Reader:
         return Reference(".".join([root, *segments[:segment_count]]), token.start, end)
 
     def _calls(self, refs: list[Reference]) -> list[Call]:
-        """Find the outermost calls that ffd computes in Python. Nested calls are found when an argument is compiled."""
+        """Find the calls to functions that ffd evaluates in Python, such as `sum`.
+
+        For `sum(range(3))`, only `sum` is returned. `range` is found later, when the argument is compiled.
+        """
         calls: list[Call] = []
         for index, token in enumerate(self.tokens):
             if token.kind != "name" or self._text(index + 1) != "(" or self._text(index - 1) == ".":
@@ -234,7 +237,7 @@ class _Reader:
         return calls
 
     def _check_calls(self, calls: list[Call], loops: list[Loop]) -> None:
-        """Report list function calls that have several arguments or use a loop variable.
+        """Report an error if a function such as `sum` is given several arguments or a loop variable.
 
         These calls are computed before the rest of the expression, when loop variables have no value.
         """
@@ -293,9 +296,10 @@ class _Reader:
         return loops
 
     def _target(self, index: int) -> tuple[int, bool]:
-        """Find the start of a loop's target by walking back from `index` over `.name`, `(...)` and `[...]`.
+        """Find the list that a loop iterates over, such as `params.rows` in `params.rows.map(...)`.
 
-        Return the index of the target's first token and the value for `Loop.direct`.
+        Scan backward from the token at `index`. Return the index of the list's first token, and whether the list comes
+        directly from an input (see `Loop.direct`).
         """
         direct = True
         while index >= 0:

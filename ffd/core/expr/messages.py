@@ -42,7 +42,7 @@ def _translate(message: str, offset: int, source: str) -> Problem:
         operator, operands = overload.group(1).strip("_!"), overload.group(2)
         operands = operands.replace("double", "float").replace("null_type", "null")
         mixed = any(pair in message for pair in _MIXED_NUMBER_TYPES)
-        hint = "write the number as 2.0 instead of 2, or convert with double(...)" if mixed else ""
+        hint = "ints and floats cannot be mixed: write 2.0 instead of 2, or use double(...)" if mixed else ""
         name = {"?_:": "?:", "[_]": "[]", "": "!"}.get(operator, operator)
         if name == "?:" and operands.startswith("bool"):
             hint = "both branches must have the same type; use string(...) to convert a number to a string"

@@ -98,7 +98,10 @@ class Input(msgspec.Struct, frozen=True, gc=False):
 
 
 class Computed(msgspec.Struct, frozen=True):
-    """A list function call that ffd computes in advance and passes to CEL in the placeholder variable `slot`."""
+    """A call to a function such as `sum`, which ffd evaluates in Python before the rest of the expression.
+
+    `slot` names the placeholder variable that passes the result to the CEL library.
+    """
 
     slot: str
     function: str
@@ -111,9 +114,10 @@ class Program(msgspec.Struct, frozen=True):
 
     Attributes:
         type: The result type.
-        only_slot: The placeholder's name if the whole expression is one variable or one list function call.
+        only_slot: Set if the expression is just one variable or one call such as `sum(...)`, so that the CEL
+            library is not needed. It names the placeholder variable that holds the result.
         cel: The CEL library's program, or None if `only_slot` is set.
-        element: Set if the whole expression is a simple list lookup.
+        element: Set if the whole expression is a simple list lookup, such as `rows[item]`.
     """
 
     source: str
@@ -140,8 +144,8 @@ class Program(msgspec.Struct, frozen=True):
 def compile_expr(source: str, scope: Scope, *, expect: Expect = "any", limits: ExprLimits = LIMITS) -> Program:
     """Compile and type-check an expression, or raise an `ExprError` that lists all errors.
 
-    If `expect` is "bool" or "list", any other result type is an error. A `dyn` result is checked during evaluation.
-    Programs are kept in a bounded cache, keyed by their source and variable types.
+    If `expect` is "bool" or "list", any other result type is an error. If the type is not known until run time, it is
+    checked during evaluation. Compiled programs are kept in a bounded cache, keyed by their source and variable types.
     """
     if len(source) > limits.source_bytes or _size_bytes(source) > limits.source_bytes:
         raise ExprError(f"the expression is longer than {limits.source_bytes} bytes", field="source_bytes")
@@ -209,7 +213,11 @@ def _element_of(slotted: str) -> Element | None:
 
 
 class _Builder:
-    """A rewriter that replaces an expression's variables and list function calls with typed placeholders (slots)."""
+    """A rewriter that prepares an expression for the CEL library.
+
+    It replaces workflow variables and calls such as `sum(...)` with typed placeholder variables (slots), e.g.
+    `params.steps` with `_i0`.
+    """
 
     def __init__(self, source: str, reading: ScanResult, types: dict[str, str]) -> None:
         self.source = source
@@ -279,7 +287,7 @@ class _Builder:
 
 
 def _result_type(function: str, argument: str) -> str:
-    """Return a list function's result type for the given argument type, or raise `ExprError` if they do not match."""
+    """Return the result type of a function such as `sum`. Raise `ExprError` if the argument has the wrong type."""
     if function == "size":
         if argument in ("int", "float", "bool"):
             raise ExprError(f"`size` takes a list, a map or a string, not {argument}")
@@ -321,8 +329,8 @@ def _environment() -> Any:
 def _library_compile(source: str, slotted: str, reading: ScanResult) -> tuple[Any, str]:
     """Compile an expression with the CEL library, and return the program and its result type.
 
-    An expression with `map` or `filter` is compiled twice: first unchanged, for accurate error positions, and then with
-    guards that reject maps.
+    `map` and `filter` loops must be rewritten so that they accept only lists (see `_guard_targets`). Rewriting shifts
+    error positions, so the expression is first compiled unchanged to find any errors.
     """
     try:
         checked = _environment().compile(slotted)
@@ -347,12 +355,15 @@ def _library_compile(source: str, slotted: str, reading: ScanResult) -> tuple[An
             raise ExprError("the expression is nested too deeply (the limit is 32)") from None
         raise ExprError(
             "`map` and `filter` require a list, because maps have no defined order",
-            hint="`all`, `exists` and `exists_one` accept a map",
+            hint="to test the keys of a map, use `all`, `exists` or `exists_one`",
         ) from None
 
 
 def _guard_targets(slotted: str, loops: tuple[Loop, ...]) -> str:
-    """Rewrite `X.map(v, e)` as `(X+[]).map(v, e)`, and likewise `filter`, so that CEL raises an error if X is a map."""
+    """Rewrite `map` and `filter` loops so that they accept only lists, whose iteration order is deterministic.
+
+    For example, `X.map(v, e)` becomes `(X+[]).map(v, e)`, which CEL rejects unless X is a list.
+    """
     inserts: list[tuple[int, int, str]] = []
     for order, loop in enumerate(loops):
         if loop.macro in BUILDING_LOOPS:

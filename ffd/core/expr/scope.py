@@ -31,20 +31,26 @@ _NEAREST_CANDIDATES = 2_000
 
 
 def declared_type(declared: str, *, fanout: bool = False) -> str:
-    """Convert a declared parameter or output type to an expression type. The outputs of a fan-out are lists."""
+    """Return the type that a declared parameter or output has in expressions.
+
+    If `fanout` is true, return a list type, because each instance of a fan-out task contributes one value.
+    """
     name = _DECLARED.get(declared, declared)
     return f"list<{name}>" if fanout else name
 
 
 def element_type(kind: str) -> str:
-    """Return a list type's element type, e.g. `int` for `list<int>`. Return `dyn` for `dyn`, and "" for other types."""
+    """Return a list type's element type, e.g. `int` for `list<int>`, or "" if the type is not a list.
+
+    The dynamic type `dyn`, which is only known at run time, is returned unchanged.
+    """
     if kind == "dyn":
         return kind
     return kind[5:-1] if kind.startswith("list<") else ""
 
 
 def value_type(values: Iterable[Any]) -> str:
-    """Return the scalar type that all values share, or `dyn` if there is none."""
+    """Return the scalar type that all values share, or the dynamic type `dyn` if there is none."""
     names = {bool: "bool", int: "int", float: "float", str: "string"}
     types = {names.get(type(value), "dyn") for value in values}
     return types.pop() if len(types) == 1 else "dyn"
@@ -60,9 +66,10 @@ class Scope(msgspec.Struct, frozen=True):
     """The variables that an expression may use, and their types.
 
     Attributes:
-        tasks: The output types of each task, which are lists for a fan-out. An artifact `a` adds `a`, `a.uri`, etc.
-        item: The type of `item`, or "" if the task has no `foreach`.
-        is_once: Whether the expression is evaluated once per task, before its items exist.
+        tasks: The output types of each task. An artifact `model` has entries such as `model` and `model.uri`.
+            The outputs of a fan-out task have list types.
+        item: The type of the `item` variable, or "" if the task has no `foreach`.
+        is_once: Whether the expression is evaluated once for the whole task, before it fans out.
         is_final: Whether the expression belongs to a `finally` task, which may read `run.state`.
         is_submitted: False if the expression is evaluated at submit time, when only `params` is available.
     """
@@ -84,7 +91,7 @@ class Scope(msgspec.Struct, frozen=True):
         )
 
     def for_task(self, task: Task, *, is_final: bool = False) -> Scope:
-        """Return the scope for expressions that are evaluated per item, which includes `item` and `matrix`."""
+        """Return the scope for one instance of a task, which adds the fan-out variables `item` and `matrix`."""
         item = ""
         if task.foreach is not None:
             item = value_type(task.foreach) if isinstance(task.foreach, tuple) else "dyn"

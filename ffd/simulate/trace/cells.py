@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 
 LONGEST_S = 10 * 365 * 86_400.0
 LATEST_S = 1e11  # the latest valid timestamp (year 5138); larger values are probably milliseconds
-EARLIEST_MS = 1_000_000_000_000  # 2001
+EARLIEST_MS = 1_000_000_000_000  # September 2001; smaller numbers are not accepted as calendar dates
 _DATE = re.compile(r"[0-9][-/.][0-9]+[-/.][0-9]|[a-z]{3}", re.ASCII | re.IGNORECASE)
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _NUMBER = re.compile(r"[0-9]{1,9}(\.[0-9]*)?([eE]\+?[0-9]{1,2})?", re.ASCII)
@@ -17,7 +17,7 @@ _CLOCK = re.compile(r"(?:(\d{1,5})-)?(?:(\d{1,5}):)?(\d{1,5}):(\d{1,2}(?:\.\d+)?
 
 
 class CellError(Exception):
-    """An invalid cell in a trace. `column` is the column's name in the trace, or its native equivalent."""
+    """An invalid cell in a trace. `column` names its column, either as the trace does or as ffd's CSV format does."""
 
     def __init__(self, column: str, message: str, hint: str = "") -> None:
         super().__init__(message)
@@ -49,7 +49,7 @@ def _date_s(column: str, text: str) -> float:
 def date_ms(column: str, text: str) -> int:
     """Parse a timestamp that must be a calendar date into Unix milliseconds.
 
-    Small numbers are rejected, because Excel saves some dates as days since 1900 and these would pass for seconds.
+    Small numbers are rejected. Excel saves some dates as days since 1900, which would be misread as Unix seconds.
     """
     at_ms = timestamp_ms(column, text)
     if at_ms < EARLIEST_MS:

@@ -112,9 +112,9 @@ def _gpus(column: str, text: str) -> int | float:
 
 
 def _split_gpus(cells: Row, task: dict[str, Any], largest: int) -> None:
-    """Divide the row's total `gpus` into equal replicas, and update `task`.
+    """Split a job's total GPUs evenly among replicas, and store the resulting request in `task`.
 
-    Unless the row specifies the replicas, they are sized to fit a node with `largest` GPUs.
+    Unless the trace row specifies the split, each replica gets at most `largest` GPUs, the size of the largest node.
     """
     gpus = _gpus("gpus", cells["gpus"]) if cells.get("gpus", "").strip() else None
     per_replica_text = cells.get("gpus_per_replica", "").strip()

@@ -1,7 +1,7 @@
 """Convert a tabular job trace to a `Workload`.
 
-Each row is converted to the native columns and then to a workflow. Each distinct workflow is compiled once. All errors
-are reported together, each with its line and column.
+Each row is converted to ffd's own CSV format (see `native.py`) and then to a workflow. Each distinct workflow is
+compiled once. All errors are reported together, each with its line and column.
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ class _Reader:
             self.workload.notes.append(f"ignored unknown columns in the trace: {', '.join(ignored)}"[:200])
 
     def _convert_row(self, row: list[str]) -> Row:
-        """Convert a row of the trace to ffd's native columns."""
+        """Convert a row of the trace to the columns of ffd's own CSV format."""
         surplus = len(row) - len(self._header)
         if surplus > 0 and self._table.separator == "|" and "jobname" in self._header:  # the job name contains `|`
             at = self._header.index("jobname")
@@ -187,7 +187,7 @@ class _Reader:
         return at_ms
 
     def _report_remaining(self, cells: Row, reported: str) -> None:
-        """Report a row's remaining errors, after an error in the column `reported`."""
+        """Validate the rest of a row after an error in the column `reported`, so that all errors are shown at once."""
         for column in PER_ROW[PER_ROW.index(reported) + 1 :]:
             with suppress(KeyError):
                 try:
@@ -200,7 +200,11 @@ class _Reader:
         self._add_template(cells, 0)
 
     def _report(self, error: CellError, at: int = -1) -> None:
-        """Record an error at cell index `at`. Without an index, use the error's column or the start of the row."""
+        """Record an error in the current row of the trace, with its position in the file.
+
+        The position is that of the cell with index `at`, which defaults to the cell in `error.column`. If there is no
+        such cell, the position is the start of the row.
+        """
         column = error.column if error.column in self._header else self._format.source_of(error.column, self._header)
         if at < 0 and column in self._header:
             at = self._header.index(column)
@@ -210,9 +214,10 @@ class _Reader:
     # -------------------------------------------------------------------------------------------------- templates
 
     def _add_template(self, cells: Row, length_ms: int) -> int:
-        """Register the row's workflow and return its index. If the row is invalid, report the errors and return -1.
+        """Compile a trace row to a workflow template, add it to the workload, and return the template's index.
 
-        The caller caches the result, so identical rows are reported only once.
+        If the row is invalid, report the errors and return -1. The caller caches the result, so the errors of identical
+        rows are reported only once.
         """
         before = self.faults.count
         task = task_of(cells, self._cluster, self._report)
@@ -242,7 +247,7 @@ class _Reader:
         return self.workload.add_template(spec, project or DEFAULT_PROJECT, priority)
 
     def _name(self, text: str) -> str:
-        """Normalize a job's name. Names matter because the scheduler learns durations per name."""
+        """Normalize a job's name, which the scheduler uses to estimate its duration from earlier jobs of that name."""
         name = normalize_name(text) or NAME
         if name not in self._names and len(self._names) >= NAMES_COUNT:
             note = (
@@ -256,7 +261,7 @@ class _Reader:
 
 
 def _column_of(path: str, cells: Row) -> str:
-    """Return the native column that sets the workflow field at `path`, or "" if there is none."""
+    """Return the column of ffd's CSV format that sets the workflow field at `path`, or "" if there is none."""
     for column, field_path in FIELD_PATHS.items():
         if cells.get(column, "").strip() and path.startswith(".".join(("tasks", NAME, *field_path))):
             return column

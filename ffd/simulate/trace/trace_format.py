@@ -1,7 +1,7 @@
-"""The description of a tabular trace format, and shared code for converting traces from other schedulers.
+"""Define trace formats, and provide helpers for converting traces from other schedulers.
 
-Such traces record allocations on a different cluster from the simulated one. A converted job therefore requests only
-its GPUs, or only its CPUs if the simulated cluster has no GPUs.
+Those traces were recorded on hardware that may differ from the simulated cluster. A converted job therefore keeps only
+its GPU request. If the simulated cluster has no GPUs, the job keeps only its CPU request.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ class Cluster:
         self.missing: set[str] = set()  # requested GPU models that the cluster does not have
 
     def resource_cells(self, gpus: float, cpus: float, nodes: int = 0) -> Row:
-        """Convert a job's total GPUs or CPUs to native cells with a replica count and a request per replica.
+        """Split a job's total GPUs among replicas, and return the result as cells of ffd's CSV format.
 
-        `nodes` is the number of nodes that the job used, or 0 if unknown. Raises `SkipRow` if the job used no GPUs or,
-        on a cluster without GPUs, no CPUs.
+        If the simulated cluster has no GPUs, split the CPUs instead. Raise `SkipRow` if the job used none of that
+        resource. `nodes` is the number of nodes that the job originally ran on, or 0 if unknown.
         """
         if self.gpus:
             if not gpus:
@@ -60,9 +60,10 @@ class Cluster:
 
 
 def gpus_per_replica(gpus: float, largest: int) -> float:
-    """Return the largest replica size that divides `gpus` evenly and fits a node with `largest` GPUs.
+    """Return the most GPUs per replica that divide the total `gpus` evenly and fit a node with `largest` GPUs.
 
-    On nodes with 8 GPUs, 16 GPUs give replicas of 8, 12 give 6, and 11 give 1. A fractional GPU is not divided.
+    For example, on 8-GPU nodes, a job with 12 GPUs gets 6 per replica, and a job with 11 GPUs gets 1 per replica. A
+    fractional GPU is not divided.
     """
     if gpus <= 1:
         return gpus
@@ -70,7 +71,7 @@ def gpus_per_replica(gpus: float, largest: int) -> float:
 
 
 class TraceFormat(NamedTuple):
-    """A tabular trace format.
+    """A tabular trace format, and its mapping to ffd's own (native) CSV format.
 
     Attributes:
         columns: The native column for each of the format's columns, or "" if there is no direct equivalent.
@@ -90,15 +91,15 @@ class TraceFormat(NamedTuple):
     header: tuple[str, ...] = ()
 
     def source_of(self, ours: str, header: Iterable[str]) -> str:
-        """Return the column in `header` from which the native column `ours` is derived."""
+        """Return the trace column in `header` that corresponds to the column `ours` of ffd's CSV format."""
         return next((name for name in header if self.columns.get(name) == ours), ours)
 
 
 def limit_of(limit_s: float, duration_s: float) -> str:
-    """Return the `timeout` cell for a job with the given time limit (0 for none) and duration.
+    """Convert a job's time limit to a value for the `timeout` column, or "" if `limit_s` is 0 (no limit).
 
-    Other schedulers may let a job overrun its limit without failing it. The timeout of such a job is its duration,
-    rounded up to whole minutes.
+    Other schedulers may let a job overrun its limit. To keep that job from timing out in the simulation, its timeout
+    becomes its actual duration, rounded up to whole minutes.
     """
     if not limit_s:
         return ""
