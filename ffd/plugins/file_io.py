@@ -1,7 +1,8 @@
-"""Run small file operations in the event loop while the disk is fast, and in a thread otherwise (decision 16).
+"""Run small file operations in the event loop while the disk is fast, and in a thread otherwise.
 
 Switching to a thread and back costs more than writing a line to a fast disk. However, a slow disk must not block the
-event loop. Network file systems can hang at any time, so they always use a thread.
+event loop. Network file systems can hang at any time, so they always use a thread. See
+docs/decisions/0016-small-commits-in-the-loop.md.
 """
 
 from __future__ import annotations
@@ -43,8 +44,8 @@ class LatencyTracker:
 class Disk:
     """An executor for blocking file operations on one file system.
 
-    Set `is_shared` for a network file system. A caller can then be cancelled while its thread continues in the
-    background.
+    Set `is_shared` for a network file system, which may hang. Every operation then runs in a thread, and a cancelled
+    caller does not wait for that thread to finish.
     """
 
     def __init__(self, is_shared: bool) -> None:

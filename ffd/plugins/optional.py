@@ -23,7 +23,9 @@ Feature = TypeVar("Feature")
 def _supports(plugin: object, feature: Callable[..., Feature]) -> TypeGuard[Feature]:
     """Return whether a plugin, or its class, has the members that the Protocol `feature` defines.
 
-    Since Python 3.12, `isinstance` would miss the members that a wrapper plugin forwards through `__getattr__`."""
+    This function avoids `isinstance`, which in Python 3.12 and newer ignores members provided by `__getattr__`. Plugins
+    that wrap another plugin may provide their members that way.
+    """
     return all(getattr(plugin, name, None) is not None for name in vars(feature) if not name.startswith("_"))
 
 
@@ -37,7 +39,7 @@ def capabilities_of(runtime: type[Runtime], settings: Any = None) -> Capabilitie
 
 
 async def stop(runtime: Runtime, order: Stop) -> None:
-    """Stop an attempt, passing its project if the runtime accepts that argument."""
+    """Ask the runtime to stop an attempt. Pass the attempt's project only if the runtime's `stop` accepts it."""
     arguments = (order.attempt, order.ranks, order.grace_ms, order.reason)
     if _has_parameter(type(runtime).stop, "project"):
         await cast(ports.SupportsProjectStop, runtime).stop(*arguments, project=order.project)
@@ -51,7 +53,10 @@ def _has_parameter(call: Callable[..., Any], parameter: str) -> bool:
 
 
 def demand_of(runtime: Runtime) -> TellDemand | None:
-    """Return the runtime's callback for work that is waiting for capacity, or None if it has no such callback."""
+    """Return the runtime's `demand` method, or None if it has none.
+
+    The daemon passes the pending tasks to this method, so that the runtime can request more nodes for them.
+    """
     return runtime.demand if _supports(runtime, ports.SupportsDemand) else None
 
 
@@ -71,7 +76,7 @@ async def checks_of(
 
 
 def obstacles_of(runtime: Runtime, workflow: int) -> dict[AttemptId, str]:
-    """Return the runtime's reason for each launched attempt of the workflow that cannot start."""
+    """Ask the runtime why a workflow's launched attempts have not started. Return one reason per blocked attempt."""
     return runtime.obstacles(workflow) if _supports(runtime, ports.SupportsObstacles) else {}
 
 
@@ -83,7 +88,10 @@ async def identify(runtime: Runtime | None, token: str) -> AttemptId:
 
 
 def outlives_store(runtime: Runtime) -> bool:
-    """Return whether the runtime's files outlive the store, in which case a new store must not reuse workflow IDs."""
+    """Return whether the runtime keeps workflow files that remain after the daemon's database is deleted.
+
+    These files are stored by workflow ID, so a new database must not reuse old IDs.
+    """
     return _supports(runtime, ports.DeclaresPersistentFiles) and bool(runtime.outlives_store)
 
 

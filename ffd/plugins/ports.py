@@ -84,7 +84,7 @@ __all__ = [
 
 
 class Lease(msgspec.Struct, frozen=True):
-    """The exclusive, time-limited permission to write to a store.
+    """The leader lease, which gives one daemon exclusive permission to write to the store for a limited time.
 
     Attributes:
         epoch: The fencing token. It increases by one each time the lease is acquired.
@@ -99,7 +99,7 @@ class Lease(msgspec.Struct, frozen=True):
 
 
 class LeaseInfo(msgspec.Struct, frozen=True):
-    """The current lease holder, as seen by a standby.
+    """A description of the daemon that holds the leader lease. The store returns it to standby daemons.
 
     Attributes:
         epoch: The holder's epoch.
@@ -113,12 +113,12 @@ class LeaseInfo(msgspec.Struct, frozen=True):
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The holder's API addresses, or an empty tuple if it does not serve the API."""
+        """The lease holder's API addresses, or an empty tuple if that daemon does not serve the API."""
         return tuple(filter(None, self.address.split("\n")))
 
     @property
     def told(self) -> str:
-        """The holder's advertised address, which is the first line of `address`."""
+        """The API address that the lease holder advertises to clients. It is the first line of `address`."""
         return self.address.partition("\n")[0]
 
 
@@ -200,7 +200,7 @@ class ListQuery(msgspec.Struct, frozen=True):
     Attributes:
         project: A project scope, as defined by `is_within`.
         name: The workflow name.
-        number: The run number. Combine it with `name` to look up a handle such as `sweep.1`.
+        number: The run number. Combine it with `name` to look up a workflow such as `sweep.1`.
         states: The workflow states to include.
         by: The user who submitted the workflow.
         before: An exclusive upper bound on workflow IDs. Pass the last ID of one page to get the next page.
@@ -224,7 +224,7 @@ class Page(msgspec.Struct, frozen=True):
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """The result of `Store.verify`.
+    """The result of a store's integrity check (`Store.verify`).
 
     Attributes:
         commits: The number of commits checked.
@@ -254,7 +254,7 @@ class Store(Protocol):
     """
 
     async def hold(self, owner: str, address: str, ttl_ms: int, now_ms: int, epoch: int = 0) -> Lease | LeaseInfo:
-        """Acquire or renew the lease. This method is safe to call repeatedly.
+        """Acquire or renew the leader lease. This method is safe to call repeatedly.
 
         If `owner` and `epoch` match the current lease, renew it. Otherwise, acquire the lease with the next epoch if it
         is free or has expired. A holder that passes `epoch=0` has stopped leading and may acquire the next epoch
@@ -276,14 +276,16 @@ class Store(Protocol):
         ...
 
     async def release(self, lease: Lease) -> None:
-        """Release the lease so that a standby can take over immediately. Do nothing if it was already lost."""
+        """Release the leader lease so that a standby can take over. Do nothing if the caller no longer holds it."""
         ...
 
     async def load(self, lease: Lease | None) -> Loaded:
-        """Return a consistent snapshot of the head, the live workflows and the meta rows.
+        """Return a consistent snapshot of the latest commit, the unfinished workflows and the metadata rows.
 
-        A new leader passes its lease, and gets `Fenced` if that lease is no longer current. A read-only caller passes
-        None. In that case, skip the checks for fencing and lost commits, and do not block the writer.
+        A new leader passes its lease. Raise `Fenced` if that lease is no longer current.
+
+        A read-only caller passes None. In that case, do not check the lease, do not check whether the database has lost
+        commits, and do not block the leader's writes.
         """
         ...
 
@@ -309,7 +311,7 @@ class Store(Protocol):
         ...
 
     async def read_heads(self, workflows: Sequence[int]) -> dict[int, bytes]:
-        """Return the workflow row for each ID, without task or item rows. Omit unknown IDs."""
+        """Return the top-level row of each given workflow, without the rows of its tasks. Omit unknown workflow IDs."""
         ...
 
     async def list_workflows(self, query: ListQuery) -> list[Listing]:
@@ -344,8 +346,8 @@ class Store(Protocol):
     async def verify(self) -> Verdict:
         """Check the integrity of the stored history.
 
-        Verify the hash chain of all commits, and check each event log entry against the chain. Also check that the head
-        is not behind the high-water mark, which records the highest commit known to be durable.
+        Verify the hash chain of all commits, and check each event log entry against the chain. Also check that no
+        recent commits are missing: the store must contain the highest commit known to be durable (the high-water mark).
         """
         ...
 
@@ -358,9 +360,10 @@ class CopiedStore(Store, Protocol):
     """A store that can export and import all of its data unchanged, for `ffd store copy`."""
 
     def pages(self) -> AsyncGenerator[Page]:
-        """Yield a consistent snapshot of all data, one table at a time, in primary key order.
+        """Export a consistent snapshot of all data as batches of rows (pages).
 
-        All store implementations must yield the same pages for the same data.
+        Yield one table at a time, in primary key order. All store implementations must yield the same pages for the
+        same data.
         """
         ...
 
@@ -369,10 +372,10 @@ class CopiedStore(Store, Protocol):
         ...
 
     async def fill(self, pages: AsyncIterator[Page], lease: Lease, epoch: int) -> None:
-        """Atomically replace all data with the pages exported by another store.
+        """Atomically replace all data with the rows that another store exported through its `pages` method.
 
-        The caller must hold `lease`, and a successful call releases it. The next lease must have an epoch higher than
-        both `lease.epoch` and `epoch`, which is the source store's epoch.
+        The caller must hold `lease`, and a successful call releases it. `epoch` is the source store's lease epoch.
+        Epochs must never decrease, so the next lease needs an epoch higher than both `epoch` and `lease.epoch`.
         """
         ...
 
@@ -395,7 +398,7 @@ class Found(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True):
 
 
 class Offer(msgspec.Struct, frozen=True):
-    """The access and placement rules of an operator-defined task template.
+    """The parts of an operator-defined task template that say which projects may use it and on which nodes.
 
     The runtime is responsible for applying the rest of the template.
 
@@ -536,10 +539,11 @@ class Runtime(Protocol):
         ...
 
     def watch(self) -> AsyncIterator[Reports]:
-        """Yield batches of reports indefinitely, in the order observed. There is only one consumer.
+        """Yield batches of status reports about replicas and nodes indefinitely, in the order observed.
 
-        Start with the exits that `list` discovered. Yield `InventoryReported` whenever nodes are added, removed or
-        changed, because the daemon calls `inventory` only once per leader term.
+        There is only one consumer. Start with the replica exits that `list` discovered. Yield `InventoryReported`
+        whenever nodes are added, removed or changed, because the daemon calls `inventory` only when it becomes the
+        leader.
         """
         ...
 
@@ -548,7 +552,10 @@ class Runtime(Protocol):
         ...
 
     async def forget(self, attempts: Sequence[AttemptId]) -> None:
-        """Discard the records of finished attempts. Their exits are stored and need not be reported again."""
+        """Discard the runtime's records of these finished attempts.
+
+        The daemon calls this after it has stored their exit status, so the runtime need not report the exits again.
+        """
         ...
 
     async def close(self) -> None:
@@ -660,7 +667,10 @@ class Principal(msgspec.Struct, frozen=True):
 
     @property
     def granted(self) -> tuple[Permission, ...]:
-        """All explicit and implied permissions, in the order of `INCLUDED`. A task has no permissions."""
+        """The caller's explicit and implied permissions, e.g. `write` implies `read`.
+
+        They are sorted in the order of `INCLUDED`. A caller that authenticated as a task has no permissions.
+        """
         if self.kind != "user":
             return ()
         explicit = ("write",) if self.permissions is None else self.permissions
@@ -695,7 +705,10 @@ class DeclaresCapabilities(Protocol):
 
     @staticmethod
     def capabilities(settings: Any, /) -> Capabilities:
-        """Return the capabilities before an instance exists. `settings` is the plugin's settings table, or None."""
+        """Return the features that this runtime supports.
+
+        ffd calls this on the class, before creating the runtime. `settings` is the plugin's settings table, or None.
+        """
         ...
 
 
@@ -704,16 +717,19 @@ class SupportsChecks(Protocol):
 
     @staticmethod
     async def checks(settings: Any, /) -> list[Finding]:
-        """Check the plugin's backend. `settings` is the plugin's settings table, or None."""
+        """Run the plugin's health checks for `ffd doctor`. `settings` is the plugin's settings table, or None."""
         ...
 
 
 class SupportsProjectChecks(Protocol):
-    """A runtime or store whose `ffd doctor` checks depend on the projects."""
+    """A runtime or store whose `ffd doctor` checks need the list of projects, e.g. to check their namespaces."""
 
     @staticmethod
     async def checks(settings: Any, /, projects: tuple[str, ...] = ()) -> list[Finding]:
-        """Check the plugin's backend for the daemon's projects. `projects` is empty if no daemon is running."""
+        """Run the plugin's health checks for `ffd doctor`.
+
+        `projects` lists the projects that the daemon knows. It is empty if no daemon is running.
+        """
         ...
 
 
@@ -721,10 +737,11 @@ class SupportsDemand(Protocol):
     """A runtime that can request more nodes, e.g. from an autoscaler or a batch system."""
 
     async def demand(self, waiting: tuple[Waiting, ...], /) -> None:
-        """Receive all work that is waiting for capacity, in queue order.
+        """Receive the pending tasks in queue order, so that the runtime can request more nodes for them.
 
         The daemon calls this at startup and after each change, at most once a second. Raise Unavailable to be called
-        again later."""
+        again later.
+        """
         ...
 
 
@@ -737,36 +754,44 @@ class SupportsObstacles(Protocol):
 
 
 class SupportsIdentify(Protocol):
-    """A runtime that gives replicas its own tokens in place of `FFD_TOKEN`."""
+    """A runtime that issues the tokens with which tasks authenticate, replacing the daemon's `FFD_TOKEN`."""
 
     async def identify(self, token: str, /) -> AttemptId:
-        """Return the attempt that owns the token, which holds signed claims with `aud` set to [TASK_AUDIENCE].
+        """Verify a task's token, and return the attempt to which the runtime issued it.
 
-        Raise Refusal with the code `unauthenticated` if the token does not belong to a known replica."""
+        The token holds signed claims, and its audience claim (`aud`) is `[TASK_AUDIENCE]`.
+
+        Raise Refusal with the code `unauthenticated` if the token does not belong to a known replica.
+        """
         ...
 
 
 class SupportsProjectStop(Protocol):
-    """A runtime that isolates tenants, and therefore needs the project to find an attempt."""
+    """A runtime that needs an attempt's project in order to stop it, e.g. to find the project's namespace."""
 
     async def stop(self, attempt: AttemptId, ranks: int, grace_ms: int, reason: str, project: str = "") -> None:
-        """Stop an attempt, like `Runtime.stop`.
+        """Stop an attempt that belongs to `project`. The other arguments are those of `Runtime.stop`.
 
-        `project` is empty if the daemon no longer knows the attempt. In that case no launch request can follow."""
+        `project` is empty if the daemon no longer has a record of the attempt. The daemon never launches an unknown
+        attempt, so the runtime need not guard against a late launch request in that case.
+        """
         ...
 
 
 class DeclaresPersistentFiles(Protocol):
-    """A runtime that may keep files by workflow ID outside the state directory."""
+    """A runtime that may store workflow files outside the daemon's state directory, e.g. on a shared volume."""
 
     @property
     def outlives_store(self) -> bool:
-        """True if the files outlive the store, so that a new store must not reuse workflow IDs. Default: False."""
+        """True if the runtime keeps workflow files that remain after the database is deleted. Default: False.
+
+        These files are stored by workflow ID, so a new database must not reuse old IDs.
+        """
         ...
 
 
 class DeclaresDurability(Protocol):
-    """A store that may keep its data only in memory."""
+    """A store that declares whether its data survives the exit of the daemon."""
 
     @property
     def is_durable(self) -> bool:
@@ -775,7 +800,7 @@ class DeclaresDurability(Protocol):
 
 
 class DeclaresSharing(Protocol):
-    """A store that several machines may use."""
+    """A store that declares whether daemons on several machines can share it."""
 
     @property
     def is_shared(self) -> bool:
@@ -786,7 +811,7 @@ class DeclaresSharing(Protocol):
 
 
 class DeclaresSeparateLogs(Protocol):
-    """A log store that may hold only some of the cluster's logs."""
+    """A log store that declares whether some logs may be stored only on another daemon's machine."""
 
     @property
     def is_apart(self) -> bool:

@@ -18,7 +18,7 @@ KINDS = ("store", "runtime", "logs", "auth")
 
 
 def names(kind: str) -> list[str]:
-    """Return the sorted names of all plugins of the given kind."""
+    """Return the sorted names of all installed plugins of one kind, such as "store" or "runtime"."""
     return sorted(extensions.places(f"ffd.{kind}"))
 
 
@@ -38,9 +38,9 @@ def find(kind: str, name: str) -> Any:
 
 
 def make(kind: str, name: str, offered: Mapping[str, Any]) -> Any:
-    """Instantiate a plugin, passing the values in `offered` that match its constructor's parameter names.
+    """Create a plugin instance, passing only the arguments that its constructor declares.
 
-    Raises WrongSettings if a required parameter is not in `offered`.
+    `offered` holds all available arguments by name. Raises WrongSettings if the constructor requires another argument.
     """
     plugin = find(kind, name)
     parameters = inspect.signature(plugin).parameters.values()

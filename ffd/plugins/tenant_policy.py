@@ -41,7 +41,7 @@ def tenant_name(project: str) -> str:
 
 
 def expand_tenant(rule: str, project: str) -> str:
-    """Replace `{tenant}` in a setting with the project's tenant name."""
+    """Replace `{tenant}` in a setting with the project's Kubernetes-safe name, e.g. `research--llm`."""
     return rule.replace(TENANT, tenant_name(project)) if TENANT in rule else rule
 
 
@@ -70,7 +70,10 @@ def _with_template(task: Task, offer: Offer | None) -> Task:
 
 
 class RequestedResources(msgspec.Struct, frozen=True):
-    """The access-controlled resources that a workflow uses. They are collected once, because workflows can be large."""
+    """The volume claims, secrets and templates that a workflow uses and that its project needs permission for.
+
+    Collecting them once avoids scanning a large workflow for every permission check.
+    """
 
     claims: frozenset[str]
     secrets: frozenset[str]  # Each has the form NAME/KEY.

@@ -65,7 +65,7 @@ def submit(document: Spec, params: Mapping[str, Any] | None = None, **fields: An
 def nodes(count: int = 1, **fields: Any) -> tuple[Node, ...]:
     """Build nodes named n1, n2, ..., sorted by name. Extra keyword arguments are passed to `Node`.
 
-    By default, the nodes fit only tasks that request no resources other than a slot.
+    By default, the nodes can run only tasks that request no CPUs, memory or GPUs.
     """
     width = len(str(count))
     return tuple(Node(f"n{number:0{width}}", **fields) for number in range(1, count + 1))

@@ -1,4 +1,6 @@
-"""A deterministic fake cluster for testing the core. It answers the core's effects with scripted reports.
+"""A deterministic fake cluster for testing the core state machine.
+
+When the core asks to launch or stop a task, the cluster responds with the status reports that the test has scripted.
 
     cluster = Cluster(nodes(2), {"a": Behaviour(exit_code=1), "b#2": Behaviour(run_ms=50)})
     cluster.send(submit(spec(task("a"), task("b", "a"))))
@@ -116,7 +118,10 @@ class Cluster:
     # -------------------------------------------------------------------------------------------------- the controller
 
     def send(self, *inputs: AnyCommand | AnyReport) -> list[Answer | FfdError | None]:
-        """Run one step with these inputs, record it and execute its effects. Return the responses in input order."""
+        """Pass commands or reports to the core state machine, and return its responses in input order.
+
+        The inputs form one step. The cluster records the resulting events and simulates the effects, such as launches.
+        """
         messages = [self._with_rows(message) for message in inputs]
         self.is_broken = True  # reset below if the step succeeds
         decision = step(self.state, messages, self.now_ms)
@@ -278,7 +283,7 @@ class Cluster:
             del self._timers[timer]
 
     def _settled(self, effect: ef.Settled) -> None:
-        """Do nothing. The fake runtime keeps finished replicas, so that it can answer late requests about them."""
+        """Ignore the core's request to forget a finished attempt, so that its exit can still be reported again."""
 
     def _request_step(self, effect: ef.Again) -> None:
         self._schedule(self.now_ms, partial(self.send, reports.Poke()))

@@ -167,7 +167,7 @@ async def _inspect(world: World) -> None:
 
 
 async def _converge(world: World) -> None:
-    """Wait until all workflows have finished and no node is quarantined (L6)."""
+    """Wait until all workflows have finished and no node is quarantined, as liveness invariant L6 requires."""
     while await world.call(_live_count) or await world.call(_quarantined):
         await asyncio.sleep(5.0)
 
@@ -196,7 +196,10 @@ async def _clients(world: World, seed: int) -> None:
 
 
 async def _client(world: World, random: Random, number: int) -> None:
-    """Submit a random workflow, send it random commands, and check that resubmitting it is idempotent (S2)."""
+    """Simulate a client that submits a random workflow and sends random commands for it.
+
+    Also check that repeating the submission with the same idempotency key gives the same result (invariant S2).
+    """
     await asyncio.sleep(random.uniform(0.0, FAILURE_PERIOD_S * 0.7))
     compiled = compile_document(document(random, number))
     assert compiled.spec is not None, compiled.faults

@@ -1,8 +1,10 @@
-"""Check a sequence of decisions against the invariants that depend on history.
+"""Check the invariants that span several steps of the core, such as "a task never ends twice".
 
-The ledger upserts rows as a store would, and replays the events into a separate `State`. After any step, a test can
-compare the stored rows, the replayed state and the in-memory state (S22). Each violation message starts with the
-invariant's ID from docs/invariants.md. Invariants of a single state are checked by `core.invariants`.
+The ledger saves each step's rows as a store would, and replays its events into a separate `State`. After any step, a
+test can check that the stored rows, the replayed state and the in-memory state agree.
+
+Each violation message starts with the invariant's ID from docs/invariants.md, such as S22. The invariants that need no
+history are checked by `core.invariants`.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ Item = tuple[int, str, int]
 
 @dataclass
 class _AttemptCounts:
-    """Attempt counts for one item in one retry round."""
+    """The attempt counts of one task instance (item) since its workflow was submitted or last manually retried."""
 
     admitted: int = 0
     failed: int = 0
@@ -66,7 +68,7 @@ class Ledger:
     # ----------------------------------------------------------------------------------------------------- recording
 
     def record(self, decision: Decision, now_ms: int) -> list[str]:
-        """Record a committed decision and return the invariant violations that it causes."""
+        """Record the events and rows of one step of the core, and return the invariant violations that they cause."""
         violations: list[str] = []
         for event in decision.events:
             check = _CHECKS.get(type(event))
@@ -120,7 +122,10 @@ class Ledger:
         return rows
 
     def compare(self, state: State) -> list[str]:
-        """Check that the stored rows and the replayed events both match `state` (S22), and return the differences."""
+        """Check that the stored rows and the replayed events both match the in-memory `state` (invariant S22).
+
+        Return a message for each difference.
+        """
         violations = []
         stored = State.load(self.loadable(), self.limits)
         for source, other in (("the stored rows", stored), ("the events", self.replayed)):
@@ -207,7 +212,11 @@ class Ledger:
         return state == "succeeded" or (state == "failed" and self._tasks(workflow)[need.task].allow_failure)
 
     def _has_failed(self, workflow: int, name: str) -> bool:
-        """Return whether a task failed without `allow_failure`, was cancelled, or was skipped after such a task."""
+        """Return whether a task counts as failed.
+
+        A task counts as failed if it was cancelled, or if it failed and does not set `allow_failure`. A skipped task
+        counts as failed if any of its dependencies does.
+        """
         state = self._finished.get((workflow, name), "")
         if state == "skipped":
             return any(self._has_failed(workflow, need.task) for need in self._tasks(workflow)[name].needs)
@@ -282,19 +291,28 @@ class Ledger:
     def _task_opened(self, e: ev.TaskOpened) -> Iterator[str]:
         yield from self._leave_waiting(e.workflow, e.task, "opened")
         if not self._may_start(e.workflow, e.task):
-            yield f"S16 {e.task} opened after workflow {e.workflow} was aborted as {self._aborted[e.workflow]}"
+            yield (
+                f"S16 task {e.task} became runnable "
+                f"after workflow {e.workflow} was aborted as {self._aborted[e.workflow]}"
+            )
         for need in self._tasks(e.workflow)[e.task].needs:
             if not self._is_met(e.workflow, need):
                 state = self._finished.get((e.workflow, need.task), "unfinished")
-                yield f"S21 {e.task} of workflow {e.workflow} opened although its dependency {need} is {state}"
+                yield f"S21 {e.task} of workflow {e.workflow} became runnable although its dependency {need} is {state}"
         if self._is_finally(e.workflow, e.task):
             names = [task.name for task in self._spec(e.workflow).tasks]
             unfinished = [name for name in names if (e.workflow, name) not in self._finished]
             if unfinished:
-                yield f"S21 the `finally` task {e.task} of workflow {e.workflow} opened before {unfinished} finished"
+                yield (
+                    f"S21 the `finally` task {e.task} of workflow {e.workflow} "
+                    f"became runnable before {unfinished} finished"
+                )
 
     def _leave_waiting(self, workflow: int, name: str, transition: str) -> Iterator[str]:
-        """Check that a task leaves the `waiting` state only once per retry round, so that `when` is evaluated once."""
+        """Check that a task leaves the `waiting` state only once, unless its workflow is manually retried.
+
+        This ensures that the task's `when` condition is not evaluated twice.
+        """
         key = (workflow, name, self._round[workflow])
         before = self._transitions.setdefault(key, transition)
         if before != transition or (transition == "opened" and (workflow, name) in self._finished):
@@ -314,32 +332,35 @@ class Ledger:
         a = e.attempt
         closed = [place.node for place in e.places if self.replayed.health.mark(place.node).is_closed]
         if closed:
-            yield f"S17 {a.label()} was admitted to nodes that accept no new work: {closed}"
+            yield f"S17 {a.label()} was scheduled on nodes that accept no new work: {closed}"
         item: Item = (a.workflow, a.task, a.item)
         if a.attempt <= self._last_attempt.get(item, 0):
-            yield f"S4 {a.label()} was admitted, but attempt #{self._last_attempt[item]} had already been admitted"
+            yield f"S4 {a.label()} was scheduled, but attempt #{self._last_attempt[item]} had already been scheduled"
         self._last_attempt[item] = a.attempt
         if self._tasks(a.workflow)[a.task].approve and not self._approved.get((a.workflow, a.task)):
-            yield f"S28 {a.label()} was admitted without an approval in this retry round"
+            yield f"S28 {a.label()} was scheduled without an approval since the submission or last manual retry"
         if not self._may_start(a.workflow, a.task):
-            yield f"S16 {a.label()} was admitted after its workflow was aborted as {self._aborted[a.workflow]}"
+            yield f"S16 {a.label()} was scheduled after its workflow was aborted as {self._aborted[a.workflow]}"
         counts = self._attempt_counts.setdefault((item, self._round[a.workflow]), _AttemptCounts())
         counts.admitted += 1
         retries = self._tasks(a.workflow)[a.task].retry.max_count
         if counts.admitted > 1 + min(counts.failed, retries) + counts.lost + counts.requeued:
-            yield f"S26 {a.label()} exceeds the attempts allowed in its retry round: {counts}"
+            yield f"S26 {a.label()} exceeds the number of attempts that the task's retry policy allows: {counts}"
         if counts.lost > self.limits.infrastructure_retries_count:
             yield f"S26 {a.label()} exceeds the retry limit after {counts.lost} infrastructure failures"
         yield from self._check_tenants(e)
 
     def _check_tenants(self, e: ev.ItemAdmitted) -> Iterator[str]:
-        """Check that the admitted item's tenant and all its ancestors are enabled (S17) and within quota (S6)."""
+        """Check that a newly scheduled attempt was allowed to run under its tenant.
+
+        The tenant and all its ancestors must be enabled (invariant S17) and within their quotas (invariant S6).
+        """
         replayed, label = self.replayed, e.attempt.label()
         request = self._tasks(e.attempt.workflow)[e.attempt.task].resources
         allocation = amounts_on(request, len(e.places), replayed.models_of(e.places, request))
         for node in replayed.workflows[e.attempt.workflow].tenant.chain():
             if not node.row.enabled:
-                yield f"S17 {label} was admitted although tenant {node.label} is disabled"
+                yield f"S17 {label} was scheduled although tenant {node.label} is disabled"
             for resource, amount in allocation.items():
                 quota, used = node.row.quotas.get(resource), node.usage.get(resource, 0)
                 if quota is not None and quota.bound is not None and used + amount > quota.bound:
@@ -351,7 +372,7 @@ class Ledger:
     def _attempt_ended(self, e: ev.AttemptEnded) -> Iterator[str]:
         a = e.attempt
         if a.attempt != self._last_attempt.get((a.workflow, a.task, a.item), 0):
-            yield f"S4 {a.label()} ended, but it is not the item's latest attempt"
+            yield f"S4 {a.label()} ended, but it is not the latest attempt of its task instance"
         if e.outcome == "failed":
             counts = self._attempt_counts[(a.workflow, a.task, a.item), self._round[a.workflow]]
             kind = e.cause.kind if e.cause is not None else ""
@@ -387,7 +408,11 @@ class Ledger:
             yield f"S16 {a.label()} got a cached result after its workflow was aborted as {self._aborted[a.workflow]}"
 
     def _check_effects(self, decision: Decision) -> Iterator[str]:
-        """Check that an attempt's launch requests are all identical (S4) and that stops cover the whole gang (S8)."""
+        """Check the launch and stop requests that one step of the core sends to the runtime.
+
+        Repeated launch requests for an attempt must be identical (invariant S4). A stop request must include every
+        replica of the gang (invariant S8).
+        """
         for effect in decision.effects:
             if isinstance(effect, Launch) and not effect.report_only:
                 if self._launched.setdefault(effect.attempt, effect) != effect:

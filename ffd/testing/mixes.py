@@ -3,8 +3,8 @@
 `play(seed)` runs one scenario on the engine of `ffd simulate`, and the result's `faults` lists the invariant
 violations. The same seed always gives the same scenario. Preemption must have these properties:
 
-* No item is preempted twice for the same attempt of another gang (L7).
-* Every gang eventually finishes (L8).
+* One attempt of a gang never preempts the same task instance twice (invariant L7).
+* Every gang eventually finishes (invariant L8).
 * Over many scenarios, the victims lose less work than the preempting gangs complete.
 
 To debug a seed, run `python -m ffd.testing.mixes SEED...`, which prints the scenario and its event log.
@@ -51,7 +51,10 @@ class Mix(msgspec.Struct):
 
 
 def mix_of(seed: int) -> Mix:
-    """Generate a scenario with two or three tenants and up to 24 gangs that use whole or half nodes for hours."""
+    """Generate a random preemption scenario with two or three tenants and up to 24 gangs.
+
+    Each replica uses a whole node or half a node, and each gang runs for hours.
+    """
     rng = Random(seed)
     nodes_count = rng.choice((2, 3, 4, 8))
     mix = Mix(nodes_count, Policy(patience_ms=rng.choice((0, 10, 10)) * MINUTE_MS))

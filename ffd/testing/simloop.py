@@ -88,7 +88,10 @@ class SimLoop(asyncio.SelectorEventLoop):
             raise BusyLoop(f"busy loop: more than {SPIN_LIMIT} callbacks ran at virtual time {self._virtual_s:.3f} s")
 
     def _advance(self, scheduled: list[asyncio.TimerHandle], has_cancel_retries: bool) -> None:
-        """Advance the clock to the next timer. Called when no callbacks are ready, except for cancellation retries."""
+        """Advance the virtual clock to the next timer once no task can make progress.
+
+        `has_cancel_retries` means that anyio is still trying to cancel a task, which does not count as progress.
+        """
         before_s = self._virtual_s
         if scheduled:
             self._virtual_s = max(self._virtual_s, scheduled[0].when())

@@ -114,8 +114,8 @@ class World:
     def _started(self, request: Launch, rank: int) -> None:
         """Check the invariants for a replica that is starting.
 
-        The replica must start only once and belong to a committed attempt (S4). No other attempt of the same item may
-        be running (S3).
+        The replica must start only once, and its attempt must already be in the store (invariant S4). No other attempt
+        of the same task instance may be running (invariant S3).
         """
         key, attempt = (request.attempt, rank), request.attempt
         if key in self._starts:
@@ -261,7 +261,11 @@ class Process:
 
 
 class StoreGate:
-    """A store wrapper that blocks a paused or dead process and randomly fails commits before or after writing them."""
+    """A store wrapper that injects failures into a simulated daemon's store calls.
+
+    Calls do not reach the store while the daemon is paused or dead. Commits fail at random, either before or after the
+    data is written.
+    """
 
     def __init__(self, process: Process, store: MemoryStore) -> None:
         self._process = process
@@ -303,7 +307,11 @@ class StoreGate:
 
 
 class RuntimeGate:
-    """A runtime wrapper that blocks a paused or dead process and randomly delays, duplicates and reorders reports."""
+    """A runtime wrapper that injects failures into a simulated daemon's runtime calls.
+
+    Calls do not reach the runtime while the daemon is paused or dead. Status reports are randomly delayed, duplicated
+    and reordered.
+    """
 
     runs_images = True
 
@@ -352,7 +360,10 @@ class RuntimeGate:
 
 
 def settings() -> Settings:
-    """Return the settings for simulated daemons. A short lease and short quarantines fit more events into a run."""
+    """Return the settings for simulated daemons.
+
+    The leader lease and node quarantines are short, so that each run exercises more failovers and node recoveries.
+    """
     quarantine = Scheduling(quarantine_failures_count=1, quarantine_ms=20_000, quarantine_max_ms=60_000)
     return Settings(daemon=DaemonSettings(lease_ttl_ms=3_000), scheduling=quarantine)
 

@@ -91,7 +91,7 @@ def project_name(text: str) -> str:
 
 def _quoted(text: str) -> str:
     if not text.isprintable():
-        raise Refusal("a name must not contain control characters")
+        raise Refusal("names in the tokens file must not contain control characters")
     return json.dumps(text, ensure_ascii=False)
 
 

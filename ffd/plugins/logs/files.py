@@ -55,8 +55,8 @@ class FileLogs:
     async def write(self, attempt: AttemptId, rank: int, data: bytes, at_ms: int, offset: int = -1) -> None:
         """Write `data` to a replica's log at `offset`, or append it if `offset` is -1.
 
-        An explicit offset makes the write idempotent. A former leader that has not yet noticed the failover writes the
-        same bytes to the same position as the new leader.
+        An explicit offset makes the write safe to repeat. During a failover, the old and the new leader may both
+        collect the same log. They write the same bytes at the same offset, so no output is duplicated.
         """
         path = f"{self._path(attempt, rank)}.log"
         await self._disk.run(_write, path, data, at_ms, offset)
@@ -134,7 +134,8 @@ class FileLogs:
 def read(path: str, offset: int, limit_bytes: int) -> Chunk:
     """Read a chunk of `<path>.log`, as specified by `ports.LogStore.read`.
 
-    If the log is truncated during the read, the read is repeated so that it never returns zeros from the dropped range.
+    The runtime may drop the middle of a long log during the read, and dropped bytes read as zeros. In that case this
+    function reads the chunk again.
     """
     try:
         fd = os.open(f"{path}.log", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
@@ -158,7 +159,7 @@ def read(path: str, offset: int, limit_bytes: int) -> Chunk:
 
 
 def _readable_range(requested: int, limit_bytes: int, dropped: tuple[int, int]) -> tuple[int, int]:
-    """Return the (offset, length) to read, adjusted to avoid the dropped byte range."""
+    """Return the (offset, length) to read from a log, avoiding the byte range that truncation removed."""
     start, end = dropped
     if start <= requested < end:
         return end, limit_bytes
@@ -205,7 +206,10 @@ def _times(path: str) -> list[tuple[bytes, bytes]]:
 
 
 def _dropped_range(path: str) -> tuple[int, int]:
-    """Return the byte range [start, end) removed by truncation, or an empty range beyond any real offset."""
+    """Return the byte range [start, end) that truncation removed from a log.
+
+    If the log was never truncated, return an empty range that starts beyond the end of any log.
+    """
     try:
         with open(f"{path}.dropped", encoding="ascii") as file:
             start, end = file.read().split()

@@ -26,7 +26,10 @@ MAX_ARTIFACT_LINES_BYTES = 64 << 10  # Maximum size of the artifact lines at the
 UNKNOWN = "-"
 # Messages for the error codes that the wrapper writes in place of an artifact's size.
 ERROR_MESSAGES = {
-    "missing": "{0} does not exist; make the task write to $FFD_ARTIFACT_{1}, or correct the artifact's `path`",
+    "missing": (
+        "no regular file or directory exists at {0}; "
+        "make the task write to $FFD_ARTIFACT_{1}, or correct the artifact's `path`"
+    ),
     "unset": "{0} is not set in the task's environment; use a different `path`",
     "unread": "cannot read {0}; see the task's log for details",
     "broken": "the path contains a line break after {0}; use a different `path`",
@@ -42,7 +45,7 @@ _LINE = re.compile(rb"^%s([a-z][a-z0-9_]*)=(\S+) (\S+) (.+)\n?" % ARTIFACT.encod
 # * `go_on` prints a line every `pause` seconds, so that `timeout.idle` does not expire during a slow checksum.
 # * `register` records the artifact's size and checksum.
 SHELL = r"""
-trap 'trap - TERM; kill -TERM $$' TERM  # as `launch.SHELL_WAITS`
+trap 'trap - TERM; kill -TERM $$' TERM  # same trap as `launch.SHELL_WAITS`
 newline='
 '
 tell() {
@@ -70,7 +73,7 @@ each() {
 go_on() {
   trap 'kill $! 2>/dev/null; exit 0' TERM
   while sleep "$pause" & wait $! && kill -0 $$ 2>/dev/null; do
-    echo "ffd: the checksum of artifact $1 is still being made"
+    echo "ffd: still computing the checksum of artifact $1"
   done
 }
 register() {
@@ -78,7 +81,7 @@ register() {
   [ -f "$2" ] || [ -d "$2" ] || tell "$1" missing - "$2"
   [ -z "$pause" ] || { go_on "$1" & }
   size=$(each "$2" ls -lnL | total)
-  [ "$size" -lt 1000000000 ] || echo "ffd: the checksum of artifact $1 is made now, of $size bytes"
+  [ "$size" -lt 1000000000 ] || echo "ffd: computing the checksum of artifact $1 ($size bytes)"
   if [ -f "$2" ]; then
     sum=$($sha <"$2")
   else

@@ -136,9 +136,10 @@ def read_outputs(path: str, limit_bytes: int) -> Outputs:
 
 
 def parse_outputs(data: bytes, fault: str = "") -> Outputs:
-    """Parse the contents of an output file.
+    """Parse the contents of a replica's output file.
 
-    If the caller passes an error message in `fault`, `data` is only the end of the file and only artifacts are parsed.
+    If the file was too large to read in full, the caller passes its end as `data` and an error message as `fault`. Only
+    the artifact lines are parsed in that case.
     """
     artifacts = parse_artifacts(data)
     outputs = Outputs(fault=fault) if fault else _parse(artifacts.rest)

@@ -1,4 +1,7 @@
-"""Launch rules shared by the local and Kubernetes runtimes: graceful shutdown, and the error for invalid tasks."""
+"""Helpers that the local and Kubernetes runtimes share for launching tasks.
+
+This module configures shells and torchrun for graceful shutdown, and defines the error for tasks that cannot start.
+"""
 
 from __future__ import annotations
 

@@ -86,7 +86,7 @@ def _now_ms() -> int:
 
 
 def check_logs(logs: list[Log], log_bytes: int) -> int:
-    """Truncate oversized logs and update the timestamp indexes.
+    """Truncate oversized logs, and record each log's size over time so that readers can seek by timestamp.
 
     Return the largest number of bytes by which any log has grown since the last check.
     """
@@ -106,7 +106,7 @@ def check_logs(logs: list[Log], log_bytes: int) -> int:
 
 
 def record_timestamp(log: str, at_ms: int, size_bytes: int) -> bool:
-    """Append a timestamp and size to a log's timestamp index. Return False if the write fails."""
+    """Record a log's size at time `at_ms` in its timestamp index file. Return False if the write fails."""
     path = f"{log.removesuffix('.log')}.times"
     try:
         with open(path, "a", encoding="ascii") as file:
@@ -120,7 +120,7 @@ def record_timestamp(log: str, at_ms: int, size_bytes: int) -> bool:
 
 
 def _downsample(path: str) -> None:
-    """Delete every second entry from the older half of a timestamp index."""
+    """Shrink a log's timestamp index by deleting every second entry in its older half."""
     with open(path, encoding="ascii") as file:
         lines = file.readlines()
     half = len(lines) // 2
@@ -148,10 +148,10 @@ def trim(log: str, log_bytes: int) -> int:
 
 
 def _drop_range(log: str, start: int, end: int) -> None:
-    """Free a byte range of a log and record the range in the log's `.dropped` file.
+    """Free the disk space of a byte range in a log, and record the range in the log's `.dropped` file.
 
-    The range is recorded first, so that readers never mistake the hole for zero bytes. If the file system cannot punch
-    holes, the log stays intact and the `.dropped` file is removed.
+    Freed bytes read as zeros. The range is recorded first so that readers never return those zeros as task output. If
+    the file system cannot free part of a file, the log stays intact and the `.dropped` file is removed.
     """
     dropped_path = f"{log.removesuffix('.log')}.dropped"
     with open(f"{dropped_path}.new", "w", encoding="ascii") as file:

@@ -45,9 +45,10 @@ MAX_REPORTED_PROBLEMS = 100  # Maximum number of problems that a Verdict lists. 
 
 
 class SpecStored(Event, frozen=True, gc=False):
-    """The stored form of a `SpecAdded` event whose spec row was written in the same commit.
+    """A compact form of the `SpecAdded` event, which refers to the stored workflow spec instead of repeating it.
 
-    `digest` is the key of that row, and `row_digest` is a checksum of its contents.
+    It is used when the same commit writes the spec's row. `digest` is the key of that row, and `row_digest` is a
+    checksum of the row's contents.
     """
 
     digest: str
@@ -99,9 +100,10 @@ _decode_spec = msgspec.msgpack.Decoder(Spec).decode
 
 
 def _single_event_prefix(kind: type[Event]) -> bytes:
-    """Return the byte prefix of an encoded entry that contains exactly one event of type `kind`.
+    """Return the bytes that start every encoded event log entry consisting of one event of type `kind`.
 
-    The prefix is found by encoding an event whose fields are all 0 and removing those fields, which take one byte each.
+    Stores use this prefix to find obsolete entries without decoding them. It is computed by encoding an event whose
+    fields are all 0 and removing those fields, which take one byte each.
     """
     count = len(kind.__struct_fields__)
     return _encode([[kind.__name__, *[0] * count]])[:-count]
@@ -115,7 +117,10 @@ OUTDATED = tuple(
 
 
 def _run_key(event: AnyEvent) -> int | str:
-    """Return the key that groups events into entries: the spec digest for `SpecAdded`, or else the workflow ID or 0."""
+    """Return an event's grouping key. Consecutive events with the same key share one event log entry.
+
+    The key is the event's workflow ID, or 0 if it has no workflow. A `SpecAdded` event uses the spec's digest instead.
+    """
     return event.digest if type(event) is SpecAdded else subject_of(event).workflow
 
 
@@ -158,20 +163,30 @@ def previous_digest(last: Commit | None, batch: Batch) -> bytes:
     """Return the digest of the commit before `batch`. Raise Fenced if the batch does not directly follow `last`."""
     head = last.head if last else GENESIS
     if batch.number != head.number + 1:
-        raise Fenced(f"commit {batch.number} does not follow commit {head.number}", hint="load the state again")
+        raise Fenced(
+            f"commit {batch.number} is out of sequence: the store's latest commit is {head.number}",
+            hint="the daemon must reload its state from the store",
+        )
     return head.digest
 
 
 def fenced(epoch: int, current: int) -> Fenced:
-    """Build the error for a commit or load whose `epoch` differs from the lease's `current` epoch."""
+    """Build the error for a daemon that tries to commit or load without holding the current leader lease.
+
+    `epoch` identifies the daemon's lease, and `current` identifies the store's current lease.
+    """
     return Fenced(
-        f"epoch {epoch} does not hold the lease: the store is at epoch {current}", hint="load the state again"
+        f"this daemon does not hold the leader lease: its epoch is {epoch}, but the store is at epoch {current}",
+        hint="the daemon must reload its state from the store",
     )
 
 
 def workflow_deleted_error(workflow: int) -> Fenced:
     """Build the error for reopening a workflow that the retention policy has already deleted."""
-    return Fenced(f"workflow {workflow} has been deleted by the retention policy", hint="load the state again")
+    return Fenced(
+        f"workflow {workflow} has been deleted by the retention policy",
+        hint="the daemon must reload its state from the store",
+    )
 
 
 def newer_format(database: str, number: int) -> WrongSettings:
@@ -184,12 +199,15 @@ def newer_format(database: str, number: int) -> WrongSettings:
 
 
 def accepted_specs(batch: Batch) -> dict[int, str]:
-    """Return the spec digest of each workflow that the batch accepts, by workflow ID."""
+    """Map the ID of each newly submitted workflow in a commit batch to the digest of its spec."""
     return {event.workflow: event.spec for event in batch.events if isinstance(event, WorkflowAccepted)}
 
 
 def reopened(batch: Batch) -> list[int]:
-    """Return the IDs of the finished workflows that the batch reopens. Their rows must still exist."""
+    """Return the IDs of the finished workflows that a commit batch reopens for a manual retry.
+
+    The store must reject the batch if it has already deleted one of these workflows.
+    """
     return [event.workflow for event in batch.events if isinstance(event, WorkflowReopened)]
 
 
@@ -286,7 +304,11 @@ class Audit:
         self._commits += 1
 
     def check_early_entry(self, entry: Entry) -> None:
-        """Check an entry that precedes the oldest stored commit. Such an entry must not belong to a workflow."""
+        """Check an event log entry that is older than the oldest stored commit.
+
+        The retention policy may keep cluster-wide events after deleting their commit. It never does so for a workflow's
+        events, so an entry that belongs to a workflow is reported as an error.
+        """
         if entry.workflow:
             self.report_orphan_entry(entry)
         else:

@@ -43,7 +43,7 @@ class LeaseRow(msgspec.Struct, frozen=True):
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """The arguments of a `Store.hold` call."""
+    """A request to acquire or renew the leader lease. The fields are the arguments of `Store.hold`."""
 
     owner: str
     address: str
@@ -77,9 +77,10 @@ class Candidate:
         self._seen_at_ms = 0  # When those values were first observed.
 
     def evaluate_claim(self, row: LeaseRow, claim: Claim) -> LeaseRow | None:
-        """Return the lease row to write if `claim` can acquire or renew the lease, or None if another owner holds it.
+        """Decide whether a request to acquire or renew the leader lease succeeds.
 
-        The same row gives the same result, so a store can call this before a transaction and again inside it.
+        Return the new lease row to store, or None if another daemon holds the lease. Repeating the call with the same
+        row gives the same result, so a store can check once before a transaction and again inside it.
         """
         if row.held and (row.epoch, row.owner) == (claim.epoch, claim.owner):
             return self._row(row, claim, row.epoch)
@@ -109,7 +110,10 @@ class Candidate:
         self._epoch = row.epoch
 
     def missed(self) -> None:
-        """Handle a failed write of the lease row by releasing the lock, unless this instance is already the leader."""
+        """Release the leader lock after the lease could not be stored, so that another daemon can acquire the lock.
+
+        If this instance is already the leader and only a renewal failed, it keeps the lock.
+        """
         if not self._epoch:
             self._lock.release()
 

@@ -31,7 +31,10 @@ def listing_sql(listing: str, query: ListQuery) -> tuple[str, list[Any]]:
 
 
 def _scopes(project: str) -> list[dict[str, list[Any]]]:
-    """Return alternative SQL conditions, with their parameters, that together implement `is_within`."""
+    """Return the SQL conditions and parameters that filter workflows by project. Any one condition must match.
+
+    As in `is_within`, "research" selects one project, and "research/" also selects its descendants.
+    """
     if not project.endswith("/"):
         return [{"project = ?": [project]} if project else {}]
     root = project[:-1]

@@ -94,7 +94,11 @@ class MemoryDatabase:
         self._filter_entries(lambda entry: entry.workflow not in deleted and entry.spec not in unused)
 
     def trim(self) -> None:
-        """Delete the commits and superseded cluster events that precede the oldest workflow event."""
+        """Delete the history that no remaining workflow needs.
+
+        Only history older than the oldest workflow event is affected. Its commit records are deleted, as are cluster
+        events that a later event has replaced, such as an old node inventory.
+        """
         last = self.commits[-1].number if self.commits else 0
         floor = next((entry.number for entry in self.entries if entry.workflow), last)
         early = [entry for entry in self.by_workflow.get(0, ()) if entry.number < floor and entry.count == 1]

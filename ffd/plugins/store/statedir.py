@@ -155,10 +155,11 @@ class HighWater:
             ) from None
 
     def refuse_switch(self, head: Head) -> None:
-        """Reject a switch between SQLite and Postgres that would lose state.
+        """Prevent the daemon from starting with outdated data after a switch between SQLite and Postgres.
 
-        Raises WrongSettings if the other store used this state directory more recently and has commits beyond `head`. A
-        leader with the older state would kill the tasks that it does not know and rerun finished tasks.
+        `head` is the latest commit of the configured store. Raises WrongSettings if the other store was used more
+        recently with this state directory and has later commits. With outdated data, the daemon would kill running
+        tasks that it has no record of and rerun finished tasks.
         """
         current = MARKS[self._path.name]
         used_ns = self._path.stat().st_mtime_ns if self._path.exists() else 0
@@ -177,7 +178,7 @@ class HighWater:
                 )
 
     def raise_to(self, head: Head) -> None:
-        """Advance the mark to `head`. Raise OSError if the file cannot be written.
+        """Record `head` as the highest durable commit. Raise OSError if the file cannot be written.
 
         An older `head` is ignored, because it may come from a former leader that was paused.
         """
@@ -186,7 +187,7 @@ class HighWater:
             self.write(head)
 
     def write(self, head: Head) -> None:
-        """Atomically replace the mark with `head`."""
+        """Atomically overwrite the high-water mark file with the commit `head`."""
         temp_path = self._path.with_name(f"{self._path.name}.{os.getpid()}")  # Several daemons may share the directory.
         descriptor = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, FILE_MODE)
         with os.fdopen(descriptor, "wb") as file:

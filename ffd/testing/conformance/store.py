@@ -197,7 +197,7 @@ async def what_was_committed_is_there_for_the_next_process(opener: Opener) -> No
 
 
 async def loading_needs_no_lease(opener: Opener) -> None:
-    """Check that loading without a lease returns the same rows as the leader gets, and does not fence the leader."""
+    """Check that a reader without the lease loads the same rows as the leader, and that the leader can still commit."""
     async with leading(opener) as (store, lease):
         assert await store.load(None) == await store.load(lease)
         await commit(store, lease, added("a"), accepted(1), progress(1, "train", (0,)), accepted(2), ended(2))

@@ -151,9 +151,10 @@ class _StorePair:
     async def _commit(
         self, handle: int, store: Store, parts: tuple[Part, ...], epoch: int, number: int, lead: bool
     ) -> Any:
-        """Commit a batch through the store with the newest lease if `lead` is true, and otherwise through `handle`.
+        """Commit a batch through one of the two stores, possibly with a deliberately wrong epoch or commit number.
 
-        `epoch` and `number` are offsets from the correct values.
+        `epoch` and `number` are added to the correct values. `handle` is the index of the store to use. If `lead` is
+        true, the store with the newest lease is used instead.
         """
         if lead:
             handle = max(range(len(HANDLES)), key=lambda index: self._leases[index].epoch)
@@ -186,7 +187,8 @@ class _StorePair:
     async def _restart(self, handle: int, store: Store) -> Any:
         """Release the lease and reopen the store, as in a clean daemon restart.
 
-        A crash would not be comparable, because some stores detect it immediately and others wait for lease expiry.
+        Crashes are not simulated, because correct stores respond to them differently. Some detect a crash immediately,
+        and others wait for the lease to expire.
         """
         await store.release(self._leases[handle])
         await store.close()

@@ -59,7 +59,7 @@ async def raises(kind: type[E], awaitable: Awaitable[object]) -> E:
 
 
 async def commit(store: Store, lease: Lease, *parts: Part) -> Head:
-    """Write the parts to the store as its next commit."""
+    """Write the given changes to the store as its next commit."""
     return await store.commit(batch(lease.epoch, (await store.head()).number + 1, *parts))
 
 
@@ -77,7 +77,7 @@ async def all_entries(store: Store) -> list[StoryEntry]:
 
 
 class Part(msgspec.Struct):
-    """One change in a commit batch, with its events and the rows and listings that it writes."""
+    """One change for a test commit, such as starting a workflow. It holds the events and rows to store."""
 
     events: list[ev.AnyEvent] = []
     rows: Rows = msgspec.field(default_factory=Rows)
@@ -85,7 +85,7 @@ class Part(msgspec.Struct):
 
 
 def batch(epoch: int, number: int, *parts: Part) -> Batch:
-    """Combine the parts into one commit batch. If several parts write the same row, the last one wins."""
+    """Combine several changes into one commit batch. If several of them write the same row, the last one wins."""
     rows = Rows()
     listings: dict[int, Listing] = {}
     for part in parts:
@@ -114,7 +114,7 @@ def listing(workflow: int, state: str = "running", ended_at_ms: int = 0, keep_ms
 
 
 def accepted(workflow: int, digest: str = "a") -> Part:
-    """Build a change that accepts and starts a workflow."""
+    """Build the events and rows that record the submission and start of a workflow."""
     entry = listing(workflow)
     event = ev.WorkflowAccepted(
         workflow, entry.name, entry.number, entry.project, digest, {"x": [1]}, 500, entry.by, "", {}
@@ -124,7 +124,7 @@ def accepted(workflow: int, digest: str = "a") -> Part:
 
 
 def progress(workflow: int, task: str, items: Sequence[int], row: bytes = b"item") -> Part:
-    """Build a change that admits and launches the given items of a task."""
+    """Build the events and rows that record the scheduling and launch of the given task instances (items)."""
     events: list[ev.AnyEvent] = []
     for item in items:
         attempt = AttemptId(workflow, task, item, 1)
@@ -134,7 +134,7 @@ def progress(workflow: int, task: str, items: Sequence[int], row: bytes = b"item
 
 
 def ended(workflow: int, state: str = "succeeded", ended_at_ms: int = AT_MS, keep_ms: int = 0) -> Part:
-    """Build a change that ends a workflow. Its row remains stored, but recovery no longer loads it."""
+    """Build the events and rows that record the end of a workflow. `Store.load` then omits the workflow."""
     outcome = msgspec.convert(state, Outcome)
     events: list[ev.AnyEvent] = [ev.WorkflowEnded(workflow, outcome, None), ev.WorkflowForgotten(workflow)]
     rows = Rows(workflows={workflow: state.encode()})

@@ -122,7 +122,10 @@ async def _check_permissions(api: Api, settings: KubernetesSettings, namespace: 
 
 
 def _tenant_namespaces(pods: Pods, projects: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the namespaces of the leaf projects. Parent projects are skipped because they rarely have workflows."""
+    """Return the Kubernetes namespaces to check, one for each project that has no subprojects.
+
+    Parent projects are skipped because they rarely run workflows themselves.
+    """
     parents = {project.rpartition("/")[0] for project in projects}
     return tuple(pods.namespace_of(project) for project in projects if project not in parents)[:MAX_TENANTS]
 
@@ -236,7 +239,7 @@ async def _check_nodes(api: Api, settings: KubernetesSettings) -> list[Finding]:
     topology = (
         f"nodes are labeled with {', '.join(levels)}"
         if levels
-        else f"no topology label ({', '.join(LEVELS)}) is set on all nodes"
+        else f"each topology label ({', '.join(LEVELS)}) is missing from at least one node"
     )
     findings.append(Finding("topology", "ok", topology))
     return findings

@@ -58,11 +58,17 @@ class Gangs(Protocol):
         ...
 
     async def assemble(self, order: Launch, pod: Pod) -> None:
-        """Set up the gang once all of its pods exist. `pod` is any pod of the gang."""
+        """Create any Kubernetes objects that the gang needs, such as a PodGroup.
+
+        The runtime calls this once all of the gang's pods exist. `pod` is any one of those pods.
+        """
         ...
 
     def release(self, pod: Pod, node: str) -> Json | None:
-        """Return the patch that lets a pod be scheduled on `node`, or None if it must wait or was already released."""
+        """Return the patch that removes a pod's scheduling gate, so that Kubernetes can schedule it on `node`.
+
+        Return None if the pod must keep waiting or the gate was already removed.
+        """
         ...
 
     def obstacle(self, pod: Pod, node: str) -> str:

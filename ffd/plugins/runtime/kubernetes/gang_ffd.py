@@ -23,7 +23,7 @@ REMOVE_GATE = {"schedulingGates": [{"name": GATE, "$patch": "delete"}]}  # This 
 
 
 class Cluster(NamedTuple):
-    """The dependencies of a gang scheduling backend.
+    """The API client, settings and callbacks that the runtime passes to a gang scheduling backend.
 
     Attributes:
         namespace: The pods' namespace, or "" if each tenant has its own.

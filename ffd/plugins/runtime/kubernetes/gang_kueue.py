@@ -131,10 +131,11 @@ class KueueGangs(FfdGangs):
         pod["spec"]["schedulingGates"] = GATES
 
     def release(self, pod: Pod, node: str) -> Json | None:
-        """Return the patch that releases a pod once ffd's scheduling gate is the only gate left.
+        """Return the patch that removes ffd's scheduling gate from a pod, or None if Kueue has not admitted the pod.
 
-        Pods created before the Kueue backend was enabled do not wait for Kueue. If Kueue has chosen a node through
-        topology-aware scheduling, the pod keeps that node.
+        The patch also pins the pod to `node`, unless Kueue has chosen a node through topology-aware scheduling. Pods
+        created before the Kueue backend was enabled do not wait for Kueue. The result is also None if ffd's gate was
+        already removed.
         """
         if QUEUE not in pod.metadata.labels:
             return super().release(pod, node)
@@ -166,7 +167,8 @@ class KueueGangs(FfdGangs):
     def _selector_conflict(self, pod: Pod, node: str) -> str:
         """Describe a conflict between a pod's node selector and its target node, or return "" if there is none.
 
-        If no resource flavor matches the node, Kueue assigns another flavor and adds its labels to the selector.
+        A conflict arises when no Kueue resource flavor matches the node that ffd chose. Kueue then picks a flavor for
+        other nodes and adds that flavor's labels to the pod's selector.
         """
         labels = self._labels_of(node)
         missing_labels = [f"{key}={value}" for key, value in pod.spec.node_selector.items() if labels.get(key) != value]
@@ -175,7 +177,7 @@ class KueueGangs(FfdGangs):
         return f"no Kueue resource flavor matches node {node}; Kueue requires a node with {', '.join(missing_labels)}"
 
     async def dissolve(self, attempt: AttemptId, pod: Pod) -> None:
-        """Delete the attempt's Workload. Kueue keeps an unsuccessful group's pods while the Workload exists."""
+        """Delete the attempt's Kueue Workload. Otherwise, Kueue would keep the pods of an unsuccessful gang."""
         if NAME not in pod.metadata.labels:
             return
         name = gang_name(self._settings, attempt)
@@ -190,7 +192,13 @@ class KueueGangs(FfdGangs):
         if not version:
             return [Finding("kueue", "fail", NOT_INSTALLED.message, NOT_INSTALLED.hint)]
         if TENANT in settings.queue:
-            return [Finding("kueue", "ok", "Kueue is installed; `ffd why` reports any missing tenant queue")]
+            return [
+                Finding(
+                    "kueue",
+                    "ok",
+                    "Kueue is installed; per-tenant queues were not checked, but `ffd why` reports missing queues",
+                )
+            ]
         path = f"/apis/{GROUP}/{version}/namespaces/{namespace}/localqueues/{settings.queue}"
         try:
             queue = await api.call("GET", path, Conditioned)

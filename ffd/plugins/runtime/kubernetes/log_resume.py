@@ -103,24 +103,28 @@ class LineReader:
 
     @property
     def is_caught_up(self) -> bool:
-        """Whether the reader has caught up with the stored log and is at the end of a line."""
+        """Whether the reader has skipped all bytes that were already stored and is at the end of a line."""
         return self._skip_bytes == 0 and not self._is_mid_line
 
     @property
     def may_have_rotated(self) -> bool:
-        """Whether the stream may have fallen far enough behind to miss a log rotation."""
+        """Whether the pod has logged so much, so quickly, that the kubelet may have rotated the log file unnoticed."""
         return self._burst_bytes >= MIN_ROTATION_BYTES
 
     @property
     def is_lost(self) -> bool:
-        """Whether lines may be missing after the stored log. Check this property once the response has ended.
+        """Whether log rotation may have removed lines before ffd could store them.
 
-        It is true if the response did not repeat the last stored line and that line's file was not read to its end.
+        A resumed response normally repeats the last stored line. If it does not, the file with that line was rotated
+        away, and any unread rest of that file is lost. Check this property only after the response has ended.
         """
         return self._duplicate_count > 0 and not self._found_resume_line and not self._eof_ns
 
     def tick(self) -> None:
-        """Update the throughput estimate, about once per second. Low throughput means that the stream has caught up."""
+        """Update the estimate of whether the stream lags behind the pod's output. Call this about once per second.
+
+        If little data has arrived since the last call, the kubelet has no backlog to send and the stream is up to date.
+        """
         if self._tick_bytes < SLOW_BYTES:
             self._burst_bytes = 0
         self._tick_bytes = 0
@@ -164,9 +168,10 @@ class LineReader:
         return prefix + line + end if self._keep_line else b""
 
     def _advance(self, match: re.Match[bytes]) -> bytes | None:
-        """Advance the position by one line and return the bytes to insert before that line.
+        """Advance the resume position past one log line, and decide how to store that line.
 
-        The result is a gap marker if lines may be missing, None if the line must be skipped, and empty otherwise.
+        Return None if the line must be skipped, e.g. as a duplicate. Otherwise, return the bytes to insert before the
+        line: a gap marker if earlier lines may be missing, or else empty bytes.
         """
         at_ns = _second_ns(match[1], match[3]) + int((match[2] or b"").ljust(9, b"0"))
         position, prefix = self.position, b""

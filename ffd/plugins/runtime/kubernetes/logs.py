@@ -160,7 +160,7 @@ class LogCollector:
             slot.release()
 
     async def _try_read(self, log: LogState) -> Outcome:
-        """Request and store a pod's log once. Ask for a retry if the disk is full or unavailable."""
+        """Request a pod's log once and store the new lines. If writing to disk fails, tell the caller to retry."""
         try:
             return await self._read(log)
         except OSError as error:
@@ -168,9 +168,10 @@ class LogCollector:
             return "in a while"
 
     async def _acquire_slot(self, has_ended: asyncio.Event) -> asyncio.Semaphore:
-        """Acquire a connection slot and return the semaphore that the caller must release.
+        """Wait until another log connection may be opened, and return the semaphore that the caller must release.
 
-        If all streaming slots are in use, wait until the replica exits and then take a slot for reading finished logs.
+        If `kubernetes.log_streams_count` logs are already being streamed, wait until the replica exits. Its log is then
+        read under a separate concurrency limit for exited replicas.
         """
         if not self._streams.locked():
             await self._streams.acquire()
@@ -260,7 +261,10 @@ class LogCollector:
             log.is_whole = False
 
     async def _load_position(self, log: LogState) -> Position:
-        """Return the resume position. Start from the beginning if a crash left the log shorter than that position."""
+        """Return the saved position from which to resume reading a pod's log.
+
+        If a crash left the stored log shorter than that position, return the start of the log instead.
+        """
         if log.noted is None:
             log.noted = await self._disk.run(_read_position, self._path(log.key, "position"))
         return log.noted if log.noted.size_bytes <= log.size_bytes else Position()
@@ -305,7 +309,7 @@ def _read_position(path: str) -> Position:
 
 
 def _write_position(path: str, position: Position) -> None:
-    """Overwrite the position file in place with one fixed-length write.
+    """Save a log's resume position by overwriting its position file with one fixed-length write.
 
     Errors such as a full disk are ignored, because resuming from an older position is still correct.
     """

@@ -182,9 +182,10 @@ class Nodes:
         self.others = Reflector(api, "/api/v1/pods", ForeignPod, self._on_foreign_pod, query)
 
     async def watch_foreign_pods(self) -> None:
-        """Watch the pods that ffd does not own, until cancelled.
+        """Watch the pods that ffd does not own in order to track their resource usage. Run until cancelled.
 
-        If ffd lacks permission, log a warning and return. Their usage then shows up only when a task pod does not fit.
+        If ffd lacks permission to watch them, log a warning and return. ffd may then choose a node that is already
+        full, and finds out only when Kubernetes cannot schedule the task's pod.
         """
         try:
             await self.others.run()
@@ -245,7 +246,7 @@ class Nodes:
             self._on_change()
 
     def _refresh(self) -> bool:
-        """Rebuild the stale inventory entries and return whether any of them changed."""
+        """Recompute the inventory entries of the nodes that received updates. Return whether any entry changed."""
         stale, self._stale, has_changed = self._stale, set(), False
         for name in stale:
             node = self._kube_nodes.get(name)

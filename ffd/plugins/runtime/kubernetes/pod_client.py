@@ -86,7 +86,10 @@ class Pods:
         return existing
 
     def _as_tenant_error(self, path: str, error: Exception) -> Exception:
-        """Convert a permission error to a task failure if each tenant has its own namespace."""
+        """Convert a permission error in one tenant's namespace to an error that fails only the affected task.
+
+        If all tenants share one namespace, return the error unchanged.
+        """
         if self.namespace or not isinstance(error, PluginError):
             return error
         namespace = path.split("/")[4]
@@ -118,9 +121,9 @@ class Pods:
         return self.isolate_error(permission_error(error))
 
     def isolate_error(self, error: PluginError) -> PluginError | Unavailable:
-        """Convert a fatal error to a retryable error if each tenant has its own namespace.
+        """Make a fatal error retryable, so that a problem in one tenant's namespace does not stop the daemon.
 
-        A problem in one namespace then delays only that tenant instead of stopping the daemon.
+        If all tenants share one namespace, return the error unchanged.
         """
         if self.namespace:
             return error
@@ -146,7 +149,10 @@ class Pods:
         )
 
     async def _ensure_shared(self, path: str, body: dict[str, Any], warning: str) -> None:
-        """Create an object that all pods in a namespace share. If it is rejected, log `warning` and let tasks start."""
+        """Create an object that all pods in a namespace share, such as the SDK ConfigMap.
+
+        If Kubernetes rejects the object, only log `warning`, so that tasks can still start.
+        """
         async with self._shared_locks.setdefault(path, asyncio.Lock()):
             due_s, last_failure = self._shared.get(path, (0.0, ""))
             if time.monotonic() < due_s:

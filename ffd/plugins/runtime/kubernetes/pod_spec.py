@@ -90,7 +90,9 @@ def key_of(annotations: dict[str, str]) -> Key | None:
 
 
 def tombstone_pod(settings: KubernetesSettings, key: Key, why: str) -> dict[str, Any]:
-    """Build a tombstone pod, which never runs and takes a replica's pod name so that the replica cannot start.
+    """Build a placeholder (tombstone) pod that prevents a replica from starting.
+
+    The placeholder never runs. It has the replica's pod name, so Kubernetes rejects any later pod for that replica.
 
     `why` is a key of `pod_status.TOMBSTONE_REASONS`.
     """
@@ -267,7 +269,8 @@ def _command(settings: KubernetesSettings, launch: Launch) -> list[str]:
 def _output_bytes(launch: Launch) -> int:
     """Return the number of bytes that the program may write to $FFD_OUTPUT.
 
-    This leaves space for the artifact lines, plus one byte because a completely full file is treated as truncated.
+    Kubernetes reads at most 4 KiB of this file. Part of that space is reserved for the line that ffd appends for each
+    artifact. One more byte stays unused, because a file of exactly 4 KiB is assumed to be truncated.
     """
     return OUTPUT_BYTES - 1 - sum(len(name) + len(path) + ARTIFACT_BYTES for name, path in launch.artifacts().items())
 
@@ -275,7 +278,7 @@ def _output_bytes(launch: Launch) -> int:
 def _persistent_dirs(settings: KubernetesSettings, launch: Launch) -> list[str]:
     """Return the directories whose files outlive the pod and are visible to later tasks.
 
-    The checkpoint directory is excluded because it is private to one item.
+    The checkpoint directory is excluded because other tasks cannot access it.
     """
     return [*([RUN_DIR] if settings.run_claim else ()), *(volume.mount for volume in launch.volumes)]
 
@@ -333,7 +336,10 @@ def _env(settings: KubernetesSettings, launch: Launch, rank: int, credentials: d
     if launch.function:
         arguments = msgspec.json.encode(launch.with_)
         if len(b"FFD_WITH=" + arguments) >= MAX_ARG_BYTES:
-            raise Unstartable("`with` exceeds the 128 KiB limit on Kubernetes; read large values with ffd.get_input")
+            raise Unstartable(
+                "the task's `with` arguments exceed the 128 KiB limit on Kubernetes; "
+                "read large values with ffd.get_input"
+            )
         env |= {"FFD_WITH": arguments.decode(), "FFD_WITH_FILE": f"{HOME}/.with.json"}
         env["FFD_OUTPUT_NAMES"] = ",".join(launch.outputs)
     env["FFD_CHECKPOINT_DIR"] = launch.checkpoint_path or CHECKPOINTS
@@ -427,7 +433,10 @@ def _mounts(settings: KubernetesSettings, launch: Launch) -> list[tuple[str, str
 
 
 def _claims(launch: Launch) -> dict[str, str]:
-    """Assign a short volume name to each of the task's claims, because claim names can be too long for volumes."""
+    """Assign a short volume name to each PersistentVolumeClaim that the task mounts.
+
+    A claim's own name may exceed the Kubernetes length limit for volume names.
+    """
     return {claim: f"claim-{number}" for number, claim in enumerate({volume.claim: 0 for volume in launch.volumes})}
 
 

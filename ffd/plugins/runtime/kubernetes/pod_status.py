@@ -191,12 +191,11 @@ def _classify_terminated(pod: Pod, terminated: Terminated, deleted_by_ffd: bool)
 def _was_interrupted(pod: Pod, ended_at_ms: int) -> bool:
     """Return whether a pod was evicted or deleted while its program was still running.
 
-    A program that saves its state and exits with 0 on SIGTERM has not finished its work. A program whose pod was
-    deleted only after the exit has finished.
+    The exit code cannot answer this question, because an interrupted program may save its state and exit with 0.
 
-    A deletion has a grace period only if the pod was still running. However, the kubelet deletes the pod again without
-    a grace period just after the exit, and a daemon that was down may see only that second deletion. A deletion shortly
-    after the exit therefore also counts as an interruption, and the task is retried.
+    A nonzero deletion grace period shows that the pod was still running when it was deleted. However, the kubelet
+    resets the grace period to 0 just after the program exits, and a daemon that was down may see only that final value.
+    To be safe, any deletion up to `CLEANUP_MS` after the exit also counts as an interruption, and the task is retried.
     """
     metadata = pod.metadata
     if pod.status.phase == "Failed" and (_disruption(pod) or pod.status.reason in POD_REASONS):

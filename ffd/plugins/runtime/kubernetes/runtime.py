@@ -368,7 +368,10 @@ class KubernetesRuntime:
         self._report(replica.told)
 
     def _resend_status(self, replica: Replica) -> None:
-        """Re-send a replica's start or exit report. A replica that is starting or exiting is reported later."""
+        """Report again that a replica has started or exited.
+
+        Do nothing while the replica is still starting or exiting, because a report follows when that step completes.
+        """
         if replica.told is not None:
             self._report(replica.told)
         elif replica.fate.stage == "running":
@@ -422,9 +425,10 @@ class KubernetesRuntime:
             self._report(LaunchFailed(*key, "error", f"Kubernetes rejected the pod: {error.message}", _now_ms()))
 
     async def _assemble(self, launch: Launch) -> None:
-        """Create the gang's Service and release its pods, once all of the pods exist and none has failed.
+        """Let Kubernetes schedule a gang once all of its pods exist and none has failed.
 
-        A pod may already have succeeded if a previous daemon released it and crashed before releasing the others.
+        This method creates the gang's Service and removes the pods' scheduling gates. A pod that has already succeeded
+        does not block the others. That case arises if a previous daemon crashed after removing only some gates.
         """
         ranks = self._attempts.get(launch.attempt, {})
         if len(ranks) < len(launch.places) or any(
@@ -457,7 +461,10 @@ class KubernetesRuntime:
             raise
 
     def _pod_credentials(self, credentials: dict[str, str]) -> dict[str, str]:
-        """Return the credentials to pass to pods. Omit them if the daemon's address is a Unix socket."""
+        """Return the daemon address and token to pass to pods.
+
+        Both are omitted if the address is a Unix socket, which pods cannot reach.
+        """
         if not credentials.get("FFD_ADDRESS", "").startswith("unix:"):
             return credentials
         if not self._has_warned_unreachable:
@@ -499,9 +506,9 @@ class KubernetesRuntime:
         return self._attempts.get(key[0], {}).get(key[1])
 
     async def _create_tombstone(self, key: Key, reason: str, project: str) -> None:
-        """Create a tombstone pod, which takes a replica's pod name so that the replica can never start.
+        """Prevent a replica from starting by creating a placeholder (tombstone) pod with the replica's pod name.
 
-        If the namespace rejects the pod, keep the tombstone only in memory.
+        If Kubernetes rejects the placeholder, record it only in this daemon's memory.
         """
         pod = tombstone_pod(self._settings, key, reason)
         try:
@@ -562,8 +569,8 @@ class KubernetesRuntime:
     async def _forget(self, attempt: AttemptId) -> None:
         """Delete an attempt's finished pods and gang objects, and then remove the pods' finalizers.
 
-        The pods are deleted first because an update to an undeleted pod would look like a new replica. The finalizers
-        are removed last because the pods are the only record that cleanup is still needed.
+        The order matters. Removing the finalizer from an undeleted pod would cause a watch event that looks like a new
+        replica. The finalizers also keep the pods visible, so that a restarted daemon can finish the cleanup.
         """
         ranks = [replica for replica in self._attempts.get(attempt, {}).values() if replica.told is not None]
         if not ranks:

@@ -85,7 +85,10 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True):
         for name in ("namespace", "service_account", "queue"):
             rule = getattr(self, name)
             if "{" in rule and (not TENANT_NAME_PATTERN.fullmatch(rule) or len(rule.replace(TENANT, "")) > NAMED_CHARS):
-                expected = f"expected a name such as ml or ml-{{tenant}}, with at most {NAMED_CHARS} fixed characters"
+                expected = (
+                    "expected a name such as ml or ml-{tenant}, "
+                    f"with at most {NAMED_CHARS} characters besides {{tenant}}"
+                )
                 errors.append(f"{name}: {expected}, got {rule!r}")
         if self.namespace == TENANT:
             errors.append(

@@ -61,7 +61,7 @@ class DirectoryPool:
         os.makedirs(path, mode=0o700, exist_ok=True)
 
     def fill(self) -> None:
-        """Refill the pool in a thread when it becomes idle, or immediately if it is nearly empty.
+        """Create more spare directories in a thread once launches pause, or immediately if few spares remain.
 
         Must be called from a running event loop.
         """
@@ -92,7 +92,10 @@ class DirectoryPool:
             await anyio.to_thread.run_sync(self._make_spares)
 
     def _make_spares(self) -> None:
-        """Create spare directories. Stop at the minimum pool size if a launch begins, to avoid slowing it."""
+        """Create spare directories until the pool reaches its target size.
+
+        If a task launches meanwhile, stop at the minimum pool size so that this work does not slow down the launch.
+        """
         last_request_s = self._demand.last_request_s
         while len(self._available) < (
             self._demand.wanted_count if self._demand.last_request_s == last_request_s else MIN_POOL_SIZE

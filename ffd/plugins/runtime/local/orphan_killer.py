@@ -29,9 +29,9 @@ class OrphanKiller:
         self._task: asyncio.Task[None] | None = None
 
     def kill_marked(self, mark: str, gone: Callable[[], None]) -> None:
-        """Send SIGKILL to all processes that have the marker `mark` in their environment.
+        """Send SIGKILL to all processes of the replica that the environment marker `mark` identifies.
 
-        The event loop calls `gone` once, when a scan that started after this call finds no such process.
+        The callback `gone` runs once in the event loop, after a new scan of all processes confirms that none is left.
         """
         self._targets[mark] = gone
         if self._task is None or self._task.done():
@@ -67,7 +67,10 @@ class OrphanKiller:
 
 
 async def _scan_and_kill(marks: Set[str]) -> set[str]:
-    """Kill the marked processes and return the markers that were found. If the scan fails, return all markers."""
+    """Kill all processes whose environment has one of these replica markers, and return the markers found.
+
+    If processes cannot be listed, return all markers, so that no replica is wrongly considered to have exited.
+    """
     try:
         return await anyio.to_thread.run_sync(signal_marked, marks, signal.SIGKILL)
     except OSError:

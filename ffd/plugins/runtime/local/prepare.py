@@ -327,9 +327,10 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
 
 
 def _checkpoint_dir(pool: DirectoryPool, launch: Launch) -> str:
-    """Return the checkpoint directory that an item's attempts share until a retry discards its checkpoints.
+    """Return the checkpoint directory, which all attempts of one task instance (item) share.
 
-    The directory is created only if the task declares `checkpoint`.
+    If a manual retry discards the checkpoints, later attempts get a new directory. The directory is created only if the
+    task declares `checkpoint`.
     """
     attempt = launch.attempt
     suffix = f".{launch.forgotten_count}" if launch.forgotten_count else ""

@@ -41,7 +41,9 @@ def oom_kill_count() -> int:
 
 
 def signal_marked(marks: Set[str], number: int) -> set[str]:
-    """Send a signal to every process that has one of the given replica markers, and return the markers found.
+    """Signal every process of the given replicas, and return the markers of the replicas that had processes.
+
+    Each entry of `marks` is a value of the environment variable `MARK`, which identifies one replica's processes.
 
     This function blocks for a few milliseconds, so call it in a thread. Raises OSError if processes cannot be listed.
     """
@@ -59,7 +61,10 @@ def _signal_via_proc(marks: Set[str], signum: int) -> set[str]:
 
 
 def _signal_if_marked(pid: int, mark: str, signum: int) -> bool:
-    """Signal a process if it still has the given marker. A pidfd protects against PID reuse after the check."""
+    """Signal a process if its environment still contains the replica marker `mark`.
+
+    The signal is sent through a pidfd, so it cannot reach an unrelated process that reuses the PID after the check.
+    """
     try:
         fd = pidfd_open(pid)
     except ProcessLookupError:
@@ -101,7 +106,7 @@ def _syscall(*arguments: int | None) -> int:
 
 
 def _mark_of(pid: int) -> str:
-    """Return the replica marker in a process's environment.
+    """Return a process's value of the environment variable `MARK`, which identifies the replica that owns it.
 
     Return "" if there is no marker, the process is a zombie, or its environment is not readable.
     """
@@ -118,7 +123,7 @@ def _mark_of(pid: int) -> str:
 
 
 def _signal_via_ps(marks: Set[str], signum: int) -> set[str]:
-    """Find the marked processes with `ps` and signal them. This is the fallback for systems without /proc."""
+    """Find the given replicas' processes with `ps` and signal them. This is the fallback for systems without /proc."""
     seen: set[str] = set()
     for pid, text in _list_processes():
         for mark in marks:

@@ -64,7 +64,7 @@ class RecordSnapshot(msgspec.Struct, frozen=True):
 
 
 class Records:
-    """The replica record files under `root`."""
+    """The files under `root` that record whether each replica has started or exited."""
 
     def __init__(self, root: str) -> None:
         self._root = root
@@ -97,13 +97,19 @@ class Records:
         return _read_snapshot(self.path(key)) or _read_snapshot(self._archive_path(key))
 
     def all_live(self) -> list[tuple[Key, RecordSnapshot]]:
-        """Return all records that are not archived, sorted by key. Archived records do not affect the cost."""
+        """Return the status records of all replicas that are not archived yet, sorted by attempt and rank.
+
+        Archived records are in other directories, so they do not slow down this call.
+        """
         keys = filter(None, map(key_of, os.listdir(self._live)))
         snapshots = ((key, _read_snapshot(self.path(key))) for key in sorted(keys))
         return [(key, snapshot) for key, snapshot in snapshots if snapshot is not None]
 
     def archive(self, key: Key) -> None:
-        """Archive the record of a replica whose exit has been committed. Do nothing if there is no active record."""
+        """Move a replica's status record out of the `live` directory after the daemon has stored its exit status.
+
+        Do nothing if that directory has no record for the replica.
+        """
         archive_path = self._archive_path(key)
         try:
             os.rename(self.path(key), archive_path)

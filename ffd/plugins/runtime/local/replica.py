@@ -40,9 +40,10 @@ class Replica(msgspec.Struct, eq=False):
     retry_timer: asyncio.TimerHandle | None = None
 
     def stop(self, supervisor: SupervisorClient, grace_ms: int, reason: str) -> None:
-        """Send SIGTERM, followed by SIGKILL after the grace period. The earliest requested deadline applies.
+        """Stop the replica by sending SIGTERM, followed by SIGKILL after the grace period.
 
-        Once the main process exits, the runtime searches for leftover processes.
+        A repeated call can shorten the grace period but not extend it. Once the main process exits, the runtime
+        searches for leftover processes.
         """
         loop = asyncio.get_running_loop()
         kill_at_s = loop.time() + grace_ms / 1000
@@ -62,7 +63,10 @@ class Replica(msgspec.Struct, eq=False):
             supervisor.signal(self.name, signal.SIGTERM)
 
     def _write_stop_file(self, reason: str) -> None:
-        """Write the reason to the replica's stop file. Ignore errors, so that a full disk cannot prevent the stop."""
+        """Tell the task why it is being stopped by writing `reason` to its $FFD_STOP_FILE.
+
+        Write errors are ignored, so that a full disk cannot prevent the stop.
+        """
         path = f"{self.own}{STOP}"
         with contextlib.suppress(OSError):
             with open(f"{path}.new", "w", encoding="utf-8") as file:

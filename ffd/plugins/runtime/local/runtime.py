@@ -191,7 +191,10 @@ class LocalRuntime:
         return Replica(key, name_of(key), replica_path(self._root, *key))
 
     def _report_started(self, replica: Replica) -> None:
-        """Report that a replica is running. Skip replicas that are starting or exiting, which are reported later."""
+        """Report that a replica is running.
+
+        Do nothing while the replica is still starting or already exiting, because a report follows that step.
+        """
         if not replica.request and not replica.is_over:
             self._report(ReplicaStarted(*replica.key, _now_ms()))
 
@@ -219,9 +222,10 @@ class LocalRuntime:
         self._truncator.watch(f"{replica.own}.log")
 
     def _retry_start(self, replica: Replica) -> None:
-        """Re-send a start request that the supervisor did not execute, unless the replica can no longer be started.
+        """Handle a start request that the process supervisor declined.
 
-        The supervisor declines to start a replica that ran before, or whose record is briefly locked by a reader.
+        If the replica was already started or stopped, report its current status. Otherwise, its record file was only
+        briefly locked by a reader, so send the request again.
         """
         snapshot = self._records.read_record(replica.key)
         if snapshot is not None and snapshot.facts.is_spent:
@@ -289,7 +293,7 @@ class LocalRuntime:
             replica.retry_timer = loop.call_later(RETRY_S, self._call_with_retry, step, replica)
 
     def _on_exit(self, message: SupervisorMessage, replica: Replica) -> None:
-        """Handle the exit of a replica's main process and process group. Usually no other processes remain."""
+        """Handle the supervisor's message that a replica has exited: kill leftover processes and report the exit."""
         if replica.kill_at_s:
             self._kill_orphans(replica)
         elif message.is_free:
@@ -338,9 +342,10 @@ class LocalRuntime:
         )
 
     def _claim_oom_kill(self) -> bool:
-        """Return whether there is an out-of-memory kill not yet attributed to a replica, and mark it as attributed.
+        """Return whether the kernel has counted a new out-of-memory kill that could explain a replica's exit.
 
-        The kernel's counter does not identify the process that was killed.
+        The kernel's counter does not identify the killed process, so each kill is attributed to the first replica for
+        which this method is called.
         """
         has_new_kill = processes.oom_kill_count() > self._oom_kill_count
         self._oom_kill_count += has_new_kill
@@ -446,7 +451,7 @@ class LocalRuntime:
     async def close(self) -> None:
         """Stop monitoring replicas and leave them running.
 
-        This includes replicas in their grace period, which the next leader stops again.
+        Replicas that have received SIGTERM but not yet SIGKILL also keep running. The next leader stops them again.
         """
         for task in filter(None, (self._recovery_task, self._gpu_retry_task)):
             task.cancel()

@@ -74,7 +74,10 @@ class Connection:
         self.is_full = False  # Whether the last send left data in the buffer.
 
     def queue_message(self, within_ms: int = 0, **message: Any) -> None:
-        """Queue a message to be sent within `within_ms`. All queued messages are sent at the earliest deadline."""
+        """Queue a message for the daemon, to be sent within `within_ms`.
+
+        When any queued message is due, the whole queue is sent together.
+        """
         due_s = time.monotonic() + within_ms / 1000
         self.due_s = min(self.due_s, due_s) if self.send_buffer else due_s
         self.send_buffer += json.dumps(message).encode() + b"\n"
@@ -164,7 +167,10 @@ class Supervisor:
             self.disconnect(connection)
 
     def poll_timeout_ms(self) -> int | None:
-        """Return the time until the next send or file pool refill is due, or None if neither is scheduled."""
+        """Return how long the event loop may sleep, or None if it has no scheduled work.
+
+        The loop must wake up to send queued messages and to refill the pool of empty files.
+        """
         due_s = [
             connection.due_s
             for connection in self.connections.values()
@@ -175,7 +181,10 @@ class Supervisor:
         return max(0, math.ceil((min(due_s) - time.monotonic()) * 1000)) if due_s else None
 
     def delay_refill(self, few_ms: int) -> None:
-        """Postpone refilling the file pool. If the pool is low, use the shorter delay `few_ms`."""
+        """Postpone creating spare files, so that this work does not slow down task launches.
+
+        The delay is `IDLE_MS`, or `few_ms` if the pool of spare files is nearly empty.
+        """
         self.refill_at_s = time.monotonic() + (few_ms if self.file_pool.is_low() else IDLE_MS) / 1000
 
     def send_all(self) -> None:
@@ -302,8 +311,8 @@ class Supervisor:
     def do_signal(self, connection: Connection, request: dict[str, Any]) -> None:
         """Send a signal to a replica's process group and to any descendants that have left the group.
 
-        The replica's PID cannot have been reused, because the process has not been reaped. PIDs are allocated
-        sequentially, so the descendants' PIDs are not reused in the short time after they are read.
+        PID reuse does not redirect the signal to an unrelated process. The replica keeps its PID until the supervisor
+        reaps it. The descendants are signaled right after they are listed, long before the kernel reuses their PIDs.
         """
         pid = self.pids.get(request["name"])
         if pid is None:
@@ -314,7 +323,10 @@ class Supervisor:
                 kill(target, request["number"])
 
     def do_ask(self, connection: Connection, request: dict[str, Any]) -> None:
-        """Respond with the PIDs of the requested replicas that are running. An `ended` message follows each exit."""
+        """Tell the daemon which of the requested replicas are running, and their PIDs.
+
+        The daemon later receives an `ended` message when each of these replicas exits.
+        """
         pids = {name: self.pids[name] for name in request["names"] if name in self.pids}
         connection.queue_message(told="asked", id=request["id"], pids=pids)
 
@@ -399,7 +411,10 @@ class Ending:
 
 
 class Demand:
-    """The target size of a file or directory pool: the largest burst of requests so far, within fixed bounds."""
+    """An estimate of how many spare files or directories a pool should keep ready.
+
+    The estimate is the largest number requested in one burst so far, clamped between `least_count` and `most_count`.
+    """
 
     def __init__(self, least_count: int, most_count: int) -> None:
         self.wanted_count = least_count
@@ -408,7 +423,7 @@ class Demand:
         self.last_request_s = -math.inf  # The monotonic time of the last request.
 
     def record_request(self) -> None:
-        """Count one request and update the target pool size."""
+        """Count one request for a spare file or directory, and update the pool's target size."""
         self.burst_count = 1 if self.is_idle() else self.burst_count + 1
         self.last_request_s = time.monotonic()
         self.wanted_count = min(max(self.wanted_count, self.burst_count), self.max_count)
@@ -476,7 +491,7 @@ class FilePool:
         return True
 
     def unlink_used(self) -> None:
-        """Remove the pool's own links to the files that are now in use."""
+        """Remove used files from the pool's directory. Each file remains available through its new hard link."""
         while self.used:
             with contextlib.suppress(OSError):  # If this fails, the next supervisor removes the link.
                 os.unlink(self.used.pop())
@@ -506,10 +521,11 @@ def claim(path: str, boot_id: str) -> int:
 
 
 def append_to_record(path: str, line: bytes) -> bool:
-    """Append a line to a record file, and return whether the file's lock has been released.
+    """Append a line to a replica's record file, and return True if no process still holds the file's lock.
 
-    Also return False if the record was deleted with its workflow or the disk is full. The exit status is then not
-    recorded, and the caller must check the replica in another way.
+    A held lock means that some of the replica's processes are still running. The result is also False if the line
+    cannot be written, because the file was deleted or the disk is full. After a False result, the runtime must check
+    for leftover processes.
     """
     try:
         record = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)

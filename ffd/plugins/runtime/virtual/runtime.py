@@ -112,7 +112,10 @@ class VirtualCluster:
         return False
 
     def _reported_placement(self, node: str) -> Place | None:
-        """Return the placement to include in reports, or None if the cluster uses the requested placement."""
+        """Return the placement to report for a replica on `node`.
+
+        Return None if the cluster follows the requested placement, because the scheduler already knows that node.
+        """
         return Place(node) if self.places_itself else None
 
     def _choose_node(self, launch: Launch, rank: int) -> str:
@@ -160,7 +163,10 @@ class VirtualCluster:
         self._end((attempt, rank), self._configured_exit(attempt, rank, running.behaviour, running.node))
 
     def stop(self, attempt: AttemptId, rank: int, grace_ms: int) -> None:
-        """Simulate SIGTERM, followed by SIGKILL after the grace period. The earliest requested deadline applies."""
+        """Simulate sending SIGTERM to a replica, followed by SIGKILL after the grace period.
+
+        A repeated call can shorten the grace period but not extend it.
+        """
         running = self._running.get((attempt, rank))
         if running is None or not running.behaviour.ignores_term or grace_ms <= 0:
             self.kill(attempt, rank, TERM if grace_ms > 0 or running is None else KILL)

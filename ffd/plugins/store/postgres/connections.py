@@ -173,7 +173,10 @@ def _describe_dsn(dsn: str) -> str:
 
 
 def _check_files(dsn: str) -> None:
-    """Check that the TLS files in the DSN are readable. The driver reports a missing file like a missing socket."""
+    """Check that the TLS files named in the DSN are readable.
+
+    Without this check, the driver's error for a missing file would look like the error for a missing server socket.
+    """
     for option, path in parse_qsl(urlsplit(dsn).query):
         if option in FILES and not os.access(path, os.R_OK):
             raise WrongSettings(

@@ -17,7 +17,7 @@ AT_MS = {name: TABLES[name].columns.index("at_ms") for name in schema.HISTORY}
 
 
 async def pages(db: Connection) -> AsyncIterator[Page]:
-    """Yield the format version and the contents of all tables from one snapshot."""
+    """Export one snapshot of the database as batches of rows: the format version and the contents of all tables."""
     await db.execute(SET_LONG_IDLE_TIMEOUT)
     yield Page("format", [(await db.fetchval(schema.FORMAT),)])
     for table in TABLES.values():
@@ -29,7 +29,10 @@ async def pages(db: Connection) -> AsyncIterator[Page]:
 
 
 async def fill(db: Connection, given: AsyncIterator[Page], epoch: int) -> None:
-    """Replace all data with the given pages, release the lease and raise the stored epoch to at least `epoch`."""
+    """Replace all data with the rows exported by another store, and release the leader lease.
+
+    The lease epoch is raised to at least `epoch`, so that epochs never decrease in the copied history.
+    """
     await db.execute(SET_LONG_IDLE_TIMEOUT)
     for table in schema.HISTORY:
         for (week,) in await db.fetch(schema.WEEKS, f"ffd.{table}"):

@@ -43,7 +43,10 @@ class HighWaterTracker:
         asyncio.get_running_loop().run_in_executor(None, self._flush)  # The write blocks on fsync.
 
     def _flush(self) -> None:
-        """Save the highest commit to the file. Errors are ignored, because the old value is still a lower bound."""
+        """Save the highest commit seen so far to the high-water mark file.
+
+        Write errors are ignored. An outdated file only means that the loss of newer commits could go undetected.
+        """
         with self._lock, contextlib.suppress(OSError, PluginError):
             if self._head.number:
                 self._mark.raise_to(self._head)
@@ -57,13 +60,13 @@ class HighWaterTracker:
         return self._head if self._head.number > (saved.number if saved else 0) else saved
 
     def reset(self, head: Head) -> None:
-        """Set the mark to `head`, even if that lowers it. Raise OSError if the file cannot be written."""
+        """Record `head` as the highest commit, even if a higher one was seen. Raise OSError if saving it fails."""
         with self._lock:
             self._head = head
             self._mark.write(head)
 
     def close(self) -> None:
-        """Cancel the timer and save the mark immediately."""
+        """Save the highest commit seen so far immediately, and cancel the scheduled save."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

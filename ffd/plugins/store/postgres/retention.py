@@ -23,7 +23,7 @@ LOCK = "SET LOCAL lock_timeout = '500ms'"
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """The arguments of a `Store.sweep` call. A retention period of 0 keeps workflows forever."""
+    """The retention policy for finished workflows, as passed to `Store.sweep`. A period of 0 keeps them forever."""
 
     now_ms: int
     success_ms: int
@@ -66,9 +66,10 @@ async def remove_slice(db: Connection) -> bool:
 
 
 async def trim_slice(db: Connection) -> bool:
-    """Delete one batch of the commits and superseded cluster events that precede the oldest workflow event.
+    """Delete one batch of the history that no remaining workflow needs. Return False if there was nothing to delete.
 
-    The latest commit is always kept. Returns False if there was nothing to delete.
+    Only history older than the oldest workflow event is affected. Its commit records are deleted, as are cluster events
+    that a later event has replaced, such as an old node inventory. The latest commit is always kept.
     """
     await db.execute(schema.FENCE)
     floor = await db.fetchval(schema.FLOOR)

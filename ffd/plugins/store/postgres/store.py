@@ -66,7 +66,10 @@ CONCURRENT_CREATE_ERRORS = (
 
 
 class NoLock:
-    """A lock that can never be acquired. A crash on another machine is detected only by lease expiry."""
+    """A placeholder for the leader lock that can never be acquired.
+
+    Daemons on different machines share no file lock, so a standby detects a crashed leader only when its lease expires.
+    """
 
     def acquire(self) -> bool:
         return False
@@ -183,10 +186,10 @@ class PostgresStore:
         return await self._run_shielded(self._hold(Claim(owner, address, ttl_ms, now_ms, epoch)))
 
     async def _hold(self, claim: Claim) -> Lease | LeaseInfo:
-        """Acquire or renew the lease, and check for lost commits.
+        """Acquire or renew the leader lease, and check that the database has not lost commits.
 
-        A renewal raises Fenced if the database has lost this leader's commits, e.g. after a failover to a lagging
-        replica. A new standby performs the same check for lost commits as `load`.
+        Commits can be lost when Postgres fails over to a lagging replica. If this leader's commits are missing, a
+        renewal raises Fenced. A newly started standby runs the same check as `load`.
         """
         async with self._lease_connection.use(_renewal_timeout_s(claim.ttl_ms)) as db:
             if claim.epoch:
@@ -195,7 +198,7 @@ class PostgresStore:
                 if stored_number is not None and stored_number < highest_seen:
                     raise Fenced(
                         f"{self._server.name} ends at commit {stored_number}, but had reached commit {highest_seen}",
-                        hint="load the state again",
+                        hint="the daemon must reload its state from the store",
                     )
                 if stored_number is not None:
                     return claim.lease(claim.epoch)
@@ -274,7 +277,10 @@ class PostgresStore:
         return self._last.commit.head
 
     async def _write(self, db: Connection, batch: Batch, entries: list[Entry], last: LastCommit | None) -> bool:
-        """Write the commit and return True, or return False if the epoch or `last` is out of date."""
+        """Try to write a batch as the commit that follows `last`, and return whether it was written.
+
+        The write is rejected if the batch's lease epoch is outdated or `last` is no longer the latest commit.
+        """
         previous = last or LastCommit(0, Commit(0, 0, 0, 0, b"", event_log.GENESIS.digest))
         commit = event_log.commit_of(batch, entries, previous.commit.digest)
         week = max(previous.week, batch.at_ms // schema.WEEK_MS)
@@ -341,10 +347,10 @@ class PostgresStore:
             return list(await db.fetch(sql, *parameters))
 
     async def load(self, lease: Lease | None) -> Loaded:
-        """Load the live state, as specified by `ports.Store.load`.
+        """Load the unfinished workflows and the metadata, as specified by `ports.Store.load`.
 
-        Raises WrongSettings (lost_commits) if the database lacks commits that this daemon has seen. `accept_loss`
-        suppresses only the first such check.
+        Raises WrongSettings (lost_commits) if the database lacks commits that this daemon has seen. The `accept_loss`
+        option skips this check once, so a later loss is still reported.
         """
         self._check_open()
         async with self._readers.acquire() as link, link.transaction(LOAD_S, reads=True) as db:
@@ -526,7 +532,10 @@ async def lost_commits(db: Connection, seen: HighWaterTracker, name: str) -> str
 
 
 async def _entries(db: Connection, first: int, last: int, specs: dict[str, bytes]) -> list[Entry]:
-    """Return the event log entries of commits `first` to `last`, and refill `specs` with the specs that they add."""
+    """Return the event log entries of commits `first` to `last`.
+
+    Also replace the contents of `specs` with the workflow specs that these entries refer to.
+    """
     entries = [Entry(*row) for row in await db.fetch(schema.ENTRIES, first, last)]
     specs.clear()
     specs.update(_mapping(await db.fetch(schema.SPEC_ROWS, list({entry.spec for entry in entries if entry.spec}))))

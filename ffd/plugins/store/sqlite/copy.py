@@ -17,7 +17,10 @@ from ffd.plugins.store.sqlite import schema
 
 
 async def pages(database: str) -> AsyncIterator[Page]:
-    """Yield the format version and the contents of all tables from one snapshot. `database` is a SQLite URI."""
+    """Export one snapshot of the database as batches of rows: the format version and the contents of all tables.
+
+    `database` is a SQLite URI.
+    """
     async with aiosqlite.connect(database, uri=True, isolation_level=None) as db:
         await db.execute("BEGIN")
         for (number,) in await db.execute_fetchall("PRAGMA user_version"):
@@ -31,7 +34,10 @@ async def pages(database: str) -> AsyncIterator[Page]:
 
 
 async def fill(database: Path, given: AsyncIterator[Page], lease: Lease, epoch: int) -> None:
-    """Replace all data with the given pages, release the lease and raise the stored epoch to at least `epoch`."""
+    """Replace all data with the rows exported by another store, and release the leader lease.
+
+    The lease epoch is raised to at least `epoch`, so that epochs never decrease in the copied history.
+    """
     async with aiosqlite.connect(database, isolation_level=None) as db:
         for pragma in ("synchronous = FULL", "fullfsync = ON"):
             await db.execute(f"PRAGMA {pragma}")

@@ -32,7 +32,10 @@ def is_busy(error: sqlite3.Error) -> bool:
 
 
 def is_full(error: sqlite3.Error, database: Path) -> bool:
-    """Return whether the disk is full. SQLite reports this as an I/O error if it affects the shared memory file."""
+    """Return whether a SQLite error was caused by a full disk.
+
+    SQLite reports a generic I/O error if it cannot grow its shared memory file, so the free space is also checked.
+    """
     return _code(error) == sqlite3.SQLITE_FULL or (is_io_error(error) and _free_bytes(database) < LITTLE_SPACE_BYTES)
 
 

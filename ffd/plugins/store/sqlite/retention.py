@@ -21,7 +21,7 @@ SLICE_ROW_COUNT = 5_000  # Rows deleted per transaction, which takes tens of mil
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """The arguments of a `Store.sweep` call. A retention period of 0 keeps workflows forever."""
+    """The retention policy for finished workflows, as passed to `Store.sweep`. A period of 0 keeps them forever."""
 
     now_ms: int
     success_ms: int
@@ -74,9 +74,10 @@ def _remove_spec(db: sqlite3.Connection, spec: str) -> None:
 
 
 def trim_slice(writer: Writer) -> bool:
-    """Delete one batch of the commits and superseded cluster events that precede the oldest workflow event.
+    """Delete one batch of the history that no remaining workflow needs. Return False if there was nothing to delete.
 
-    The latest commit is always kept. Returns False if there was nothing to delete.
+    Only history older than the oldest workflow event is affected. Its commit records are deleted, as are cluster events
+    that a later event has replaced, such as an old node inventory. The latest commit is always kept.
     """
     with writer.transaction() as db:
         (floor,) = db.execute(schema.FLOOR).fetchone()

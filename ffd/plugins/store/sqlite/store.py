@@ -4,7 +4,7 @@ The data survives SIGKILL, power failures and full disks.
 
 This module provides the asynchronous interface. All writes use one connection (`writer`) and run in order on a
 dedicated thread, where they finish even if the caller is cancelled. As an exception, a small commit on a fast disk runs
-directly in the event loop (decision 16). Reads use a separate, read-only connection.
+directly in the event loop (see `file_io`). Reads use a separate, read-only connection.
 
 A lease renewal waits at most for the pending commits and one retention transaction. Both are bounded in size, and a
 commit also counts as a renewal.
@@ -186,10 +186,11 @@ class SqliteStore:
         await self._write(self._writer.release, lease)
 
     async def load(self, lease: Lease | None) -> Loaded:
-        """Load the live state, as specified by `ports.Store.load`.
+        """Load the unfinished workflows and the metadata, as specified by `ports.Store.load`.
 
-        Raises WrongSettings (lost_commits) if the database is behind the high-water mark. `accept_loss` suppresses only
-        the first such check. A read-only load (`lease=None`) uses its own thread and connection.
+        Raises WrongSettings (lost_commits) if the database lacks commits that it once had. The `accept_loss` option
+        skips this check once, so a later loss is still reported. A read-only load (`lease=None`) uses its own thread
+        and connection.
         """
         if lease is None:
             self._require_open()

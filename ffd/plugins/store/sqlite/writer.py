@@ -170,11 +170,12 @@ class Writer:
             self._lock.close()
 
     def checkpoint(self) -> None:
-        """Save the high-water mark and checkpoint the WAL.
+        """Record the latest commit in the high-water mark file, and checkpoint the write-ahead log (WAL).
 
-        Errors such as a full disk are ignored, because the old mark is still a lower bound and the WAL keeps its data.
-        Only a writer that has committed runs checkpoints. Before SQLite 3.51.3, a checkpoint that overlaps another
-        connection's commit can corrupt the database.
+        Errors such as a full disk are ignored, because skipping either step loses no data.
+
+        A connection that has never committed does not run checkpoints. Before SQLite 3.51.3, a checkpoint that overlaps
+        another connection's commit can corrupt the database.
         """
         if self._committed is None:
             return
@@ -230,7 +231,10 @@ class Writer:
             return load_live_state(db)
 
     def _check_lost_commits(self, db: sqlite3.Connection, head: Head, accept_loss: bool) -> None:
-        """Raise WrongSettings if the database has lost commits. With `accept_loss`, reset the mark instead."""
+        """Raise WrongSettings if the database lacks commits that it once had.
+
+        If `accept_loss` is set, skip the check and record `head` as the highest known commit.
+        """
         if accept_loss:
             self.mark.write(head)
             return
@@ -271,7 +275,7 @@ class Writer:
         return commit.head
 
     def _recover_commit(self, error: sqlite3.Error, batch: Batch, entries: list[event_log.Entry]) -> Head:
-        """Return the new head if the batch was committed despite `error`. Otherwise, raise `error`."""
+        """Check whether a batch was committed despite `error`. If so, return that commit; otherwise, raise `error`."""
         if errors.is_io_error(error):
             last = last_commit(self.db)
             if last is not None and event_log.is_already_committed(last, batch, entries):
@@ -333,7 +337,10 @@ def last_commit(db: sqlite3.Connection) -> event_log.Commit | None:
 
 
 def load_live_state(db: sqlite3.Connection) -> Loaded:
-    """Read the head, the live workflows and the meta rows. Call this in a transaction to get a consistent snapshot."""
+    """Read the latest commit, the unfinished workflows and the metadata rows.
+
+    Call this in a transaction to get a consistent snapshot.
+    """
     rows = Rows(
         workflows=dict(db.execute(schema.LIVE_WORKFLOWS)),
         tasks={(workflow, task): row for workflow, task, row in db.execute(schema.LIVE_TASKS)},
