@@ -63,7 +63,10 @@ class Config(NamedTuple):
 
     @property
     def chosen(self) -> bool:
-        """Whether the address was set explicitly, which rules out falling back to another or an embedded daemon."""
+        """Whether the user configured the daemon address explicitly.
+
+        If so, the CLI must use that address. It must not look for another daemon or start an embedded daemon.
+        """
         return self.address.origin != BUILT_IN
 
 
@@ -80,7 +83,7 @@ class UserFile(NamedTuple):
 
 
 def user_path() -> Path:
-    """Return the path of the user's `config.toml`, which stores the contexts."""
+    """Return the path of the user's `config.toml`, which stores named connection profiles (contexts)."""
     config = os.environ.get("XDG_CONFIG_HOME", "")
     return (Path(config) if os.path.isabs(config) else Path.home() / ".config") / "ffd" / "config.toml"
 
@@ -100,10 +103,11 @@ def default_address(environ: Mapping[str, str] = os.environ) -> str:
 
 
 def found_address(environ: Mapping[str, str] = os.environ) -> str:
-    """Return FFD_ADDRESS if it is set, otherwise the first standard socket that exists, otherwise the default address.
+    """Find the address of the user's daemon.
 
-    Several locations are checked because the client or the daemon may run without XDG_RUNTIME_DIR, as happens under
-    cron, su and `docker exec`.
+    FFD_ADDRESS is used if it is set. Otherwise, the standard socket locations are searched, and the default address is
+    returned if no socket exists. The search is needed because the location depends on XDG_RUNTIME_DIR, which is often
+    unset under cron, su and `docker exec`.
     """
     default = default_address(environ)
     if environ.get("FFD_ADDRESS"):
@@ -217,7 +221,7 @@ def read_project_file(start: Path) -> tuple[dict[str, str], Path]:
 
 
 def read_user_file() -> UserFile:
-    """Read the user's contexts, returning an empty configuration if the file does not exist.
+    """Read the user's `config.toml`, returning an empty configuration if the file does not exist.
 
     Raises Refusal (invalid) if the file is unreadable or malformed.
     """

@@ -79,9 +79,9 @@ class Access(msgspec.Struct, frozen=True):
 
     @property
     def team(self) -> str:
-        """The key under which the caller's open streams count toward the stream limit.
+        """The name of the caller's team, which is used to share the server's limit on open streams fairly.
 
-        Callers with the same projects share a key. A caller with access to all projects has its own key.
+        Callers with access to the same projects form one team. A caller with access to all projects is a team of one.
         """
         return self.principal.name if self.sees_all else " ".join(self.scopes)
 
@@ -91,7 +91,10 @@ class Access(msgspec.Struct, frozen=True):
 
     @property
     def scopes(self) -> list[str]:
-        """The caller's projects as path prefixes such as `research/`, without duplicates or nested prefixes."""
+        """The caller's projects as unique path prefixes, such as `research/`.
+
+        Redundant prefixes are omitted. For example, `research/` already covers `research/llm/`.
+        """
         prefixes = dict.fromkeys(f"{project}/" for project in self.principal.projects)
         return [
             scope for scope in prefixes if not any(scope != other and scope.startswith(other) for other in prefixes)
@@ -134,7 +137,8 @@ class Access(msgspec.Struct, frozen=True):
     async def locate(self, ref: str, project: str = "", *, to_change: bool = False) -> int:
         """Resolve a workflow reference to an ID, searching only the projects that the caller can access.
 
-        A numeric reference ignores `project`. See `Engine.resolve` for `to_change`.
+        `project` narrows the search, unless `ref` is a numeric ID. Set `to_change` if the workflow will be modified. A
+        name that exists in several projects is then rejected instead of selecting the newest match.
 
         Raises:
             Refusal: If no workflow matches (`not_found`) or the reference is ambiguous (`conflict`).
@@ -156,7 +160,8 @@ class Access(msgspec.Struct, frozen=True):
     async def workflows(self, query: ListQuery) -> list[WorkflowPage]:
         """List the matching workflows that the caller can access, newest first.
 
-        Each result's `ref` is unambiguous: it is the handle, or the ID if another project uses the same handle.
+        Each result's `ref` identifies the workflow uniquely. It is normally the name and run number, such as `train.3`.
+        If another project also has a `train.3`, it is the numeric ID.
         """
         pages = await self._list_visible(query)
         shared = await self.engine.shared_handles(pages, *(() if self.sees_all else self.scopes))
@@ -210,7 +215,7 @@ class Access(msgspec.Struct, frozen=True):
         return await self.engine.spec(await self.locate(ref, project))
 
     async def why(self, ref: str, project: str, task: str, item: int, what_if: Sequence[str] = ()) -> Explain:
-        """Explain the state of a workflow, task or item without revealing other tenants' details (invariant S23)."""
+        """Explain the status of a workflow, task or task instance without revealing details of other tenants."""
         for text in what_if:
             check_name(text, "what_if", self.limits)
         projects = None if self.sees_all else frozenset(filter(self.may_use, await self.engine.projects()))
@@ -326,7 +331,7 @@ class Access(msgspec.Struct, frozen=True):
         _check_version(version)
         size = page_size(limit, self.limits)
         if not ref and not self.sees_all:
-            hint = "specify a workflow, or stream the events of your own projects starting at token 0.0"
+            hint = "specify a workflow, or stream your projects' events from the beginning (resume token 0.0)"
             raise Refusal(
                 "reading the full event log requires access to all projects", code="forbidden", field="ref", hint=hint
             )
@@ -334,9 +339,10 @@ class Access(msgspec.Struct, frozen=True):
         return await read(await self.locate(ref, project) if ref else 0, token, size)
 
     async def queue(self, project: str = "") -> list[QueuePage]:
-        """List the queue entries of one project, or of all projects if `project` is empty.
+        """List the scheduling queue of one project, or of all projects if `project` is empty.
 
-        Entries that the caller cannot access keep their position but are anonymized, and adjacent ones are merged.
+        Entries from projects that the caller cannot access show only their position and the amount of pending work.
+        Consecutive hidden entries are merged into one.
         """
         if project and not self.may_use(project):
             return []
@@ -364,7 +370,10 @@ class Access(msgspec.Struct, frozen=True):
         return await self.engine.nodes(check_name(after, "after", self.limits), self.limits.page_count)
 
     async def node(self, name: str) -> NodeDetail:
-        """Return a node's details, merging the allocations that the caller cannot access into one anonymous entry."""
+        """Return a node's status and resource allocations.
+
+        Allocations of projects that the caller cannot access are combined into one entry without names.
+        """
         page = await self.engine.node(check_name(name, "name", self.limits))
         own = tuple(allocation for allocation in page.holds if self.may_use(allocation.project))
         others = [allocation for allocation in page.holds if not self.may_use(allocation.project)]

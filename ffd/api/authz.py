@@ -96,7 +96,7 @@ def permit(principal: Principal, verb: str) -> None:
         raise Refusal(
             "a task token cannot be used for this operation",
             code="forbidden",
-            hint="use a user token, or unset FFD_TOKEN if you run the daemon yourself",
+            hint="use a user token, or unset FFD_TOKEN if the daemon runs locally under your own account",
         )
     if permission != "known" and permission not in principal.granted:
         granted = " and ".join(principal.granted) or "none"
@@ -151,10 +151,10 @@ class TokenMinter:
         self._now_s = now_s
 
     def mint(self, attempt: AttemptId, expires_at_s: float) -> str:
-        """Create a token for `attempt` that is valid until `expires_at_s`.
+        """Create a task token (JWT) for `attempt` that is valid until `expires_at_s`.
 
-        The token is built directly because every launch needs one. The JWT library validates the key on each call and
-        takes ten times as long.
+        Every task launch needs a token, so this method signs the token itself for speed. The JWT library takes ten
+        times as long because it validates the key on each call.
         """
         claims = {
             "iss": self.ISSUER,

@@ -58,7 +58,7 @@ CAPABILITY_CHECKS = (
     CapabilityCheck(
         lambda task: bool(task.secrets),
         lambda capabilities: capabilities.secrets is not None,
-        "`secrets` are not set: this daemon's runtime does not support secrets",
+        "`secrets` is ignored: this daemon's runtime does not support secrets",
     ),
     CapabilityCheck(
         lambda task: bool(task.template),

@@ -60,7 +60,10 @@ class Engine(Protocol):
         ...
 
     async def identify(self, token: str) -> AttemptId:
-        """Return the attempt that owns a runtime-issued token, or raise `Refusal` (`unauthenticated`)."""
+        """Return the attempt that a task token belongs to, for tokens that the runtime issued instead of the daemon.
+
+        Raises `Refusal` (`unauthenticated`) if the token is not valid.
+        """
         ...
 
     async def tell(self, report: OutputsReported | CheckpointReported) -> None:
@@ -100,7 +103,7 @@ class Engine(Protocol):
         ...
 
     async def shared_handles(self, pages: Sequence[WorkflowPage], *projects: str) -> frozenset[int]:
-        """Return the IDs of the given workflows whose handle is also used in another project.
+        """Return the IDs of the workflows in `pages` whose handle, such as `train.3`, also exists in another project.
 
         Only `projects` are searched, or all projects if none are given.
         """
@@ -133,7 +136,7 @@ class Engine(Protocol):
     async def items(
         self, workflow: int, task: str, after: int = -1, limit: int = 1000, *, history: bool = False
     ) -> list[ItemPage]:
-        """List a task's items. If `history` is true, also read all of their attempts from the event log."""
+        """List a task's instances (items). If `history` is true, include their attempts from the event log."""
         ...
 
     async def spec(self, workflow: int) -> dict[str, Any]:
@@ -154,7 +157,7 @@ class Engine(Protocol):
         """
 
     async def attempts(self, workflow: int, task: str, item: int) -> list[AttemptId]:
-        """Return the IDs of all attempts of an item, oldest first."""
+        """Return the IDs of all attempts to run one task instance (item), oldest first."""
         ...
 
     async def nodes(self, after: str = "", limit: int = 1000) -> list[NodePage]:
@@ -225,7 +228,7 @@ class Engine(Protocol):
         ...
 
     async def past_events(self, workflow: int, token: str = "", limit: int = 1000) -> EventBatch:
-        """Read one page of the event log like `story`, but in the public event format."""
+        """Read one page of the event log in the stable public format. The arguments are the same as for `story`."""
         ...
 
     async def status(self) -> DaemonPage: ...
@@ -233,7 +236,7 @@ class Engine(Protocol):
     # ----------------------------------------------------------- calls from tasks (not recorded in the event log)
 
     async def check(self, attempt: AttemptId) -> None:
-        """Raise `Refusal` (`superseded`) unless `attempt` is its item's current attempt."""
+        """Raise `Refusal` (`superseded`) if `attempt` is no longer current, e.g. because its task was retried."""
         ...
 
     async def inputs(self, attempt: AttemptId) -> TaskInputs: ...
@@ -241,7 +244,8 @@ class Engine(Protocol):
     async def checkpoint(self, attempt: AttemptId, restart: int = 0) -> dict[str, Any] | None:
         """Return the latest checkpoint saved by this attempt or an earlier one.
 
-        All callers that pass the same positive `restart` count get the same checkpoint as the first such caller.
+        `restart` counts how often the training processes have restarted within the attempt. After a restart, all
+        processes must resume from the same point, so calls with the same positive `restart` return the same checkpoint.
         """
         ...
 

@@ -1,11 +1,11 @@
 """Track in-flight gRPC and HTTP requests, for fair stream limits and graceful shutdown.
 
-Streams are counted per team, which is a set of callers with the same projects. One team may use all stream slots while
-no other team needs them. When the slots are full, a new stream can evict a stream of the team that has the most. For
-example, if `llm` holds all 10 slots, `robotics` can take over up to 5.
+`limits.watchers_count` limits the number of open streams. The limit is shared between teams, where a team is a set of
+callers with the same projects. At the limit, the server can accept a new stream by closing a stream of the team that
+has the most. For example, if team `llm` has all 10 allowed streams, team `robotics` can still open 5.
 
-At shutdown, streams fail with `Unavailable`, so that clients resume on another daemon from their last token. Other
-calls get a grace period to finish.
+At shutdown, streams fail with `Unavailable`, so that clients resume them on another daemon. Other calls get a grace
+period to finish.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 class _Stream(msgspec.Struct, eq=False):
-    """An open stream. If it is evicted to free a slot, `refusal` holds the error to send to its client."""
+    """An open response stream. If the server closes it to accept another, `refusal` is the error for its client."""
 
     team: str
     scope: anyio.CancelScope
@@ -58,11 +58,11 @@ class RequestTracker:
 
     @contextmanager
     def stream(self, team: str) -> Iterator[None]:
-        """Hold a stream slot for the duration of the block. Use this inside `call`.
+        """Count a stream against `limits.watchers_count` for the duration of the block. Nest this inside `call()`.
 
         Raises:
             Unavailable: As soon as the server starts to shut down.
-            Refusal: If no slot is available, or if the stream is later evicted for another team (`limit`).
+            Refusal: If too many streams are open, or this stream is later closed in favor of another team's (`limit`).
         """
         if len(self._streams) >= self._limits.watchers_count:
             self._evict_stream_for(team)
@@ -77,9 +77,10 @@ class RequestTracker:
             raise stream.refusal or _shutdown_error()
 
     def _evict_stream_for(self, team: str) -> None:
-        """Free a stream slot for `team` by evicting the newest stream of the team that has the most.
+        """Close one stream so that `team` can open a new stream when the server is at its stream limit.
 
-        Raises `Refusal` unless that team has at least two more streams than `team`.
+        The team with the most open streams loses its newest stream. If that team does not have at least two more
+        streams than `team`, the split is already fair, and `Refusal` is raised instead.
         """
         limit = self._limits.watchers_count
         counts = Counter(stream.team for stream in self._streams)
@@ -92,7 +93,7 @@ class RequestTracker:
         hint = "your team has the most open streams; close the unused ones"
         victim.refusal = limit_exceeded(
             "watchers_count",
-            "this stream was closed to admit another team's stream, because the daemon reached",
+            "this stream was closed so that another team could open one, because the daemon reached",
             limit,
             hint,
         )

@@ -65,8 +65,8 @@ def check_metrics(values: dict[str, Any], limits: ApiLimits) -> dict[str, Any]:
 def page_size(asked: int, limits: ApiLimits) -> int:
     """Return the page size to use when a client requests `asked` entries, where 0 means the maximum.
 
-    Requests for up to `PAGE_COUNT` entries are always accepted. If the configured limit is lower, the page is truncated
-    and the response indicates that more entries exist.
+    The result is capped at `limits.page_count`. A larger request is rejected only if it also exceeds the default limit,
+    `PAGE_COUNT`, so that lowering the setting does not break clients.
     """
     if asked < 0:
         raise Refusal(f"limit must be positive, got {asked}", field="limit")
@@ -76,5 +76,5 @@ def page_size(asked: int, limits: ApiLimits) -> int:
 
 
 def is_truncated(asked: int, count: int, limits: ApiLimits) -> bool:
-    """Return whether the page size limit reduced a request for `asked` entries to `count` entries."""
+    """Return whether a response has fewer entries (`count`) than requested (`asked`) due to `limits.page_count`."""
     return asked > count == limits.page_count

@@ -38,8 +38,9 @@ class Tls(msgspec.Struct, frozen=True):
 class Listener(socket.socket):
     """A listening socket that rejects connections when the process is running out of file descriptors.
 
-    This reserves descriptors for the store, the lease and the logs. The threshold is higher for Unix sockets, so the
-    daemon's owner can still connect. Excess connections are closed before the TLS handshake, which might never finish.
+    The daemon needs the remaining descriptors for its store, lease and logs. TCP connections are rejected sooner than
+    Unix socket connections, so the daemon's owner can still connect locally. A rejected connection is closed without
+    waiting for a TLS handshake.
     """
 
     def accept(self) -> tuple[socket.socket, Any]:
@@ -120,7 +121,8 @@ def _check_exposure(address: Address, tls: Tls | None, remote_auth: bool) -> Non
     if not address.is_tls:
         raise WrongSettings(
             f"refusing to listen on {address}: the address is reachable from other machines but does not use TLS",
-            hint="use grpcs:// or https:// with a certificate and tokens, a loopback address, or a Unix socket",
+            hint="use grpcs:// or https:// with a certificate and tokens; for local access only, listen on"
+            " a loopback address or a Unix socket",
         )
     if not remote_auth:
         raise WrongSettings(
@@ -238,7 +240,8 @@ def _remove_stale(path: Path) -> None:
     raise PluginError(
         f"another daemon is already listening on unix:{path}",
         code="conflict",
-        hint="stop it with `ffd daemon stop`, use a different --state, or use a different --listen to run a standby",
+        hint="stop it with `ffd daemon stop`; to run both, pass a different --state (for an independent daemon)"
+        " or a different --listen (for a standby)",
     )
 
 

@@ -39,7 +39,7 @@ IDLE_REFRESH_S = 2.0  # also refresh without commits, because progress and elaps
 
 
 class LiveQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """A query that selects one page of a live view.
+    """A query that selects the rows of an automatically updating list, such as the newest 50 workflows.
 
     The fields match `LivePageRequest`, except that `workflow` holds the ID resolved from the request's `ref`.
     """
@@ -58,7 +58,7 @@ class LiveQuery(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Source(NamedTuple):
-    """The data source of a live view.
+    """The data source of an automatically updating list, such as the list of nodes.
 
     Attributes:
         key: The name of the field that uniquely identifies a row.
@@ -110,7 +110,7 @@ def _number(text: str, default: int) -> int:
 
 
 class LivePage:
-    """The current contents of a live view, shared by its subscribers.
+    """The current rows of an automatically updating list, shared by all clients that watch the list.
 
     `rows` maps each row's key to its JSON encoding, in display order.
     """
@@ -130,9 +130,10 @@ class LivePage:
         self._refresh_lock = anyio.Lock()
 
     async def next(self, seen: int) -> tuple[int, LivePageUpdate]:
-        """Wait for a version newer than `seen`, and return its number and the update to send to the subscriber.
+        """Wait until the list is newer than version `seen`, and return the new version number and the update to send.
 
-        One of the waiting subscribers performs the refresh. If that subscriber disconnects, the next one takes over.
+        There is no background task. One of the waiting calls rereads the list on behalf of all subscribers, and another
+        call takes over if that subscriber disconnects.
         """
         if self.version == seen:
             async with self._refresh_lock:
@@ -189,14 +190,14 @@ def _json_array(rows: Any) -> bytes:
 
 
 class RefreshThrottle:
-    """A throttle that limits all page refreshes together to `CPU_SHARE` of one core."""
+    """A throttle that limits the CPU time spent on refreshing dashboard lists to `CPU_SHARE` of one core."""
 
     def __init__(self) -> None:
         self._queue = anyio.Lock()
         self._next_allowed_s = 0.0
 
     async def take(self, page: LivePage, *, is_urgent: bool) -> None:
-        """Refresh the page as soon as the CPU budget allows.
+        """Refresh a dashboard list (`page`) as soon as the CPU budget for refreshes allows.
 
         `is_urgent` skips the wait. It is set for a page's first load, when the user is looking at an empty screen.
         """
@@ -238,14 +239,14 @@ class Metered(Generator[Any, Any, None]):
 
 
 class LivePages:
-    """The registry of a server's live views that currently have subscribers."""
+    """The registry of the automatically updating lists that clients are currently watching."""
 
     def __init__(self) -> None:
         self._throttle = RefreshThrottle()
         self._pages: dict[tuple[LiveQuery, tuple[str, ...]], LivePage] = {}
 
     async def watch(self, access: Access, query: LiveQuery) -> AsyncIterator[LivePageUpdate]:
-        """Yield the full page, followed by an update for each change.
+        """Yield all rows that `query` selects, and then yield an update whenever those rows change.
 
         Raises `Refusal` if the query is malformed (`invalid`) or its workflow or task does not exist (`not_found`).
         """
@@ -260,9 +261,10 @@ class LivePages:
 
     @contextmanager
     def _subscribe(self, access: Access, query: LiveQuery) -> Iterator[LivePage]:
-        """Subscribe to the page shared by all callers with the same query and project access.
+        """Subscribe to the `LivePage` that holds the results of `query`.
 
-        The page is discarded when its last subscriber leaves.
+        Callers with the same query and the same accessible projects share one `LivePage`. It is discarded when its last
+        subscriber leaves.
         """
         key = (query, ("*",) if access.sees_all else tuple(access.scopes))
         page = self._pages.get(key)

@@ -26,7 +26,10 @@ _SPAN = re.compile(r"(\d{1,9})(?:-(\d{1,9}))?")
 
 
 class Cursor:
-    """One reader's mutable position in a set of logs. The attempts of each item must be finished in ascending order."""
+    """A record of how much of each replica's log has been sent to one client.
+
+    For each task instance, call `finish` on its attempts from oldest to newest.
+    """
 
     def __init__(self) -> None:
         self._finished: dict[tuple[str, int], int] = {}
@@ -45,7 +48,7 @@ class Cursor:
         self._offsets.setdefault((attempt.task, attempt.item, attempt.attempt), {})[rank] = next_offset
 
     def finish(self, attempt: AttemptId) -> None:
-        """Mark the logs of this attempt, and of the item's earlier attempts, as fully delivered."""
+        """Record that the client has received all logs of this attempt and of the task instance's earlier attempts."""
         self._offsets.pop((attempt.task, attempt.item, attempt.attempt), None)
         self._finished[(attempt.task, attempt.item)] = attempt.attempt
         self._finished_text = None

@@ -68,7 +68,10 @@ class LogQuery(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def ends_with(self, event: EventPage) -> bool:
-        """Return whether `event` ends the selected task, item or attempt, ignoring possible manual retries."""
+        """Return whether `event` marks the end of the task, task instance or attempt whose logs this query selects.
+
+        The end counts even though a user might retry the workflow later.
+        """
         if event.kind == "TaskEnded":
             return bool(self.task) and event.task == self.task
         if self.item < 0 or (event.task, event.item) != (self.task, self.item):
@@ -133,7 +136,10 @@ _Message = LogLines | AttemptId | FfdError  # log output, a fully delivered atte
 async def _batches(
     receive: MemoryObjectReceiveStream[_Message], cursor: Cursor, batch_bytes: int
 ) -> AsyncIterator[LogBatch]:
-    """Combine buffered log output into batches, so that the cursor is encoded only once per batch."""
+    """Group buffered log output into batches, each with a cursor that the client can use to resume the stream.
+
+    Batching avoids encoding a cursor for every chunk of output.
+    """
     async for first in receive:
         message: _Message | None = first
         lines: list[LogLines] = []
@@ -351,7 +357,10 @@ class _Follower:
                 paused = bool(chunk.data) and not grew
 
     async def _is_elsewhere(self, attempt: AttemptId, rank: int) -> bool:
-        """Return whether the log must be on another head node, because this node does not even have an empty file."""
+        """Return whether the replica's log was collected by a daemon on another machine.
+
+        This is assumed if the daemons do not share a log directory and this daemon has no file for the replica.
+        """
         return is_apart(self._engine.logs) and rank not in await self._engine.logs.ranks(attempt)
 
     async def _start_offset(self, attempt: AttemptId, rank: int) -> int:
@@ -386,7 +395,10 @@ class _Follower:
 def _complete_lines(attempt: AttemptId, rank: int, chunk: Chunk, *, include_partial: bool) -> LogLines | None:
     """Return the complete lines in a log chunk, or None if there is nothing to send yet.
 
-    A partial line is included if it fills the whole chunk, or if it ends the log and `include_partial` is true.
+    An unterminated line is normally held back, with two exceptions:
+
+    * The line is so long that it fills the whole chunk.
+    * The line is at the end of the log, and `include_partial` is true.
     """
     data, next_offset = chunk.data, chunk.next_offset
     whole_bytes = data.rfind(b"\n") + 1 or data.rfind(b"\r") + 1  # progress bars use \r until they finish

@@ -127,8 +127,9 @@ class Submitter:
     async def compile_update(self, access: Access, submission: Submission, ref: str, project: str) -> Change:
         """Compile an updated workflow file for retrying an existing workflow.
 
-        Fields that are evaluated at submission use the workflow's existing parameters unless the submission overrides
-        them. The core resolves the final parameter values.
+        Some fields need parameter values at compile time. The compiler uses the existing workflow's values, overridden
+        by any values in `submission`. The result contains only the newly submitted parameters, which the core later
+        merges with the existing ones.
         """
         self._check(submission)
         existing = await access.non_default_params(ref, project)
@@ -289,7 +290,7 @@ def _source_digest(submission: Submission) -> str:
 
 
 def _compile_params(submission: Submission) -> Given:
-    """Return the parameters that the compiler needs for fields that are evaluated at submission."""
+    """Bundle the submission's typed and string-valued parameters into the form that the workflow compiler accepts."""
     return Given(submission.params, submission.params_text)
 
 
@@ -361,9 +362,9 @@ def _compile(
 
 
 def _submitted_params(spec: Spec, submission: Submission) -> dict[str, Any]:
-    """Return the submitted parameters, with those in `params_text` converted to their declared types.
+    """Return the submission's `params` and `params_text` merged into one dict.
 
-    The other parameters are not validated here.
+    The strings in `params_text` are converted to their declared types. The values in `params` are not validated here.
     """
     if not submission.params_text:
         return submission.params

@@ -119,10 +119,10 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         self._link.reconnect_timeout_s = away_ms / 1000
 
     def outlast_outages(self) -> None:
-        """Make `watch`, `events` and `follow_log` wait indefinitely for a degraded daemon to recover.
+        """Make `watch`, `events` and `follow_log` keep retrying indefinitely while the daemon reports an outage.
 
-        This applies while the daemon is reachable but cannot serve requests, for example because its database is down.
-        The time limit for an unreachable daemon does not change.
+        For example, the daemon reports an outage while its database is down. If the client cannot connect to the daemon
+        at all, these methods still time out as usual.
         """
         self._link.waits_out_outages = True
 
@@ -344,7 +344,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
     async def items(
         self, ref: str, task: str, *, after: int = -1, limit: int = PAGE_COUNT, history: bool = False
     ) -> builtins.list[ItemPage]:
-        """List up to `limit` items of a task, ordered by index.
+        """List up to `limit` instances (items) of a task, ordered by index.
 
         To get the next page, pass the index of the last item as `after`. If `history` is true, each item includes all
         of its attempts.
@@ -362,7 +362,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         return pages
 
     async def all_items(self, ref: str, task: str, *, history: bool = False) -> AsyncIterator[ItemPage]:
-        """Iterate over all items of a task, fetching pages as needed.
+        """Iterate over all instances (items) of a task, fetching pages as needed.
 
         If `history` is true, each item includes all of its attempts. This is slower, because the daemon reads the event
         log once per page.
@@ -376,7 +376,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
                 return
 
     async def attempts(self, ref: str, task: str, item: int = 0) -> builtins.list[AttemptId]:
-        """Return the IDs of all attempts of an item, oldest first."""
+        """Return the IDs of all attempts to run one task instance (item), oldest first."""
         request = pb.AttemptsRequest(ref=ref, project=self._project, task=task, item=item)
         return [
             from_proto(AttemptId, attempt) for attempt in (await self._call_workflows("Attempts", request)).attempts
@@ -456,7 +456,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         return request
 
     async def set_priority(self, ref: str, priority: int, *, key: str = "") -> Done:
-        """Set a workflow's priority, from 0 to 1000. The change affects only tasks that have not been admitted yet."""
+        """Set a workflow's priority, from 0 to 1000. Tasks that already hold resources are not affected."""
         request = pb.SetPriorityRequest(ref=ref, project=self._project, key=key or new_key(), priority=priority)
         return from_proto(Done, await self._call_workflows("SetPriority", request))
 
@@ -649,7 +649,10 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
 
 
 def _is_at_or_before(token: str, other: str) -> bool:
-    """Return whether `token` is non-empty and refers to the same commit as `other` or an earlier one."""
+    """Return whether the event log position `token` is in the same commit as `other` or an earlier commit.
+
+    Returns False if `token` is empty.
+    """
     return bool(token) and int(token.partition(".")[0]) <= int(other.partition(".")[0])
 
 

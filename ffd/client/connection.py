@@ -50,9 +50,8 @@ class Connection:
         self._metadata = {"authorization": f"Bearer {token}"} if token else {}
         self._timeout_s = timeout_ms / 1000
         self.reconnect_timeout_s = self._timeout_s  # how long to keep retrying an unreachable daemon
-        self.waits_out_outages = (
-            False  # whether long-lived streams wait indefinitely for a reachable but degraded daemon
-        )
+        # If true, long-lived streams retry indefinitely while the daemon is reachable but reports an outage.
+        self.waits_out_outages = False
         self.on_wait: Callable[[FfdError, float], None] | None = None  # receives the error and the seconds left
         self._channel: Channel | None = None
         self._stubs: dict[type[Any], Any] = {}
@@ -116,9 +115,10 @@ class Connection:
                     yield stream
 
     def retry_budget(self, *, lasts: bool = False) -> RetryBudget:
-        """Create a retry budget for one call or stream.
+        """Create the object that tracks the retry deadline and backoff for one call or stream.
 
-        Set `lasts` for a long-lived stream. Its budget is unlimited if the client is set to wait out outages.
+        Pass `lasts=True` for a long-lived stream. If `waits_out_outages` is also set, the stream is retried
+        indefinitely as long as the daemon is reachable.
         """
         return RetryBudget(self, math.inf if lasts and self.waits_out_outages else self._timeout_s)
 
@@ -147,10 +147,12 @@ class Connection:
             self._address = address
 
     def _follow_redirect(self, hint: str, *, is_long: bool = False) -> bool:
-        """Switch to the leader address in a standby's error hint, and return whether the redirect was accepted.
+        """Switch to the leader's address, which a standby daemon sent as `hint`. Return whether it was accepted.
 
-        A redirect from TLS to an unencrypted address is never accepted. If the hint is not an address and
-        `is_long_outage` is true, switch back to the original address, because the current daemon may be isolated.
+        A redirect from TLS to an unencrypted address is never accepted.
+
+        `is_long` means that the outage has lasted a while. In that case, a hint without an address makes the client
+        return to its original address, because the current daemon may be cut off from the others.
         """
         try:
             leader = parse_address(hint)
@@ -239,7 +241,7 @@ class RetryBudget:
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """Pause the retry deadline while a stream is connected, even if the stream is idle."""
+        """Stop the retry timeout from counting down while a stream is connected, even if no messages arrive."""
         self._saved_budget_s = self.left_s()
         self._reconnect_deadline = math.inf
         try:
@@ -266,9 +268,10 @@ class RetryBudget:
         self._backoff_s = min(2 * self._backoff_s, LONGEST_PAUSE_S)
 
     def _notify(self, error: FfdError, now: float, redirected: bool) -> None:
-        """Call the `on_wait` callback once, when the wait becomes long.
+        """Call the `on_wait` callback once the daemon has been unavailable for `NOTIFY_AFTER_S`.
 
-        Redirects are not reported, so the callback sees the leader's error instead of the standby's.
+        The callback runs once per outage. It is not called for a standby's redirect, because the leader's own error
+        explains the outage better.
         """
         if self._backoff_s == FIRST_PAUSE_S:
             self._notify_at = now + NOTIFY_AFTER_S

@@ -30,7 +30,7 @@ LISTS: dict[type, tuple[str, str]] = {  # row type -> (list name, key field)
 
 
 class LivePage(msgspec.Struct, Generic[R], frozen=True):
-    """The current contents of a page that `Client.live` is watching.
+    """The current rows of a list, such as workflows or nodes, that `Client.live` is watching.
 
     Attributes:
         rows: All rows of the page, in order.

@@ -37,7 +37,10 @@ class TenantCalls:
         return [from_proto(QuotaPage, page) for page in reply.quotas]
 
     async def shares(self) -> builtins.list[SharePage]:
-        """List each tenant's share of the cluster relative to its weight, sorted by path."""
+        """List each tenant's fair share value, sorted by tenant path.
+
+        The value is the largest fraction of any cluster resource that the tenant uses, divided by the tenant's weight.
+        """
         reply = await self._link.call(ClusterStub, "Shares", pb.SharesRequest())
         return [from_proto(SharePage, page) for page in reply.shares]
 

@@ -1,4 +1,7 @@
-"""The daemon, which feeds inputs to the pure core, stores the core's decisions and executes them.
+"""The daemon, which performs the I/O around the side-effect-free workflow logic in `ffd.core`.
+
+The daemon passes client commands and task status reports to the core. It stores the core's decisions and then executes
+them, for example by launching tasks:
 
     inbox -> controller -> launcher -> (runtime) -> watcher -> inbox
 

@@ -116,10 +116,13 @@ class Daemon:
         return {"running_count": count, "note": note} if count else {}
 
     def _advertised_address(self, name: str, configured: str) -> str:
-        """Return the address to advertise to tasks or clients.
+        """Return the address that tasks or clients should use to connect to this daemon.
 
-        `configured` is the value of the setting `daemon.<name>`. If it is empty, fall back to `daemon.advertise` and
-        then to a gRPC listener. A Unix socket is preferred because it needs no host name or certificate.
+        The first available address is used:
+
+        1. `configured`, which is the value of the setting `daemon.<name>`.
+        2. The setting `daemon.advertise`.
+        3. The address of a gRPC listener. A Unix socket is preferred because it needs no host name or certificate.
         """
         settings = self._deps.settings.daemon
         listen = self.addresses[: max(len(settings.listen), 1)]  # the remaining addresses are HTTP listeners

@@ -1,4 +1,4 @@
-"""The composition root, which creates plugins from the settings and assembles a daemon from them.
+"""Create the plugins that the settings select, and assemble a daemon from them.
 
 * `run` implements `ffd daemon run`.
 * `running` embeds a daemon in another program, such as a test or `ffd run` when no daemon is running.
@@ -136,8 +136,9 @@ def cancel_on_signals() -> Iterator[None]:
 async def running(settings: Settings, change: Change | None = None) -> AsyncIterator[Running]:
     """Run a daemon for the duration of the `async with` block.
 
-    The daemon is the leader or a standby by the time the block is entered. `change` can replace dependencies before
-    startup. Raises PluginError if the daemon cannot start or continue.
+    The block starts once the daemon has become the leader or a standby. The optional async function `change` receives
+    the daemon's `Dependencies` before startup and returns the dependencies to use instead. Raises PluginError if the
+    daemon cannot start or continue.
     """
     async with _shielded_exit_stack() as stack:
         deps, tokens = await _open(settings, stack)
@@ -179,7 +180,10 @@ async def _shielded_exit_stack() -> AsyncIterator[AsyncExitStack]:
 
 @asynccontextmanager
 async def reading(settings: Settings) -> AsyncIterator[DaemonEngine]:
-    """Serve the stored state read-only at the configured addresses, without starting a daemon or taking the lease."""
+    """Start a read-only API server for the stored workflows, so that clients can query them without a daemon.
+
+    The server listens at the configured addresses and does not take the leader lease.
+    """
     async with _shielded_exit_stack() as stack:
         deps, tokens = await _open(settings, stack)
         engine = await offline_reader.engine(deps)
@@ -227,7 +231,7 @@ async def copy(settings: Settings, source: str, target: str, replace: bool) -> H
 async def _open_exclusively(
     stack: AsyncExitStack, settings: Settings, name: str, purpose: str
 ) -> tuple[Store, OfflineLease]:
-    """Open the named store and hold its lease until `stack` is closed."""
+    """Open the named store and hold its leader lease, so that no daemon can write to it until `stack` is closed."""
     store: Store = await _enter_plugin(stack, registry.make("store", name, _plugin_args(settings, name)))
     owner, ttl_ms = f"{purpose} {_owner(SystemEntropy())}", settings.daemon.lease_ttl_ms
     return store, await stack.enter_async_context(hold_offline_lease(store, owner, ttl_ms, SystemClock()))
@@ -320,7 +324,11 @@ def _common_plugin_args(settings: Settings) -> dict[str, Any]:
 
 
 def _plugin_args(settings: Settings, plugin: str) -> dict[str, Any]:
-    """Return the common constructor arguments plus `settings`, the plugin's own table (None if it declares none)."""
+    """Return the keyword arguments available to one plugin's constructor.
+
+    In addition to the arguments that all plugins share, `settings` holds the plugin's section of the configuration
+    file. It is None if the plugin declares no settings.
+    """
     return {**_common_plugin_args(settings), "settings": settings.of_plugin(plugin)}
 
 
@@ -330,23 +338,28 @@ def _capabilities(settings: Settings) -> Capabilities:
 
 
 def check_shared_store(settings: Settings, store: Store, capabilities: Capabilities) -> None:
-    """Reject a single-machine runtime with a shared store, because a standby elsewhere could not adopt its tasks."""
+    """Reject a configuration that combines a single-machine runtime with a store that several machines share.
+
+    After a failover, a daemon on another machine could not manage the tasks that are running on this machine.
+    """
     if optional.is_shared(store) and capabilities.is_of_one_machine and not settings.local.allow_shared_store:
         daemon = settings.daemon
         raise WrongSettings(
             f"the {daemon.runtime} runtime cannot be used with the shared {daemon.store} store, because daemons on"
             " other machines could not take over the tasks running on this machine",
             field="daemon.runtime",
-            hint="choose another runtime or store, or set local.allow_shared_store if all daemons run on this machine"
-            " with the same state directory",
+            hint="choose another runtime or store; if all daemons share this machine and one state directory,"
+            " you can set local.allow_shared_store instead",
         )
 
 
 def _has_unshared_logs(settings: Settings, store: Store, capabilities: Capabilities) -> bool:
-    """Return whether task logs are collected on this daemon's own disk, where the next leader cannot read them.
+    """Return whether task logs would become unreadable after a failover to another machine.
 
-    Raises WrongSettings if `daemon.logs_dir` is unusable. A missing directory is not created, because that would hide a
-    missing mount.
+    This happens when daemons share a store, but each daemon collects logs on its own disk.
+
+    Raises WrongSettings if `daemon.logs_dir` is set but unusable. A missing directory is not created, because the cause
+    may be a shared volume that is not mounted.
     """
     logs_dir = settings.daemon.logs_dir
     if not logs_dir:
@@ -374,10 +387,11 @@ def _make_state_dir(path: Path) -> None:
 
 
 def _loss_marker(state_dir: Path, is_accepted_now: bool) -> Path:
-    """Return the path of the marker file for `--accept-loss`, creating the file if the flag was given.
+    """Return the path of the file that records the use of `--accept-loss`, creating the file if the flag was given.
 
-    The daemon may stop before it becomes the leader. The marker tells the next daemon that it must still skip the IDs
-    of the lost workflows. Otherwise a new workflow could get the results that the runtime kept for a lost one.
+    That flag starts a daemon on a store that has lost recent commits. The next leader must not reuse the IDs of the
+    lost workflows, or a new workflow could receive a lost workflow's task results. The file preserves this requirement
+    if the daemon stops before it becomes the leader.
     """
     path = state_dir / "accepted-loss"
     if is_accepted_now:

@@ -1,7 +1,7 @@
-"""Track commit progress so that readers see only durable state.
+"""Track commit progress so that clients never see a change that a crash could undo.
 
-The controller reports each commit, and readers wait for it. Readers also wait here while a long step modifies the state
-in a worker thread.
+The in-memory state changes before the store has saved the change. API handlers therefore wait here until the controller
+confirms the commit. They also wait while a worker thread is modifying the state.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class Commits:
-    """The commit progress of one leader term.
+    """A tracker of how far the store lags behind the leader's in-memory state.
 
     Attributes:
         stepped: The number of the latest commit that was applied to the in-memory state.
@@ -49,10 +49,10 @@ class Commits:
             await self._at_rest.wait()
 
     async def wait_durable(self) -> bool:
-        """Wait until all decisions made so far are durable, then return True.
+        """Wait until the store has saved all state changes made so far, then return True.
 
-        Return False without waiting if the storage is full, because memory may then stay ahead of the store
-        indefinitely. If the leader term ends first, raise the error that was passed to `close`.
+        Return False without waiting if the storage is full, because the wait could last indefinitely. If this daemon
+        stops being the leader during the wait, raise the error that was passed to `close`.
         """
         number = self.stepped
         while self.durable < number:
@@ -73,7 +73,7 @@ class Commits:
             _wake(self._waiting.popleft()[1])
 
     def mark_storage_full(self) -> None:
-        """Record that the storage is full and unblock all readers. The next successful commit clears this status."""
+        """Record that the storage is full, so that `wait_durable` returns False until the next successful commit."""
         self._is_storage_full = True
         self._wake_all()
 

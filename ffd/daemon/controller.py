@@ -1,4 +1,7 @@
-"""The single writer, which runs the core on batches of inputs, commits each decision and then dispatches it.
+"""The controller, which is the only component that changes workflow and cluster state.
+
+In each step, the controller passes a batch of inputs (client commands and task status reports) to `ffd.core`. It
+commits the resulting decision to the store, and only then executes effects such as task launches.
 
 Two pipelined tasks implement group commit. Batches grow under load, while an idle daemon responds after one fsync:
 
@@ -42,9 +45,10 @@ CLOSE_COMMIT_S = 10.0  # grace period for an in-flight commit when the leader te
 
 
 def _is_large_retry(entry: Entry) -> bool:
-    """Return whether the input is a retry that reopens too many tasks to process on the event loop.
+    """Return whether the input retries a finished workflow that is so large that it needs a worker thread.
 
-    Only tasks are counted, because their items are processed incrementally in later steps.
+    Size is measured in tasks. A task with many instances counts only once, because its instances are processed
+    gradually and do not block the event loop.
     """
     loaded = entry.given.rows if isinstance(entry.given, Retry) else None
     return isinstance(loaded, State) and any(
@@ -53,9 +57,10 @@ def _is_large_retry(entry: Entry) -> bool:
 
 
 class Prepared(msgspec.Struct, frozen=True):
-    """The result of a step, waiting to be committed.
+    """The result of processing a batch of inputs, waiting to be committed to the store.
 
-    `batch` is None if there is nothing to store. The effects and responses must still wait for earlier commits.
+    `batch` holds the data to write, or None if nothing changed. Even then, the effects and responses are held back
+    until earlier commits are durable, because they may depend on those commits.
     """
 
     entries: list[Entry]
@@ -65,7 +70,7 @@ class Prepared(msgspec.Struct, frozen=True):
 
 
 class BatchSizer:
-    """An adaptive batch size that keeps the duration of each step close to `STEP_MS`."""
+    """An estimator of how many inputs the controller can process in one batch within about `STEP_MS`."""
 
     def __init__(self, limit_count: int) -> None:
         self._limit_count = limit_count
@@ -77,11 +82,11 @@ class BatchSizer:
 
     @property
     def min_inputs_while_busy(self) -> int:
-        """The number of queued inputs needed to start a step while a commit is in flight."""
+        """The smallest batch of inputs that is worth processing while the store is still writing the previous batch."""
         return max(1, min(self.max_inputs, int(GATHER_MS / self._input_ms)))
 
     def took(self, count: int, duration_ms: float) -> None:
-        """Update the time estimate with a step that processed `count` inputs in `duration_ms`."""
+        """Update the average processing time per input after a batch of `count` inputs took `duration_ms`."""
         self._input_ms += (duration_ms / count - self._input_ms) * 0.3
         self._input_ms = max(self._input_ms, 1e-4)
 
@@ -133,7 +138,7 @@ class Controller:
         self._commits.close(reason)
 
     def set_commit_deadline(self) -> None:
-        """Set a deadline for the in-flight commit so that it cannot block the end of the leader term."""
+        """Give the commit in progress `CLOSE_COMMIT_S` to finish, so that a slow store cannot block stepping down."""
         self._committing.deadline = anyio.current_time() + CLOSE_COMMIT_S
 
     # ------------------------------------------------------------------------------------------------------ stepping
@@ -163,7 +168,10 @@ class Controller:
         return not self._unacknowledged
 
     async def hand_over(self, prepared: Prepared) -> None:
-        """Queue a decision and wait until the commit loop takes it, so that at most one decision is queued."""
+        """Pass a batch's result to the commit loop, and wait until the loop picks it up.
+
+        Waiting prevents uncommitted results from piling up when the store is slow.
+        """
         self._queued = prepared
         self._slot_filled.set()
         while self._queued is not None:
@@ -171,7 +179,9 @@ class Controller:
             await self._slot_freed.wait()
 
     def prepare(self, entries: list[Entry]) -> Prepared | None:
-        """Run one step of the core on `entries`. Return None if it produces no events, effects or responses.
+        """Apply a batch of inputs to the in-memory state, and return the result to commit.
+
+        Returns None if the inputs produce no events, effects or responses.
 
         An exception indicates a bug in ffd. The in-memory state is then unusable, and `suspects` holds the inputs of
         the failed step.
@@ -200,7 +210,10 @@ class Controller:
     # ---------------------------------------------------------------------------------------------------- committing
 
     async def commit_all(self) -> None:
-        """Commit queued decisions until cancelled or until a commit fails permanently with Fenced or PluginError."""
+        """Write queued decisions to the store, in order, until cancelled.
+
+        Raises Fenced if another daemon has become the leader, or PluginError if the store has failed permanently.
+        """
         while True:
             prepared = await self._next()
             commit_ms = 0.0
@@ -261,7 +274,7 @@ class Controller:
     def _degrade(self, error: Refusal) -> None:
         """Switch to read-only mode because the storage is full.
 
-        Commands are rejected, and reports accumulate until the inbox is full.
+        Client commands are rejected. Task status reports wait in the input queue until commits succeed again.
         """
         if self.degraded:
             return
@@ -272,9 +285,9 @@ class Controller:
         self._deps.log.error("storage is full; retrying the commit", reason=error.message)
 
     def _finish(self, prepared: Prepared) -> None:
-        """Dispatch the effects of a committed decision, then respond to the callers.
+        """Start the actions that a committed decision requires, such as task launches, and then respond to clients.
 
-        Effects go first because allocated GPUs stay idle until their tasks are launched.
+        The actions go first because allocated GPUs stay idle until their tasks are launched.
         """
         self._unacknowledged.remove(prepared)
         self._release(prepared.decision, prepared.batch)

@@ -27,11 +27,11 @@ class Demand:
         self._stepped.set()  # always send the initial demand
 
     def stepped(self) -> None:
-        """Signal that the state has changed, so the demand must be recomputed."""
+        """Signal that workflow or cluster state has changed, so the demand for resources is recomputed."""
         self._stepped.set()
 
     async def run(self) -> None:
-        """Send demand changes to the runtime until cancelled."""
+        """Notify the autoscaling runtime whenever the resource needs of pending tasks change. Runs until cancelled."""
         last_sent: tuple[Waiting, ...] | None = None
         while True:
             await self._stepped.wait()

@@ -1,7 +1,7 @@
 """The daemon's implementation of `ffd.api.engine.Engine`, the interface that the API servers call.
 
-This thin layer looks up the current leader term, workflow and task, and delegates to the core and its views. A standby
-rejects calls with the leader's address. Authorization happens earlier, in `api.access`.
+This module only looks up the requested workflow or task, and leaves the logic to `ffd.core`. A standby daemon rejects
+calls with an error that contains the leader's address. Authorization happens earlier, in `api.access`.
 """
 
 from __future__ import annotations
@@ -60,9 +60,9 @@ MAX_INLINE_ROWS = 500  # a retry loads a finished workflow in a thread if it has
 
 
 class DaemonEngine:
-    """The backend of the API servers, which forwards each call to the daemon's current leader term.
+    """The backend of the API servers, which handles their requests while this daemon is the leader.
 
-    Hold the `sweeping` lock while deleting or reopening finished workflows.
+    Hold the `sweeping` lock while deleting or retrying a finished workflow, so that the two cannot overlap.
     """
 
     def __init__(self, parts: Dependencies, metrics: Metrics) -> None:
@@ -79,7 +79,7 @@ class DaemonEngine:
         self._register_gauges()
 
     def require_leader(self) -> LeaderTerm:
-        """Return the current leader term, or raise Unavailable if this daemon is not the leader.
+        """Return the `LeaderTerm` that holds the leader's state, or raise Unavailable if this daemon is not the leader.
 
         On a standby, the error's hint lists the leader's addresses, one per line.
         """
@@ -98,7 +98,10 @@ class DaemonEngine:
         raise Unavailable("the daemon is starting", hint="try again in a moment")
 
     def begin_shutdown(self) -> None:
-        """Mark the daemon as stopping and fail pending barrier calls so that they do not delay shutdown."""
+        """Mark the daemon as stopping, and fail the requests of replicas that are waiting at a barrier.
+
+        These requests can block indefinitely and would otherwise delay the shutdown.
+        """
         self.is_stopping = True
         if self.term is not None:
             self.term.ephemeral.close(Unavailable("the daemon is stopping", hint="try again after it restarts"))
@@ -120,7 +123,10 @@ class DaemonEngine:
         return await self._with_handle(term, answer)  # a repeated idempotency key for a finished workflow
 
     async def _reject_late_approval(self, command: Approve) -> None:
-        """If the workflow has already finished, reject the approval with an explanation from its stored rows."""
+        """Raise an error if the task to approve belongs to a workflow that has already finished.
+
+        The workflow is loaded from the store so that the error can explain what happened to the task.
+        """
         term, now_ms = self.require_leader(), self._deps.clock.wall_ms()
         if command.workflow not in term.state.workflows:
             raise await term.reads.read(
@@ -128,9 +134,10 @@ class DaemonEngine:
             )
 
     async def _retry(self, command: Retry) -> Answer:
-        """Submit a retry, attaching the workflow's stored rows if it has finished and is no longer in memory.
+        """Execute a user's request to retry a workflow.
 
-        The lock prevents another retry or a retention sweep from changing the rows before the core has processed them.
+        A finished workflow is no longer in memory, so its rows are loaded from the store and attached to the command.
+        The `sweeping` lock prevents another retry or the retention job from changing those rows in the meantime.
         """
         async with self.sweeping:
             term = self.require_leader()
@@ -166,9 +173,8 @@ class DaemonEngine:
         if row is None or not row.base_dir:
             return {}
         digests: dict[str, str] = {}
-        cache_files = [
-            path for path in row.file_digests if not os.path.isabs(path)
-        ]  # absolute paths are stale artifacts
+        # Skip absolute paths, which record deleted or modified artifacts instead of `cache.files` entries.
+        cache_files = [path for path in row.file_digests if not os.path.isabs(path)]
         for path in cache_files if command.mended is None else cache_file_paths(command.mended):
             try:
                 digests |= await self.file_digests(row.base_dir, [path])
@@ -186,7 +192,11 @@ class DaemonEngine:
         return {} if spec is None else await self.lost_artifacts(tasks_with_files(spec))
 
     async def _read_ended(self, workflow: int) -> Rows | State:
-        """Read a finished workflow for a retry. Return its rows or, if it is large, a State loaded in a thread."""
+        """Load a finished workflow from the store so that it can be retried.
+
+        A small workflow is returned as encoded rows. A large workflow is returned as a `State`, which is decoded in a
+        worker thread to avoid blocking the event loop.
+        """
         rows = await self._deps.store.read_workflow(workflow)
         if len(rows.tasks) + len(rows.items) <= MAX_INLINE_ROWS:
             return rows
@@ -269,7 +279,7 @@ class DaemonEngine:
         return await self._with_history(workflow, task, pages) if history and pages else pages
 
     async def _with_history(self, workflow: int, task: str, pages: list[ItemPage]) -> list[ItemPage]:
-        """Add each item's attempt history to `pages` by reading the workflow's entire event log."""
+        """Add the list of attempts to each task instance in `pages`. This reads the workflow's entire event log."""
         histories = Histories(task, range(pages[0].item, pages[-1].item + 1))
         after = (0, 0)
         while entries := await self._deps.store.read_story(after, workflow):
@@ -317,7 +327,10 @@ class DaemonEngine:
         )
 
     def _with_start_blocker(self, page: Explain, workflow: int, task: str, item: int) -> Explain:
-        """Append to the explanation's headline the runtime's reason, if any, why a launched task has not started."""
+        """Extend an `ffd why` explanation if a task was launched but the runtime cannot start it yet.
+
+        The reason that the runtime gives is appended to the explanation's headline.
+        """
         for attempt, reason in self.require_leader().obstacles(workflow).items():
             if task in ("", attempt.task) and item in (-1, attempt.item):
                 headline = f"{page.headline}; {attempt.task} cannot start yet: {reason}"
@@ -325,7 +338,7 @@ class DaemonEngine:
         return page
 
     async def _read_task(self, workflow: int, task: str, view: Callable[[State], T], *, may_be_none: bool = False) -> T:
-        """Apply `view` to the workflow's state after checking that `task` exists.
+        """Check that the workflow has a task named `task`, and return the result of calling `view(state)`.
 
         Raises Refusal (not_found) for an unknown task. An empty task name is accepted if `may_be_none` is true.
         """

@@ -48,10 +48,10 @@ class Barrier:
         return is_new
 
     def end(self, rank: int, exit_code: int) -> None:
-        """Handle a replica's exit, aborting the barrier if the replica failed before it arrived.
+        """Handle a replica's exit, aborting the barrier if the replica failed before reaching it.
 
-        A successful exit counts as an arrival, because the replica may have passed the barrier before this daemon
-        started.
+        A successful exit counts as reaching the barrier. Arrivals are kept only in memory, so the replica may have
+        passed the barrier before a daemon restart erased that record.
         """
         if exit_code == 0:
             self.arrive(rank)
@@ -114,12 +114,15 @@ class Ephemeral:
         liveness.progress[rank] = merged if len(merged) <= MAX_PROGRESS_METRICS else values
 
     def active_at_ms(self, attempt: AttemptId) -> int:
-        """Return the time of the attempt's last recorded activity, or 0 if there was none."""
+        """Return when the attempt last showed activity, such as a heartbeat, or 0 if it never did."""
         liveness = self._workflows.get(attempt.workflow, {}).get(attempt)
         return liveness.active_at_ms if liveness else 0
 
     def progress(self, workflow: int) -> dict[AttemptId, dict[str, Any]]:
-        """Return the latest metrics of each running attempt in a workflow, taken from its lowest reporting rank."""
+        """Return the latest progress metrics of each running attempt in a workflow.
+
+        If several replicas of an attempt report metrics, the replica with the lowest rank is used.
+        """
         attempts = self._workflows.get(workflow, {})
         return {
             attempt: liveness.progress[min(liveness.progress)]
@@ -128,7 +131,10 @@ class Ephemeral:
         }
 
     def metrics(self, attempt: AttemptId) -> dict[str, Any]:
-        """Return the latest metrics from the attempt's lowest reporting rank, or {} if there are none."""
+        """Return the attempt's latest progress metrics, or {} if it has reported none.
+
+        If several replicas report metrics, the replica with the lowest rank is used.
+        """
         liveness = self._workflows.get(attempt.workflow, {}).get(attempt)
         return liveness.progress[min(liveness.progress)] if liveness is not None and liveness.progress else {}
 
@@ -162,7 +168,9 @@ class Ephemeral:
     def restart_checkpoint(
         self, attempt: AttemptId, restart: int, saved: dict[str, Any] | None
     ) -> dict[str, Any] | None:
-        """Return the checkpoint from which all processes must resume after restart number `restart`.
+        """Return the checkpoint to resume from after the training processes restart within one attempt.
+
+        `restart` counts these restarts, and `saved` is the latest saved checkpoint.
 
         The first caller's `saved` value is returned to all later callers. Otherwise a fast process could save a new
         checkpoint before a slow one asks, and they would resume from different points.
@@ -200,7 +208,10 @@ def _abort_barriers(liveness: AttemptLiveness, reason: FfdError) -> None:
 
 
 def _evict_completed_barrier(barriers: dict[str, Barrier]) -> None:
-    """Delete the oldest completed barrier, or raise Refusal (limit) if none has completed."""
+    """Delete the attempt's oldest completed barrier to make space for a new barrier.
+
+    Raises Refusal (limit) if all of the attempt's barriers are still in use.
+    """
     for name, barrier in barriers.items():
         if barrier.is_passed:
             del barriers[name]

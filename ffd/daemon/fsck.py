@@ -31,11 +31,10 @@ async def check(store: Store, limits: Limits | None = None) -> list[str]:
 
 
 class Replay:
-    """A replay of the event log into an empty State, whose result is compared with the stored rows.
+    """A consistency check that rebuilds the daemon's state from the event log and compares it with the stored rows.
 
-    Retention deletes all events of an expired workflow and leaves those of other workflows intact. Data that outlives a
-    workflow (run numbers, idempotency keys, cached results and duration estimates) can therefore be compared only if no
-    workflow has been deleted yet.
+    Some data outlives the workflow that created it, such as run numbers and cached results. This data cannot be rebuilt
+    once an expired workflow's events have been deleted, so it is compared only if the event log is complete.
     """
 
     def __init__(self, store: Store, limits: Limits) -> None:
@@ -124,10 +123,10 @@ class Replay:
 
 
 def _to_legacy_rows(rows: Rows, stored: Rows) -> Rows:
-    """Adjust replayed rows to match stored rows that an older version of ffd wrote.
+    """Convert rows rebuilt from the event log to the form that an older ffd stored, to avoid false mismatches.
 
-    The rows of finished work are never migrated. Older versions stored no workflow summary or item run time, and they
-    did not update `opened_at_ms` when a task was retried.
+    Upgrades do not migrate the rows of finished work. Older versions did not store `Workflow.summary` or `Item.ran_ms`,
+    and they did not update `Task.opened_at_ms` when a task was retried.
     """
     workflows, tasks, items = dict(rows.workflows), dict(rows.tasks), dict(rows.items)
     for number in rows.workflows.keys() & stored.workflows.keys():

@@ -37,7 +37,7 @@ class Entry(NamedTuple):
 
 
 class Inbox:
-    """The queues of commands and reports that the controller has yet to process in one leader term."""
+    """The queues of client commands and task status reports that are waiting for the controller to process them."""
 
     def __init__(self, limit_count: int, failpoints: Failpoints) -> None:
         self._limit_count = limit_count
@@ -83,7 +83,7 @@ class Inbox:
         return answer
 
     async def tell(self, report: AnyReport) -> None:
-        """Queue a report from the task SDK and wait until it is durable.
+        """Queue data that a running task sent, such as an output or a checkpoint, and wait until it is stored durably.
 
         Blocks while the queue is full. If the core responds with an error, that error is raised.
         """
@@ -93,7 +93,10 @@ class Inbox:
         await waiter
 
     async def report(self, reports: Sequence[AnyReport]) -> None:
-        """Queue reports without waiting for them to be processed. Blocks while the queue is full."""
+        """Queue status reports, such as replica exits, without waiting for the controller to process them.
+
+        Blocks while the report queue is full.
+        """
         start = 0
         while start < len(reports):
             await self._wait_until_not_full()
@@ -103,9 +106,9 @@ class Inbox:
             start += free_slots
 
     def poke(self) -> None:
-        """Request an extra controller step after the inputs that are already queued.
+        """Queue an empty input, so that the controller runs again even if no other input arrives.
 
-        The request is accepted even if the queue is full. At most one such request is queued at a time.
+        The empty input is accepted even if the queue is full. Does nothing if one is already queued.
         """
         if not self._is_poked:
             self._is_poked = True
@@ -125,10 +128,14 @@ class Inbox:
     # --------------------------------------------------------------------------------------------- consumer
 
     async def take(self, most: int, gather: int = 1, is_free: Callable[[], bool] = lambda: True) -> list[Entry]:
-        """Wait for inputs, then remove and return up to `most` of them, oldest first.
+        """Wait for inputs, then remove and return a batch of them, oldest first.
 
-        If both queues have a backlog, commands get half of the batch. While `is_free()` is false, wait for `gather`
-        entries instead of just one. Call `wake` when the result of `is_free()` may have changed.
+        If both commands and reports have a backlog, each type gets half of the batch.
+
+        Args:
+            most: The maximum batch size.
+            gather: The minimum batch size while the store is busy. Otherwise, one input is enough.
+            is_free: Returns whether the store is idle. Call `wake` when its result may have changed.
         """
         while not len(self) or (len(self) < gather and not is_free()):
             self._filled.clear()

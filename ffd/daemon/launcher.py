@@ -1,8 +1,8 @@
-"""Execute launch and stop effects on the runtime, using a bounded worker pool and retries with backoff.
+"""Send requests to launch and stop task attempts to the runtime, using a worker pool and retries with backoff.
 
-The effects of one attempt run in order, so a Stop never overtakes its Launch. Different attempts are handled
-concurrently. No launch or stop begins after the lease has expired (invariant S13). The outcomes come back as reports
-through the watcher.
+The requests for one attempt are sent in order, so a stop never overtakes its launch. Different attempts are handled
+concurrently. No request is sent after this daemon's leader lease has expired (invariant S13 in docs/invariants.md). The
+runtime reports the outcomes separately, and `watcher` receives them.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ AttemptEffect = Launch | Stop | Settled
 
 
 class EffectQueue:
-    """The pending effects of one attempt.
+    """The launch and stop requests (effects) for one attempt that still have to be sent to the runtime.
 
     Attributes:
         orders: The effects, in execution order.
@@ -87,7 +87,7 @@ class Launcher:
         return [*[self._run_worker] * self._deps.settings.limits.launches_count, self._forget]
 
     def close(self) -> None:
-        """Cancel all scheduled retries when the leader term ends."""
+        """Cancel the scheduled retries of failed launch and stop requests when this daemon stops being the leader."""
         for queue in self._queues.values():
             if queue.alarm is not None:
                 queue.alarm.cancel()
@@ -95,7 +95,7 @@ class Launcher:
     # ------------------------------------------------------------------------------------------------------ effects
 
     def perform(self, order: AttemptEffect) -> None:
-        """Queue an effect for execution and return immediately."""
+        """Queue a request for the runtime, such as launching or stopping an attempt, and return immediately."""
         queue = self._queues.get(order.attempt)
         if queue is None:
             if type(order) is Settled:
@@ -128,7 +128,7 @@ class Launcher:
     # ------------------------------------------------------------------------------------------------------ workers
 
     async def _run_worker(self) -> None:
-        """Run one worker, which executes the pending effects of one attempt at a time."""
+        """Run one worker, which sends queued launch and stop requests to the runtime for one attempt at a time."""
         last_yield_ms = 0.0
         while True:
             while not self._ready:
@@ -142,7 +142,7 @@ class Launcher:
                 last_yield_ms = self._deps.clock.monotonic_ms()
 
     async def _drain(self, attempt: AttemptId) -> None:
-        """Execute an attempt's pending effects until none remain or one must be retried later."""
+        """Send an attempt's queued launch and stop requests until none remain or a request must be retried later."""
         queue = self._queues[attempt]
         while queue.orders:
             failure = await capture_error(partial(self._execute, queue.orders[0]))
@@ -153,11 +153,14 @@ class Launcher:
         del self._queues[attempt]
 
     def _handle_failure(self, error: Exception, attempt: AttemptId, queue: EffectQueue) -> bool:
-        """Handle a failed effect. Return True to continue with the queue, or False if a retry was scheduled.
+        """Handle an error from a request to launch or stop an attempt.
 
-        PluginError and Fenced affect the whole daemon and are re-raised. A bug that affects one attempt must not stop
-        the others (invariant R6). If a launch raises an unexpected exception, any replicas that it started are stopped,
-        and the resulting reports determine the attempt's outcome.
+        PluginError and Fenced are re-raised because they affect the whole daemon. Other errors must not disturb other
+        attempts (invariant R6 in docs/invariants.md). If a launch raises an unexpected exception, it is replaced by a
+        stop request, which cleans up any replicas that did start.
+
+        Returns:
+            True if the attempt's next request can be sent now, or False if the failed request will be retried later.
         """
         effect = queue.orders[0]
         if isinstance(error, PluginError | Fenced):
@@ -187,7 +190,7 @@ class Launcher:
         self._deps.log.debug("the runtime is unavailable; retrying", attempt=attempt.label(), reason=reason)
 
     def _resume_after_full_disk(self) -> None:
-        """Immediately retry the effects that failed on a full disk, now that space is available again."""
+        """Retry the launch and stop requests that failed because the disk was full, now that space is available."""
         self._has_logged_full_disk = False
         for attempt, queue in self._queues.items():
             if queue.is_full and queue.alarm is not None:
@@ -219,7 +222,10 @@ class Launcher:
     # ---------------------------------------------------------------------------------------------- attempt cleanup
 
     async def _forget(self) -> None:
-        """Tell the runtime, in batches, to discard its records of attempts whose outcome is committed."""
+        """Tell the runtime to delete its records of finished attempts once the store has saved their outcomes.
+
+        This loop sends the attempts in batches and runs until cancelled.
+        """
         backoff = Backoff(self._deps.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
         while True:
             while not self._to_forget:

@@ -1,8 +1,11 @@
 """Lease-based leader election and failover.
 
-The daemon stays a standby until it acquires the lease. It then runs a leader term and renews the lease regularly. Each
-term has its own epoch, which the store uses to fence commits from earlier leaders. If a term fails, a new term starts
-from the stored state. The daemon exits if terms fail repeatedly without making progress.
+The daemon stays a standby until it acquires the lease, which it must then renew regularly. Each period of leadership (a
+leader term) has an increasing number, its epoch. The store rejects commits with an outdated epoch, so a former leader
+cannot write.
+
+If an error ends a term, the daemon reloads the stored state and starts a new term. The daemon exits if several terms in
+a row fail right after they start.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ TermFactory = Callable[[LeaseGuard, Poison], LeaderTerm]
 
 
 class LeaderElection:
-    """The loop that competes for the lease and runs a leader term whenever it wins.
+    """The loop that competes with other daemons for the leader lease, and acts as the leader while it holds the lease.
 
     Args:
         address: This daemon's addresses, one per line. They are published in the lease (see `LeaseInfo`).
@@ -76,11 +79,17 @@ class LeaderElection:
         if isinstance(failure, PluginError | Refusal):
             raise failure
         if isinstance(failure, Unavailable):
-            self._deps.log.warning("the leader term ended with a temporary error; retrying", reason=failure.message)
+            self._deps.log.warning(
+                "stepped down after a temporary error; trying to become the leader again", reason=failure.message
+            )
             await self._deps.clock.sleep_ms(self._backoff.next_ms())
             return
         self._failures = 1 if has_progressed else self._failures + 1
-        self._deps.log.error("the leader term failed; reloading the state", exc_info=failure, failures=self._failures)
+        self._deps.log.error(
+            "stepped down as leader after an error; reloading the state from the store",
+            exc_info=failure,
+            failures=self._failures,
+        )
         if self._failures >= MAX_FAILED_TERMS and not self._poison.suspects:
             raise failure
         await self._deps.clock.sleep_ms(self._backoff.next_ms())
@@ -120,10 +129,12 @@ class LeaderElection:
             return None, "storage full"
 
     async def _renew(self, guard: LeaseGuard, scope: anyio.CancelScope) -> None:
-        """Renew the lease three times per TTL, and more often after a failed renewal.
+        """Renew the leader lease three times per TTL, and more often after a failed renewal.
 
-        Cancel `scope` if another daemon holds the lease or it has expired by the local clock. A full disk does not end
-        the term, because no other daemon can acquire the lease either, and effects wait until it is valid again.
+        Step down by cancelling `scope` if another daemon holds the lease or the lease has expired by the local clock.
+
+        If renewal fails because the store's disk is full, this daemon stays the leader, because no other daemon can
+        acquire the lease either. It does not launch or stop tasks while the lease is expired.
         """
         interval_ms = self._ttl_ms / 3
         while True:
@@ -137,7 +148,9 @@ class LeaderElection:
                 continue
             interval_ms = self._ttl_ms / 20
             if response is not None or (not guard.is_valid() and reason != "storage full"):
-                self._deps.log.error("lost the lease", epoch=guard.epoch, reason=reason or "another daemon holds it")
+                self._deps.log.error(
+                    "lost the lease", epoch=guard.epoch, reason=reason or "another daemon holds the lease"
+                )
                 scope.cancel()
                 return
 
@@ -155,7 +168,11 @@ class LeaderElection:
     # ---------------------------------------------------------------------------------------------------- leader term
 
     async def _run_term(self, guard: LeaseGuard) -> tuple[Exception | None, bool]:
-        """Run one leader term and return its error (None if the lease was lost) and whether it made progress."""
+        """Act as the leader until the lease is lost or a component fails.
+
+        Returns `(error, has_progressed)`. `error` is None if the lease was lost. `has_progressed` says whether the
+        leader completed enough commits to rule out a crash loop.
+        """
         term = self._new_term(guard, self._poison)
         async with anyio.create_task_group() as group:
             renewing = partial(self._renew, guard, group.cancel_scope)
@@ -168,6 +185,6 @@ class LeaderElection:
 
 
 def _on_renewal_failure(term: LeaderTerm, scope: anyio.CancelScope, name: str, error: Exception) -> None:
-    """End the leader term because lease renewal raised Fenced, PluginError or an unexpected exception."""
+    """Step down as the leader because renewing the lease raised an error that retrying cannot fix."""
     term.failure = term.failure or error
     scope.cancel()

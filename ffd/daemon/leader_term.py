@@ -1,4 +1,4 @@
-"""A leader term: the period during which this daemon is the leader under one epoch.
+"""Run one leader term, which is an uninterrupted period during which this daemon is the leader.
 
 A term recovers the state and then runs these components in one cancel scope:
 
@@ -46,8 +46,8 @@ MIN_PROGRESS_COMMITS = 2  # a term has made progress once it has completed this 
 class LeaderTerm:
     """The state and components that exist only while this daemon is the leader.
 
-    The annotated attributes are set once `run` has recovered the state, and the `entered` callback is then called. The
-    `left` callback is called when the term ends.
+    Attributes such as `state` and `inbox` are unavailable until `run` has loaded the stored state. `run` calls the
+    `entered` callback once they are ready, and the `left` callback when this daemon stops being the leader.
     """
 
     state: State
@@ -91,7 +91,7 @@ class LeaderTerm:
         return self.controller.degraded or self.launcher.degraded
 
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
-        """Return the runtime's reason for each launched attempt of the workflow that cannot start yet."""
+        """Return the workflow's launched attempts that cannot start yet, each with the runtime's explanation."""
         return optional.obstacles_of(self._runtime, workflow) if self._runtime is not None else {}
 
     async def identify(self, token: str) -> AttemptId:
@@ -103,13 +103,19 @@ class LeaderTerm:
         return hasattr(self, "commits") and self.commits.durable >= self._initial_commit + MIN_PROGRESS_COMMITS
 
     def ready_count(self) -> int:
-        """Return the number of items in the ready queue, including stale entries."""
+        """Return the number of task instances in the scheduler's ready queue.
+
+        The count can be too high, because entries that no longer need scheduling are removed lazily.
+        """
         return sum(lane.count for lane in tuple(self.state.ready_queue.lanes.values()))
 
     # --------------------------------------------------------------------------------------------------- lifecycle
 
     async def run(self) -> None:
-        """Run the term until it is cancelled or a component fails. An error is stored in `failure`, not raised."""
+        """Act as the leader until cancelled or until a component fails.
+
+        A component's error is stored in `self.failure` instead of being raised.
+        """
         try:
             await run_guarded("recovery", self._recover, self._on_failure)
             if self.failure is None:
@@ -142,7 +148,10 @@ class LeaderTerm:
         self._on_start(self)
 
     def attach_state(self, state: State, number: int) -> None:
-        """Create the inbox and the components that serve reads, for a state loaded at commit `number`."""
+        """Set up the input queue and the query components for a state that was just loaded from the store.
+
+        `number` is the latest commit that `state` includes.
+        """
         parts, store, limits = self._deps, self._deps.store, self._deps.settings.limits
         self.state = state
         self.inbox = Inbox(limits.inbox_count, parts.failpoints)
@@ -172,7 +181,11 @@ class LeaderTerm:
                 self.controller.set_commit_deadline()
 
     async def _control(self) -> None:
-        """Process the recovery reports, replay suspected poison inputs one at a time, then run the step loop."""
+        """Finish crash recovery, and then process new inputs until cancelled.
+
+        Recovery first processes the runtime's list of nodes and replicas. If a batch of inputs crashed the previous
+        leader term, those inputs are then processed one at a time to find the input that caused the crash.
+        """
         await self._process(self._recovery_inputs)
         if self._loss_marker is not None and await self.commits.wait_durable():
             self._loss_marker.unlink(missing_ok=True)
@@ -187,13 +200,14 @@ class LeaderTerm:
             await self.controller.hand_over(prepared)
 
     def _on_failure(self, name: str, error: Exception) -> None:
-        """End the term because a component failed, keeping only the first error.
+        """Step down as the leader because a component failed. Only the first error is kept.
 
-        If a step raised an unexpected exception, its inputs are recorded as suspected poison inputs.
+        If the controller crashed on a batch of inputs, the batch is saved so that the next leader term can find the
+        input that caused the crash.
         """
         if self.failure is None:
             self.failure = error
-            self._deps.log.error("ending the leader term because a component failed", part=name, reason=str(error))
+            self._deps.log.error("stepping down as leader because a component failed", part=name, reason=str(error))
             if name == "controller" and not isinstance(error, FfdError) and self.controller.suspects:
                 entries, self.controller.suspects = self.controller.suspects, []
                 if self._poison.step_failed(entries):

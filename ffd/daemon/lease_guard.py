@@ -1,4 +1,6 @@
-"""Track lease expiry on the local monotonic clock, so that no effect starts after it (invariant S13).
+"""Track when the leader lease expires, so that a former leader never launches or stops tasks.
+
+This enforces invariant S13 in docs/invariants.md, using the local monotonic clock.
 
 `leader_election` creates and renews the guard, and `launcher` checks it before each launch or stop.
 """
@@ -12,9 +14,10 @@ from ffd.plugins.ports import Lease
 
 
 class LeaseGuard:
-    """The local view of when a lease expires.
+    """This daemon's conservative estimate of when its leader lease expires.
 
-    The TTL is counted from just before the request was sent, so the lease expires here before it expires in the store.
+    The lease duration is counted from just before the daemon requested the lease. The daemon therefore treats the lease
+    as expired before the store can grant it to another daemon.
     """
 
     def __init__(self, lease: Lease, asked_at_ms: float, clock: Clock) -> None:
@@ -36,7 +39,7 @@ class LeaseGuard:
         self._renewed.set()
 
     async def wait_until_valid(self) -> None:
-        """Wait until the lease is valid. If it is never renewed, the leader term ends and cancels the wait."""
+        """Block while the leader lease is expired. The wait is cancelled if the daemon steps down."""
         while not self.is_valid():
             self._renewed.clear()
             await self._renewed.wait()

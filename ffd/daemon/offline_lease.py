@@ -18,7 +18,7 @@ MAX_WAIT_TTLS = 1.2  # how long to wait, in lease TTLs; a dead holder's lease ha
 
 
 class OfflineLease:
-    """A lease held by an offline tool.
+    """A store's leader lease, held by a tool such as `ffd fsck` to prevent daemons from writing to the store.
 
     Call `renew_if_due` regularly and `renew` at the end. Both raise Refusal (conflict) if they find that a daemon has
     taken the lease.

@@ -22,7 +22,7 @@ NO_DAEMON_ERROR = Unavailable(
 
 
 class ReadOnlyTerm(LeaderTerm):
-    """A stand-in for a leader term that serves reads, rejects commands and runs no background tasks."""
+    """A read-only substitute for `LeaderTerm`, used to answer queries when no daemon is running."""
 
     def __init__(self, parts: Dependencies, metrics: Metrics) -> None:
         never_held = LeaseGuard(Lease(epoch=0, owner="", ttl_ms=0), 0, parts.clock)

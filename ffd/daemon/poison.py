@@ -1,4 +1,6 @@
-"""Poison message handling: isolate and drop an input that triggers a bug, so that other work continues (invariant R6).
+"""Find and drop an input that crashes the core (a poison message), so that other work can continue.
+
+This implements invariant R6 in docs/invariants.md.
 
 Suppose that a step over the inputs A, B and C raises an exception. The state may be corrupt, so the leader term ends.
 The next term reloads the state and processes A, B and C one at a time. If B raises again, it is dropped and its caller
@@ -23,9 +25,10 @@ INTERNAL = FfdError(
 
 
 class Poison:
-    """A record of the inputs that crashed the core, kept across leader terms.
+    """A record of the commands and reports that made the core raise an unexpected exception.
 
-    `suspects` holds the inputs that the next term must process one at a time to find the cause.
+    The record survives the state reload that follows such a crash. `suspects` holds the inputs of the failed batch,
+    which are then processed one at a time to find the cause.
     """
 
     def __init__(self) -> None:
@@ -33,9 +36,10 @@ class Poison:
         self._dropped: dict[Hashable, None] = {}
 
     def step_failed(self, entries: list[Entry]) -> bool:
-        """Record that processing `entries` raised an exception, and return whether the cause was identified.
+        """Record that a batch of inputs crashed the core, and return whether the responsible input is now known.
 
-        A single input must be the cause and is dropped. Multiple inputs are added to `suspects`.
+        If the batch has only one input, that input is responsible and is dropped. Otherwise, the inputs are added to
+        `suspects`, to be processed again one at a time.
         """
         if len(entries) > 1:
             self.suspects = [*entries, *self.suspects]
@@ -56,13 +60,16 @@ class Poison:
         return [report for report in reports if _report_key(report) not in self._dropped]
 
     def close(self, reason: FfdError) -> None:
-        """Fail the remaining suspected inputs with `reason` when the daemon shuts down."""
+        """Send the error `reason` to the callers whose inputs are still in `suspects` when the daemon shuts down."""
         while self.suspects:
             resolve_waiter(self.suspects.pop().waiter, reason)
 
 
 def _report_key(message: AnyCommand | AnyReport) -> Hashable | None:
-    """Return a key that identifies a report across redeliveries, or None if it has no attempt or timer."""
+    """Return a key for recognizing a report if it is sent again.
+
+    Returns None if the message refers to neither a task attempt nor a timer.
+    """
     if hasattr(message, "attempt"):
         return type(message).__name__, message.attempt, getattr(message, "rank", -1)
     if hasattr(message, "timer"):

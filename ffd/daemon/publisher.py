@@ -1,15 +1,16 @@
 """Stream committed events to subscribers.
 
-A subscriber receives its events in order, exactly once and in whole commits, or else gets an explicit gap marker
-(invariant S19). A subscription to a workflow or to a set of projects receives only their events (invariant S23).
+A subscriber receives each event once and in order, and the events of one commit always arrive together. If events are
+skipped, the subscriber receives a gap marker instead. A subscription can be restricted to one workflow or a set of
+projects. These guarantees are invariants S19 and S23 in docs/invariants.md.
 
-`publish` only appends a commit to each subscriber's buffer, and it does no work if there are no subscribers. Each
-subscriber builds its pages in its own task. The first commit after a quiet period is sent immediately. Further commits
-within `PACE_MS` are sent together, so the overhead depends on elapsed time instead of the number of commits.
+`publish` only appends a commit to each subscriber's buffer. Each subscriber's own asyncio task groups the events into
+messages (pages). The first commit after a quiet period is sent immediately. Further commits within `PACE_MS` are sent
+together to reduce overhead.
 
 A slow subscriber never blocks the controller or exhausts memory. If it falls more than `limits.watch_backlog_count`
-events behind, it catches up from the event log. If it falls ten times that far behind, it gets a gap marker and skips
-the missed events.
+events behind, it catches up from the stored event log. If it falls ten times that far behind, it skips the missed
+events.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ class Scope(NamedTuple):
     projects: tuple[str, ...] = ()
 
     def holds(self, project: str) -> bool:
-        """Return whether `project` is within one of the scope's projects. Only valid for a scope with `projects`."""
+        """Return whether this event filter includes `project`. Call this only if `self.projects` is not empty."""
         return bool(project) and any(is_within(project, ancestor) for ancestor in self.projects)
 
 
@@ -100,7 +101,7 @@ class Subscription:
         self._woken = asyncio.Event()
 
     def push(self, commit: Commit) -> None:
-        """Buffer a commit, first dropping all buffered commits if the event limit would be exceeded.
+        """Add a commit's events to the subscriber's buffer. If they do not fit, discard the buffer's contents first.
 
         An empty buffer accepts a commit of any size, because a large commit could otherwise never be delivered.
         """
@@ -123,7 +124,7 @@ class Subscription:
         self._woken.set()
 
     def pop(self) -> list[Commit]:
-        """Remove and return the oldest buffered commits that fit in one page."""
+        """Remove and return the oldest buffered commits, as many as fit in one message to the subscriber."""
         taken: list[Commit] = []
         remaining = PAGE_EVENTS_COUNT
         while self._commits and (not taken or len(self._commits[0].events) <= remaining):
@@ -135,7 +136,7 @@ class Subscription:
         return taken
 
     def _throttle(self) -> None:
-        """Delay the next page by `PACE_MS` after the buffer has been emptied."""
+        """Delay the next message to the subscriber by `PACE_MS`, so that a burst of events is sent together."""
         self._woken.clear()
         self._due_ms = self._clock.monotonic_ms() + PACE_MS
         if self._alarm is not None:
@@ -143,7 +144,7 @@ class Subscription:
             self._alarm = None
 
     async def wait(self) -> None:
-        """Wait until there are events to send and the next page is due.
+        """Wait until there are events to send and the minimum interval between messages has passed.
 
         Once the subscription has ended and its buffer is empty, raise the error that was passed to `end`.
         """
@@ -155,7 +156,7 @@ class Subscription:
 
 
 class Changes:
-    """A subscription that signals new commits in a scope without delivering their events. See `api.engine.Changes`."""
+    """A subscription that only signals that a new commit exists, without its events. See `api.engine.Changes`."""
 
     def __init__(self, publisher: Publisher, scope: Scope) -> None:
         self.scope = scope
@@ -404,7 +405,9 @@ def _numbered(entry: StoryEntry) -> list[Numbered]:
 
 
 def ended_after(commit: Commit, workflow: int, is_over: bool) -> bool:
-    """Return whether the workflow is finished after `commit`, given whether it was finished before (`is_over`).
+    """Return whether the workflow is finished after the events in `commit`.
+
+    `is_over` says whether the workflow was finished before the commit.
 
     A manual retry can reopen a finished workflow.
     """

@@ -1,8 +1,8 @@
-"""The read path, which serves active workflows from memory and finished workflows from their stored rows.
+"""Answer queries about active workflows from memory, and queries about finished workflows from the store.
 
-Clients see only durable workflow state. The response for an active workflow is built immediately, but it is returned
-only once the state that it reflects is committed. While the storage is full, memory is ahead of the store, so all
-workflows are read from their stored rows. `core.views.workflows` builds the responses.
+Clients must not see workflow changes that a crash could undo. A response built from memory is therefore held back until
+the changes that it shows are committed. While the storage is full, commits cannot finish, so active workflows are also
+read from the store. `core.views.workflows` builds the responses.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _decode_workflow = msgspec.msgpack.Decoder(Workflow).decode
 
 
 class Reads:
-    """Read access to workflow and cluster state during one leader term, with caches for finished workflows."""
+    """The leader's query interface for workflow and cluster state, with caches for finished workflows."""
 
     def __init__(self, state: State, commits: Commits, store: Store, limits: Limits) -> None:
         self._state = state
@@ -59,7 +59,10 @@ class Reads:
         self._loading.pop(workflow, None)
 
     async def read(self, workflow: int, view: Callable[[State], T]) -> T:
-        """Apply `view` to a state that contains the workflow. Raises Refusal (not_found) if it does not exist."""
+        """Query a workflow by calling `view(state)`, loading the workflow from the store if necessary.
+
+        Raises Refusal (not_found) if the workflow does not exist.
+        """
         await self._commits.wait_readable()
         if workflow in self._state.workflows:
             page = view(self._state)
@@ -73,14 +76,17 @@ class Reads:
         return await anyio.to_thread.run_sync(view_and_free, view, state)  # safe because this state is not shared
 
     async def cluster(self, view: Callable[[State], T]) -> T:
-        """Apply `view` to the whole in-memory state. While the storage is full, it may include uncommitted changes."""
+        """Query the whole cluster by calling `view` with the daemon's in-memory state.
+
+        While the storage is full, the result may include changes that are not committed yet.
+        """
         await self._commits.wait_readable()
         page = view(self._state)
         await self._commits.wait_durable()
         return page
 
     async def pages(self, listings: Sequence[Listing]) -> list[WorkflowPage]:
-        """Return the summary page of each listed workflow, in order, skipping any that have since been deleted."""
+        """Return a status summary for each workflow in `listings`, in order, skipping deleted workflows."""
         await self._load_summaries([listing.workflow for listing in listings if not listing.live])
         pages = []
         for listing in listings:
@@ -91,9 +97,10 @@ class Reads:
         return pages
 
     async def workflow(self, workflow: int) -> WorkflowPage:
-        """Return a workflow's summary page.
+        """Return a workflow's status summary.
 
-        The page reflects durable state, so a client can watch for events starting from the page's commit number.
+        The summary includes the number of the commit that it reflects. A client can subscribe to events from that
+        commit to receive all later changes.
         """
         if workflow not in self._state.workflows:
             await self._load_summaries([workflow])
@@ -103,7 +110,7 @@ class Reads:
         return await self.read(workflow, lambda state: self._page(state, workflow))
 
     async def _load_summaries(self, workflows: Sequence[int]) -> None:
-        """Cache the pages of finished workflows using their stored summaries, without loading their tasks.
+        """Load the stored status summaries of finished workflows into the cache, without loading their tasks.
 
         Workflows that finished under an older version of ffd have no stored summary and are skipped.
         """
@@ -126,10 +133,10 @@ class Reads:
         return workflow_page(state, workflow, self._commits.stepped if state is self._state else self._commits.durable)
 
     async def _load_stored(self, workflow: int) -> State:
-        """Load a State that contains only this workflow from its stored rows.
+        """Read one workflow from the store, and return it in a new `State` object.
 
-        A finished workflow is cached because only a retry can change it. The retry's commit invalidates both the cache
-        entry and any load in progress.
+        A finished workflow can be cached, because it changes only if a user retries it. A retry removes the cache entry
+        and prevents a concurrent read from caching the outdated data.
         """
         cached = self._ended.get(workflow)
         if cached is not None:
@@ -162,7 +169,10 @@ def _cache_put(cache: OrderedDict[int, T], workflow: int, value: T, count: int) 
 
 
 def _size_bytes(rows: Rows) -> int:
-    """Return the total size of the rows, or a value above the cache limit if there are too many to sum quickly."""
+    """Return the size of a workflow's stored rows, for deciding whether the workflow is small enough to cache.
+
+    If there are too many rows to measure quickly, return `MAX_CACHED_WORKFLOW_BYTES + 1`, which prevents caching.
+    """
     if len(rows.tasks) + len(rows.items) > MAX_CACHED_ROWS:
         return MAX_CACHED_WORKFLOW_BYTES + 1
     groups = (rows.workflows, rows.tasks, rows.items, rows.specs)

@@ -1,8 +1,8 @@
-"""Crash recovery at the start of each leader term.
+"""Restore the daemon's state whenever it becomes the leader, for example after a crash.
 
-Recovery loads the active workflows from the store and asks the runtime which replicas exist. The core reconciles the
-two (`core.handlers.launch.recovered`) and emits any outstanding effects again. Recovery time depends on the amount of
-active work, not on the size of the history.
+Recovery loads the active workflows from the store and asks the runtime which replicas exist.
+`core.handlers.launch.recovered` compares the two and repeats any unfinished actions, such as launches and stops.
+Recovery time depends on the amount of active work, not on the size of the history.
 """
 
 from __future__ import annotations
@@ -56,9 +56,9 @@ def exempt_from_gc() -> Iterator[None]:
 
 
 async def initial_reports(runtime: Runtime, is_after_loss: bool) -> list[Entry]:
-    """Return reports of the runtime's nodes and existing replicas, to be processed first in a new leader term.
+    """Ask the runtime which nodes and replicas exist, and return the reports that a new leader must process first.
 
-    Listing the replicas also adopts them, so `runtime.watch` reports their exits from now on.
+    As a side effect, the runtime starts monitoring these replicas, so `runtime.watch` will report their exits.
     """
     replicas = await runtime.list()
     nodes = await runtime.inventory()

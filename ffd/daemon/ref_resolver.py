@@ -39,7 +39,7 @@ class Candidate(NamedTuple):
 
 
 class Owner(NamedTuple):
-    """The project and handle of the workflow that an event belongs to.
+    """The project and handle (such as `train.3`) of the workflow that an event belongs to.
 
     Both are "" if the event has no workflow or the workflow was deleted.
     """
@@ -52,9 +52,9 @@ NO_OWNER = Owner()
 
 
 class RefResolver:
-    """A resolver between workflow references and IDs for one leader term.
+    """An index that translates workflow references, such as `train.3`, to numeric IDs and back.
 
-    It keeps the handles of active and recently finished workflows in memory to avoid store queries.
+    Active and recently finished workflows are indexed in memory to avoid store queries.
     """
 
     def __init__(self, state: State, store: Store) -> None:
@@ -71,7 +71,7 @@ class RefResolver:
             self._add_live(workflow, live.row.project, live.row.handle)
 
     def learn(self, listings: Sequence[Listing]) -> None:
-        """Update the index with the workflows that a commit has changed."""
+        """Update the workflow name index after a commit has added or changed the workflows in `listings`."""
         for listing in listings:
             # Record the name even for a finished workflow, which may have been accepted in this same commit.
             self._record_name(listing.project, listing.name)
@@ -106,7 +106,7 @@ class RefResolver:
         return (await self.owner(workflow)).handle
 
     async def owner(self, workflow: int) -> Owner:
-        """Return the project and handle of an active or finished workflow, or `NO_OWNER` if it does not exist."""
+        """Return a workflow's project and handle (such as `train.3`), or `NO_OWNER` if the workflow does not exist."""
         owner = self.known_owner(workflow)
         if owner is NO_OWNER and workflow:
             listing = await self._read_listing(workflow)
@@ -116,7 +116,7 @@ class RefResolver:
         return owner
 
     def known_owner(self, workflow: int) -> Owner:
-        """Return the project and handle of an active or recently finished workflow without querying the store.
+        """Return the project and handle (such as `train.3`) of an active or recent workflow, using only memory.
 
         Returns `NO_OWNER` if the workflow is not in the index.
         """
@@ -194,9 +194,10 @@ class RefResolver:
         return newest.workflow
 
     async def _latest_in_other_projects(self, name: str, project: str, projects: tuple[str, ...]) -> list[Candidate]:
-        """Return the newest workflow with this name in each other project, newest first.
+        """Return the newest workflow named `name` from each project other than `project`, newest first.
 
-        The search stops once there are enough candidates for an error message.
+        The result is used to report an ambiguous name, so the search stops once it has more matches than the error
+        message can list.
         """
         listings: list[Listing] = []
         for other in self._projects_of.get(name, ()) if name else self._projects:
@@ -205,9 +206,10 @@ class RefResolver:
         return [_candidate(listing) for listing in sorted(listings, key=_by_age, reverse=True)]
 
     async def _by_handle(self, name: str, number: int, projects: tuple[str, ...]) -> dict[str, int]:
-        """Return the IDs of the workflows with the handle `name.number`, keyed by project.
+        """Return the IDs of the workflows called `name.number` (such as `train.3`), keyed by project.
 
-        The store is queried only for as many matches as an error message needs.
+        If many projects match, the result may be incomplete, because the error for an ambiguous reference lists only a
+        few matches.
         """
         with_name = [project for project in self._projects_of.get(name, ()) if _is_in_scope(project, projects)]
         with_handle = [project for project in with_name if self._state.numbers.get(f"{project}/{name}", 0) >= number]
@@ -220,7 +222,11 @@ class RefResolver:
         return matches
 
     async def _by_prefix(self, text: str, projects: tuple[str, ...]) -> int:
-        """Return the ID of the only workflow whose name starts with `text`. Run numbers are not matched by prefix."""
+        """Return the ID of the only workflow whose name starts with `text`.
+
+        Raises Refusal if there is no match or more than one. Only the name may be abbreviated: `tra` matches
+        `train.12`, but `train.1` does not.
+        """
         listings: list[Listing] = []
         for project, name in self._names(projects):
             if f"{name}.".startswith(text) and len(listings) <= MAX_CANDIDATES:
@@ -260,9 +266,9 @@ def _candidate(listing: Listing) -> Candidate:
 
 
 def _ambiguous(text: str, candidates: list[Candidate]) -> Refusal:
-    """Build the error for an ambiguous reference.
+    """Build the error for a reference that matches several workflows.
 
-    Candidates are listed by handle, or by ID if they belong to different projects.
+    The error lists the matches in the form `train.3`, or by numeric ID if they belong to different projects.
     """
     if len({candidate.project for candidate in candidates}) == 1:
         names, hint = [candidate.handle for candidate in candidates], "use one of these full names, or NAME@latest"

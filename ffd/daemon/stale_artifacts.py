@@ -16,10 +16,12 @@ MAX_STALE_PATHS = 1_000  # maximum number of stale paths recorded per workflow
 
 
 def lost_artifacts(rows: Iterable[bytes], tasks: Collection[str]) -> dict[str, str]:
-    """Find the artifacts of these tasks' cached results that have since been deleted or modified.
+    """Find the output files (artifacts) that were deleted or modified after these tasks' results were cached.
 
-    The result maps each path to its change time in milliseconds, or to "" if it was deleted. If there are too many
-    paths, a single wildcard entry invalidates the results up to and including the newest affected one.
+    Returns a dict that maps each such path to its change time in milliseconds, or to "" if the path was deleted.
+
+    If more than `MAX_STALE_PATHS` paths are affected, the dict has only the key `WILDCARD_PATH`. Its value is a cutoff
+    time, and the artifacts of all results cached before that time are treated as modified.
     """
     change_times: dict[str, str] = {}
     stale: dict[str, str] = {}

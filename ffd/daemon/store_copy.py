@@ -59,8 +59,8 @@ async def copy(
             f"the target store contains data that is not in the source (the target is at commit {target_head.number},"
             f" the source at commit {head.number})",
             code="conflict",
-            hint="check that the source and target are not swapped, then copy to an empty store or use --replace to"
-            " delete the target's data",
+            hint="check that the source and target are not swapped; if they are correct, copy to an empty store"
+            " or use --replace to delete the target's data",
         )
     source_sums, target_sums = TableChecksums(), TableChecksums()
     async with aclosing(_read(source, source_sums, held)) as pages:

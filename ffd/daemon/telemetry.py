@@ -104,11 +104,11 @@ class LagSampler(Collector):
 
 
 async def watch_loop(clock: Clock, log: Any) -> None:
-    """Run a watchdog that logs the event loop's stack trace when the loop is blocked for `STALL_TIMEOUT_S`.
+    """Log the event loop's stack trace whenever the loop is blocked for `STALL_TIMEOUT_S`. Runs until cancelled.
 
-    The watchdog runs until cancelled. It is a Python thread, so it holds the GIL while it reads the stack.
-    `faulthandler` does not need the GIL, but it can read frames that are being freed. That sometimes crashes a process
-    that resumes after a pause, such as a laptop's sleep or a frozen container.
+    The watchdog is a Python thread, so it holds the GIL and can read the stack safely. Do not replace it with
+    `faulthandler`, which reads the stack without the GIL and can access frames that are being freed. Such an access can
+    crash the process when it resumes after a pause, such as a laptop's sleep.
     """
     heartbeats: SimpleQueue[bool] = SimpleQueue()
     watcher = partial(_run_watchdog, threading.get_ident(), heartbeats, log)
@@ -163,7 +163,8 @@ class LibraryLogHandler(logging.Handler):
 def make_log(level: str) -> Any:
     """Create a logger that writes to stderr, as colored text on a terminal and as JSON lines otherwise.
 
-    Each daemon has its own logger. Do not use it to log every event or task.
+    Each daemon has its own logger. Reserve it for infrequent operational messages, and leave the history of individual
+    tasks to the event log.
     """
     renderers: list[Any] = [structlog.processors.JSONRenderer()]
     if sys.stderr.isatty():

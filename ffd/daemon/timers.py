@@ -1,8 +1,8 @@
-"""A timer heap that turns expired deadlines into `TimerFired` reports. The core ignores reports that are obsolete.
+"""Keep the core's timers, such as task timeouts, in a heap, and send a `TimerFired` report when a timer expires.
 
-A deadline arrives as wall-clock time and is converted to monotonic time when the timer is set, so a wall-clock jump
-does not affect existing timers (invariant S18). Timers are not stored, and each leader term sets them again. Their
-number is bounded by the number of active tasks (`limits.live_tasks_count`).
+Deadlines are converted to monotonic time, so adjusting the system clock does not affect existing timers (invariant S18
+in docs/invariants.md). Timers exist only in memory, and a new leader sets them again. Their number is bounded by the
+number of active tasks (`limits.live_tasks_count`). The core ignores a timer that it no longer needs.
 
 Cancelled timers are removed from the heap lazily. The heap is rebuilt when they clearly outnumber the active timers.
 """
@@ -45,9 +45,10 @@ class ScheduledTimer(msgspec.Struct, eq=False):
 
 
 class Timers:
-    """The timers of one leader term.
+    """The leader's pending timers, such as task timeouts.
 
-    `last_sign` returns the wall-clock time of an attempt's latest activity, which idle timeouts need.
+    The `last_sign` callback returns when an attempt was last active, as wall-clock time. It is used to detect attempts
+    that have exceeded their idle timeout.
     """
 
     def __init__(self, clock: Clock, inbox: Inbox, last_sign: LastActivity) -> None:
@@ -110,7 +111,7 @@ class Timers:
     # -------------------------------------------------------------------------------------------------------- firing
 
     async def fire_all(self) -> None:
-        """Report timers to the inbox as they expire, until cancelled."""
+        """Send a `TimerFired` report to the controller whenever a timer expires. Runs until cancelled."""
         while True:
             alarm = self._alarm()
             try:
@@ -125,7 +126,10 @@ class Timers:
         return self._clock.call_at(self._heap[0][_DUE_MS], self._woken.set) if self._heap else None
 
     def _pop_expired(self) -> list[TimerFired]:
-        """Pop the expired timers and return their reports. Idle timers are queued for `fire_idle` instead."""
+        """Remove the expired timers from the heap, and return a `TimerFired` report for each.
+
+        Timers for idle timeouts are passed to `fire_idle` instead, which first looks up when the task was last active.
+        """
         now_ms, fired = self._clock.monotonic_ms(), []
         while self._heap and (self._heap[0][_DUE_MS] <= now_ms or not self._heap[0][_TIMER].is_set):
             scheduled = heappop(self._heap)[_TIMER]
@@ -150,9 +154,10 @@ class Timers:
         self._deactivate(scheduled)
 
     async def fire_idle(self) -> None:
-        """Report each expired idle timer with the time of the attempt's latest activity, until cancelled.
+        """Tell the controller when an attempt was last active each time its idle timeout is due. Runs until cancelled.
 
-        This is a separate loop because checking a task's log can be slow.
+        Looking up the last activity involves the task's log and can be slow. This separate loop keeps the lookup from
+        delaying other timers.
         """
         while True:
             while not self._idle:

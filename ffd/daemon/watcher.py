@@ -1,7 +1,7 @@
-"""Forward the runtime's reports to the inbox.
+"""Forward the runtime's status reports, such as replica exits, to the controller's input queue.
 
-Delivery is level-triggered and at-least-once, and `core.handlers.report_handlers` discards stale and duplicate reports.
-A full inbox blocks the watcher, which applies backpressure to the runtime.
+Reports describe the current status and may arrive more than once. `core.handlers.report_handlers` discards outdated and
+duplicate reports. While the queue is full, the watcher stops reading, which applies backpressure to the runtime.
 """
 
 from __future__ import annotations
@@ -19,9 +19,10 @@ from ffd.plugins.ports import Runtime
 
 
 class Watcher:
-    """The only consumer of `runtime.watch` during a leader term.
+    """The component that reads status reports from `runtime.watch` and forwards them to the controller.
 
-    It adds the attempt's latest progress metrics to each exit report, so that they are stored with the outcome.
+    When a replica exits, the watcher adds the attempt's latest progress metrics to the report, so that the final
+    metrics are stored.
     """
 
     def __init__(
@@ -35,7 +36,7 @@ class Watcher:
         self._backoff = Backoff(parts.entropy, 100.0, 10_000.0)
 
     async def run(self) -> None:
-        """Forward reports until cancelled.
+        """Forward the runtime's status reports to the controller until cancelled.
 
         If the runtime is unavailable, restart the watch with backoff. A new watch begins with the runtime's current
         state.

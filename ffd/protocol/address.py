@@ -87,9 +87,10 @@ def parse_address(text: str, schemes: tuple[str, ...] = ("unix", "grpc", "grpcs"
 
 
 def with_leader_address(error: FfdError, scheme: str) -> FfdError:
-    """Reduce the leader addresses in a standby's error to the one that matches the client's scheme.
+    """Rewrite a standby daemon's redirect error so that it names the one leader address that the client should use.
 
-    The error's hint lists one address per line. The first is used if none matches. Other errors are returned unchanged.
+    The original hint lists all of the leader's addresses, one per line. The address with the client's `scheme` (such as
+    `grpcs`) is kept, or the first address if none matches. Other errors are returned unchanged.
     """
     if error.code != "unavailable" or "\n" not in error.hint:
         return error

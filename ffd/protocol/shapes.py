@@ -184,7 +184,7 @@ class EventBatch(msgspec.Struct, frozen=True):
 
 
 class TaskInputs(msgspec.Struct, frozen=True):
-    """The inputs of a task attempt: parameters, upstream outputs, fan-out values and its initial checkpoint."""
+    """The data that a running task can read, such as workflow parameters and the outputs of upstream tasks."""
 
     workflow: int
     handle: str

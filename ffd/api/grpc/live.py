@@ -12,7 +12,10 @@ from ffd.proto.ffd.v1 import live_grpc, live_pb2
 
 
 class Live(live_grpc.LiveBase):
-    """The gRPC service for live views. All listeners share `pages`, so each view is computed only once."""
+    """The gRPC service that streams automatically updating lists to dashboards.
+
+    The `pages` registry is shared across connections, so a list that many clients watch is computed only once.
+    """
 
     def __init__(self, serving: ServerContext, pages: LivePages) -> None:
         self.serving = serving

@@ -223,10 +223,10 @@ class _Connection(CoalescingProtocol):
 
 
 class GrpcServer(grpclib.server.Server):
-    """A gRPC server for one listening socket. Connections over the limit are closed immediately.
+    """A gRPC server for one listening socket. Connections beyond `limits.connections_count` are closed immediately.
 
-    The `http` factory creates the server for HTTP/1.1 clients. It is not called until the first such client connects,
-    because the HTTP server accounts for a third of the daemon's imports.
+    HTTP/1.1 clients on the same socket are passed to a server that the `http` factory creates. The factory is not
+    called until the first such client connects, because the HTTP server is slow to import.
     """
 
     def __init__(

@@ -34,9 +34,10 @@ class Call(NamedTuple):
     last_event_id: str
 
     def truncate(self, pages: list[P], size: int) -> tuple[list[P], bool]:
-        """Truncate a list to fit the response size limit, always keeping the first entry.
+        """Truncate a list of results to fit in `limits.reply_bytes`, always keeping the first entry.
 
-        Also return whether more entries may exist, because the list was truncated or has the requested `size`.
+        Returns `(entries, has_more)`. `has_more` is true if entries were cut off or if the list reached the requested
+        page size, `size`.
         """
         remaining_bytes = self.access.limits.reply_bytes
         for index, page in enumerate(pages):

@@ -105,10 +105,12 @@ class AllEvents(Scope):
 
 
 class LogOptions(Scope):
-    """The query parameters for reading a log chunk or streaming logs.
+    """The query parameters for reading one chunk of a log or for streaming logs.
 
-    If `item` or `rank` is omitted, a read uses 0 and a stream includes all values. `limit_bytes` applies only to reads.
-    `since_at_ms`, `follow` and `cursor` apply only to streams.
+    When reading a chunk, `item` and `rank` default to 0, and `limit_bytes` limits the chunk's size.
+
+    When streaming, omitting `item` selects all task instances, and omitting `rank` selects all replicas. `since_at_ms`,
+    `follow` and `cursor` apply only to streaming.
     """
 
     item: Int | None = None
@@ -126,7 +128,7 @@ class Logs(LogOptions):
 
 
 class SubmitOptions(Query):
-    """The query parameters for submitting a raw workflow file. A JSON envelope has these options in its body."""
+    """The submission options, given as query parameters when the request body is just the workflow file."""
 
     filename: str = "<http>"
     project: str = ""
@@ -203,10 +205,10 @@ class PriorityBody(Body):
 
 
 class NodesBody(Body):
-    """A selection of nodes.
+    """The nodes to cordon, uncordon or drain.
 
-    It includes the node in the URL path, or the `nodes` list if the path has no node. If `labels` is given, it also
-    includes every node that has all of those labels.
+    `nodes` selects nodes by name, and is ignored if the URL path names a node. `labels` additionally selects every node
+    that has all of the given labels.
     """
 
     nodes: tuple[str, ...] = ()
@@ -240,8 +242,9 @@ class TenantBody(Body):
 class QuotaBody(Body):
     """A tenant's complete set of quotas, keyed by resource.
 
-    A plain amount sets the nominal quota and disables borrowing. Alternatively, use an object with `nominal` and
-    optionally `borrow_max` and `lend_max`. An amount is a number or a size such as "512Gi".
+    A quota can be a single amount, such as 64 or "512Gi", which the tenant cannot exceed. It can also be an object in
+    which `nominal` is the tenant's own quota. The optional `borrow_max` and `lend_max` limit how much unused quota the
+    tenant may borrow from or lend to other tenants.
     """
 
     quotas: dict[str, Any]
@@ -295,7 +298,10 @@ class TaskList(msgspec.Struct):
 
 
 class ItemList(msgspec.Struct):
-    """A page of items. Pass `next` as `after` to get the next page. `next` is null on the last page."""
+    """A page of task instances (items).
+
+    Pass `next` as `after` to get the next page. `next` is null on the last page.
+    """
 
     items: list[ItemPage]
     next: int | None
@@ -309,7 +315,7 @@ class Attempt(msgspec.Struct):
 
 
 class AttemptList(msgspec.Struct):
-    """The attempts of an item, oldest first."""
+    """The attempts to run one task instance (item), oldest first."""
 
     attempts: list[Attempt]
 

@@ -216,7 +216,7 @@ class _Connection(web.RequestHandler):
 
 
 class _RejectedConnection(asyncio.Protocol):
-    """A protocol for connections over the limit. It sends an error and closes without reading the request."""
+    """An asyncio protocol that sends an error and disconnects, used when the server has too many connections."""
 
     def __init__(self, error: Refusal) -> None:
         self._error = error
