@@ -46,7 +46,7 @@ class Submit(Command, frozen=True, kw_only=True):
 
 
 class Cancel(Command, frozen=True, kw_only=True):
-    """A request to cancel a workflow. Once it is acknowledged, only `finally` tasks can start new attempts.
+    """A request to cancel a workflow. After the response, only its `finally` (cleanup) tasks can still start.
 
     With `now`, the `finally` tasks are skipped too. Cancelling a cancelled workflow succeeds. Cancelling a workflow
     that has succeeded or failed is a conflict.
@@ -71,7 +71,7 @@ class Resume(Command, frozen=True, kw_only=True):
 class Retry(Command, frozen=True, kw_only=True):
     """A request to rerun the failed and cancelled tasks of a finished workflow, along with their downstream tasks.
 
-    The tasks run as new attempts in a new round of the same workflow.
+    The workflow keeps its ID, and the tasks run as new attempts.
 
     Attributes:
         rows: The workflow's stored rows. The daemon reads them because finished workflows are not in memory. For a
@@ -92,16 +92,20 @@ class Retry(Command, frozen=True, kw_only=True):
 
 
 class SetPriority(Command, frozen=True, kw_only=True):
-    """A request to change an unfinished workflow's priority (0-1000). It applies to items not yet admitted."""
+    """A request to change an unfinished workflow's priority (0-1000).
+
+    The new priority reorders the workflow's pending tasks and affects whether its running tasks can be preempted.
+    """
 
     workflow: int
     priority: int
 
 
 class Approve(Command, frozen=True, kw_only=True):
-    """An idempotent request to approve a task, or to fail it if `reject` is set.
+    """An idempotent request to approve a task, or to fail the task if `reject` is set.
 
-    The user must be an administrator or a listed approver, either directly or through one of `groups`.
+    The sender must be an administrator or one of the task's approvers. An approver can be a user or a group, so
+    `groups` lists the groups that the sender belongs to.
     """
 
     workflow: int
@@ -125,7 +129,7 @@ class OfNodes(Command, frozen=True, kw_only=True):
 class Cordon(OfNodes, frozen=True, kw_only=True):
     """An idempotent request to stop placing new work on nodes.
 
-    Running work continues. Repeating the request replaces the reason, `why`.
+    Running work continues. `why` is the operator's reason. Cordoning a node again replaces the stored reason.
     """
 
     why: str = ""
@@ -151,7 +155,7 @@ class SetTenant(Command, frozen=True, kw_only=True):
     Fields that are None stay unchanged.
 
     Attributes:
-        enabled: If False, submissions and admissions stop for the tenant and its descendants. Running work continues.
+        enabled: If False, the tenant and its descendants cannot submit or start work. Running work continues.
         parent: The tenant that is charged for the usage of this tenant and its descendants.
     """
 
@@ -178,7 +182,7 @@ class SetQuota(Command, frozen=True, kw_only=True):
 class RemoveTenant(Command, frozen=True, kw_only=True):
     """A request to delete a tenant and its configuration. The response is `TenantSet`.
 
-    The request is rejected while any usage is charged to the tenant.
+    The request is rejected while the tenant has unfinished workflows or contains other configured tenants.
     """
 
     tenant: str

@@ -1,4 +1,4 @@
-"""The result of one step of the core, which tells the daemon what to store and what to do afterward."""
+"""The result of `core.step.step`, which tells the daemon which changes to store and which actions to take."""
 
 from __future__ import annotations
 
@@ -12,13 +12,14 @@ from ffd.errors import FfdError
 
 
 class Decision(msgspec.Struct):
-    """The changes to commit after a step, and the actions to take once the commit is durable.
+    """The changes to commit after one step of the state machine, and the actions to take after the commit.
 
     The daemon writes `events`, `rows` and `listings` in one commit. It then executes `effects` in order and sends
-    `answers`. Each answer pairs the index of an input with a response, an error, or None for an accepted SDK report.
+    `answers` to the clients. Each answer is a pair (input index, result). The result is a response or an error, or None
+    if the input was an SDK call that succeeded.
 
-    If there are no events, there is nothing to commit. There may still be effects or answers, e.g. an `Again` effect or
-    the response to a rejected or duplicate command.
+    A step without events has nothing to commit, but it can still have effects and answers. For example, a rejected
+    command produces only an answer.
     """
 
     events: list[AnyEvent]

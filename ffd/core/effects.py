@@ -1,4 +1,4 @@
-"""Effects: the actions that the daemon executes, in order, once a step's events are durable.
+"""Effects: actions, such as launching a task, that the daemon executes after committing the core's events.
 
 The handlers in `core.step.EFFECT` emit effects, and `daemon.launcher` and `daemon.timers` execute them. Every effect
 identifies its target and is idempotent, so the daemon can safely repeat it after a crash.
@@ -70,7 +70,7 @@ class Launch(Effect, frozen=True, gc=False):
         }
 
     def artifacts(self) -> dict[str, str]:
-        """Return the declared path or URI of each artifact that the task must register on success, keyed by name."""
+        """Return the declared path or URI of each artifact that the task must produce, keyed by artifact name."""
         return {
             name.removeprefix(ARTIFACT): location for name, location in self.env.items() if name.startswith(ARTIFACT)
         }
@@ -91,41 +91,50 @@ class Stop(Effect, frozen=True, gc=False):
 
 
 class Settled(Effect, frozen=True, gc=False):
-    """A notice that the runtime may discard an attempt's records, because its end is stored or it is obsolete."""
+    """A notice that the runtime may delete the records that it keeps about an attempt.
+
+    The core sends the notice after storing the attempt's outcome, or when the runtime reports the exit of an attempt
+    that is no longer active.
+    """
 
     attempt: AttemptId
 
 
 class SetTimer(Effect, frozen=True, gc=False):
-    """A request to report `TimerFired` at `at_ms`. It replaces any earlier deadline for the same timer."""
+    """A request to send `TimerFired` to the core at `at_ms`. If the timer is already set, its deadline is replaced."""
 
     timer: Timer
     at_ms: int
 
 
 class ClearTimers(Effect, frozen=True, gc=False):
-    """A request to cancel an attempt's timers. An ID with attempt 0 and item -1 selects the whole workflow."""
+    """A request to cancel an attempt's timers.
+
+    To cancel all timers of a workflow, pass an `AttemptId` with attempt number 0 and item index -1.
+    """
 
     attempt: AttemptId
 
 
 class Forget(Effect, frozen=True, gc=False):
-    """A request to drop the daemon's progress data, barriers and timers for a workflow that was unloaded."""
+    """A request to free the daemon's in-memory data for a finished workflow: progress, barriers and timers."""
 
     workflow: int
 
 
 class Again(Effect, frozen=True, gc=False):
-    """A request for another step, because the scheduler or a large workflow used up this step's work budget.
+    """A request to run the state machine again, because the last step left work unfinished.
 
-    The daemon responds by sending `Poke` after the other queued inputs.
+    Each step does a limited amount of work so that the daemon stays responsive. The daemon triggers the next step by
+    queueing a `Poke` report behind the inputs that are already waiting.
     """
 
 
 class Waiting(msgspec.Struct, frozen=True, gc=False):
-    """A group of identical gangs that are waiting only for capacity.
+    """A group of pending gangs with the same resource request that could start if the cluster had more capacity.
 
-    This is not an effect. The daemon sends these groups to runtimes that can add nodes (see `core.scheduler.demand`).
+    The daemon sends these groups to runtimes that support autoscaling (see `core.scheduler.demand`). Unlike the other
+    classes in this module, this class is not an `Effect`.
     """
 
     resources: Resources

@@ -1,6 +1,7 @@
 """Format events as one-line descriptions for `ffd events`, progress output and logs.
 
-The descriptions contain no raw values from users' programs, except for messages that are already limited in size.
+To keep the lines short, output values and checkpoints are left out. Error messages and warnings from a task are
+included, because they have already been truncated.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ def _attempt_label(event: Any) -> str:
 
 
 def _label(task: str, item: int, attempt: int) -> str:
-    """Format a task, item and attempt as `train[3]#2`, omitting the unknown parts."""
+    """Format a task name, item index and attempt number as `train[3]#2`. Omit an index of -1 and an attempt of 0."""
     return task + (f"[{item}]" if item >= 0 else "") + (f"#{attempt}" if attempt else "")
 
 
@@ -53,15 +54,15 @@ def any_of(approvers: Sequence[str]) -> str:
 
 
 def quota_text(resource: str, quota: Quota | None) -> str:
-    """Format a quota for display, e.g. `has a quota of 64 gpus, borrows at most 16, lends at most 8`."""
+    """Describe a quota change, e.g. `gpus quota set to 64 (borrowing limit 16, lending limit 8)`."""
     if quota is None:
-        return f"has no quota for {resource}"
-    text = f"has a quota of {amount_text(resource, quota.nominal)} {resource}"
-    if quota.borrow_max is not None:
-        text += f", borrows at most {amount_text(resource, quota.borrow_max)}"
-    if quota.lend_max is not None:
-        text += f", lends at most {amount_text(resource, quota.lend_max)}"
-    return text
+        return f"{resource} quota removed"
+    limits = ", ".join(
+        f"{name} limit {amount_text(resource, amount)}"
+        for name, amount in (("borrowing", quota.borrow_max), ("lending", quota.lend_max))
+        if amount is not None
+    )
+    return f"{resource} quota set to {amount_text(resource, quota.nominal)}" + (f" ({limits})" if limits else "")
 
 
 def _by(by: str) -> str:
@@ -73,7 +74,7 @@ def _warning_suffix(e: ev.OutputsSet | ev.AttemptEnded) -> str:
 
 
 def warning_text(warnings: Mapping[str, str] | None) -> str:
-    """Join output warnings into one line."""
+    """Join the warnings about a task's outputs into one line, separated by semicolons."""
     return "; ".join(warnings.values()) if warnings else ""
 
 
@@ -118,7 +119,7 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ev.AttemptEnded: lambda e: _with_cause(f"{_attempt_label(e)} ended as {e.outcome}", e.cause) + _warning_suffix(e),
     ev.ItemBackedOff: lambda e: f"{_attempt_label(e)} will be retried",
     ev.ItemReady: lambda e: f"{_attempt_label(e)} ready again",
-    ev.ItemQueued: lambda e: f"{_attempt_label(e)} got a max_parallel slot and is waiting for resources",
+    ev.ItemQueued: lambda e: f"{_attempt_label(e)} is now within the max_parallel limit and is waiting for resources",
     ev.ItemEnded: lambda e: (
         _with_cause(f"{_attempt_label(e)} {e.state}", e.cause)
         + (f" with the cached result of {e.result.origin.ref}" if e.result else "")
@@ -140,7 +141,9 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
         f"weight {e.weight_millis / 1000:g}{_by(e.by)}"
     ),
     ev.UsageNoted: lambda e: f"past usage of {len(e.past)} tenants recorded",
-    ev.NumbersSkipped: lambda e: f"commits may have been lost, so workflow IDs continue at {e.next_workflow}",
+    ev.NumbersSkipped: lambda e: (
+        f"the store may have lost recent workflows; to avoid reusing their IDs, new IDs start at {e.next_workflow}"
+    ),
     ev.TenantMoved: lambda e: f"tenant {e.tenant} moved under {e.parent or '/'}{_by(e.by)}",
     ev.TenantRemoved: lambda e: f"tenant {e.tenant} removed{_by(e.by)}",
     ev.QuotaChanged: lambda e: f"tenant {e.tenant or '/'} {quota_text(e.resource, e.quota)}{_by(e.by)}",

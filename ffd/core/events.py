@@ -83,9 +83,9 @@ class WorkflowResumed(Event, frozen=True, gc=False):
 
 
 class WorkflowDoomed(Event, frozen=True, gc=False):
-    """A workflow was aborted by a cancellation, its timeout, or the first failure under `fail_fast`.
+    """A workflow was aborted, so it can no longer succeed and its main (non-`finally`) tasks are being stopped.
 
-    The workflow can no longer succeed, and it stops starting its main tasks.
+    A workflow is aborted when a user cancels it, when it times out, or when a task fails and `fail_fast` is set.
     """
 
     workflow: int
@@ -96,7 +96,10 @@ class WorkflowDoomed(Event, frozen=True, gc=False):
 
 
 class WorkflowFinalizing(Event, frozen=True, gc=False):
-    """All main tasks have ended, so the `finally` tasks can start. They see `state` as `run.state`."""
+    """All main tasks have ended, so the `finally` (cleanup) tasks can start.
+
+    `state` is the outcome of the main tasks. Expressions in the `finally` tasks can read it as `run.state`.
+    """
 
     workflow: int
     state: Outcome
@@ -110,17 +113,20 @@ class WorkflowEnded(Event, frozen=True, gc=False):
 
 
 class WorkflowReopened(Event, frozen=True, gc=False):
-    """A user retried a finished workflow, which starts a new round. Tasks that are not listed keep their results.
+    """A user retried a finished workflow.
+
+    A task is either reset, which discards all its results, or partially retried, which reruns only its unsuccessful
+    instances (items). Tasks that this event does not list keep their results.
 
     Attributes:
-        waiting: The tasks that start over, including new tasks from an updated workflow file.
-        items: The (task, item) pairs that become ready again. Their tasks reopen and keep their successful items.
-        forgets: Whether the tasks that start over get a new checkpoint directory.
+        waiting: The tasks that are reset, including new tasks from an updated workflow file.
+        items: The (task, item) pairs to rerun in the partially retried tasks.
+        forgets: Whether the reset tasks get a new checkpoint directory.
         mended: An encoded Spec that replaces the workflow's definition. Empty if the definition is unchanged.
         params: The parameter values for the new definition.
-        later: Reopened tasks with too many unsuccessful items for one step. An `ItemReady` follows for each such item.
-        notes_round: Whether tasks that start over record the round number instead of rewriting all their item rows.
-        asks: Tasks that keep their successful items but need a new approval first. An `ApprovalAsked` follows.
+        later: Partially retried tasks that are too large to list in `items`. Each item to rerun gets an `ItemReady`.
+        notes_round: Whether reset tasks store the retry round number, which marks their older item rows as obsolete.
+        asks: Partially retried tasks that must be approved again. An `ApprovalAsked` event follows for each.
     """
 
     workflow: int
@@ -161,7 +167,7 @@ class ApprovalAsked(Event, frozen=True, gc=False):
 
 
 class TaskApproved(Event, frozen=True, gc=False):
-    """A user approved a task. `TaskOpened` follows in the same step."""
+    """A user approved a task. A `TaskOpened` event follows immediately and makes the task ready to run."""
 
     workflow: int
     task: str
@@ -170,10 +176,12 @@ class TaskApproved(Event, frozen=True, gc=False):
 
 
 class TaskOpened(Event, frozen=True, gc=False):
-    """A task's dependencies and `when` condition are satisfied, so its items are ready to be scheduled.
+    """A task became ready to run, because its dependencies and its `when` condition are satisfied.
 
-    `foreach` is the evaluated list. A task that was retried and approved again already has items. It keeps the
-    successful items, and an `ItemReady` follows for each of the others.
+    This event creates the task's instances (items). `foreach` holds the result of the task's `foreach` expression.
+
+    If the task was approved again after a manual retry, its items already exist. The successful items are kept, and an
+    `ItemReady` event follows for each unsuccessful item.
     """
 
     workflow: int
@@ -183,9 +191,10 @@ class TaskOpened(Event, frozen=True, gc=False):
 
 
 class TaskEnded(Event, frozen=True, gc=False):
-    """A task ended, either because all its items ended or without running any items.
+    """A task reached a terminal state.
 
-    A task ends without items if it is skipped or cancelled, or if one of its expressions fails.
+    Normally, a task ends when its last instance (item) ends. A task can also end without running, e.g. because it was
+    skipped or cancelled, or because one of its expressions failed.
     """
 
     workflow: int
@@ -199,7 +208,10 @@ class TaskEnded(Event, frozen=True, gc=False):
 
 
 class ItemAdmitted(Event, frozen=True, gc=False):
-    """The scheduler admitted an item, which creates an attempt and allocates quota and capacity for its whole gang."""
+    """The scheduler chose a task instance (item) to run.
+
+    This event creates an attempt and allocates quota and node resources for all its replicas.
+    """
 
     attempt: AttemptId
     places: tuple[Place, ...]
@@ -249,7 +261,10 @@ class AttemptStopping(Event, frozen=True, gc=False):
 
 
 class OutputsSet(Event, frozen=True, gc=False):
-    """A running attempt committed outputs. Later values replace earlier ones. `warnings` is keyed by output name."""
+    """A running attempt set some of its outputs, replacing any earlier values with the same names.
+
+    `warnings` describes invalid or undeclared outputs, keyed by output name.
+    """
 
     attempt: AttemptId
     outputs: dict[str, Any]
@@ -296,23 +311,23 @@ class ItemBackedOff(Event, frozen=True, gc=False):
 
 
 class ItemReady(Event, frozen=True, gc=False):
-    """An item is ready to be scheduled again after a retry backoff, a preemption or a manual retry."""
+    """A task instance (item) can be scheduled again after a retry backoff, a preemption or a manual retry."""
 
     attempt: AttemptId
 
 
 class ItemQueued(Event, frozen=True, gc=False):
-    """An item got a `max_parallel` slot but must wait for capacity. Its `timeout.queue` and `gang.wait` start now.
+    """`max_parallel` now allows a task instance (item) to run, but the item must still wait for resources.
 
-    `attempt` is the item's latest attempt. Items without a `max_parallel` limit do not need this event, because their
-    timers start when they become ready.
+    This event starts the item's `timeout.queue` and `gang.wait` timers. Without a `max_parallel` limit, the timers
+    start as soon as the item is ready, so the event is not needed. `attempt` is the ID of the item's latest attempt.
     """
 
     attempt: AttemptId
 
 
 class ItemEnded(Event, frozen=True, gc=False):
-    """An item reached a terminal state, which only a manual retry can change."""
+    """A task instance (item) succeeded, failed or was cancelled. Only a manual retry can run it again."""
 
     attempt: AttemptId
     state: Outcome
@@ -332,7 +347,7 @@ class ResultKept(Event, frozen=True, gc=False):
 
 
 class NodesChanged(Event, frozen=True, gc=False):
-    """The inventory was replaced by `nodes`, which is sorted by name."""
+    """The list of cluster nodes was replaced by `nodes`, which is sorted by name."""
 
     nodes: tuple[Node, ...]
 
@@ -439,10 +454,10 @@ class UsageNoted(Event, frozen=True, gc=False):
 
 
 class NumbersSkipped(Event, frozen=True, gc=False):
-    """Workflow IDs were skipped because the store may have lost workflows.
+    """A range of workflow IDs was skipped, because the store may have lost recent workflows.
 
-    Lost workflows leave logs and attempt records under their IDs, so a new workflow with the same ID would be confused
-    with the lost one. For the same reason, the N in new `name.N` handles is at least `first_number`.
+    The logs and runtime records of a lost workflow still exist under its ID, so a new workflow must not reuse that ID.
+    Run numbers, such as the 7 in `etl.7`, are skipped too: they continue at `first_number` or higher.
     """
 
     next_workflow: int
@@ -515,8 +530,9 @@ _SUBJECT_GETTERS = {kind: _subject_getter(kind) for kind in get_args(AnyEvent)}
 
 
 def subject_of(event: AnyEvent) -> AttemptId:
-    """Return the ID of the attempt, task or workflow that an event refers to.
+    """Return an `AttemptId` that identifies the attempt, task or workflow that an event is about.
 
-    A task's ID has item -1, and a workflow's ID also has an empty task name. Other events return workflow 0.
+    For a task event, the ID's `item` is -1. For a workflow event, its `task` is also empty. For any other event, such
+    as a node event, its `workflow` is 0.
     """
     return _SUBJECT_GETTERS[type(event)](event)

@@ -30,7 +30,8 @@ class InvariantViolation(AssertionError):
 def check(state: State) -> list[str]:
     """Return a description of each violated invariant, or an empty list if the state is consistent.
 
-    Call this only between steps. The only work that may be outstanding is the work listed in `state.deferred_work`.
+    Call this only between calls to `step`, because the state is temporarily inconsistent during a step. Work that a
+    step postponed does not count as a violation if it is listed in `state.deferred_work`.
     """
     violations = [
         *_check_capacity(state),
@@ -51,7 +52,7 @@ def check(state: State) -> list[str]:
 
 
 def _check_capacity(state: State) -> Iterator[str]:
-    """Check that free capacity equals total capacity minus allocations (S7), and that no GPU is overbooked (S3)."""
+    """Check that free capacity equals total capacity minus allocations, and that no GPU is overbooked."""
     recomputed = ClusterCapacity(state.policy)
     recomputed.closed = state.capacity.closed
     recomputed.replace(state.nodes)
@@ -74,7 +75,7 @@ def _check_capacity(state: State) -> Iterator[str]:
 
 
 def _check_node_health(state: State) -> Iterator[str]:
-    """Check that the capacity index agrees with node health (S7), and that every quarantine has an end time (L6)."""
+    """Check that the scheduler excludes exactly the cordoned and quarantined nodes, and that quarantines expire."""
     closed = {name: closed_text(mark) for name, mark in state.health.marks.items() if mark.is_closed}
     if closed != state.capacity.closed:
         yield f"S7 the unschedulable nodes are {state.capacity.closed}, but node health records give {closed}"
@@ -86,7 +87,7 @@ def _check_node_health(state: State) -> Iterator[str]:
 
 
 def _check_counters(state: State) -> Iterator[str]:
-    """Check that each cached counter equals its recomputed value (S7)."""
+    """Check that the incrementally updated counters and indexes match values that are recomputed from scratch."""
     items = sum(max(1, len(task.items)) for live in state.workflows.values() for task in live.tasks.values())
     users = Counter(live.row.spec for live in state.workflows.values())
     for name, actual, expected in (
@@ -113,9 +114,10 @@ def _active_attempts(state: State) -> Iterator[AttemptId]:
 
 
 def _check_tenants(state: State) -> Iterator[str]:
-    """Check that each tenant's usage counters match their recomputed values (S7) and respect its quota (S6).
+    """Check that each tenant's recorded usage is correct and within its quota.
 
-    If a quota was lowered below the tenant's usage, the usage may stay at the level it had then.
+    Lowering a quota does not stop running work. A tenant may therefore exceed a lowered quota, but it must not use more
+    than it did when the quota was lowered.
     """
     recomputed = TenantTree()
     for live in state.workflows.values():
@@ -306,7 +308,11 @@ def _check_attempt(task: Task, item: Item, attempt: Attempt, label: str) -> Iter
 
 
 def _check_slots(live: LiveWorkflow, deferred: DeferredWork) -> Iterator[str]:
-    """Check that only queued and admitted items hold `max_parallel` slots (S7), and that free slots are used (L2)."""
+    """Check the bookkeeping that enforces `max_parallel`.
+
+    Each task instance (item) that counts toward the limit holds a slot. Only queued and running items may hold slots,
+    and no item may wait for a slot while one is free.
+    """
     label = live.row.handle
     held = 0
     for name, task in live.tasks.items():
@@ -344,7 +350,7 @@ def _check_slots(live: LiveWorkflow, deferred: DeferredWork) -> Iterator[str]:
 
 
 def _check_queue(state: State) -> Iterator[str]:
-    """Check that each schedulable item is queued exactly once, and that the scheduler has not missed any work (L2)."""
+    """Check that all runnable work is queued exactly once, and that the scheduler is not idle when it could act."""
     queued: Counter[tuple[int, ...]] = Counter()
     for lane in state.ready_queue.lanes.values():
         queued.update(entry[1:2] + entry[3:5] for entry in lane.entries() if state.is_eligible(entry, lane))
@@ -369,7 +375,8 @@ def _check_queue(state: State) -> Iterator[str]:
 def _is_any_stopping(state: State) -> bool:
     """Return whether any attempt is stopping.
 
-    The attempt's exit will trigger a scheduling cycle, so a preemption that is already possible can wait until then.
+    If so, it is not a violation that the scheduler has a preemption left to do, because the scheduler runs again when
+    the stopping attempt exits.
     """
     return any(running.stop_cause is not None for _, running, _ in state.active_attempts())
 

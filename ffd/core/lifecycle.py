@@ -2,7 +2,7 @@
 
 Each table maps (state, trigger) to the next state, and a missing key is an illegal transition. A trigger is an event
 name, followed by `.outcome` if the event can lead to several states. Only a manual retry (`WorkflowReopened`) leaves a
-terminal state, and it starts a new round.
+terminal state.
 
 Only `State.apply` calls `advance`. The diagrams in docs/reference/lifecycles.md are generated from these tables.
 """

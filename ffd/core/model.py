@@ -68,7 +68,10 @@ class AttemptId(msgspec.Struct, frozen=True, array_like=True, gc=False, order=Tr
     attempt: int
 
     def path(self) -> str:
-        """Return the relative directory for the attempt's shared files and for the files of ranks above 0."""
+        """Return the relative path of the attempt's directory, e.g. `42/train.3.2`.
+
+        The directory holds the files that the replicas share, and the files of each replica except rank 0.
+        """
         return f"{self.workflow}/{self.task}.{self.item}.{self.attempt}"
 
     def replica_path(self, rank: int) -> str:
@@ -90,7 +93,7 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     For a gang, the cause describes the first replica that failed.
 
     Attributes:
-        tail: The last lines of that replica's log, limited in size. Sanitize this raw text before printing it.
+        tail: The last lines of that replica's log, limited in size. Remove control characters before printing them.
         task, item, attempt: The source of the failure, if the cause is attached to a workflow or to another task.
     """
 
@@ -140,7 +143,7 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
         others: The resources used by system daemons and other cluster users, which ffd cannot allocate.
         ends_at_ms: The time at which the node expires, e.g. when a batch allocation or spot instance ends. 0 if no
             expiry is known.
-        conditions: The taints that describe the node's current condition instead of dedicating it to certain workloads.
+        conditions: The taints that mark the node as currently unavailable.
             Each maps to a description that starts with `cordoned` or `lost`.
     """
 
@@ -177,7 +180,7 @@ class Quota(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def bound(self) -> int | None:
-        """The maximum usage including borrowing, or None if only the ancestors' quotas limit the tenant."""
+        """The most that the tenant may use: its nominal quota plus its borrowing limit. None without such a limit."""
         return None if self.borrow_max is None else self.nominal + self.borrow_max
 
     @property
@@ -203,7 +206,7 @@ class TenantRow(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 class Origin(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The attempt that produced a cached result.
 
-    The attempt's workflow may have been deleted since, so its `handle` is stored here for display.
+    A cached result can outlive its workflow, so the workflow's display name (`handle`, e.g. `etl.3`) is stored here.
     """
 
     workflow: int
@@ -215,12 +218,12 @@ class Origin(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def ref(self) -> str:
-        """A reference to the item in command-line syntax, e.g. `etl.3/merge` or `etl.3/prepare[7]`."""
+        """The task that produced the result, written as on the command line: `etl.3/merge` or `etl.3/prepare[7]`."""
         return f"{self.handle}/{self.task}" + (f"[{self.item}]" if self.item >= 0 else "")
 
 
 class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A cached result: the outputs of a successful attempt, saved for later items with the same cache key."""
+    """A cached result: the outputs of a successful attempt, which later tasks with the same cache key reuse."""
 
     origin: Origin
     outputs: dict[str, Any]
@@ -228,7 +231,7 @@ class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
-    """The active attempt of an item. It exists only while the item's state is in `ALLOCATED_STATES`."""
+    """One execution of a task instance (item). This object exists only while the execution holds resources."""
 
     places: tuple[Place, ...]  # indexed by rank
     admitted_at_ms: int = 0
@@ -247,9 +250,10 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
 
 
 class Item(msgspec.Struct, omit_defaults=True, gc=False):
-    """The stored state of an item, which is the unit of work that ffd schedules.
+    """The stored state of an item, which is one instance of a task and the unit of work that ffd schedules.
 
-    An item that has not changed since its task opened needs no row in the store (see `LiveTask.untouched`).
+    A plain task has one item, and a fan-out has one per element. An item is not written to the store until it leaves
+    its initial state (see `LiveTask.untouched`).
     """
 
     state: ItemState = "ready"
@@ -279,7 +283,7 @@ class Approval(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Task(msgspec.Struct, omit_defaults=True, gc=False):
-    """The stored state of one task in a workflow. A task that still equals `Task()` needs no row in the store."""
+    """The stored state of one task in a workflow. A task is not written to the store until a field changes."""
 
     state: TaskState = "waiting"
     foreach: list[Any] | None = None  # the evaluated list, when `foreach` was an expression
@@ -308,11 +312,11 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     """The stored state of a workflow, which is one submitted run of a workflow file.
 
     Attributes:
-        number: The run number, counted per project and name. The workflow's handle is `name.number`.
+        number: The run number, counted per project and name. It is the 3 in the handle (display name) `etl.3`.
         verdict: The state in which the workflow will end, once it can no longer succeed. A verdict stops the main tasks
             from starting. A cancellation still overrides a "failed" verdict.
         round: Starts at 1 and increases with each manual retry. Expressions read it as `run.attempt`.
-        cause: The first task failure that was not allowed, or the reason for the verdict.
+        cause: The first failure of a task without `allow_failure`, or the reason why the workflow was aborted.
     """
 
     id: int
@@ -354,10 +358,11 @@ TimerKind = Literal["run", "queue", "wait", "start", "idle", "backoff", "workflo
 
 
 class Timer(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True):
-    """The ID of a timer.
+    """The ID of a timer, which consists of the timer's kind and the attempt that it belongs to.
 
-    Setting an existing timer reschedules it. The core ignores timers that are obsolete when they fire. A node's timer
-    uses workflow 0 and stores the node name in the `task` field.
+    Setting a timer with an existing ID changes its deadline. The core ignores a timer that no longer applies when it
+    fires. A node's quarantine timer has no attempt, so it uses an `AttemptId` with workflow 0 and the node name as
+    `task`.
     """
 
     kind: TimerKind

@@ -1,6 +1,7 @@
-"""Immutable API response types, called pages.
+"""Immutable API response types.
 
-`core.views` builds pages from the state. The API, the CLI and the dashboard all render the same pages.
+These types are called pages, which has nothing to do with pagination. `core.views` builds them from the core's state,
+and the API, the CLI and the dashboard all display the same objects.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
 
     Attributes:
         counts: The number of items in each state. A task without items counts as one item.
-        ref: In lists, a reference that is unique across projects. It is the handle, or the numeric ID if another
+        ref: In lists, a reference that is unique across projects. It is the handle (`etl.3`), or the ID if another
             workflow has the same handle.
     """
 
@@ -94,7 +95,7 @@ class TaskPage(Page, frozen=True, kw_only=True):
 
 
 class AttemptPage(Page, frozen=True, kw_only=True):
-    """The status of one attempt of an item.
+    """The status of one attempt to run a task instance (item).
 
     Attributes:
         state: The item's state while the attempt is active, and the attempt's outcome afterward.
@@ -113,7 +114,7 @@ class AttemptPage(Page, frozen=True, kw_only=True):
 
 
 class ItemPage(Page, frozen=True, kw_only=True):
-    """The status of one item of a task.
+    """The status of one task instance (item), such as one element of a fan-out.
 
     Attributes:
         nodes: The nodes that the item runs on. For a finished item, set only if the history was requested.
@@ -156,7 +157,7 @@ class NodePage(Page, frozen=True, kw_only=True):
         mig_free: The number of free MIG slices per profile.
         others_*: The resources used by system daemons and other cluster users. The usage fields include them.
         ends_at_ms: When the node expires, or 0 if no expiry is known.
-        conditions: The taints that describe the node's current condition instead of dedicating it to certain workloads.
+        conditions: The taints that mark the node as currently unavailable.
     """
 
     name: str
@@ -187,7 +188,7 @@ class NodePage(Page, frozen=True, kw_only=True):
 
 
 class HoldPage(Page, frozen=True, kw_only=True):
-    """An attempt's allocation on one node.
+    """The resources that one attempt holds on one node.
 
     `replica_count` and `gpus` cover only this node. An entry with an empty `workflow` sums up all attempts that the
     caller has no permission to see.
@@ -205,7 +206,7 @@ class HoldPage(Page, frozen=True, kw_only=True):
 
 
 class NodeDetail(Page, frozen=True, kw_only=True):
-    """A node and its allocations, in admission order."""
+    """A node and the attempts that hold resources on it, in the order in which they were scheduled."""
 
     node: NodePage
     holds: tuple[HoldPage, ...] = ()
@@ -271,11 +272,11 @@ class DrainPage(Page, frozen=True, kw_only=True):
 
 
 class RetryTaskPage(Page, frozen=True, kw_only=True):
-    """A task that a retry would run again.
+    """A task that `ffd retry` would run again.
 
     Attributes:
         state: The state in which the task ended, or "" for a new task.
-        item_count: How many of the `total_count` items would run again, or 0 if the whole task starts over.
+        item_count: How many of the `total_count` items would run again, or 0 if the whole task would run again.
     """
 
     task: str
@@ -304,12 +305,14 @@ MAX_RETRY_PREVIEW_TASKS = 1_000
 
 
 class Check(Page, frozen=True, kw_only=True):
-    """The result of one scheduling check. Checks are listed in the order in which the scheduler runs them.
+    """The result of checking one condition that a pending task must meet to start, such as having enough quota.
+
+    Results are listed in the order in which the scheduler checks the conditions.
 
     Attributes:
         verdict: `pass`, `wait` (may pass later) or `fail` (will not pass without intervention).
-        facts: The numbers mentioned in `detail`. Each uses the unit at the end of its name or, without such a suffix,
-            the quota unit of the resource (see `core.resources`).
+        facts: The numbers from the `detail` text, keyed by name. A suffix such as `_ms` gives the unit. Numbers without
+            a suffix are resource amounts in the units of `core.resources`.
     """
 
     name: str
@@ -319,7 +322,7 @@ class Check(Page, frozen=True, kw_only=True):
 
 
 class HolderPage(Page, frozen=True, kw_only=True):
-    """A gang that holds resources that a pending item needs.
+    """A running gang that holds resources that a pending task needs.
 
     An entry with an empty `workflow` sums up all gangs that the caller has no permission to see.
 
@@ -343,7 +346,7 @@ class HolderPage(Page, frozen=True, kw_only=True):
 
 
 class WhatIfPage(Page, frozen=True, kw_only=True):
-    """The predicted effect of hypothetical changes on a pending item.
+    """A prediction of whether a pending task instance (item) would start after a change such as adding nodes.
 
     `outcome` is one of:
 
@@ -361,9 +364,9 @@ class WhatIfPage(Page, frozen=True, kw_only=True):
 
 
 class WaitPage(Page, frozen=True, kw_only=True):
-    """A group of items in one task that are waiting for the same reason.
+    """A group of instances (items) of one task that are waiting for the same reason.
 
-    `reason` is the name of the check that blocks the first item, or the state of the items.
+    `reason` is either the name of the scheduling check that blocks the first item, or an item state such as `backoff`.
     """
 
     task: str
@@ -400,8 +403,10 @@ class Explain(Page, frozen=True, kw_only=True):
 class QueuePage(Page, frozen=True, kw_only=True):
     """A group of pending gangs with the same project and resource request.
 
-    Groups are listed in the scheduling order of their first gangs. An entry with an empty `project` sums up the gangs
-    that the caller has no permission to see or, if it has a `reason`, the gangs beyond the end of the list.
+    Groups are listed in the order in which their first gangs would be scheduled.
+
+    An entry with an empty `project` is a summary. If it has a `reason`, it counts the gangs that were cut off because
+    the list was too long. Otherwise, it counts the gangs that the caller has no permission to see.
 
     Attributes:
         waiting_count: An upper bound on the number of gangs in the group.
@@ -439,8 +444,8 @@ class TenantPage(Page, frozen=True, kw_only=True):
 class QuotaPage(Page, frozen=True, kw_only=True):
     """A tenant's usage and quota for one resource. The usage includes the tenant's descendants.
 
-    GPUs and CPUs can be fractional, memory and storage are in bytes, and pods and workflows are counts. None means that
-    no quota or limit is set or, for `capacity`, that the resource has no known capacity.
+    GPU and CPU amounts can be fractional. Memory and storage are in bytes. A quota or limit is None if it is not set,
+    and `capacity` is None if the cluster's total is unknown.
     """
 
     tenant: str
@@ -454,9 +459,10 @@ class QuotaPage(Page, frozen=True, kw_only=True):
 
 
 class SharePage(Page, frozen=True, kw_only=True):
-    """A tenant's share of the cluster: the fraction of its dominant resource that it uses, divided by its weight.
+    """A tenant's share of the cluster, as used for fair-share scheduling.
 
-    Among sibling tenants, the tenant with the lowest share is scheduled first.
+    The tenant's dominant resource is the resource of which it uses the largest fraction. Its share is that fraction
+    divided by its weight. Among sibling tenants, the tenant with the lowest share is scheduled first.
     """
 
     tenant: str

@@ -13,7 +13,8 @@ LEVELS = {"nvlink": "nvlink", "same-rack": "rack", "block": "block", "zone": "zo
 class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The scheduler's settings and their defaults.
 
-    The `fifo` and `sjf` queue orders and the `bestfit` and `fgd` placements exist as baselines for benchmarks.
+    Some values exist only as baselines for benchmarks: `fifo` and `sjf` (shortest job first) for `order`, and `bestfit`
+    and `fgd` (fragmentation gradient descent) for `placement`.
     """
 
     order: str = "fair"  # queue order: fair, fifo or sjf; fifo and sjf ignore fair share and priority

@@ -14,10 +14,10 @@ from ffd.core.model import AttemptId, Node, Place, Timer
 
 
 class Report(msgspec.Struct, frozen=True, tag=True, gc=False):
-    """The base class of all reports.
+    """The base class of reports, which tell the core what a runtime, a timer or a running task has observed.
 
-    A runtime that may choose a different node than the launch request specifies sets `place` in its replica reports to
-    the actual placement. If `place` has no GPU indices, the runtime does not know which GPUs the replica uses.
+    Some runtimes can run a replica on a different node than ffd requested. These runtimes give the actual location in
+    the `place` field of their replica reports. They leave its GPU indices empty if they do not know them.
     """
 
 
@@ -78,9 +78,10 @@ class LaunchFailed(Report, frozen=True, gc=False):
 
 
 class InventoryReported(Report, frozen=True, gc=False):
-    """The complete list of nodes, sorted by name. It replaces the previous inventory.
+    """The complete list of nodes, sorted by name. It replaces the previous list.
 
-    Runtimes should reuse the `Node` objects of unchanged nodes, which makes the comparison about 100 times faster.
+    The core compares each list with the previous one. Runtimes should reuse the `Node` objects of unchanged nodes,
+    which makes that comparison about 100 times faster.
     """
 
     nodes: tuple[Node, ...]
@@ -96,9 +97,9 @@ class TimerFired(Report, frozen=True, gc=False):
 class OutputsReported(Report, frozen=True, gc=False):
     """A running attempt has set outputs through the SDK.
 
-    The core rejects the report with `superseded` if the attempt is stale, or with `output` or `limit` if a value cannot
-    be stored. The error goes to the caller and has no other effect. An undeclared output or a value of the wrong type
-    only produces a warning.
+    If the attempt is no longer active, the SDK call fails with the error code `superseded`. If a value cannot be
+    stored, the call fails with `output` or `limit`. A failed call changes nothing. An undeclared output or a value of
+    the wrong type only produces a warning.
     """
 
     attempt: AttemptId
@@ -116,7 +117,10 @@ class CheckpointReported(Report, frozen=True, gc=False):
 
 
 class InputsRead(Report, frozen=True, gc=False):
-    """A task's program has read the params and upstream outputs. Sent only if this affects the task's cache key."""
+    """A running task has read its params and upstream outputs through the SDK.
+
+    The task's result may now depend on these values. The report is sent only if they must be added to its cache key.
+    """
 
     attempt: AttemptId
 
@@ -124,7 +128,7 @@ class InputsRead(Report, frozen=True, gc=False):
 class Recovered(Report, frozen=True, gc=False):
     """The replicas that the runtime found during recovery.
 
-    This is the first input of a leader term, after `State.load`. The core responds by emitting any missing launches,
+    A daemon sends this report first after becoming leader. The core responds by emitting the outstanding launches,
     stops and timers again.
 
     Attributes:
@@ -137,7 +141,7 @@ class Recovered(Report, frozen=True, gc=False):
 
 
 class Poke(Report, frozen=True, gc=False):
-    """A request for another step, to continue work that exceeded the previous step's budget (see `effects.Again`)."""
+    """An empty input that triggers a step of the state machine to continue postponed work (see `effects.Again`)."""
 
 
 AnyReport = (

@@ -42,7 +42,7 @@ def add_amounts(books: dict[str, int], amounts: Amounts, sign: int) -> None:
 
 
 def amounts(ask: Resources, replicas: int) -> dict[str, int]:
-    """Return the total resources of a gang in which each replica requests `ask`, ignoring GPU models."""
+    """Return the total resources of `replicas` replicas that each request `ask`, without totals per GPU model."""
     totals = {"pods": replicas}
     if ask.gpu_count:
         totals["gpus"] = replicas * ask.gpu_count * ask.gpu_millis
@@ -59,9 +59,10 @@ def amounts(ask: Resources, replicas: int) -> dict[str, int]:
 
 
 def amounts_on(ask: Resources, replicas: int, models: tuple[str, ...]) -> dict[str, int]:
-    """Return the total resources of a placed gang, including the amount of each GPU model.
+    """Return the total resources of a gang, including a `gpus/<model>` total for each GPU model that it uses.
 
-    `models` has one entry per rank, a single entry if all ranks use the same model, or no entries without GPUs.
+    `models` lists the GPU model of each replica. It has a single entry if all replicas use the same model, and it is
+    empty if the gang has no GPUs.
     """
     totals = amounts(ask, replicas)
     millis_per_entry = ask.gpu_count * ask.gpu_millis * (replicas if len(models) == 1 else 1)
@@ -92,7 +93,7 @@ def slice_millis(profile: str) -> int:
 def capacity_of(nodes: Sequence[Node]) -> dict[str, int]:
     """Return the total capacity of the nodes.
 
-    Nodes are grouped by size first, because even a large cluster has few distinct sizes.
+    For speed, the capacity of identical nodes is computed once and multiplied by their number.
     """
     sizes = list(map(_size_of, nodes))
     node_by_size = dict(zip(sizes, nodes, strict=True))

@@ -216,11 +216,11 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def is_fanout(self) -> bool:
-        """Whether the task uses `foreach` or `matrix`. If so, its outputs are lists, even for zero or one items."""
+        """Whether the task uses `foreach` or `matrix`. If so, each output is a list with one value per instance."""
         return self.foreach is not None or bool(self.matrix)
 
     def is_artifact(self, output: str) -> bool:
-        """Return whether the output is an artifact, which has the type `json` and the value {uri, size, sha256}."""
+        """Return whether the named output is an artifact. An artifact's value is a JSON object {uri, size, sha256}."""
         return f"{ARTIFACT}{output}" in self.env
 
     def is_external_artifact(self, artifact: str) -> bool:
@@ -229,7 +229,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         return SCHEME.match(location.parts[0] if isinstance(location, Template) else location) is not None
 
     def types_of(self, artifact: str) -> dict[str, OutputType]:
-        """Return the types of the artifact's fields that expressions can read, keyed by `artifact.field`."""
+        """Return the type of each artifact field that expressions can read, e.g. `{"model.size": "int", ...}`."""
         return (
             {f"{artifact}.uri": "uri"}
             if self.is_external_artifact(artifact)
@@ -289,5 +289,5 @@ def share_parts(tasks: Iterable[Task]) -> None:
 
 @lru_cache(INTERN_CACHE_SIZE)
 def _intern(part: Any) -> Any:
-    """Return the first cached object that equals `part`."""
+    """Return a shared object that equals `part`, so that equal values are kept in memory only once."""
     return part

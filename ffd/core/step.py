@@ -146,11 +146,13 @@ def _dispatch_events(work: StepContext) -> None:
 
 
 def _schedule(work: StepContext) -> bool:
-    """Run the scheduler for this step. Return False if it ran out of budget before examining all pending items.
+    """Run the scheduler. Return False if it reached its work limit before examining all pending tasks.
 
-    One cycle normally covers all inputs of the step. The loop is needed because an admitted item can fail immediately
-    and release its capacity. A proposal that fails verification indicates a bug. It is left for a later step, so that
-    the scheduler cannot propose it again in an endless loop.
+    One scheduling cycle is normally enough. Another cycle is needed if a task fails as soon as it is scheduled, because
+    that frees its resources again.
+
+    Each scheduling decision is verified before it is applied. An invalid decision indicates a bug. It is discarded, and
+    no further cycle runs in this step, because the scheduler could repeat the same decision forever.
     """
     state = work.state
     all_verified = True

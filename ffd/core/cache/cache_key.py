@@ -1,4 +1,4 @@
-"""Compute an item's cache key from its rendered command, environment, files and upstream results.
+"""Compute the cache key of a task instance (item) from its command, environment, files and upstream results.
 
 Items with the same cache key can share a result. The key is a hash of:
 
@@ -39,7 +39,7 @@ _encode = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
 def render_task(live: LiveWorkflow, task: LiveTask, item: int, shared: dict[str, str]) -> RenderedTask:
-    """Evaluate the expressions in a task's arguments, environment, files and paths for one item.
+    """Evaluate the expressions in the arguments, environment, files and paths of one task instance (item).
 
     `shared` caches the file contents that are the same for all items. Raise `ExprError` if an expression fails.
     """
@@ -49,14 +49,17 @@ def render_task(live: LiveWorkflow, task: LiveTask, item: int, shared: dict[str,
 
 
 def _literal_fields(task: Task) -> RenderedTask:
-    """Return the launch fields of a task without expressions. This is the fast path for most tasks."""
+    """Return a task's arguments, environment, files and paths unchanged. The task must contain no expressions."""
     checkpoint = task.checkpoint
     path = checkpoint.path if checkpoint is not None else ""
     return cast(RenderedTask, (task.argv, task.with_, task.env, task.files, task.workdir, path))
 
 
 def _evaluate_fields(task: Task, values: ExprContext, shared: dict[str, str]) -> RenderedTask:
-    """Evaluate a task's launch fields, and add its script's expression bindings to the environment."""
+    """Evaluate the expressions in a task's arguments, environment, files and paths.
+
+    A shell script receives the values of its `${{ }}` expressions as extra environment variables.
+    """
     env = {name: values.string(text) for name, text in task.env.items()}
     env.update((name, values.source_string(source)) for name, source in task.bindings.items())
     return (
@@ -73,7 +76,7 @@ def _evaluate_fields(task: Task, values: ExprContext, shared: dict[str, str]) ->
 
 
 class TaskFingerprint(msgspec.Struct, gc=False):
-    """The part of the cache key that all items of a task share."""
+    """The part of the cache key that is the same for all instances (items) of a task."""
 
     digest: bytes  # empty if the task can neither use nor produce cached results
     names_item: bool  # the task's expressions use `item` or `matrix`, so the key needs no item index
@@ -81,7 +84,7 @@ class TaskFingerprint(msgspec.Struct, gc=False):
 
 
 def task_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
-    """Return the part of the cache key that all items of the task share.
+    """Return the part of the cache key that is the same for all instances (items) of the task.
 
     The task must have `cache` enabled. The fingerprint is computed once per fan-out.
     """
@@ -99,7 +102,7 @@ def task_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
 def item_cache_key(
     live: LiveWorkflow, fingerprint: TaskFingerprint, name: str, item: int, shared: dict[str, str]
 ) -> str:
-    """Return an item's cache key, or "" if the item cannot be cached.
+    """Return the cache key of a task instance (item), or "" if its result cannot be cached.
 
     Args:
         fingerprint: The task's fingerprint, from `task_fingerprint`.
@@ -123,9 +126,9 @@ def item_cache_key(
 
 
 def with_inputs(live: LiveWorkflow, fingerprint: TaskFingerprint, name: str, item: int, key: str) -> str:
-    """Extend a cache key with all params and upstream outputs, for a program that reads them through the SDK.
+    """Extend a cache key with all params and upstream outputs, for a task that reads them through the SDK.
 
-    `fingerprint` is the task's fingerprint. An empty or custom key is returned unchanged.
+    Return `key` unchanged if it is empty or if the task defines its own `cache.key`.
     """
     spec = live.tasks[name].vertex.spec
     if spec.cache is None or spec.cache.key or not key:
@@ -160,7 +163,10 @@ def _compute_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
 
 
 def _upstream_origins(live: LiveWorkflow, spec: Task) -> list[Any]:
-    """Return the name, state and producing attempts of each dependency that is part of the cache key."""
+    """Identify the upstream results that are hashed into a task's cache key.
+
+    Return one tuple per relevant upstream task: its name, its state, and the attempts that produced its outputs.
+    """
     workflow, dependencies = live.row.id, []
     for name in sorted(need.task for need in spec.needs if requires_same_result(need, spec, live.dag.tasks)):
         task = live.tasks[name]

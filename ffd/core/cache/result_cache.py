@@ -25,9 +25,9 @@ _decode_number = msgspec.msgpack.Decoder(tuple[int, msgspec.Raw]).decode
 
 
 def with_artifacts(rows: Iterable[bytes], tasks: Collection[str]) -> Iterator[tuple[Result, list[str]]]:
-    """Yield the cached results of the named tasks, each with its artifact paths.
+    """Yield (result, artifact paths) for the cached results in `rows` that were produced by one of `tasks`.
 
-    Rows that cannot contain a file artifact are skipped without being decoded.
+    For speed, a row is skipped without decoding if it lacks the `size` key that every file artifact has.
     """
     for row in rows:
         if b"size" in row and (result := _decode(row)[1]).origin.task in tasks:
@@ -66,7 +66,7 @@ class ResultCache:
         return None if row is None else (_decode(row)[1], len(row))
 
     def keys_to_evict(self, more_bytes: int, limits: Limits) -> tuple[str, ...]:
-        """Return the oldest keys that must be evicted so that a new result of `more_bytes` fits within the limits."""
+        """Return the keys to evict, oldest first, so that the cache has space for a new result of `more_bytes`."""
         total_count, total_bytes = len(self._rows) + 1, self.size_bytes + more_bytes
         evicted = []
         for key, row in self._rows.items():
@@ -88,7 +88,7 @@ class ResultCache:
         self.size_bytes -= len(self._rows.pop(key, b""))
 
     def load(self, rows: dict[str, bytes]) -> None:
-        """Load stored rows in their original order. Raise `msgspec.DecodeError` if a row is invalid."""
+        """Load stored results, oldest first. Raise `msgspec.DecodeError` if a row is invalid."""
         for number, key in sorted((_decode_number(row)[0], key) for key, row in rows.items()):
             self._put(key, rows[key])
             self._next_number = number + 1

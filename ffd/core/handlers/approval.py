@@ -17,7 +17,10 @@ from ffd.errors import Refusal
 
 
 def refuse(live: LiveWorkflow, command: Approve) -> Refusal | None:
-    """Return the error for an invalid `Approve` command, or None if it is valid or repeats an earlier decision."""
+    """Return the error for an invalid `Approve` command, or None if the command is valid.
+
+    Approving an already approved task is valid, and so is rejecting an already rejected task.
+    """
     name = command.task
     if not name:
         unapproved = [name for name, task in live.tasks.items() if task.row.state == "unapproved"]

@@ -27,7 +27,10 @@ BYTES_PER_WORK_UNIT: Final = 8 << 10  # copying this many output bytes costs one
 
 
 def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
-    """Look up the next batch of ready items in the result cache. Hits succeed immediately, and misses are queued."""
+    """Look up a batch of ready task instances in the result cache.
+
+    On a cache hit, the instance succeeds without running. On a miss, it is queued for scheduling.
+    """
     name, numbers = left.cache_lookups.popleft()
     task = live.tasks[name]
     misses = []
@@ -49,7 +52,10 @@ def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
 
 
 def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> Result | None:
-    """Return the item's cached result, or None if it is missing, has expired or has stale artifacts."""
+    """Return a task instance's cached result, or None if there is no usable result.
+
+    A result is unusable if it has expired, or if one of its artifacts was modified or deleted.
+    """
     spec, results = task.vertex.spec, work.state.result_cache
     if not len(results) or spec.cache is None:
         return None
@@ -78,7 +84,7 @@ def _has_stale_artifact(live: LiveWorkflow, spec: Task, result: Result) -> bool:
 
 
 def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
-    """Cache the result of an item that ran successfully.
+    """Cache the result of a task instance that ran successfully.
 
     A result that lacks a declared output is not cached, because another run might produce the output.
     """

@@ -57,7 +57,10 @@ def reopen_workflow(work: StepContext, event: ev.WorkflowReopened) -> None:
 
 
 def resume_deferred_work(work: StepContext) -> None:
-    """Continue the work that earlier steps deferred, within this step's budget. Large workflows take turns."""
+    """Continue the work that earlier steps postponed, until this step reaches its work limit.
+
+    Workflows are served in round-robin order, so that one large workflow cannot starve the others.
+    """
     state = work.state
     for workflow in tuple(state.deferred_work):
         if work.room <= 0:
@@ -80,7 +83,7 @@ def resume_deferred_work(work: StepContext) -> None:
 
 
 def _make_ready(work: StepContext, live: LiveWorkflow, name: str, first: int) -> None:
-    """Make a task's manually retried items ready again, starting at the index `first`."""
+    """Requeue a task's failed and cancelled instances for a manual retry, starting at the index `first`."""
     task = live.tasks[name]
     for number in range(first, len(task.items)):
         item = task.items[number]
@@ -93,10 +96,11 @@ def _make_ready(work: StepContext, live: LiveWorkflow, name: str, first: int) ->
 
 
 def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
-    """Create the items of a task whose dependencies are met.
+    """Create the instances (items) of a task whose dependencies are met, so that they can be scheduled.
 
-    The `when` condition and the fan-out are evaluated here. The results are recorded in events, so a replay does not
-    evaluate them again. A task that requires approval waits for it first, unless the task has no items.
+    The task's `when` condition and fan-out are evaluated here. The results are recorded in events, so replaying the
+    event log does not evaluate them again. If the task requires approval, approval is requested first, unless the
+    fan-out is empty.
     """
     workflow, spec = live.row.id, live.dag.tasks[name]
     is_approved = live.tasks[name].row.approval is not None
@@ -121,7 +125,7 @@ def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
 
 
 def task_approved(work: StepContext, event: ev.TaskApproved) -> None:
-    """Let an approved task start. A partially retried task keeps its existing items."""
+    """Let an approved task start. After a manual retry, the task's successful instances do not run again."""
     live = work.state.workflows[event.workflow]
     items = live.tasks[event.task].items
     if items:
@@ -131,7 +135,7 @@ def task_approved(work: StepContext, event: ev.TaskApproved) -> None:
 
 
 def _item_limits(work: StepContext) -> dict[str, int]:
-    """Return the maximum number of items that a new fan-out may have under each limit, keyed by limit name."""
+    """Return how many instances a new fan-out may have under each daemon limit, keyed by the limit's name."""
     state, limits = work.state, work.state.limits
     return {
         "fanout_items_count": limits.fanout_items_count,
@@ -143,7 +147,7 @@ def _item_limits(work: StepContext) -> dict[str, int]:
 
 
 def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
-    """End or retry an item after all replicas of its attempt have exited."""
+    """Decide whether a task instance is finished or must be retried, after its current attempt has ended."""
     attempt, cause = event.attempt, event.cause
     if event.outcome != "failed" or cause is None:
         work.emit(ev.ItemEnded(attempt, event.outcome, cause))
@@ -166,9 +170,9 @@ def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
 
 
 def _aborted_outcome(row: Workflow, cause: Cause) -> tuple[Outcome, Cause]:
-    """Return the outcome and cause of an item whose attempt failed while its workflow was being aborted.
+    """Return the outcome and cause for a task instance whose attempt failed while its workflow was being aborted.
 
-    An item that would only have been requeued, e.g. after preemption, counts as cancelled rather than failed.
+    A preempted instance counts as cancelled rather than failed, because it would have run again without the abort.
     """
     if cause.kind in REQUEUED_CAUSES and row.cause is not None:
         return "cancelled", _abort_cause(row.cause)
@@ -195,9 +199,10 @@ def _will_retry(retry: Retry, item: Item, cause: Cause, infra_bound: int) -> boo
 
 
 def _retry_policy(retry: Retry, cause: Cause) -> Retry:
-    """Return the retry policy for a failure, with a longer backoff if an image pull failed.
+    """Return the retry policy for a failure, with a longer backoff if a container image could not be pulled.
 
-    An unavailable registry rarely recovers within seconds, and each attempt holds its GPUs for minutes.
+    An unavailable registry rarely recovers within seconds. Quick retries would waste GPUs, because each attempt holds
+    them for minutes while it tries to pull the image.
     """
     if cause.kind != "image-pull":
         return retry
@@ -219,7 +224,11 @@ def backoff_ms(retry: Retry, failures: int, attempt: AttemptId) -> int:
 
 
 def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
-    """Apply fail-fast to a failed item or cache a successful result, and end the task after its last item."""
+    """Handle the end of a task instance (item).
+
+    A failure can abort a `fail_fast` workflow. A successful result is cached if the task enables `cache`. If this was
+    the task's last unfinished item, the task ends too.
+    """
     attempt = event.attempt
     live = work.state.workflows[attempt.workflow]
     task = live.tasks[attempt.task]
@@ -232,10 +241,10 @@ def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
 
 
 def _task_result(task: LiveTask) -> tuple[Outcome, Cause | None]:
-    """Return the outcome and cause of a task whose items have all ended.
+    """Return the outcome and cause of a task whose instances have all ended.
 
-    If any item failed, the task fails with the first failure's cause. Otherwise it is cancelled if any item was
-    cancelled, and succeeds if none was.
+    If any instance failed, the task fails with the cause of the first failure. Otherwise, if any instance was
+    cancelled, the task is cancelled. In all other cases, the task succeeds.
     """
     if task.failed:
         return "failed", task.row.cause
@@ -245,7 +254,10 @@ def _task_result(task: LiveTask) -> tuple[Outcome, Cause | None]:
 
 
 def _fail_fast(work: StepContext, live: LiveWorkflow, task: str) -> None:
-    """Abort a `fail_fast` workflow after a task fails, unless the failure is allowed or no main tasks remain."""
+    """Abort a `fail_fast` workflow after a task fails.
+
+    Do nothing if the task is allowed to fail, or if only `finally` tasks remain.
+    """
     cause = live.tasks[task].row.cause
     if cause is None or live.row.verdict or not live.main_left:
         return
@@ -275,7 +287,10 @@ def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
 
 
 def _evaluate_tasks(work: StepContext, live: LiveWorkflow, names: Sequence[str]) -> None:
-    """Evaluate the dependencies of each named task in order, deferring the tasks that exceed the step's budget."""
+    """Start or skip each named task if its dependencies allow a decision.
+
+    Once this step reaches its work limit, the remaining tasks are postponed to a later step.
+    """
     for position, name in enumerate(names):
         if work.room <= 0:
             work.state.deferred_work_for(live).evaluations.extend(names[position:])
@@ -286,8 +301,9 @@ def _evaluate_tasks(work: StepContext, live: LiveWorkflow, names: Sequence[str])
 def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs: Sequence[Need]) -> None:
     """Start a waiting task if all its dependencies are met, or skip it if one can no longer be met.
 
-    This implements semantics rule 1. Only the dependencies in `needs` can cause a skip, so the caller must pass all
-    that may have ended since the last evaluation. If the step's budget is used up, the evaluation is deferred.
+    To decide on a skip, only the dependencies in `needs` are examined. The caller must therefore include every
+    dependency that may have ended since the last call. If this step has reached its work limit, the decision is
+    postponed to a later step.
     """
     task = live.tasks[name]
     if task.row.state != "waiting" or live.is_aborted(name):
@@ -314,7 +330,8 @@ def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs: Sequ
 def _is_blocked(live: LiveWorkflow, name: str) -> bool:
     """Return whether the task is being skipped because of a direct or indirect upstream failure.
 
-    This is computed only for tasks where the distinction matters (`Vertex.awaits_all_needs`).
+    Only a downstream `not-failed` dependency needs to know why a task was skipped. If there is no such dependency (see
+    `Vertex.awaits_all_needs`), the result is always False.
     """
     vertex = live.tasks[name].vertex
     return vertex.awaits_all_needs and any(
@@ -323,10 +340,10 @@ def _is_blocked(live: LiveWorkflow, name: str) -> bool:
 
 
 def abort_workflow(work: StepContext, event: ev.WorkflowDoomed) -> None:
-    """Cancel the workflow's pending main tasks and stop its running ones.
+    """Cancel the pending tasks of an aborted workflow and stop its running tasks.
 
-    With `skip_finally`, the same applies to the `finally` tasks. If the workflow is too large to abort in one step, its
-    running attempts are stopped first.
+    The `finally` tasks are spared unless `skip_finally` is set. A large workflow is aborted in batches, and its running
+    attempts are stopped first.
     """
     live = work.state.workflows[event.workflow]
     _abort_remaining(work, live, 0, 0)
@@ -340,9 +357,9 @@ def abort_workflow(work: StepContext, event: ev.WorkflowDoomed) -> None:
 
 
 def _abort_remaining(work: StepContext, live: LiveWorkflow, first: int, first_item: int) -> None:
-    """Cancel or stop the remaining items of an aborted workflow, within the step's budget.
+    """Cancel or stop the next batch of an aborted workflow's task instances, and postpone the rest.
 
-    Start at item `first_item` of the task with index `first`.
+    The batch starts at instance `first_item` of the task with index `first`.
     """
     row, names, deferred = live.row, live.dag.names, work.state.deferred_work.get(live.row.id)
     if deferred is not None and deferred.retries:  # a manual retry must first finish making its items ready
@@ -371,7 +388,7 @@ def _abort_remaining(work: StepContext, live: LiveWorkflow, first: int, first_it
 
 
 def _abort_cause(cause: Cause) -> Cause:
-    """Convert the cause of a workflow's abort into the cause to record for each stopped item."""
+    """Return the cause to record on the tasks that an abort stops, given the reason why the workflow was aborted."""
     kind: CauseKind = cause.kind if cause.kind in CANCELLATION_CAUSES else "fail-fast"
     prefix = f"{cause.task} failed: " if cause.task else ""
     return Cause(kind, prefix + cause.message, task=cause.task)
@@ -399,23 +416,24 @@ def _end_if_complete(work: StepContext, live: LiveWorkflow) -> None:
 def forget(work: StepContext, event: ev.WorkflowEnded) -> None:
     """Remove a finished workflow from memory.
 
-    This cannot happen earlier, because the handlers of previously queued events still refer to the workflow.
+    The removal is a separate event after `WorkflowEnded`, because the handlers of earlier events still need the
+    workflow.
     """
     work.emit(ev.WorkflowForgotten(event.workflow))
 
 
 def finalize(work: StepContext, event: ev.WorkflowFinalizing) -> None:
-    """Start the `finally` tasks after the main tasks have ended, or end the workflow if none remain."""
+    """Start the `finally` tasks once the main tasks have ended. If no `finally` task has to run, end the workflow."""
     live = work.state.workflows[event.workflow]
     _evaluate_tasks(work, live, live.dag.finally_names)
     _end_if_complete(work, live)
 
 
 def _result(row: Workflow) -> tuple[Outcome, Cause | None]:
-    """Return the final state and cause of a workflow (semantics rule 2).
+    """Return the final state of a workflow and the cause of any failure or cancellation.
 
-    An aborted workflow ends in the state that the abort set. Any other workflow fails if it had a failure that is not
-    allowed, and succeeds otherwise.
+    An aborted workflow ends as failed or cancelled, depending on why it was aborted. Any other workflow succeeds unless
+    a task without `allow_failure` failed.
     """
     if row.verdict:
         return row.verdict, row.cause

@@ -161,10 +161,10 @@ def retry(work: StepContext, command: Retry) -> None:
 
 
 def _loaded(command: Retry, state: State) -> State | None:
-    """Return the state of the finished workflow that the `Retry` command carries.
+    """Return a temporary `State` with the finished workflow to retry, using the data in `command.rows`.
 
-    Return None if the workflow was still active when the daemon prepared the command, or if a failed step has already
-    consumed the loaded state.
+    Return None if the command has no such data. Either the workflow was still running when the daemon prepared the
+    command, or an earlier, failed attempt to process the command has already consumed the data.
     """
     rows = command.rows
     if isinstance(rows, State):
@@ -175,9 +175,10 @@ def _loaded(command: Retry, state: State) -> State | None:
 def _first_items(
     live: LiveWorkflow, partly: Sequence[tuple[str, int]], budget: int
 ) -> tuple[tuple[tuple[str, int], ...], tuple[str, ...]]:
-    """Split the partially retried tasks between this step and later steps.
+    """Choose which unsuccessful task instances (items) a manual retry requeues immediately.
 
-    Return the (task, item) pairs that become ready now, and the names of the tasks that do not fit in `budget`.
+    At most `budget` items are examined, to keep the step short. Return the (task, item) pairs to requeue now, and the
+    names of the tasks that are left for later steps.
     """
     items: list[tuple[str, int]] = []
     later: list[str] = []
@@ -192,9 +193,9 @@ def _first_items(
 
 
 def _target_workflow(work: StepContext, command: AnyCommand, workflow: int) -> LiveWorkflow | None:
-    """Return the active workflow that a command targets.
+    """Return the unfinished workflow that a command applies to.
 
-    If the idempotency key was already used, or the workflow is unknown or finished, send the response and return None.
+    If the command is a duplicate, or the workflow is unknown or finished, respond to the client and return None.
     """
     if _answered_before(work, command, workflow):
         return None

@@ -1,6 +1,6 @@
 """Turn events into effects: launch requests, stop requests and timers.
 
-When an item is admitted, `begin` evaluates the task's expressions to build its launch request. After a restart or
+When a task is scheduled, `begin` evaluates the task's expressions to build its launch request. After a restart or
 failover, `recovered` repeats the outstanding effects. The runtime's reports are handled in `report_handlers`.
 """
 
@@ -24,7 +24,10 @@ SKIPPED_HANDLES_COUNT = 1_000  # after data loss, run numbers continue after the
 
 
 def begin(work: StepContext, event: ev.ItemAdmitted) -> None:
-    """Build the launch request for an admitted item. If an expression fails, the attempt fails before it starts."""
+    """Build the launch request for an attempt that has just been allocated resources.
+
+    If one of the task's expressions cannot be evaluated, the attempt fails without starting.
+    """
     try:
         request = build_launch_request(work, event.attempt)
     except ExprError as error:
@@ -88,7 +91,7 @@ def watch_workflow(work: StepContext, event: ev.WorkflowStarted) -> None:
 
 
 def watch_reopened(work: StepContext, event: ev.WorkflowReopened) -> None:
-    """Restart the workflow timeout and the queue timers of ready items after a manual retry."""
+    """Restart the workflow's timeout and its pending tasks' queue timers after a manual retry."""
     live = work.state.workflows[event.workflow]
     _workflow_timer(work, live)
     check_workflow_feasibility(work, live)
@@ -170,10 +173,11 @@ def _status_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
 
 
 def recovered(work: StepContext, report: Recovered) -> None:
-    """Repeat all outstanding launches, stops and timers at the start of a leader term.
+    """Re-send all outstanding launch requests, stop requests and timers after a restart or failover.
 
-    Effects are idempotent, so repeating them is safe. Replicas that belong to no committed attempt are stopped
-    (invariant S4). Data in an older storage format is rewritten (see `core.storage_format`).
+    These effects are idempotent, so repeating them is safe. If the runtime found a replica that belongs to no active
+    attempt, that replica is stopped (invariant S4). Data in an older storage format is also migrated here (see
+    `core.storage_format`).
     """
     if not work.state.has_node_rows:
         work.emit(ev.NodesChanged(work.state.nodes))
@@ -261,10 +265,16 @@ def _set_timer(work: StepContext, timer: Timer, since_at_ms: int, after_ms: int)
 
 
 def longest_backoff_ms(retry: Retry) -> int:
-    """Return the longest possible backoff, including jitter. Recovery uses it to cap stored retry times."""
+    """Return the longest delay that the retry policy can produce, including jitter.
+
+    After a restart, no retry waits longer than this, even if the clock was set back.
+    """
     return round(retry.max_backoff_ms * (1 + retry.jitter))
 
 
 def _queue_timer_id(attempt: AttemptId) -> AttemptId:
-    """Return the ID of the previous attempt, under which the item's queue timers were set."""
+    """Return the ID that was used for the queue timers while this attempt's task was pending.
+
+    The attempt did not exist yet at that time, so the timers used the previous attempt number.
+    """
     return AttemptId(attempt.workflow, attempt.task, attempt.item, attempt.attempt - 1)

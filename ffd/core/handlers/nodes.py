@@ -1,7 +1,7 @@
 """Handle the cordon, uncordon and drain commands, and quarantine nodes that fail repeatedly.
 
-The drain preview also calls `victims`, so it matches a real drain. Stopped work returns to the queue and is scheduled
-normally. The quarantine rules are in `core.cluster.node_health`.
+A drain and its preview both use `victims` to select the attempts to stop, so they always agree. Stopped work returns to
+the queue and is scheduled normally. The quarantine rules are in `core.cluster.node_health`.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Victim(msgspec.Struct, frozen=True):
 
 
 def victims(state: State, names: Iterable[str]) -> list[Victim]:
-    """Return the attempts that draining these nodes would stop, oldest workflow first.
+    """Return the attempts that draining these nodes would stop.
 
     Attempts that are already stopping are excluded.
     """
@@ -105,9 +105,9 @@ def select(state: State, nodes: Iterable[str], labels: Mapping[str, str]) -> tup
 
 
 def _target_nodes(work: StepContext, command: OfNodes, why: str = "") -> tuple[str, ...]:
-    """Validate a node command and return the names of the nodes that it targets.
+    """Validate a cordon, uncordon or drain command, and return the names of the nodes that it selects.
 
-    If the command is invalid or its idempotency key was already used, send the response and return an empty tuple.
+    If the command is invalid or a duplicate, respond to the client and return an empty tuple.
     """
     if len(why) > MAX_REASON_CHARS:
         work.answer(

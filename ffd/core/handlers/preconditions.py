@@ -25,7 +25,7 @@ def refuse_reuse(state: State, command: Command, scope: str) -> Refusal | None:
         "this idempotency key was already used for a different request",
         code="conflict",
         field="key",
-        hint="use a new key",
+        hint="use a new idempotency key",
     )
 
 
@@ -37,7 +37,7 @@ def no_task(handle: str, name: str, known: Sequence[str]) -> Refusal:
 
 
 def refuse_if_full(state: State, task_count: int) -> Refusal | None:
-    """Return an error if adding a workflow with `task_count` tasks and items would exceed a daemon limit."""
+    """Return an error if one more workflow with `task_count` tasks would exceed the daemon's workflow or task limit."""
     for name, used, added in (
         ("live_workflows_count", len(state.workflows), 1),
         ("live_tasks_count", state.item_count, task_count),
@@ -48,7 +48,7 @@ def refuse_if_full(state: State, task_count: int) -> Refusal | None:
                 f"this workflow would exceed the daemon's {name} limit ({used} of {bound} in use)",
                 code="limit",
                 field=f"limits.{name}",
-                hint="wait until workflows end, or raise the limit",
+                hint=f"wait until other workflows end, or raise limits.{name} in the daemon's settings",
             )
     return None
 
@@ -63,15 +63,16 @@ def refuse_if_too_many_tenants(state: State, *paths: str) -> Refusal | None:
         f"adding this tenant would exceed the tenants_count limit ({tenancy.count_without_idle()} of {bound} in use)",
         code="limit",
         field="limits.tenants_count",
-        hint="use an existing project, or raise the limit",
+        hint="use an existing project, or raise limits.tenants_count in the daemon's settings",
     )
 
 
 def refuse_by_tenant(state: State, project: str) -> Refusal | None:
-    """Return an error if `project` cannot accept another workflow.
+    """Return an error if `project` cannot accept another workflow, for one of these reasons:
 
-    This happens if its tenant or an ancestor is disabled (invariant S17) or has used up its `workflows` quota, or if
-    creating the tenant would exceed the tenant limit.
+    * The project's tenant or one of its ancestors is disabled (invariant S17).
+    * The tenant or one of its ancestors has used up its `workflows` quota.
+    * The tenant does not exist yet, and creating it would exceed `limits.tenants_count`.
     """
     tenant = _nearest(state, project)
     disabled = disabled_by(tenant)

@@ -1,10 +1,10 @@
-"""Set the queue timers (`timeout.queue`, `gang.wait`) and track when items get a `max_parallel` slot.
+"""Set the timers that limit how long a task waits in the queue (`timeout.queue` and `gang.wait`).
 
-    ready ──► waiting for a max_parallel slot ──► waiting for resources ──► admitted
-              (timers do not run)                 (timers run, unless the workflow is suspended)
+    ready ──► held back by max_parallel ──► waiting for resources ──► scheduled
+              (timers do not run)           (timers run, unless the workflow is suspended)
 
-A task that cannot run with the current nodes and quotas does not take a `max_parallel` slot. If it becomes feasible
-later, it waits for a slot like any other task. Expired timers are handled in `report_handlers`.
+A task that can never run with the current nodes and quotas is exempt from `max_parallel`, so that it does not block
+other tasks. The limit applies again if the task becomes able to run. `report_handlers` handles expired timers.
 """
 
 from __future__ import annotations
@@ -38,17 +38,17 @@ def watch_again(work: StepContext, event: ev.WorkflowResumed | ev.WorkflowDoomed
 
 
 def watch_all(work: StepContext, live: LiveWorkflow) -> None:
-    """Set the queue timers of all ready items in the workflow that can still start."""
+    """Set the `timeout.queue` and `gang.wait` timers of all pending tasks in the workflow, except aborted tasks."""
     for name, task in live.tasks.items():
         if task.vertex.is_timed and task.row.state == "open" and not live.is_aborted(name):
             watch(work, live, name, (number for number, item in enumerate(task.items) if item.state == "ready"))
 
 
 def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[int]) -> None:
-    """Set the queue timers of the given ready items.
+    """Set the `timeout.queue` and `gang.wait` timers of the task instances with the indices in `numbers`.
 
-    Items that are blocked by suspension or `max_parallel` are skipped, and get their timers once they are unblocked. If
-    a stored start time is in the future because the clock was set back, the timer counts from now.
+    No timers are set while the workflow is suspended or `max_parallel` holds an instance back. They are set when that
+    condition ends. If the clock was set back and the wait appears to start in the future, it is measured from now.
     """
     task, items = live.dag.tasks[name], live.tasks[name].items
     if not has_queue_timer(task):
@@ -66,9 +66,10 @@ def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[in
 
 
 def mark_queued_items(work: StepContext) -> None:
-    """Emit `ItemQueued` for the items that got a `max_parallel` slot in this step but were not admitted.
+    """Emit `ItemQueued` for task instances that `max_parallel` no longer holds back but that still need resources.
 
-    This runs at the end of a step and marks the start of each item's queue time.
+    The event starts their queue timers. This function runs after the scheduler, so instances that started immediately
+    need no event.
     """
     state = work.state
     turns, state.slot_grants = state.slot_grants, []
@@ -93,7 +94,7 @@ def check_task_feasibility(work: StepContext, event: ev.TaskOpened) -> None:
 
 
 def recheck_feasibility(work: StepContext, cause: object) -> None:
-    """Re-evaluate which tasks can ever run, after a change to the nodes, quotas or tenants."""
+    """Recheck which tasks are impossible to schedule, after a change to the nodes, quotas or tenants."""
     for live in work.state.workflows.values():
         check_workflow_feasibility(work, live)
 

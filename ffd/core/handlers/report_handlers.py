@@ -43,31 +43,31 @@ WARNINGS_COUNT, WARNING_CHARS = 10, 300  # limits on the output warnings kept pe
 
 
 def replica_started(work: StepContext, report: reports.ReplicaStarted) -> None:
-    """Record that a replica has started, and mark the attempt as running once all its replicas have.
+    """Record that a replica has started, and mark the attempt as running once all its replicas have started.
 
-    A stale report means that an old replica may still be running, e.g. on a lost node that has returned. That replica
-    is stopped (invariant S3).
+    If the attempt has already ended, stop the replica, because its resources may now belong to another attempt
+    (invariant S3). This can happen when a lost node comes back.
     """
     current = work.state.current(report.attempt)
     if current is None:
         work.state.stale_count += 1
         work.effect(effects.Stop(report.attempt, report.rank + 1, 0, "cancelled"))
         return
-    _, _, item, live = current
-    if not _is_active_rank(live, report.rank):
+    _, _, item, attempt = current
+    if not _is_active_rank(attempt, report.rank):
         return
     _correct_place(work, report.attempt, current, report.rank, report.place)
-    if item.state != "launching" or report.rank in live.started:
+    if item.state != "launching" or report.rank in attempt.started:
         return
-    if len(live.places) > 1 and len(_started_ranks(live) | {report.rank}) < len(live.places):
+    if len(attempt.places) > 1 and len(_started_ranks(attempt) | {report.rank}) < len(attempt.places):
         work.emit(ev.ReplicaStarted(report.attempt, report.rank))
     else:
         work.emit(ev.AttemptRunning(report.attempt))
 
 
-def _is_active_rank(live: Attempt, rank: int) -> bool:
+def _is_active_rank(attempt: Attempt, rank: int) -> bool:
     """Return whether `rank` is a valid replica of the attempt and has not exited yet."""
-    return 0 <= rank < len(live.places) and rank not in live.exited
+    return 0 <= rank < len(attempt.places) and rank not in attempt.exited
 
 
 def _correct_place(
@@ -88,9 +88,9 @@ def _correct_place(
         work.emit(ev.ReplicaMoved(attempt_id, rank, place))
 
 
-def _started_ranks(live: Attempt) -> frozenset[int]:
+def _started_ranks(attempt: Attempt) -> frozenset[int]:
     """Return the ranks that have started, including those that have since exited."""
-    return frozenset((*live.started, *live.exited))
+    return frozenset((*attempt.started, *attempt.exited))
 
 
 def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
@@ -116,7 +116,7 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
 
 
 def _warnings(errors: Mapping[str, OutputError]) -> dict[str, str]:
-    """Format the first few output errors as warnings. An output file can contain any number of invalid lines."""
+    """Convert output errors to warnings. Keep only the first few, because a task can cause any number of errors."""
     return {name[:WARNING_CHARS]: str(error)[:WARNING_CHARS] for name, error in islice(errors.items(), WARNINGS_COUNT)}
 
 
@@ -173,9 +173,9 @@ def _replica_ended(
 
 
 def _all_warnings(attempt: Attempt, task: Task, outputs: dict[str, Any], warnings: dict[str, str]) -> dict[str, str]:
-    """Collect all output warnings of a successful attempt, including those for outputs that it never set.
+    """Collect all warnings about a successful attempt's outputs, including declared outputs that were never set.
 
-    `outputs` and `warnings` are the values that arrived with the final exit report.
+    `outputs` and `warnings` come from the last replica's exit report. They are merged with those reported earlier.
     """
     if attempt.warnings:
         warnings = {**{name: text for name, text in attempt.warnings.items() if name not in outputs}, **warnings}
@@ -199,7 +199,10 @@ def _update_node_health(
 def _stop_rest(
     work: StepContext, attempt_id: AttemptId, item: Item, attempt: Attempt, rank: int, cause: Cause | None, spec: Task
 ) -> None:
-    """Stop the rest of a gang after its first failure, or after rank 0 succeeds if `gang.success` is `leader`."""
+    """Stop a gang's remaining replicas if the exit of one replica decides the attempt's outcome.
+
+    A failure always decides the outcome. With `gang.success: leader`, so does the success of rank 0.
+    """
     if attempt.stop_cause is not None or item.state not in ("launching", "running"):
         return
     if cause is not None:
@@ -257,7 +260,7 @@ def _exit_text(report: reports.ReplicaExited) -> str:
 
 
 def outputs_reported(work: StepContext, report: reports.OutputsReported) -> None:
-    """Record the outputs that the current attempt set through the SDK. Respond with None or a `Refusal`."""
+    """Record the outputs that a running attempt set through the SDK. Respond with an error, or None on success."""
     current = work.state.current(report.attempt)
     if current is None:
         _refuse_stale(work)
@@ -328,9 +331,10 @@ def _queue_timer(work: StepContext, report: reports.TimerFired) -> None:
 
 
 def _is_due(work: StepContext, timer: Timer, due_at_ms: int) -> bool:
-    """Return whether the deadline has passed. If it has not, set the timer again for that deadline.
+    """Return whether a fired timer's deadline has really passed. If it has not, set the timer again.
 
-    A timer from before a manual retry can fire late, under an ID that now refers to a later deadline.
+    The deadline can move after a timer is set. For example, a manual retry restarts the workflow's timeout, but the old
+    timer may still fire.
     """
     if due_at_ms > work.now_ms:
         work.effect(effects.SetTimer(timer, due_at_ms))
@@ -427,10 +431,10 @@ TIMERS = {
 
 
 def inventory_reported(work: StepContext, report: reports.InventoryReported) -> None:
-    """Record changes to the node inventory.
+    """Record changes to the list of cluster nodes.
 
-    Usually only the difference is stored. A full snapshot is stored periodically, so that older events can be trimmed
-    and the log is faster to read. A small inventory is always stored in full, which costs no more than a difference.
+    Usually, the event contains only the changed nodes. The full list is recorded periodically, so that readers do not
+    need older events and those events can be trimmed. For a small cluster, the full list is always recorded.
     """
     state, nodes = work.state, report.nodes
     if nodes == state.nodes:
@@ -460,7 +464,7 @@ def _difference(before: tuple[Node, ...], now: tuple[Node, ...]) -> tuple[tuple[
 
 
 def poked(work: StepContext, report: reports.Poke) -> None:
-    """Do nothing. A `Poke` report only triggers a step, so that deferred work can continue."""
+    """Do nothing. A `Poke` exists only to run the state machine, which then continues its postponed work."""
 
 
 def _stale(work: StepContext, attempt: AttemptId) -> None:

@@ -56,9 +56,12 @@ class StepContext:
         self.effects.append(effect)
 
     def stop_grace_ms(self, task: Task) -> int:
-        """Return the grace period for stopping the task: its checkpoint grace period, or the daemon's default."""
+        """Return how long the task may take to exit after SIGTERM before it is killed.
+
+        A task with `checkpoint` settings has its own grace period. Other tasks use `limits.stop_grace_ms`.
+        """
         return task.checkpoint.grace_ms if task.checkpoint else self.state.limits.stop_grace_ms
 
     def answer(self, answer: Answer | FfdError | None) -> None:
-        """Record the response to the current input. The daemon sends it once the step is durable."""
+        """Record the response to the current command or report. The daemon sends it after committing the changes."""
         self.answers.append((self.input_index, answer))

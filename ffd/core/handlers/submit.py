@@ -1,4 +1,4 @@
-"""Handle the `Submit` command: check the idempotency key and limits, then assign a workflow ID and handle.
+"""Handle the `Submit` command: check the idempotency key and limits, then assign a workflow ID and run number.
 
 `completion.start_workflow` then starts the first tasks.
 """

@@ -1,7 +1,7 @@
 """Handle the commands that configure tenants: `SetTenant`, `SetQuota` and `RemoveTenant`.
 
 Each handler responds with `TenantSet`, or with a `Refusal` and no change. These commands never stop running work. If a
-tenant's usage exceeds its new quota, no new work is admitted until the usage falls.
+tenant's usage exceeds its new quota, no new work starts until the usage falls.
 """
 
 from __future__ import annotations
@@ -175,7 +175,10 @@ def _refuse_removal(work: StepContext, path: str) -> Refusal | None:
 
 
 def note_usage(work: StepContext) -> None:
-    """Record a periodic snapshot of the tenants' decayed usage, if usage decay is enabled and a snapshot is due."""
+    """Periodically store the tenants' past resource usage, so that fair-share history survives a restart.
+
+    Do nothing if fair share ignores past usage, or if the last snapshot is recent enough.
+    """
     usage = work.state.tenancy.decay_snapshot()
     if usage:
         work.emit(UsageNoted(work.state.now_ms, usage))
@@ -186,7 +189,9 @@ def refuse_path(path: str, field: str = "tenant") -> Refusal | None:
     if path == "" or (len(path) <= PROJECT_CHARS and PROJECT.fullmatch(path)):
         return None
     return Refusal(
-        f"invalid tenant path {path[:80]!r}", field=field, hint="write team/group/project, or / for the root"
+        f"invalid tenant path {path[:80]!r}",
+        field=field,
+        hint="use a path such as team/group/project, or / for the root tenant",
     )
 
 

@@ -1,6 +1,7 @@
-"""An index of the attempts that currently hold resources, in admission order and grouped by tenant.
+"""An index of the attempts that currently hold resources, grouped by tenant and ordered oldest first.
 
-`State.apply` and `State.load` maintain the index, and the scheduler reads it. The placements are in the item rows.
+`State.apply` and `State.load` maintain the index, and the scheduler reads it. The index does not record which nodes and
+GPUs an attempt uses. See `Attempt.places` for those.
 """
 
 from __future__ import annotations
@@ -42,9 +43,9 @@ class EndTimeIndex:
 
 
 class Allocations:
-    """The set of attempts that have been admitted and have not ended.
+    """The set of attempts that currently hold resources.
 
-    Each attempt gets a sequence number in admission order. After a restart, the numbers follow workflow order.
+    Attempts are numbered in the order in which they got resources. After a restart, they are renumbered by workflow.
 
     Attributes:
         with_gpus: The attempts that hold GPUs or MIG slices.
@@ -96,7 +97,10 @@ class Allocations:
             self.gpu_version += 1
 
     def track_priority(self, live: LiveWorkflow) -> None:
-        """Update the tenant's lowest known priority after an admission or a priority change in this workflow."""
+        """Lower the cached minimum priority of the tenant's running work if this workflow's priority is below it.
+
+        Call this when the workflow starts an attempt or changes priority, so that `has_lower_priority` stays correct.
+        """
         path, priority = live.tenant.path, live.row.priority
         if path in self._by_tenant:
             self._min_priority[path] = min(priority, self._min_priority.get(path, priority))
@@ -112,7 +116,7 @@ class Allocations:
         return any(live.row.priority < priority for _, _, live in held.values())
 
     def changed(self, attempt: AttemptId) -> None:
-        """Invalidate cached scheduling results after an attempt has moved or become preemptible."""
+        """Invalidate the scheduler's caches after an attempt has changed placement or become preemptible."""
         self.version += 1
         self.gpu_version += attempt in self.with_gpus
 
@@ -141,7 +145,10 @@ class Allocations:
         self.gpu_version += 1
 
     def take_outdated(self, ends: EndTimeIndex) -> list[tuple[int, AttemptId]]:
-        """Return and clear the attempts whose end times must be recomputed, as (sequence number, attempt) pairs."""
+        """Return the attempts whose estimated end times must be recomputed, and reset `ends.outdated`.
+
+        Each entry is a pair (allocation sequence number, attempt ID).
+        """
         outdated, ends.outdated = ends.outdated, {}
         if outdated is None:
             by_tenant = self._gpus_by_tenant if ends is self.gpu_ends else self._by_tenant
@@ -150,9 +157,9 @@ class Allocations:
 
     @contextmanager
     def trial(self) -> Iterator[None]:
-        """Restore the sequence counter and the end times when the context exits, for use in dry runs.
+        """Return a context manager for dry runs that restores the allocation counter and estimated end times on exit.
 
-        The caller must remove any attempts that it adds inside the context.
+        Allocations are not restored, so the caller must remove any attempts that it adds inside the context.
         """
         count, saved = self._count, [(ends, list(ends.entries), ends.outdated) for ends in (self.ends, self.gpu_ends)]
         for ends, _, outdated in saved:

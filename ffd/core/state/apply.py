@@ -1,4 +1,4 @@
-"""Apply events to the state. `State.apply` is the single write path after loading (design rule 4).
+"""Apply events to the core's state. Once the state is loaded, all changes go through `State.apply` (design rule 4).
 
 Each event type has a small method that performs its state transitions and updates the indexes. These methods also run
 when the event log is replayed, so they must not make any decisions.
@@ -174,10 +174,10 @@ class State(PersistentState):
             self._queue(live, name, numbers)
 
     def _replace_spec(self, live: LiveWorkflow, encoded_spec: bytes, params: dict[str, Any], since_round: int) -> None:
-        """Switch the workflow to an updated definition.
+        """Switch the workflow to an updated definition during a manual retry.
 
-        Existing tasks keep their state until they are reset. The attempt count of a removed task is saved in case a
-        later update adds the task again.
+        Tasks that exist in both definitions keep their state. For each removed task, the highest attempt number is
+        saved, so that attempt IDs stay unique if a later update adds the task again.
         """
         row, dag, old = live.row, dag_of(encoded_spec), live.tasks
         removed = dict(row.gone)
@@ -205,7 +205,7 @@ class State(PersistentState):
         self._clear_lookup_cache()
 
     def _reset_task(self, live: LiveWorkflow, name: str, since_round: int, *, forgets: bool) -> None:
-        """Reset a task to `waiting`. Attempt numbering continues, because attempt IDs are never reused (S4)."""
+        """Discard a task's results and reset it to `waiting`. Keep its attempt count, so that no ID is reused."""
         old = live.tasks[name]
         advance(TASK, old.row.state, "WorkflowReopened.waiting", f"{live.row.handle}/{name}")
         attempts = old.highest_attempt
@@ -219,21 +219,21 @@ class State(PersistentState):
         self._clear_lookup_cache()
 
     def _reset_for_approval(self, live: LiveWorkflow, name: str) -> None:
-        """Return a task to `waiting` so that it requests approval again. Keep its successful items."""
+        """Reset a manually retried task to `waiting` so that it asks for approval again. Keep its results."""
         row = live.tasks[name].row
         row.state = advance(TASK, row.state, "WorkflowReopened.waiting", f"{live.row.handle}/{name}")
         row.ended_at_ms, row.cause = 0, None
         self._dirty_tasks[(live.row.id, name)] = row
 
     def _defer_item_retries(self, live: LiveWorkflow, name: str) -> None:
-        """Arrange for the task's failed and cancelled items to be rerun in batches."""
+        """Mark a task's failed and cancelled instances (items) for a rerun. They are requeued later, in batches."""
         task = live.tasks[name]
         task.row.again_round = live.row.round
         task.left, task.failed, task.cancelled = task.failed + task.cancelled, 0, 0
         self.deferred_work_for(live).retries.append((name, 0))
 
     def _reopen_task(self, live: LiveWorkflow, name: str, at_ms: TimestampMs) -> None:
-        """Reopen a finished task for a retry, keeping its successful items."""
+        """Make a finished task active again for a manual retry. Its successful instances (items) are kept."""
         task = live.tasks[name]
         row = task.row
         row.asked_at_ms, row.approval = -1, None
@@ -242,7 +242,7 @@ class State(PersistentState):
         self._dirty_tasks[(live.row.id, name)] = row
 
     def _reopen_item(self, live: LiveWorkflow, task: LiveTask, attempt: AttemptId, at_ms: TimestampMs) -> None:
-        """Make a failed or cancelled item ready again and reset its failure counts."""
+        """Make a failed or cancelled task instance (item) ready to run again, and reset its failure counts."""
         item = task.items[attempt.item]
         item.state = advance(ITEM, item.state, "WorkflowReopened", f"{live.row.handle}/{attempt.task}[{attempt.item}]")
         item.user_failures = item.infra_failures = 0
@@ -415,7 +415,10 @@ class State(PersistentState):
         item.live = None
 
     def _record_duration(self, live: LiveWorkflow, task: TaskSpec, ran_ms: int) -> None:
-        """Update the task's duration estimate. If it changed significantly, update the queue and reservations too."""
+        """Add a run time to the task's duration estimate.
+
+        The queue order and the backfill reservations depend on the estimate, so a significant change updates them too.
+        """
         update = self.duration_estimates.observe(live.series, task, ran_ms)
         if update is None:
             return
@@ -552,7 +555,7 @@ class State(PersistentState):
         self._dirty_meta["past"] = _encode((e.now_ms, e.past))
 
     def _update_tenant(self, path: str, **changed: Any) -> None:
-        """Update a tenant's configuration and recheck the whole queue, because items may no longer be blocked."""
+        """Update a tenant's configuration, and make the scheduler reconsider pending tasks that it may unblock."""
         disabled = [name for name, node in self.tenancy.nodes.items() if not node.is_open]
         row = replace(self.tenancy.tenant(path).row, **changed)
         self.tenancy.declare({path: row})

@@ -62,7 +62,7 @@ class DryRun:
         self._stack.close()
 
     def admit(self, attempt: AttemptId, places: tuple[Place, ...]) -> None:
-        """Admit an attempt with the given placement for the duration of the dry run."""
+        """Allocate the nodes and GPUs in `places` to an attempt until the dry run ends."""
         state = self.state
         found = state.find(attempt)
         assert found is not None
@@ -87,9 +87,9 @@ class DryRun:
         state.apply(ev.ItemAdmitted(attempt, places), state.now_ms)
 
     def move(self, live: LiveWorkflow, task: Task, numbers: Sequence[int], is_small: bool) -> Lane:
-        """Requeue ready items as if their task had the definition `task`, and return their new queue lane.
+        """Requeue pending task instances (items) with the hypothetical definition `task`, e.g. one with fewer GPUs.
 
-        `numbers` holds the item indices in ascending order.
+        `numbers` holds the item indices in ascending order. Return the sub-queue (lane) that now holds the items.
         """
         state, order = self.state, live.dag.vertices[task.name].order
         lane = state.lane_for(live, task, is_small)

@@ -55,7 +55,10 @@ LANE_PRUNE_THRESHOLD: Final = 8  # a workflow keeps references to empty lanes un
 
 
 class IndexedState(EligibilitySource):
-    """The unfinished workflows, the nodes and the ready queue. Instances are independent and use no I/O or clock."""
+    """The in-memory state of the unfinished workflows, the nodes and the ready queue.
+
+    This class performs no I/O and never reads the clock. Its instances share no state with each other.
+    """
 
     def __init__(self, limits: Limits | None = None, policy: Policy | None = None) -> None:
         self.limits = limits or Limits()
@@ -120,11 +123,14 @@ class IndexedState(EligibilitySource):
         self._last_lookup_id = self._last_lookup = None
 
     def current(self, attempt: AttemptId) -> AttemptLookup | None:
-        """Return the workflow, task, item and attempt, or None unless `attempt` is the item's active attempt (S11)."""
-        reservation = self.find(attempt)
-        if reservation is None:
+        """Look up an active attempt by ID, and return its (workflow, task, item, attempt) objects.
+
+        Return None if the attempt has ended or is unknown. Handlers use this to detect stale reports (invariant S11).
+        """
+        found = self.find(attempt)
+        if found is None:
             return None
-        live, task, item = reservation
+        live, task, item = found
         if item.number != attempt.attempt:
             return None
         running = item.live
@@ -139,10 +145,10 @@ class IndexedState(EligibilitySource):
         return len(self.allocations)
 
     def is_eligible(self, entry: Entry, lane: Lane) -> bool:
-        """Return whether a ready queue entry is still valid.
+        """Return whether a ready queue entry can still be scheduled from the sub-queue `lane`.
 
-        The item must be ready and belong in this lane. Its workflow must not be suspended or aborted, and the entry
-        must have the workflow's current priority.
+        Entries can become stale while they are queued. This happens, for example, when the task has already started, or
+        when its workflow is suspended, aborted or given a different priority.
         """
         live = self.workflows.get(entry[ENTRY_WORKFLOW])
         if live is None or live.row.state != "running" or not live.tenant.is_open:
@@ -165,11 +171,15 @@ class IndexedState(EligibilitySource):
         return (workflow, order, number) in self.ready_queue.small
 
     def wants_cycle(self) -> bool:
-        """Return whether a scheduling cycle is needed because the queue or capacity changed or a start is overdue."""
-        lanes = self.ready_queue
-        if not lanes.lanes:
+        """Return whether the scheduler needs to run.
+
+        It must run if the queue or the free capacity has changed, or if a pending gang has missed its estimated start
+        time.
+        """
+        queue = self.ready_queue
+        if not queue.lanes:
             return False
-        return lanes.is_dirty or lanes.seen_version != self.capacity.version or self._is_overdue()
+        return queue.is_dirty or queue.seen_version != self.capacity.version or self._is_overdue()
 
     def runs_from(self, workflow: int) -> int:
         live = self.workflows.get(workflow)
@@ -186,7 +196,8 @@ class IndexedState(EligibilitySource):
     def _is_overdue(self) -> bool:
         """Return whether a pending gang has missed its estimated start time.
 
-        If so, other gangs may be able to use its reserved capacity for now, or it may be entitled to preempt.
+        If so, the scheduler must run again. It may lend the late gang's reserved resources to other gangs, or preempt
+        running work to let the late gang start.
         """
         now_ms = self.now_ms
         if any(until_ms <= now_ms for until_ms in self.ready_queue.preemption_deferred.values()):
@@ -196,7 +207,7 @@ class IndexedState(EligibilitySource):
         )
 
     def active_attempts(self) -> Iterator[tuple[AttemptId, Attempt, LiveWorkflow]]:
-        """Yield all attempts that hold resources, in admission order (or in workflow order after a restart)."""
+        """Yield all attempts that hold resources, oldest first. A restart reorders the existing ones by workflow."""
         for attempt, live in self.allocations.items():
             running = live.tasks[attempt.task].items[attempt.item].live
             if running is not None:
@@ -280,10 +291,10 @@ class IndexedState(EligibilitySource):
             self.capacity.take(places, live.dag.tasks[attempt_id.task].resources)
 
     def _sync_node_health(self, node: str) -> None:
-        """Mark a node as schedulable or unschedulable in the capacity index, according to its health.
+        """Allow or forbid scheduling on a node, depending on whether it is cordoned or quarantined.
 
-        When a node becomes unschedulable, the next scheduling cycle replans the reservations on it. This may also
-        unblock gangs that those reservations held back.
+        When a node becomes unschedulable, the scheduler runs again to replan the reservations that used the node. Gangs
+        that were waiting behind those reservations may then be able to start.
         """
         reason = closed_text(self.health.mark(node))
         if reason:
@@ -316,13 +327,14 @@ class IndexedState(EligibilitySource):
     # ------------------------------------------------------------------------------------- ready queue and max_parallel
 
     def lane_of(self, live: LiveWorkflow, name: str, is_small: bool = False) -> Lane:
-        """Return the ready queue lane for the items of the named task."""
+        """Return the sub-queue (lane) of the ready queue in which the named task waits."""
         return self.lane_for(live, live.dag.tasks[name], is_small)
 
     def lane_for(self, live: LiveWorkflow, task: TaskSpec, is_small: bool) -> Lane:
-        """Return the ready queue lane for items with the given task definition.
+        """Return the sub-queue (lane) of the ready queue in which a task with this definition waits.
 
-        A gang that must share another task's topology domain is not grouped with gangs of other workflows.
+        A project's tasks with equal requests and similar durations share a lane. A task that must be placed
+        near another task shares a lane only with tasks of its own workflow.
         """
         policy = self.policy
         duration_ms = 0
@@ -351,9 +363,9 @@ class IndexedState(EligibilitySource):
         return live.critical_paths[order]
 
     def _queue(self, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> None:
-        """Enqueue newly ready items, or defer them for a cache lookup if the task uses the cache.
+        """Enqueue task instances (items) that have become ready. `numbers` holds their indices in ascending order.
 
-        `numbers` holds the item indices in ascending order.
+        If the task uses the result cache, the items first wait for a cache lookup, and only the misses are enqueued.
         """
         if live.tasks[name].vertex.spec.cache is None or live.row.no_cache:
             self.enter_queue(live, name, numbers)
@@ -361,11 +373,11 @@ class IndexedState(EligibilitySource):
             self.deferred_work_for(live).cache_lookups.append((name, numbers))
 
     def enter_queue(self, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> None:
-        """Add ready items to the queue as soon as `max_parallel` allows."""
+        """Add ready task instances (items) to the queue. Items beyond the `max_parallel` limit are added later."""
         self._enqueue_granted(live, live.request_slots(name, numbers))
 
     def _runnable_items(self, live: LiveWorkflow, name: str) -> list[int]:
-        """Return the indices of a task's ready items, except those that are waiting for a cache lookup."""
+        """Return the indices of a task's ready instances (items), except those that still need a cache lookup."""
         ready = [number for number, item in enumerate(live.tasks[name].items) if item.state == "ready"]
         deferred = self.deferred_work.get(live.row.id)
         awaiting_lookup = (
@@ -374,7 +386,7 @@ class IndexedState(EligibilitySource):
         return [number for number in ready if number not in awaiting_lookup] if awaiting_lookup else ready
 
     def _push_batch(self, live: LiveWorkflow, placed: SchedulableItems) -> None:
-        """Enqueue the first batch of each task's items, and defer the rest to later steps."""
+        """Enqueue up to `limits.portion_count` instances of each task. Postpone the rest to keep this step short."""
         batch_size = self.limits.portion_count
         for name, numbers in placed:
             if len(numbers) > batch_size:
@@ -382,20 +394,23 @@ class IndexedState(EligibilitySource):
             self._push(live, [(name, numbers[:batch_size])])
 
     def deferred_work_for(self, live: LiveWorkflow) -> DeferredWork:
-        """Return the workflow's record of deferred work, creating it if necessary."""
+        """Return the record of the workflow's work that is postponed to later steps. Create the record if needed."""
         deferred = self.deferred_work.get(live.row.id)
         if deferred is None:
             deferred = self.deferred_work[live.row.id] = DeferredWork()
         return deferred
 
     def end_turn(self, workflow: int) -> None:
-        """Move a workflow's deferred work to the end of the round-robin order, or drop it if none is left."""
+        """Move a workflow to the back of the postponed-work queue, so that large workflows take turns.
+
+        Remove the workflow from that queue if it has no postponed work left.
+        """
         deferred = self.deferred_work.pop(workflow, None)
         if deferred:
             self.deferred_work[workflow] = deferred
 
     def queue_more(self, live: LiveWorkflow) -> int:
-        """Enqueue the workflow's next batch of deferred items. Return the number of items examined."""
+        """Enqueue the next batch of task instances that were too many to enqueue at once. Return the batch size."""
         name, numbers = self.deferred_work[live.row.id].queue.popleft()
         items, count = live.tasks[name].items, self.limits.portion_count
         self._push(live, [(name, [number for number in numbers[:count] if items[number].state == "ready"])])
@@ -404,21 +419,26 @@ class IndexedState(EligibilitySource):
         return min(len(numbers), count)
 
     def _release_slot(self, live: LiveWorkflow, name: str, number: int) -> None:
-        """Release the item's `max_parallel` slot, if it has one, and enqueue the items that get a slot next."""
+        """Stop counting a task instance toward `max_parallel`, and enqueue any instance that can take its place."""
         if live.slot_holders:
             self._enqueue_granted(live, live.release_slot(name, number))
 
     def _enqueue_granted(self, live: LiveWorkflow, placed: SchedulableItems) -> None:
-        """Enqueue items that `max_parallel` now allows, and record those whose queue timers must start."""
+        """Enqueue task instances that are now within the `max_parallel` limit.
+
+        Instances that have a queue timer are also added to `slot_grants`, so that their timers start at the end of the
+        step.
+        """
         for name, numbers in placed if live.dag.has_bounds else ():
             if live.is_bounded(name) and has_queue_timer(live.dag.tasks[name]):
                 self.slot_grants.append((live.row.id, name, numbers))
         self._push_batch(live, placed)
 
     def set_infeasible(self, live: LiveWorkflow, name: str, *, is_infeasible: bool) -> None:
-        """Mark a task as infeasible under the current nodes and quotas, or as feasible again.
+        """Record whether a task is infeasible, which means that the current nodes and quotas can never run it.
 
-        Infeasible items give up their `max_parallel` slots. Once feasible, they wait for slots again.
+        The pending instances of an infeasible task do not count toward `max_parallel`, so they cannot block other
+        tasks. They are subject to the limit again once the task becomes feasible.
         """
         if is_infeasible:
             self._enqueue_granted(live, live.mark_infeasible(name))
@@ -473,10 +493,10 @@ class IndexedState(EligibilitySource):
             live.lanes[lane] = None
 
     def _reorder_queue(self, source: LiveWorkflow, task: str) -> None:
-        """Requeue pending items after a task's duration estimate has changed.
+        """Reorder the ready queue after a task's duration estimate has changed.
 
-        This affects all workflows with the same project and name as `source`. Their items move to the lanes and
-        positions that match the new estimate, but keep the priority that they gained by aging.
+        All workflows with the same project and name as `source` share the estimate, so their pending tasks are all
+        repositioned. These tasks keep any priority that they have gained by waiting.
         """
         affected: dict[tuple[int, int], LiveWorkflow] = {}
         for workflow, live in self.series[source.series].items():
@@ -499,7 +519,7 @@ class IndexedState(EligibilitySource):
                 self._enter_lane(live, self.lane_of(live, name, lane.kind.shape.is_small), updated)
 
     def _invalidate_end_times(self, source: LiveWorkflow, task: str, *, is_first: bool) -> None:
-        """Invalidate the end times and reservations that depend on a task's changed duration estimate.
+        """Invalidate the predicted end times and reservations that were based on a task's old duration estimate.
 
         `is_first` means that the task had no estimate before.
         """
@@ -533,7 +553,10 @@ class IndexedState(EligibilitySource):
             self._push_to(live, name, [number], self.lane_of(live, name, is_small=True))
 
     def _require_full_gang(self, live: LiveWorkflow, name: str, number: int) -> None:
-        """Reset an elastic gang that leaves the queue, so that its next attempt first waits for the full size."""
+        """Withdraw an elastic gang's permission to start with fewer replicas.
+
+        This is called when the gang leaves the queue, so that its next attempt again waits for all replicas first.
+        """
         if self.ready_queue.small:
             self.ready_queue.small.discard((live.row.id, live.dag.vertices[name].order, number))
 

@@ -48,7 +48,7 @@ class PersistentState(IndexedState):
     # ----------------------------------------------------------------------------------------------------------- saving
 
     def take_rows(self) -> tuple[Rows, list[Listing]]:
-        """Return the encoded rows that changed since the last call, and a listing for each changed workflow row."""
+        """Return the encoded rows that changed since the last call, and the changed workflows' searchable columns."""
         rows = Rows(
             workflows={key: _encode(live.row) for key, live in self._dirty_workflows.items()},
             tasks={key: _encode(row) for key, row in self._dirty_tasks.items()},
@@ -61,7 +61,10 @@ class PersistentState(IndexedState):
         return rows, listings
 
     def drop_rows(self) -> tuple[Rows, list[Listing]]:
-        """Reset change tracking and return no rows. Callers that store nothing use this instead of `take_rows`."""
+        """Forget which rows have changed, and return an empty result.
+
+        Callers without a store, such as simulations, use this instead of `take_rows` to avoid encoding the rows.
+        """
         self._dirty_workflows, self._dirty_tasks, self._dirty_items = {}, {}, {}
         self._dirty_specs, self._dirty_meta = {}, {}
         self.slot_grants = []
@@ -145,7 +148,7 @@ class PersistentState(IndexedState):
                 self._restore_deferred_work(live)
 
     def adopt_tasks(self, rows: Rows) -> None:
-        """Load the spec, workflow and task rows, but not the item rows."""
+        """Load workflow definitions, workflows and tasks from stored rows. `adopt_items` loads the task instances."""
         for digest, blob in rows.specs.items():
             if digest not in self.dags:
                 self.dags[digest] = Dag(_decode_spec(blob))
@@ -169,7 +172,10 @@ class PersistentState(IndexedState):
                 task.set_item(number, item)
 
     def take_over(self, workflow: int, loaded: PersistentState) -> LiveWorkflow:
-        """Move a finished workflow from the separate state `loaded` into this state (see `core.state.reload`)."""
+        """Move a finished workflow into this state so that it can be retried.
+
+        `loaded` is the temporary state into which the workflow was read from the store (see `core.state.reload`).
+        """
         other = loaded.workflows.pop(workflow)
         row, tasks = other.row, other.tasks
         dag = self.dags.setdefault(row.spec, loaded.dags[row.spec])
@@ -218,7 +224,7 @@ class PersistentState(IndexedState):
                 self._queue(live, name, numbers)
 
     def _recount_dependencies(self, live: LiveWorkflow) -> None:
-        """Recount the workflow's unfinished tasks and their dependencies, and clear its `max_parallel` slots."""
+        """Recompute a workflow's counts of unfinished tasks and unmet dependencies. Reset its `max_parallel` usage."""
         live.main_left, live.finally_left = len(live.dag.main_names), len(live.dag.finally_names)
         live.clear_slots()
         live.fingerprints = None
@@ -238,7 +244,10 @@ class PersistentState(IndexedState):
                 live.take_slot(name, number)
 
     def _restore_slots(self, live: LiveWorkflow, name: str, numbers: list[int]) -> list[int]:
-        """Give `max_parallel` slots back to the items that held them before loading. Return the remaining items."""
+        """Requeue the task instances (items) that `max_parallel` had already let into the queue before a restart.
+
+        Return the indices of the other items in `numbers`, which must still wait for their turn.
+        """
         remaining = []
         for number in numbers:
             if live.tasks[name].items[number].queued_at_ms >= 0 and live.has_free_slot(name):
@@ -249,10 +258,13 @@ class PersistentState(IndexedState):
         return remaining
 
     def _restore_deferred_work(self, live: LiveWorkflow) -> None:
-        """Reconstruct the deferred work that was outstanding when the workflow was stored.
+        """Rebuild a loaded workflow's list of postponed work, because that list is not stored.
 
-        This covers items that a retry has not reached yet, waiting tasks whose dependencies are resolved, and the
-        unfinished tasks of an aborted workflow.
+        Large workflows are processed in batches, so a restart can interrupt these operations:
+
+        * Requeueing task instances after a manual retry.
+        * Starting or skipping tasks whose dependencies have ended.
+        * Cancelling the remaining tasks of an aborted workflow.
         """
         tasks = live.tasks
         resolved: dict[str, None] = {}
@@ -271,7 +283,7 @@ class PersistentState(IndexedState):
             self.deferred_work_for(live).finalize_from = (0, 0)
 
     def _restore_allocations(self) -> None:
-        """Rebuild the allocation index from the loaded item rows."""
+        """Rebuild the index of attempts that hold resources, after loading workflows from the store."""
         for workflow, live in self.workflows.items():
             for name, task in live.tasks.items():
                 for number, item in enumerate(task.items):

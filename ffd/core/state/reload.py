@@ -1,4 +1,4 @@
-"""Load a finished workflow into a separate state, to display it or to retry it.
+"""Load a finished workflow from stored rows into a temporary `State` object, to display or retry the workflow.
 
 The daemon loads large workflows in a thread. The work is split into small batches so that other threads can acquire the
 GIL in between. Do not compile this module with mypyc, because compiled loops do not release the GIL.
@@ -57,7 +57,10 @@ def _decode_spec_incrementally(blob: bytes) -> Spec:
 
 
 def view_and_free(view: Callable[[State], T], state: State) -> T:
-    """Return `view(state)` and then free the state in batches. The state cannot be used afterward."""
+    """Return `view(state)`, and then free the contents of `state`, which must not be used again.
+
+    The objects are freed in batches so that a large workflow does not block other threads.
+    """
     try:
         return view(state)
     finally:

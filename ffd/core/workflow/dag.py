@@ -59,7 +59,10 @@ class Vertex:
         self._models: tuple[str, ...] = ()
 
     def held(self, replicas: int, models: tuple[str, ...]) -> Amounts:
-        """Return the total resources of this task's gang on the given GPU models. Do not modify the result."""
+        """Return the total resources that `replicas` replicas of this task use on GPUs of the given `models`.
+
+        The result is cached and shared, so do not modify it.
+        """
         held = self._held
         if held is None or replicas != self._replicas or models != self._models:
             held = self._held = _cached_amounts(self.spec.resources, replicas, models)
@@ -125,7 +128,8 @@ class Dag:
     def program(self, task: Task, source: str, *, once: bool, expect: Expect) -> Program:
         """Compile an expression, and cache the result for the lifetime of the DAG.
 
-        Set `once` for expressions that are evaluated once per task and cannot refer to an item (`when` and `foreach`).
+        Set `once` for `when` and `foreach` expressions. They are evaluated before the task fans out, so they cannot use
+        the `item` and `matrix` variables.
         """
         key = (task.name, source, once, expect)
         program = self._programs.get(key)
@@ -138,7 +142,7 @@ class Dag:
         return program
 
     def requests(self) -> Iterator[tuple[Resources, Gang, list[Task]]]:
-        """Yield each distinct pair of resource request and gang settings with the tasks that use it, in file order."""
+        """Group the tasks by resource request and gang settings. Yield (request, gang, tasks) in file order."""
         if not self._requests:
             for task in self.tasks.values():
                 self._requests.setdefault((task.resources, task.gang), []).append(task)
@@ -163,7 +167,7 @@ class Dag:
         return vertices
 
     def critical_paths(self) -> list[int]:
-        """Return the critical path length from each task in milliseconds, based only on declared timeouts."""
+        """Return the critical path length from each task in milliseconds, using run timeouts as task durations."""
         if self._critical_paths is None:
             self._critical_paths = self.estimated_critical_paths({})
         return self._critical_paths
@@ -171,9 +175,12 @@ class Dag:
     def estimated_critical_paths(self, learnt: dict[str, int]) -> list[int]:
         """Return the critical path length from each task in milliseconds, indexed by `Vertex.order`.
 
-        A path includes the task itself. The queue uses the lengths for "highest level first" scheduling (Hu, Oper. Res.
-        1961). Durations come from the timeouts and the averages in `learnt` (see `DurationEstimates.queue_means`). A
-        task with an unknown duration counts as 1 ms, so without estimates the path with the most tasks is longest.
+        A task's critical path is the longest chain of dependent tasks that starts with it. Within a workflow, tasks
+        with longer paths are scheduled first ("highest level first": Hu, Oper. Res. 1961).
+
+        Task durations are estimated from the run timeouts and from the averages of earlier runs in `learnt` (see
+        `DurationEstimates.queue_means`). An unknown duration counts as 1 ms, so without estimates the chain with the
+        most tasks is the longest.
         """
         if self._reverse_order is None:
             self._reverse_order = list(self._reverse_topological())
@@ -203,8 +210,8 @@ class Dag:
     def is_failure_allowed(self, name: str) -> bool:
         """Return whether the workflow can succeed even if this task fails.
 
-        Specs accepted with `rules` version 1 keep their original behavior: a failure is allowed if another task has a
-        `failed` or `done` dependency on the task.
+        The task's `allow_failure` field normally decides this. Workflows submitted to older releases (`Spec.rules` is
+        1) keep the old rule: a task may fail if another task depends on it with the condition `failed` or `done`.
         """
         if self.spec.rules == 1:
             return any("failed" in ends for _, ends in self.vertices[name].children)
@@ -226,7 +233,10 @@ class Dag:
         return self._after_failure[name]
 
     def first_after_failure(self, name: str) -> int:
-        """Return the lowest task index in `after_failure(name)`, which must not be empty."""
+        """Return the index of the first task, in file order, that still runs after the task `name` fails.
+
+        There must be at least one such task (see `after_failure`).
+        """
         if name not in self._first_after_failure:
             self._first_after_failure[name] = min(self.vertices[task].order for task in self.after_failure(name))
         return self._first_after_failure[name]
@@ -242,13 +252,16 @@ def dag_of(spec: bytes) -> Dag:
 
 
 def is_timed(task: Task) -> bool:
-    """Return whether the task can have a timer while it is queued or running, not counting retry backoff."""
+    """Return whether the task needs timers, because it has a timeout or is an elastic gang with a `gang.wait`."""
     timeouts = task.timeouts
     return bool(timeouts.run_ms or timeouts.queue_ms or timeouts.start_ms or timeouts.idle_ms or task.gang.min_replicas)
 
 
 def has_queue_timer(task: Task) -> bool:
-    """Return whether the task needs a timer while it is queued, for `timeout.queue` or an elastic `gang.wait`."""
+    """Return whether the task needs a timer while it is queued.
+
+    A timer enforces `timeout.queue`. An elastic gang also needs one to accept fewer replicas after `gang.wait`.
+    """
     return bool(task.timeouts.queue_ms or task.gang.min_replicas)
 
 

@@ -8,7 +8,7 @@ attempts with a 1h timeout took 30m, an attempt with a 10h timeout is expected t
 a name but declare different sizes. The timeout remains a hard upper bound.
 
 Each estimate is stored as a row with its sample count and average. When the table is full, the oldest estimate is
-evicted. Estimates only influence which tasks may start ahead of others.
+evicted. Estimates affect only the order in which tasks start.
 """
 
 from __future__ import annotations
@@ -30,7 +30,11 @@ NO_QUEUE_MEANS: Final[dict[str, int]] = {}
 
 
 def estimate_key(task: str, declared_ms: int) -> str:
-    """Return the key of a task's duration estimate. Tasks with a timeout (`declared_ms`) use a separate key."""
+    """Return the key under which a task's duration estimate is stored.
+
+    If the task has a run timeout (`declared_ms`), its estimate is a fraction of that timeout instead of a duration. The
+    key then gets a suffix, so that the two units are never averaged together.
+    """
     return task + FRACTION_SUFFIX if declared_ms else task
 
 
@@ -43,11 +47,13 @@ def estimate_ms(declared_ms: int, mean: int) -> int:
 
 
 class DurationEstimates:
-    """A fixed-size table of duration estimates, keyed by series and task.
+    """A fixed-size table of task duration estimates.
 
-    A series is the `project/name` that all runs of a workflow share. Each estimate is named `project/name/task` and
-    occupies a numbered slot, which identifies its stored row. The queue is sorted by a separate copy of the averages,
-    which is updated only after significant changes.
+    All runs of a workflow share their estimates. These runs form a series, which is identified by `project/name`. Each
+    estimate is named `project/name/task` and is stored in a numbered row, called its slot.
+
+    Reordering the ready queue is expensive. The queue therefore uses a separate copy of the estimates, which is updated
+    only after significant changes.
     """
 
     __slots__ = ("_estimates", "_max_entries", "_queue_means", "_slots", "next_sequence")
@@ -67,9 +73,9 @@ class DurationEstimates:
         return copy
 
     def observe(self, series: str, task: Task, ran_ms: int) -> tuple[int, DurationEstimate] | None:
-        """Record the run time of a successful attempt.
+        """Update a task's duration estimate with the run time of a successful attempt.
 
-        Return the storage slot and the updated estimate, or None if the attempt was too short to record.
+        Return the estimate's row number in the store and its new value, or None if the attempt was too short to record.
         """
         declared_ms = task.timeouts.run_ms
         if ran_ms < MIN_SAMPLE_MS and (not declared_ms or self.duration_ms(series, task) < MIN_SAMPLE_MS):
@@ -78,9 +84,10 @@ class DurationEstimates:
         return self.learn(series, estimate_key(task.name, declared_ms), sample)
 
     def learn(self, series: str, task: str, sample: int) -> tuple[int, DurationEstimate]:
-        """Add a sample to an estimate, and return the storage slot and the updated estimate.
+        """Add a sample to a task's moving average. Return the estimate's row number in the store and its new value.
 
-        `task` is a key from `estimate_key`. `sample` is in milliseconds, or a fraction of the timeout if there is one.
+        `task` is a key from `estimate_key`. If the task has a run timeout, `sample` is the fraction of the timeout that
+        was used. Otherwise, it is the run time in milliseconds.
         """
         existing = self.get(series, task)
         if existing is None:
@@ -93,7 +100,7 @@ class DurationEstimates:
         return sequence % self._max_entries, estimate
 
     def load(self, learnt: DurationEstimate) -> None:
-        """Load a stored estimate, evicting any estimate that occupies the same slot."""
+        """Load a stored estimate into the fixed-size table, evicting any estimate at the same position."""
         _sequence, name, _count, _mean = learnt
         series, _, task = name.rpartition("/")
         self._insert(series, task, learnt)
@@ -111,9 +118,10 @@ class DurationEstimates:
         return slot
 
     def _evict(self, series: str, task: str, slot: int) -> None:
-        """Remove an estimate if it still occupies `slot`.
+        """Remove a task's estimate if it is still at position `slot` in the table.
 
-        The estimate may have a different slot if its rows were stored when the table was larger.
+        After the table size is reduced, loading stored rows can put a newer estimate for the task at another position.
+        That estimate must be kept.
         """
         existing = self.get(series, task)
         if existing is not None and existing[0] % self._max_entries == slot:
@@ -124,7 +132,7 @@ class DurationEstimates:
                     index.pop(series, None)
 
     def of(self, series: str) -> dict[str, DurationEstimate]:
-        """Return the task estimates of a workflow series (`project/name`). Do not modify the result."""
+        """Return the task duration estimates for the workflow `project/name` in `series`. Do not modify the result."""
         return self._estimates.get(series, UNKNOWN)
 
     def get(self, series: str, task: str) -> DurationEstimate | None:
@@ -140,7 +148,10 @@ class DurationEstimates:
         return estimate_ms(declared_ms, mean)
 
     def basis(self, series: str, task: Task) -> Literal["", "declared", "learnt"]:
-        """Return the estimate's source: earlier attempts ("learnt"), its timeout ("declared") or none ("")."""
+        """Return the source of the task's duration estimate.
+
+        The source is "learnt" for earlier run times, "declared" for the task's timeout, or "" if there is no estimate.
+        """
         declared_ms = task.timeouts.run_ms
         if self.get(series, estimate_key(task.name, declared_ms)) is not None:
             return "learnt"
@@ -153,7 +164,10 @@ class DurationEstimates:
         return self._queue_means.get(series, NO_QUEUE_MEANS)
 
     def refresh_queue_mean(self, series: str, name: str) -> bool:
-        """Update the average used to sort the queue if the estimate changed by more than 25%. Return whether it did."""
+        """Update the ready queue's copy of a duration estimate if that copy is off by more than 25%.
+
+        Return True if the copy was updated, in which case the caller must reorder the queue.
+        """
         _sequence, _name, _count, mean = self._estimates[series][name]
         default = FULL_TIMEOUT if name.endswith(FRACTION_SUFFIX) else 0
         previous = self.queue_means(series).get(name, default)

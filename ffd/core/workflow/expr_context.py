@@ -42,16 +42,16 @@ def _too_long_error(sources: tuple[str, ...]) -> ExprError:
 
 
 def _depends_on_item(text: Template) -> bool:
-    """Return whether the template refers to `item` or `matrix`, so that its value can differ between items."""
+    """Return whether the template uses `item` or `matrix`, whose values differ between the instances of a fan-out."""
     names = (name for source in text.expressions for name in references(source))
     return any(name.startswith(("item", "matrix")) for name in names)
 
 
 class ExprContext(Mapping[str, Any]):
-    """A lazy mapping of expression variables, such as `params.x` or `tasks.t.outputs.o`, for one item of a task.
+    """A lazy mapping of expression variables, such as `params.x` or `tasks.t.outputs.o`, for one task instance.
 
-    An `index` of -1 selects the task as a whole, for `when` and `foreach`. Variables that currently have no value are
-    absent from the mapping.
+    `index` selects the instance within a fan-out. Use -1 for `when` and `foreach`, which are evaluated before any
+    instance exists. Variables that currently have no value are absent from the mapping.
     """
 
     def __init__(self, live: LiveWorkflow, task: Task, index: int = -1, meter: Meter | None = None) -> None:
@@ -102,10 +102,10 @@ class ExprContext(Mapping[str, Any]):
             raise _too_long_error(text.expressions) from None
 
     def files(self, shared: dict[str, str]) -> dict[str, str]:
-        """Render the task's `files` and return their contents, keyed by path.
+        """Evaluate the expressions in the task's `files`, and return the file contents keyed by path.
 
-        File contents may be larger than command arguments. `shared` caches the contents that are the same for all
-        items, keyed by unrendered path, so that items that start together share one copy.
+        Files can be large, so the instances of a fan-out share one copy of any content that is the same for all of
+        them. The dict `shared` holds these copies, keyed by the path as written in the workflow file.
         """
         contents: dict[str, str] = {}
         remaining_bytes = LIMITS.files_bytes
@@ -123,7 +123,9 @@ class ExprContext(Mapping[str, Any]):
             remaining_bytes -= len(contents[path].encode("utf-8", "replace"))
             if remaining_bytes < 0:
                 limit = f"the files_bytes limit of {LIMITS.files_bytes:,} bytes"
-                raise ExprError(f"files: `{name}` brings the total size above {limit}", field="files_bytes")
+                raise ExprError(
+                    f"files: `{name}` brings the total size of the task's files above {limit}", field="files_bytes"
+                )
         return contents
 
     def render_json(self, value: Any) -> Any:
@@ -189,9 +191,9 @@ def foreach_values(live: LiveWorkflow, task: Task) -> list[Any] | tuple[Any, ...
 
 
 def output_value(live: LiveWorkflow, name: str, output: str) -> Any:
-    """Return one output of a successful task. For a fan-out, return a list in item order.
+    """Return one output of a successful task. For a fan-out, return a list with one value per instance.
 
-    Raise `KeyError` if the task did not succeed or an item did not set the output (semantics rule 4).
+    Raise `KeyError` if the task did not succeed or if any instance did not set the output.
     """
     task = live.tasks[name]
     if task.row.state != "succeeded":
@@ -243,9 +245,10 @@ def output_values(live: LiveWorkflow, name: str) -> dict[str, Any]:
 
 
 def _subworkflow_outputs(live: LiveWorkflow, name: str) -> dict[str, Any]:
-    """Collect the outputs of a sub-workflow's tasks.
+    """Collect the outputs of a sub-workflow's tasks, keyed by output name.
 
-    If the sub-workflow is a fan-out, return a list for each output that every copy has set.
+    If the sub-workflow ran several times as a fan-out, each value is a list with one entry per run. An output is
+    omitted unless every run has set it.
     """
     copies: dict[str, dict[str, Any]] = {}  # task name prefix -> outputs, in reverse order
     prefix_pattern = re.compile(rf"{name}(_\d+)?{SUBWORKFLOW_SEPARATOR}")
@@ -273,9 +276,10 @@ def evaluate_when(live: LiveWorkflow, task: Task, meter: Meter) -> bool:
 
 
 def fan_out(live: LiveWorkflow, task: Task, room: Mapping[str, int], meter: Meter) -> tuple[list[Any] | None, int]:
-    """Return the task's evaluated `foreach` list (None unless it is an expression) and its number of items.
+    """Evaluate a task's fan-out, and return (`foreach` values, number of task instances).
 
-    `room` maps each limit name to the number of items that it still allows. Raise `ExprError` if a limit is exceeded.
+    The values are None unless `foreach` is an expression. `room` maps the name of each daemon limit to the number of
+    instances that it still allows. Raise `ExprError` if the task has more instances than that.
     """
     foreach: list[Any] | None = None
     if isinstance(task.foreach, Template):
@@ -285,6 +289,7 @@ def fan_out(live: LiveWorkflow, task: Task, room: Mapping[str, int], meter: Mete
     for limit, allowed in room.items():
         if count > max(allowed, 1):  # one item always fits, because the task was counted at submission
             raise ExprError(
-                f"the task has {count} items, but limits.{limit} allows only {max(allowed, 0)}", field=f"limits.{limit}"
+                f"the task has {count} items, but limits.{limit} leaves room for only {max(allowed, 0)}",
+                field=f"limits.{limit}",
             )
     return foreach, count

@@ -1,4 +1,4 @@
-"""Fan-out: compute a task's number of items and each item's `foreach` and `matrix` values.
+"""Expand a task with `foreach` or `matrix` into instances (items), and compute the values for each instance.
 
 Items are ordered like nested loops, with `foreach` outermost and the matrix keys inside it in file order. The values
 are computed from the item's index, so nothing is stored per item.
@@ -21,7 +21,10 @@ def item_count(task: Task, foreach: Sequence[Any] | None) -> int:
 
 
 def binding(task: Task, foreach: Sequence[Any] | None, index: int) -> dict[str, Any]:
-    """Return an item's fan-out values as `{"item": ..., "matrix": {...}}`, omitting keys that the task does not use."""
+    """Return the `foreach` and `matrix` values of the task instance at `index`.
+
+    The result has the form `{"item": ..., "matrix": {...}}`. A key is omitted if the task does not use that feature.
+    """
     values: dict[str, Any] = {}
     if task.matrix:
         picked: dict[str, Any] = {}

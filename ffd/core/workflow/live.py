@@ -1,4 +1,4 @@
-"""The in-memory form of a workflow: its rows, the counters derived from them, and its `max_parallel` slots.
+"""The in-memory form of a workflow: its stored data, plus counters that track progress and enforce `max_parallel`.
 
 `core.state` updates these objects, and the handlers read them.
 """
@@ -27,7 +27,7 @@ SchedulableItems = list[tuple[str, Sequence[int]]]  # (task name, item indices i
 
 
 class LiveTask:
-    """A task in memory, with its row, graph vertex, items and counters.
+    """A task in memory: its stored state, its position in the DAG, its instances (items) and its counters.
 
     Attributes:
         unfinished_needs: The number of dependencies that have not ended.
@@ -67,41 +67,45 @@ class LiveTask:
 
     @property
     def outcome(self) -> str:
-        """The task's outcome, which downstream dependencies are checked against."""
+        """The task's outcome, such as `succeeded` or `skipped`, which determines whether downstream tasks can run."""
         return task_outcome(self.vertex.spec, self.row)
 
     @property
     def lacks_approval(self) -> bool:
-        """Whether the task is waiting for approval, or ended while waiting for it.
+        """Whether the task has asked for approval and has not received it. The task may have ended since.
 
-        Any items that such a task has are from before the latest retry.
+        An unapproved task cannot start, so any instances (items) that it has are left over from before a manual retry.
         """
         return self.row.asked_at_ms >= 0 and self.row.approval is None
 
     @property
     def highest_attempt(self) -> int:
-        """The highest attempt number that any item of the task has used."""
+        """The highest attempt number among all instances of the task, including those from before a manual retry."""
         return max(self.row.attempts_before, max((item.number for item in self.items), default=0))
 
     def untouched(self) -> Item:
-        """Create an item in its initial state. Such an item needs no row in the store."""
+        """Create a task instance (item) in its initial state. Items are not written to the store until they change."""
         return Item(number=self.row.attempts_before, round=self.row.since_round)
 
     def awaits_retry(self, item: Item) -> bool:
-        """Return whether a failed or cancelled item is still waiting to be reset by a batched retry.
+        """Return whether a manual retry has yet to requeue this failed or cancelled task instance (item).
 
-        Such an item counts as unfinished. Decision record 2 in docs/decisions has an example.
+        A large fan-out is requeued in batches. Until its batch is reached, an item keeps its old state but counts as
+        unfinished. Decision record 2 in docs/decisions has an example.
         """
         return item.round < self.row.again_round and item.state in RETRYABLE_STATES
 
     def make_items(self, count: int) -> None:
-        """Create `count` items in their initial state. They share one object until `mutable_item` is called."""
+        """Create `count` task instances (items). To save memory, they share one object until they are modified."""
         item = self.untouched()
         self.items = [item] * count if count > 1 else (item,) * count
         self.shared = item if count > 1 else None
 
     def mutable_item(self, number: int) -> Item:
-        """Return an item that is safe to modify, replacing the shared placeholder if necessary (copy on write)."""
+        """Return the task instance (item) at index `number` as an object that is safe to modify.
+
+        Unmodified items all share one object, so the first call gives the item its own copy (copy on write).
+        """
         item = self.items[number]
         if item is self.shared:
             item = self.untouched()
@@ -115,9 +119,9 @@ class LiveTask:
             cast("list[Item]", self.items)[number] = item
 
     def counts(self) -> dict[str, int]:
-        """Count the items in each state. A task without items counts as one item in the task's state.
+        """Return the number of task instances (items) in each state, e.g. `{"running": 2, "ready": 5}`.
 
-        The items are scanned only while some of them are unfinished.
+        If the task has no items, return its own state with a count of 1.
         """
         if not self.items:
             return {self.row.state: 1}
@@ -141,9 +145,9 @@ def new_tasks(dag: Dag) -> dict[str, LiveTask]:
 
 
 class LiveWorkflow:
-    """A workflow in memory, with its row, tasks and `max_parallel` slots.
+    """A workflow in memory: its stored state, its tasks and their instances (items), and its `max_parallel` usage.
 
-    If a task or workflow sets `max_parallel`, each item needs a slot. An item holds its slot from the time it is queued
+    `max_parallel: N` works like a semaphore with N slots. An item holds one slot from the time it is queued
     until its attempt ends, so it holds none during retry backoff. Slots are not stored, so after a restart they may go
     to other items with the same precedence.
 
@@ -193,7 +197,7 @@ class LiveWorkflow:
         self.fingerprints: dict[str, Any] | None = None  # task name -> `TaskFingerprint`, for fan-outs with `cache`
 
     def summary(self) -> Summary:
-        """Summarize the workflow's current task count and item states."""
+        """Return the workflow's description, its number of tasks, and the number of task instances in each state."""
         counts: dict[str, int] = {}
         for task in self.tasks.values():
             if len(task.items) > 1:
@@ -214,7 +218,8 @@ class LiveWorkflow:
     def is_aborted(self, task: str) -> bool:
         """Return whether the task can no longer start because the workflow was aborted.
 
-        Tasks that handle the failure can still start. So can `finally` tasks, unless `skip_finally` is set.
+        An abort spares the tasks that are meant to run after the failure (see `failure_handlers`). It also spares the
+        `finally` tasks, unless the user cancelled the workflow with `--now`.
         """
         if not self.row.verdict or task in self.failure_handlers:
             return False
@@ -222,7 +227,11 @@ class LiveWorkflow:
 
     @property
     def failure_handlers(self) -> frozenset[str]:
-        """The tasks that still run after a failure has aborted the workflow, because they handle that failure."""
+        """The tasks that still run after a task failure has aborted the workflow.
+
+        These are the tasks that depend on the failed task with the condition `failed` or `done`, and their downstream
+        tasks.
+        """
         row = self.row
         if row.verdict != "failed" or self.dag.spec.rules == 1 or row.cause is None or not row.cause.task:
             return NO_TASKS
@@ -235,14 +244,15 @@ class LiveWorkflow:
         return min(first, dag.first_after_failure(row.cause.task)) if row.cause and self.failure_handlers else first
 
     def is_waiting(self) -> bool:
-        """Return whether any item of the workflow is in the `ready` state."""
+        """Return whether any task instance in the workflow is ready to run but has not been scheduled yet."""
         opened = (task for task in self.tasks.values() if task.row.state == "open")
         return any(item.state == "ready" for task in opened for item in task.items)
 
     def count_estimate_change(self) -> bool:
         """Count a change to a duration estimate, and return whether the critical paths should be recomputed.
 
-        Changes are batched in proportion to the number of tasks. Recomputing after each task would take quadratic time.
+        Recomputing visits every task, so doing it after every change would take quadratic time. The more tasks a
+        workflow has, the more changes are collected before each recomputation.
         """
         self.estimate_changes += 1
         if self.estimate_changes * RECOMPUTE_DIVISOR < len(self.dag.names) or len(self.dag.names) == 1:
@@ -251,10 +261,10 @@ class LiveWorkflow:
         return True
 
     def waits_since_ms(self, name: str, number: int) -> int | None:
-        """Return the start time for a ready item's `timeout.queue` and `gang.wait` timers.
+        """Return the timestamp from which a pending task instance's `timeout.queue` and `gang.wait` are measured.
 
-        The time is shifted forward to exclude periods of suspension. Return None if the timers are not running, because
-        the workflow is suspended or the item has no `max_parallel` slot.
+        Time during which the workflow was suspended does not count, so the timestamp is moved forward by that amount.
+        Return None while the workflow is suspended or `max_parallel` holds the instance back.
         """
         task = self.tasks[name]
         item = task.items[number]
@@ -277,7 +287,7 @@ class LiveWorkflow:
         return not self.infeasible or dag.vertices[name].order not in self.infeasible
 
     def holds_slot(self, name: str, number: int) -> bool:
-        """Return whether `max_parallel` allows the item to be scheduled."""
+        """Return whether `max_parallel` allows instance `number` of the named task to be scheduled."""
         return not self.is_bounded(name) or (self.dag.vertices[name].order, number) in self.slot_holders
 
     def is_full(self, name: str) -> bool:
@@ -286,7 +296,10 @@ class LiveWorkflow:
         return bool(limit) and self.tasks[name].active >= limit
 
     def request_slots(self, name: str, numbers: Sequence[int]) -> SchedulableItems:
-        """Request `max_parallel` slots for newly ready items. Return the items that can be scheduled now."""
+        """Apply the `max_parallel` limit to newly ready task instances, and return those that can be scheduled now.
+
+        The other instances wait in the task's backlog.
+        """
         if not self.is_bounded(name):
             return [(name, numbers)]
         task = self.tasks[name]
@@ -297,13 +310,13 @@ class LiveWorkflow:
         return self._grant_slots()
 
     def take_slot(self, name: str, number: int) -> None:
-        """Assign a `max_parallel` slot without checking the limit, e.g. for an item that is already running."""
+        """Count a task instance toward `max_parallel` without checking the limit, e.g. because it already runs."""
         if self.is_bounded(name):
             self.slot_holders.add((self.dag.vertices[name].order, number))
             self.tasks[name].active += 1
 
     def release_slot(self, name: str, number: int) -> SchedulableItems:
-        """Release the item's `max_parallel` slot, if it has one. Return the items that get a slot as a result."""
+        """Stop counting a task instance toward `max_parallel`. Return the waiting instances that take its place."""
         slot = (self.dag.vertices[name].order, number)
         if slot not in self.slot_holders:
             return []
@@ -315,10 +328,10 @@ class LiveWorkflow:
         return self._grant_slots()
 
     def mark_infeasible(self, name: str) -> SchedulableItems:
-        """Mark a task as unable to run on this cluster, and release the `max_parallel` slots of its ready items.
+        """Mark a task as unable to run on this cluster, and stop counting its pending instances in `max_parallel`.
 
-        Return the items to enqueue. They include this task's backlog, so that users can see why those items are
-        pending.
+        Return the task instances to enqueue. These include instances of other tasks that now fit within the limit. They
+        also include this task's waiting instances, so that the queue can show users why they do not start.
         """
         task, order = self.tasks[name], self.dag.vertices[name].order
         held = {(order, number) for number, item in enumerate(task.items) if item.state == "ready"} & self.slot_holders
@@ -330,12 +343,12 @@ class LiveWorkflow:
         return [(name, waiting), *self._grant_slots()]
 
     def mark_feasible(self, name: str, ready: Sequence[int]) -> SchedulableItems:
-        """Mark a task as able to run again, and request `max_parallel` slots for its ready items."""
+        """Undo `mark_infeasible`. Return the task instances that `max_parallel` now allows to be scheduled."""
         self.infeasible.remove(self.dag.vertices[name].order)
         return self.request_slots(name, ready)
 
     def drop_backlogs(self, names: Iterable[str]) -> None:
-        """Stop the items of these aborted tasks from waiting for `max_parallel` slots."""
+        """Clear the `max_parallel` waiting lists of the named tasks, which were aborted and will not run."""
         for name in names:
             self.tasks[name].backlog = None
 
@@ -345,7 +358,10 @@ class LiveWorkflow:
             task.active, task.backlog = 0, None
 
     def _grant_slots(self) -> SchedulableItems:
-        """Assign free `max_parallel` slots to tasks in file order, and to each task's items in FIFO order."""
+        """Take waiting task instances from the backlogs until `max_parallel` is reached, and return them.
+
+        Tasks are served in workflow file order. The instances of one task are served first in, first out.
+        """
         granted: SchedulableItems = []
         while self.backlogged and not self._is_at_limit():
             order = heappop(self.backlogged)
@@ -369,14 +385,15 @@ class LiveWorkflow:
         return bool(limit) and len(self.slot_holders) >= limit
 
     def has_free_slot(self, name: str) -> bool:
-        """Return whether a `max_parallel` slot is free for another item of the task."""
+        """Return whether both the task's and the workflow's `max_parallel` allow one more instance of the task."""
         return not self.is_full(name) and not self._is_at_limit()
 
 
 def end_suspension(row: Workflow, at_ms: int) -> None:
-    """Record the end of a suspension, so that the workflow's queue timers continue.
+    """Record when a workflow was resumed, so that the suspended period does not count toward queue timeouts.
 
-    If too many suspensions are recorded, merge the oldest two into one with the same total length.
+    At most `MAX_SUSPENSIONS` periods are kept. Beyond that, the oldest two are merged into one of the same total
+    length.
     """
     suspensions = row.suspensions
     if len(suspensions) % 2 == 0:

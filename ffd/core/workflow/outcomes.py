@@ -32,7 +32,11 @@ BLOCKING_OUTCOMES: Final[frozenset[str]] = frozenset({"failed", "blocked", "canc
 
 
 def task_outcome(task: Task, row: Row) -> str:
-    """Return the outcome that downstream dependencies are checked against, or the task's state if it has not ended."""
+    """Return the task's outcome, which determines whether downstream tasks can run.
+
+    The outcome equals the task's state, with two exceptions. A task that failed with `allow_failure` is `allowed`, and
+    a task that was skipped because of an upstream failure is `blocked`.
+    """
     if row.state == "failed" and task.allow_failure:
         return "allowed"
     return "blocked" if row.blocked else row.state

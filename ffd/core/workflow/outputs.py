@@ -52,7 +52,7 @@ class OutputError(Exception):
 def read_outputs(
     task: Task, pairs: Iterable[tuple[str, Any]], before: Mapping[str, Any], limits: Limits, *, is_text: bool = False
 ) -> tuple[dict[str, Any], dict[str, OutputError]]:
-    """Validate outputs, and return the values to commit and the problems, both keyed by output name.
+    """Validate a task's outputs. Return two dicts keyed by output name: the accepted values and the errors.
 
     Undeclared outputs are kept unchanged. Values that have the wrong type or exceed a limit are discarded.
 
@@ -105,7 +105,10 @@ def _too_large(prefix: str, size: int, limit: str, maximum: int) -> OutputError:
 
 
 def size_bytes(value: Any) -> int:
-    """Return the size of the value as JSON. Raise `ValueError` if it cannot be stored or sent in a response."""
+    """Return the size of the value in bytes when encoded as JSON.
+
+    Raise `ValueError` if the value is nested too deeply or contains an integer that does not fit in 64 bits.
+    """
     wrapped = value
     for _ in range(NESTING_HEADROOM):
         wrapped = [wrapped]

@@ -1,7 +1,7 @@
-"""Precompute the DAG and tasks of a large workflow, so that its submission does not block a step.
+"""Precompute the DAG and tasks of a large workflow, so that submitting it does not stall the state machine.
 
 The daemon does this work in a thread and passes the result in `commands.Submit`. If a submission has no precomputed
-data, the step builds the same objects itself.
+data, the state machine builds the same objects itself.
 """
 
 from __future__ import annotations

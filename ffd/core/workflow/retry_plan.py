@@ -4,7 +4,7 @@ The first matching case applies:
 
 1. If main tasks failed or were cancelled, rerun them, their downstream tasks and all `finally` tasks.
 2. If `finally` tasks failed or were cancelled, rerun them and their downstream `finally` tasks.
-3. If only tasks with `allow_failure` failed, treat them as in cases 1 and 2. Otherwise such failures do not count.
+3. If the only failed tasks have `allow_failure`, which cases 1 and 2 ignore, rerun them by the same rules.
 4. If the workflow was cancelled just as it ended, rerun all `finally` tasks.
 
 A task therefore never keeps a result if an upstream task runs again. A partly failed fan-out reruns only its
@@ -32,8 +32,8 @@ class RetryPlan(msgspec.Struct, frozen=True):
     """The tasks that a manual retry runs again.
 
     Attributes:
-        waiting: The tasks that start over, and new tasks.
-        partly: The tasks that keep their successful items, each with the number of items to rerun.
+        waiting: The tasks that rerun in full, and any new tasks.
+        partly: The tasks that rerun only their unsuccessful instances, each with the number of those instances.
         lost: The tasks whose successful results are discarded only because the workflow file changed.
     """
 
@@ -68,7 +68,10 @@ def _has_results(task: LiveTask) -> bool:
 
 
 def _build_plan(live: LiveWorkflow, dag: Dag, changed: frozenset[str]) -> RetryPlan:
-    """Select the tasks of `dag` to rerun. Tasks in `changed`, which includes new tasks, always start over."""
+    """Select the tasks of `dag` to rerun in a manual retry.
+
+    `changed` names the tasks that an updated workflow file adds or modifies. They always rerun in full.
+    """
     states = {name: "changed" if name in changed else live.tasks[name].row.state for name in dag.names}
     candidates = [name for name, state in states.items() if state in ("failed", "cancelled", "changed")]
     required = [name for name in candidates if states[name] != "failed" or not dag.is_failure_allowed(name)]
@@ -98,9 +101,10 @@ def _build_plan(live: LiveWorkflow, dag: Dag, changed: frozenset[str]) -> RetryP
 
 
 def _failed_producers(live: LiveWorkflow, dag: Dag, name: str) -> Iterable[str]:
-    """Return the failed dependencies whose missing outputs may have caused this task to fail.
+    """Return the failed upstream tasks whose missing outputs may have caused this task to fail.
 
-    These dependencies must run again despite `allow_failure`, or the task could never succeed.
+    A manual retry must rerun them even if they have `allow_failure`. Otherwise, the outputs would still be missing and
+    this task would fail again.
     """
     cause = live.tasks[name].row.cause
     if cause is None or cause.kind not in MISSING_INPUT_CAUSES:

@@ -58,7 +58,10 @@ _MISSING = object()
 
 
 def _comparable(task: Task) -> Task:
-    """Return the task with its execution settings reset to their defaults, so that comparisons ignore them."""
+    """Return a copy of the task for comparison, with settings such as resources and timeouts reset to defaults.
+
+    Changing these settings (`EXECUTION_FIELDS`) does not invalidate a task's results.
+    """
     return msgspec.structs.replace(task, **{name: getattr(_DEFAULT_TASK, name) for name in EXECUTION_FIELDS})
 
 
@@ -66,7 +69,11 @@ _DEFAULT_TASK = Task("plain", "run")
 
 
 def _merge_params(old: Spec, previous: Mapping[str, Any], new: Spec, overrides: Mapping[str, Any]) -> dict[str, Any]:
-    """Resolve the params for a retry. Prefer new values, then previously supplied values, then the new defaults."""
+    """Return the parameter values for a manual retry with an updated workflow file.
+
+    A value in `overrides` takes precedence. Otherwise, the previous run's value is kept, unless it was the old file's
+    default. All remaining parameters get the new file's defaults.
+    """
     declared: dict[str, Param] = {param.name: param for param in old.params}
     kept = {
         param.name: previous[param.name]
