@@ -86,7 +86,7 @@ class ClusterCapacity:
     # ---------------------------------------------------------------------------------------------------------- Updates
 
     def take(self, places: tuple[Place, ...], ask: Resources) -> None:
-        """Allocate the resources `ask` at each placement, skipping nodes that are not in the inventory."""
+        """Allocate the resources `ask` for each replica in `places`, skipping nodes that are not in the inventory."""
         for place in places:
             space = self.nodes.get(place.node)
             if space is not None:
@@ -94,7 +94,7 @@ class ClusterCapacity:
                 space.take(place, ask)
 
     def give(self, places: tuple[Place, ...], ask: Resources) -> None:
-        """Release the resources `ask` at each placement, skipping nodes that are not in the inventory."""
+        """Release the resources `ask` for each replica in `places`, skipping nodes that are not in the inventory."""
         for place in places:
             space = self.nodes.get(place.node)
             if space is not None:
@@ -186,9 +186,10 @@ class ClusterCapacity:
         return space
 
     def with_extra_nodes(self, nodes: tuple[Node, ...]) -> ClusterCapacity:
-        """Return a capacity index with additional nodes, for a what-if query.
+        """Return a view of the cluster's capacity with hypothetical nodes added, for `ffd why --what-if`.
 
-        The result shares the existing nodes with this index, so modify it only inside its own `trial()`.
+        The existing node objects are shared, not copied. Modify the result only inside its own dry run (`trial()`), or
+        the changes will affect the real capacity.
         """
         larger = ClusterCapacity(self.policy)
         larger.closed, larger.mix = dict(self.closed), self.mix
@@ -251,7 +252,7 @@ class ClusterCapacity:
         return self._changes[offset:] if offset >= 0 else None
 
     def domain(self, name: str, word: str) -> str:
-        """Return the named node's domain at the topology level `word`. See `topology.domain_of`."""
+        """Return the topology domain that contains the named node, e.g. its rack if `word` is `same-rack`."""
         return domain_of(self.nodes[name].node, word, self.policy.levels)
 
     def emptied(self) -> ClusterCapacity:
@@ -267,7 +268,7 @@ class ClusterCapacity:
     def placement_error(self, places: tuple[Place, ...], ask: Resources) -> str:
         """Return the reason why a placement is not possible now, or "" if it is possible.
 
-        The check is exact. It covers closed nodes, taints, GPU indices and GPU fractions.
+        The check is exact. It covers unschedulable nodes, taints, GPU indices and GPU fractions.
         """
         if len(places) == 1:
             return self._error_on_node(places[0].node, list(places), ask)
@@ -293,9 +294,9 @@ def _name_of(space: NodeCapacity) -> str:
 
 
 class Trial:
-    """A dry run that restores the capacity index on exit. Dry runs can be nested.
+    """A dry run that undoes all changes to the cluster's free capacity on exit. Dry runs can be nested.
 
-    Each node's state is saved before its first change, and so is the set of closed nodes.
+    Each node's state is saved before its first change, and so is the set of unschedulable nodes.
     """
 
     __slots__ = ("_closed", "_saved", "_space", "_versions", "close", "give", "open", "take")

@@ -44,10 +44,11 @@ def assign(
 
 
 def place_on(space: NodeCapacity | None, told: Place, ask: Resources) -> Place:
-    """Complete the placement `told`, which a runtime reported after choosing the node itself.
+    """Determine which GPUs a replica uses when the runtime, not the scheduler, chose its node.
 
-    The reported GPUs or MIG slices are kept if their number matches the request. Otherwise the least used devices are
-    assumed. This succeeds even on a full or unknown node, because the replica is already there.
+    `told` is the placement that the runtime reported. Its GPUs or MIG slices are kept if their number matches the
+    request. Otherwise the replica is assumed to use the node's least used devices. This succeeds even on a full or
+    unknown node, because the replica is already there.
     """
     gpus, mig = told.gpus, told.mig
     if ask.gpu_count and len(set(gpus)) != ask.gpu_count:

@@ -82,12 +82,12 @@ class NodeCapacity:
         self.mig = {profile: list(range(count)) for profile, count in node.mig.items()}
 
     def is_same_machine(self, node: Node) -> bool:
-        """Return whether `node` equals this node except for its external usage and expiry time."""
+        """Return whether `node` equals this node, ignoring the expiry time and the usage by workloads outside ffd."""
         current = self.node
         return replace(node, others=current.others, ends_at_ms=current.ends_at_ms) == current
 
     def adopt(self, node: Node) -> None:
-        """Update the node's external usage and expiry time from `node`, keeping the existing allocations."""
+        """Copy the expiry time and the usage by workloads outside ffd from `node`, keeping ffd's own allocations."""
         before, after = self.node.others, node.others
         self.slots += before.slot_count - after.slot_count
         self.cpu_millis += before.cpu_millis - after.cpu_millis
@@ -111,7 +111,7 @@ class NodeCapacity:
         return bool(self.gpu_millis or self.mig)
 
     def fit_count(self, ask: Resources) -> int:
-        """Return how many more replicas with the request `ask` fit on the node, or 0 if the node is closed.
+        """Return how many more replicas with the request `ask` fit on the node, or 0 if the node is unschedulable.
 
         This compares amounts only. Use `mismatch_reason` to check constraints such as labels and the GPU model.
         """
@@ -263,13 +263,13 @@ class NodeCapacity:
                 free[index] -= place.gpu_millis
             for index in place.mig:
                 if index not in slices:
-                    return f"has slice {index} of {request.mig_profile} in use"
+                    return f"already has MIG slice {index} of profile {request.mig_profile} in use"
                 slices.remove(index)
         return ""
 
 
 def without_others(node: Node) -> Node:
-    """Return the node without its external usage and health conditions, for feasibility checks."""
+    """Return the node as if it were healthy and ran no workloads outside ffd, to check whether a task can ever fit."""
     node = node if node.others == NOTHING_USED else replace(node, others=NOTHING_USED)
     if not node.conditions:
         return node
@@ -291,7 +291,10 @@ def could_host(node: Node, ask: Resources) -> bool:
 
 
 def unmet_constraint(node: Node, ask: Resources) -> str:
-    """Describe the first label, taint, RDMA, GPU model or GPU memory constraint that the node fails, or return ""."""
+    """Describe the first constraint of the request that the node fails, or return "" if it meets all of them.
+
+    The constraints cover labels, taints, RDMA, the GPU model and GPU memory.
+    """
     for key, value in ask.node_labels:
         if node.labels.get(key) != value:
             return f"has no label {key}={value}"

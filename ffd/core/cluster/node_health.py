@@ -69,8 +69,8 @@ class Health:
     def set(self, node: str, mark: NodeMark) -> tuple[str, ...]:
         """Store a node's health record, and return the names of the nodes whose records changed.
 
-        Clouds do not reuse node names, so the number of records is limited to `MAX_HEALTH_RECORDS`. Above the limit,
-        this evicts the record of the schedulable node that failed least recently.
+        Cloud nodes keep appearing under new names, so records would otherwise accumulate forever. Above
+        `MAX_HEALTH_RECORDS`, this deletes the record of the schedulable node whose last failure is the oldest.
         """
         if mark == UNMARKED:
             self.marks.pop(node, None)
@@ -114,7 +114,10 @@ def on_probation(mark: NodeMark) -> NodeMark:
 
 
 def proven(mark: NodeMark) -> NodeMark:
-    """Return the record with its failures and quarantine cleared after a successful attempt. A cordon is kept."""
+    """Return a node's health record with its failures and quarantine cleared, after an attempt succeeded there.
+
+    A cordoned node stays cordoned.
+    """
     return replace(mark, quarantine="", until_at_ms=0, rounds_count=0, failures=(), lost_at_ms=0, last="")
 
 
@@ -134,7 +137,7 @@ def blamed_node(health: Health, attempt: Attempt, cause: Cause) -> str:
 
 
 def proven_nodes(health: Health, attempt: Attempt) -> list[str]:
-    """Return the nodes of a successful attempt that are on probation after a quarantine."""
+    """Return the recently quarantined nodes that this successful attempt has shown to be healthy again."""
     nodes = dict.fromkeys(place.node for place in attempt.places)
     return [node for node in nodes if health.mark(node).quarantine == "probation"]
 
@@ -190,6 +193,7 @@ def failures_text(mark: NodeMark) -> str:
 def quarantine_timer(node: str) -> Timer:
     """Return the timer that ends a node's quarantine.
 
-    The timer uses item 0 because item -1 is a wildcard, which would match the timers of all nodes (workflow 0).
+    All node timers use the placeholder workflow ID 0. Their item index must be 0 instead of -1, because -1 is a
+    wildcard that would match the timers of every node.
     """
     return Timer("quarantine", AttemptId(0, node, 0, 0))

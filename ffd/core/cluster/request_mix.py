@@ -43,7 +43,7 @@ class Mix:
         self.stamp = 0
 
     def observe(self, ask: Resources, replicas: int) -> None:
-        """Count the replicas of an admitted gang. Requests without GPUs are ignored."""
+        """Add a newly scheduled gang to the request statistics, once per replica. Requests without GPUs are ignored."""
         if not ask.gpu_count or self._is_primed:
             return
         shape, counts = shape_of(ask), self._counts
@@ -55,14 +55,17 @@ class Mix:
             self._recompute()
 
     def prime(self, counts: Mapping[Shape, float]) -> None:
-        """Set the distribution from `counts`, including any shapes without GPUs, and stop learning from admissions."""
+        """Set a fixed distribution of requests from `counts`, and ignore the gangs that are scheduled from now on.
+
+        Unlike `observe`, this also counts requests without GPUs.
+        """
         self._counts = dict(counts)
         self._total = float(sum(counts.values()))
         self._set_typical(typical(counts.items()))
         self._is_primed = True
 
     def frozen(self) -> Mix:
-        """Return a copy that ignores new admissions, for use in a dry run."""
+        """Return a copy of the request statistics that ignores newly scheduled gangs, for use in a dry run."""
         copy = Mix()
         copy.typical, copy.stamp, copy._is_primed = self.typical, self.stamp, True
         return copy
@@ -84,7 +87,10 @@ class Mix:
 
 
 def typical(counts: Iterable[tuple[Shape, float]]) -> dict[Shape, float]:
-    """Return the most frequent shapes that together cover 95% of requests, with frequencies scaled to sum to 1."""
+    """Return the most common resource requests and their frequencies.
+
+    The result covers 95% of the counted requests, and its frequencies are scaled to sum to 1.
+    """
     ordered = sorted(counts, key=lambda pair: (-pair[1], pair[0]))
     target = COVERED * float(sum(count for _, count in ordered))
     selected: dict[Shape, float] = {}

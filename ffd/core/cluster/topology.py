@@ -60,7 +60,7 @@ class Level:
         return not all(name.startswith("node:") for name in self.names)
 
     def members(self, domain: int) -> NDArray[np.int64]:
-        """Return the indices of a domain's nodes, in inventory order."""
+        """Return the indices of the nodes in one topology domain, such as a rack, in inventory order."""
         indices = self._members.get(domain)
         if indices is None:
             indices = self._members[domain] = np.flatnonzero(self.ids == domain)
@@ -84,9 +84,9 @@ class Topology:
         return level
 
     def useful(self) -> list[Level]:
-        """Return the configured levels that matter for placement, from the narrowest (most domains) to the widest.
+        """Return the topology levels that matter for placement, from narrowest to widest, e.g. rack before zone.
 
-        A level is omitted if all nodes share one domain or every node has its own.
+        A level does not matter if it puts all nodes in one group, or each node in a separate group.
         """
         if self._useful is None:
             levels = [self.level(word) for word in self._labels]

@@ -1,1 +1,1 @@
-"""The checks behind `ffd why`, which explain why an item is pending."""
+"""The checks behind `ffd why`, which explain why a task has not started."""

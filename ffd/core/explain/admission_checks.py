@@ -33,7 +33,7 @@ def parallel(it: PendingItem) -> Check:
     if not task_limit and not workflow_limit:
         return Check(name="max_parallel", verdict="pass", detail="no limit")
     if it.live.dag.vertices[name].order in live.infeasible:
-        detail = "not counted toward the limit, because it cannot run with the current nodes and quotas"
+        detail = "the task does not count toward max_parallel, because it cannot run with the current nodes and quotas"
         return Check(name="max_parallel", verdict="pass", detail=detail, facts=facts)
     if live.holds_slot(name, it.number):
         limits = ((f"{task_limit} for the task", task_limit), (f"{workflow_limit} for the workflow", workflow_limit))
@@ -48,9 +48,9 @@ def parallel(it: PendingItem) -> Check:
 
 
 def _slot_holders_text(live: LiveWorkflow, task: str) -> str:
-    """List the items that hold `max_parallel` slots, e.g. `a[0], a[3] are running; b is waiting for resources`.
+    """Describe the task instances that count toward a `max_parallel` limit.
 
-    If `task` is empty, include the items of all tasks.
+    An example is `a[0], a[3] are running; b is waiting for resources`. If `task` is "", all tasks are included.
     """
     names = live.dag.names
     slots = sorted(slot for slot in live.slot_holders if not task or names[slot[0]] == task)
@@ -76,8 +76,8 @@ def enabled(tenant: Tenant) -> Check:
 def quota(tenancy: TenantTree, it: PendingItem, size: int) -> tuple[Check, QuotaBlock | None]:
     """Check whether the tenant's quotas allow a gang of `size` replicas.
 
-    Return the check and the quota that temporarily blocks the gang. The second value is None if the gang is allowed now
-    or could never fit in the quota.
+    Return the check result and the quota that the gang is waiting for. The second value is None if there is nothing to
+    wait for, because the gang is either within quota now or too large ever to be within quota.
     """
     tenant, ask = it.live.tenant, it.ask
     levels = list(_levels(tenant, it, size))
@@ -141,7 +141,7 @@ def _block_text(block: QuotaBlock, tenant: Tenant) -> str:
         else 0
     )
     if borrowed:
-        text += f"; the usage includes {amount_text(block.resource, borrowed)} borrowed"
+        text += f"; the usage includes {amount_text(block.resource, borrowed)} borrowed from other tenants"
     if not block.is_pool:
         return f"{text}; this is the tenant's own limit"
     own = tenant.row.quotas.get(block.resource)
@@ -150,4 +150,4 @@ def _block_text(block: QuotaBlock, tenant: Tenant) -> str:
         used = amount_text(block.resource, tenant.usage.get(block.resource, 0))
         nominal = amount_text(block.resource, own.nominal)
         text += f"; {tenant.label} uses {used} of its nominal quota of {nominal} and has lent the rest"
-    return f"{text}; the shared pool of {block.tenant or '/'} is exhausted"
+    return f"{text}; this quota is shared by all tenants under {block.tenant or 'the root'}"

@@ -1,4 +1,4 @@
-"""Run the scheduling checks that explain why a ready item is still pending (`ffd why`).
+"""Run the scheduling checks that explain why a task instance (item) is ready but has not started (`ffd why`).
 
 The checks run on demand and call the same functions as the scheduler (design rule 11). Their results are not stored,
 and their cost does not grow with the number of pending items. `Visibility` hides the details of projects that the user
@@ -66,7 +66,7 @@ MAX_ACTIVE_ATTEMPTS = 20_000  # with more active attempts than this, skip start 
 
 
 class CheckResults(NamedTuple):
-    """The results of the scheduling checks for one item.
+    """The results of the `ffd why` scheduling checks for one task instance (item).
 
     Attributes:
         checks: The checks, in the order in which they ran.
@@ -87,7 +87,7 @@ class CheckResults(NamedTuple):
 
 
 def examine(state: State, it: PendingItem, sight: Visibility, now_ms: int) -> CheckResults:
-    """Run all scheduling checks for a ready item, in the same order as the scheduler."""
+    """Run all scheduling checks for a pending task instance, in the same order as the scheduler."""
     with exclude_expiring_nodes(state, it.live, it.task, now_ms):
         return _Examination(state, it, sight, now_ms).run()
 
@@ -119,10 +119,10 @@ BRIEF_REASONS = {
 
 
 class _Examination:
-    """A single run of the scheduling checks for one item.
+    """A single run of the `ffd why` scheduling checks for one task instance (item).
 
-    With `is_brief`, only the verdicts are computed. The queue position, the resource holders and the start estimate are
-    skipped.
+    With `is_brief`, the run determines only whether each check passes. It does not compute the queue position, the
+    expected start time, or the attempts that are using the required resources.
     """
 
     def __init__(
@@ -294,16 +294,17 @@ class _Examination:
         return Check(name="reservation", verdict="pass", detail=detail, facts=facts)
 
     def _is_held(self) -> bool:
-        """Return whether the scheduler is holding back items of this kind because they would delay a reservation.
+        """Return whether the scheduler has already found that starting a gang like this one would delay a reservation.
 
-        The scheduler's finding counts only if neither the capacity nor the queue has changed since.
+        The finding is ignored if the capacity or the queue has changed since it was made.
         """
         return self.lane.kind.held_at == (self.state.capacity.version, self.state.ready_queue.stamp)
 
     def _why_no_reservation(self, owner: Entry | None) -> str:
-        """Explain why the item has no reservation.
+        """Explain why no nodes are reserved for the pending task instance.
 
-        `owner` is the queue entry that will use the reservation for the item's shape, if there is such a reservation.
+        Gangs with the same resource request share one reservation. If that reservation exists, `owner` is the queue
+        entry of the gang that will use it.
         """
         policy = self.state.policy
         if self.is_own:
@@ -315,8 +316,8 @@ class _Examination:
         count = self.state.max_reservations
         if len(self.state.reservations) >= count:
             if count > 1:
-                return f"gangs ahead of it hold all {count} reservation slots"
-            return "a gang ahead of it holds the only reservation slot"
+                return f"only {count} gangs can reserve nodes at a time, and gangs ahead of it have done so"
+            return "only one gang can reserve nodes at a time, and a gang ahead of it has done so"
         return "no other pending work could overtake it"
 
     def _forecast(self) -> Reservation | None:
@@ -380,14 +381,14 @@ class _Examination:
         elif FOREVER_MS in (first.start_at_ms, ends_at_ms):
             detail = f"held back: starting it now could delay {gang}, whose start time is unknown"
         elif ends_at_ms <= first.start_at_ms:
-            detail = f"held back: {gang} has been postponed and can no longer be overtaken"
+            detail = f"held back: {gang} has already been delayed, so no other gang may use its reserved nodes"
         else:
             delay = rounded_duration_text(ends_at_ms - first.start_at_ms)
             detail = f"held back: starting it now would delay {gang} by {delay}"
         return Check(name="reservation", verdict="wait", detail=detail, facts={"delayed_count": len(delayed)})
 
     def _is_before(self, reservation: Reservation, candidate: Candidate) -> bool:
-        """Return whether the reservation is binding and its gang is currently ahead of `candidate` in the queue."""
+        """Return whether the reservation is enforced and its gang is currently ahead of `candidate` in the queue."""
         state = self.state
         if not is_enforced(state, reservation):
             return False
@@ -435,7 +436,11 @@ class _Examination:
 
     def _why_no_victims(self) -> str:
         is_lent = any(lends(level, self.shape.asked) for level in self.tenant.chain())
-        reason = "its tenant would exceed its nominal quota" if is_lent else "its tenant has no lent quota to reclaim"
+        reason = (
+            "its tenant would exceed its nominal quota"
+            if is_lent
+            else "no other tenant is borrowing its tenant's quota"
+        )
         return reason + (", and its project has no lower-priority work" if self.state.policy.preempt == "all" else "")
 
     def _starts_soon(self) -> bool:
@@ -451,7 +456,7 @@ class _Examination:
 
 
 def _pluralize(phrase: str) -> str:
-    """Pluralize the leading verb of a phrase, e.g. `has the taint dimm` becomes `have the taint dimm`."""
+    """Pluralize the leading verb of a phrase, e.g. `has the taint spot` becomes `have the taint spot`."""
     verb, _, rest = phrase.partition(" ")
     return f"{PLURALS.get(verb, verb)} {rest}"
 
@@ -462,10 +467,10 @@ def candidate_of(state: State, lane: Lane, entry: Entry) -> Candidate:
 
 
 def reserved_for(state: State, found: Reservation, shape: Shape) -> Entry | None:
-    """Return the queue entry that will use a reservation, or None if no pending item can use it.
+    """Return the queue entry of the gang that will use a reservation, or None if no pending gang can use it.
 
-    This is the first entry of the given shape in the current queue order. It can differ from the entry for which the
-    reservation was made, which may have started elsewhere or been overtaken by a requeued item.
+    The reservation goes to the first gang in the queue with the matching resource request (`shape`). This is not always
+    the gang for which it was made, because that gang may have started elsewhere or been overtaken.
     """
     lanes = [lane for kind in state.ready_queue.kinds.values() if kind.shape is shape for lane in kind.lanes.values()]
     if found.lane is not None:

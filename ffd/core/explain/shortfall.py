@@ -32,7 +32,7 @@ HOLDERS_SHOWN_COUNT = 5
 
 
 class Nearest(NamedTuple):
-    """The closest that a gang comes to fitting on the cluster.
+    """A description of the resources that a pending gang lacks, on the nodes where it comes closest to fitting.
 
     Attributes:
         detail: A human-readable description of the shortfall.
@@ -88,7 +88,7 @@ def gang_words(it: PendingItem, size: int) -> str:
 
 
 def _best_domain(vectors: FitVectors, topology: str, domains: frozenset[str], hosts: Ints) -> tuple[str, Ints]:
-    """Return a description and the node indices of the topology domain in which the most replicas fit.
+    """Find the topology domain (e.g. the rack) that fits the most replicas. Return its description and node indices.
 
     If the gang has no topology constraint, return an empty description and all of `hosts`.
     """
@@ -114,9 +114,9 @@ def _best_domain(vectors: FitVectors, topology: str, domains: frozenset[str], ho
 def _missing(
     state: State, vectors: FitVectors, size: int, replicas: int, nodes: Ints, facts: dict[str, object]
 ) -> Iterator[str]:
-    """Yield phrases about the replicas that do not fit and the free GPUs that they cannot use.
+    """Yield phrases for `ffd why` that say how many replicas do not fit and how many free GPUs are unusable.
 
-    The numbers are also added to `facts`.
+    An example is `short by 2 replicas (8 GPUs)`. The same numbers are added to `facts` for machine-readable output.
     """
     ask = vectors.ask
     facts["missing_replicas"] = replicas
@@ -190,7 +190,7 @@ def _shortages(node: NodeCapacity, ask: Resources) -> Iterator[tuple[float, floa
 
 
 def holders_on(state: State, nodes: Ints, sight: Visibility, now_ms: int) -> tuple[HolderPage, ...]:
-    """Return a limited list of the attempts on the given node indices, ordered by expected end time."""
+    """Describe the first few attempts that are expected to end on the nodes with the given indices."""
     wanted = {state.capacity.order[index].node.name for index in nodes.tolist()}  # membership tests only
     scanned = islice(state.active_attempts(), MAX_HOLDERS_SCANNED)
     attempts = [attempt for attempt, running, _ in scanned if any(place.node in wanted for place in running.places)]
@@ -219,10 +219,10 @@ def holders_for(state: State, reservation: Reservation, sight: Visibility, now_m
 
 
 def holder_pages(state: State, attempts: list[AttemptId], sight: Visibility, now_ms: int) -> tuple[HolderPage, ...]:
-    """Describe the attempts that are expected to end first, up to `HOLDERS_SHOWN_COUNT`.
+    """Describe up to `HOLDERS_SHOWN_COUNT` of the attempts, starting with the one that is expected to end first.
 
-    A final entry counts the attempts that the user may not see. For a user who sees all projects, it counts the
-    attempts beyond the limit instead.
+    A final entry may give a count of omitted attempts. For a user with restricted access, it counts the attempts in
+    projects that the user may not see. For other users, it counts the attempts that did not fit in the list.
     """
     ends = sorted((end_at_ms(state, attempt, now_ms), order, attempt) for order, attempt in enumerate(attempts))
     visible = [

@@ -79,11 +79,11 @@ class Changes(NamedTuple):
 
 
 class _WorkLimitError(Exception):
-    """Raised when a what-if dry run exceeds one of its work limits."""
+    """Raised when a `--what-if` change would be too expensive to simulate."""
 
 
 def try_changes(state: State, it: PendingItem, changes: Changes, sight: Visibility, now_ms: int) -> WhatIfPage:
-    """Report whether the scheduler would start the item if all of `changes` were applied."""
+    """Report whether the scheduler would start the pending task instance if all of `changes` were applied."""
     with DryRun(state) as dry_run:
         try:
             changed = _apply(dry_run, it, changes)
@@ -115,7 +115,7 @@ def _start(dry_run: DryRun, subject: PendingItem, changes: Changes, now_ms: int)
 
 
 def _apply(dry_run: DryRun, subject: PendingItem, changes: Changes) -> PendingItem:
-    """Apply the changes to the dry run's state and return the changed item."""
+    """Apply the hypothetical changes inside the dry run, and return the pending task instance as modified by them."""
     state, live = dry_run.state, subject.live
     for name in changes.uncordon:
         state.capacity.open(name)
@@ -125,14 +125,16 @@ def _apply(dry_run: DryRun, subject: PendingItem, changes: Changes) -> PendingIt
         _raise_quotas(state, level, changes.quotas)
     if changes.priority is not None:
         if sum(len(task.items) for task in live.tasks.values()) > MAX_ITEMS:
-            raise _WorkLimitError(f"the workflow has more than {MAX_ITEMS} items")
+            raise _WorkLimitError(f"the workflow has more than {MAX_ITEMS} items, which is too many to simulate")
         dry_run.set_priority(live, changes.priority)
     changed = PendingItem(live, changes.task, subject.number, changes.is_small)
     if (changes.task is not subject.task or changes.is_small != subject.is_small) and live.holds_slot(
         subject.name, subject.number
     ):
         if subject.number >= MAX_ITEMS:
-            raise _WorkLimitError(f"more than {MAX_ITEMS} items of the task come before it")
+            raise _WorkLimitError(
+                f"more than {MAX_ITEMS} items of the task come before it, which is too many to simulate"
+            )
         items = live.tasks[subject.name].items[: subject.number + 1]
         ready = [n for n, item in enumerate(items) if item.state == "ready" and live.holds_slot(subject.name, n)]
         dry_run.move(live, changes.task, ready, changes.is_small)
@@ -149,7 +151,10 @@ def _raise_quotas(state: State, level: Tenant, increases: dict[str, int]) -> Non
 
 
 def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int) -> Proposal | None:
-    """Run scheduling cycles until the scheduler proposes the item. Return the proposal, or None if there is none."""
+    """Run scheduling cycles in a dry run until the scheduler proposes to start `subject` or to preempt for it.
+
+    Return that proposal, or None if the scheduler finishes without making one.
+    """
     state, admitted_count = dry_run.state, 0
     for _ in range(MAX_ADMISSIONS):
         cycle = Cycle(state, now_ms)
@@ -162,7 +167,9 @@ def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int) -> Proposal | 
                 continue
             admitted_count += 1
             if admitted_count > MAX_ADMISSIONS:
-                raise _WorkLimitError(f"more than {MAX_ADMISSIONS} gangs would start before it")
+                raise _WorkLimitError(
+                    f"more than {MAX_ADMISSIONS} gangs would start before it, which is too many to simulate"
+                )
             fulfil(state, proposal.lane, proposal.places)
             dry_run.admit(attempt, proposal.places)
         if cycle.is_done:
@@ -297,7 +304,10 @@ def _invalid(message: str, hint: str) -> Refusal:
 
 
 def suggest_changes(state: State, it: PendingItem, found: CheckResults, now_ms: int) -> tuple[WhatIfPage, ...]:
-    """Suggest changes that would start the item in the next scheduling cycle. Each is verified in a dry run."""
+    """Suggest changes, such as more quota, that would let a pending task start in the next scheduling cycle.
+
+    Each suggestion is verified in a dry run.
+    """
     if found.reason in ("workflow", "max_parallel", "tenant", "preemption", ""):
         return ()
     pages: list[WhatIfPage] = []
@@ -319,9 +329,10 @@ def suggest_changes(state: State, it: PendingItem, found: CheckResults, now_ms: 
 
 
 def _candidates(state: State, subject: PendingItem, results: CheckResults) -> Iterator[tuple[str, ...]]:
-    """Yield the what-if changes that are worth testing, with the smallest change for each key first.
+    """Yield hypothetical changes that might let the pending task start, such as `quota.gpus=+8`.
 
-    The cheap conditions here only skip changes that cannot help.
+    For each setting, the smallest change comes first. Changes that clearly cannot help are skipped, but the caller must
+    still test the others in a dry run.
     """
     gang, ask = subject.task.gang, subject.ask
     increases = _min_quota_increase(state, subject) if results.reason == "quota" else {}
@@ -388,7 +399,7 @@ def _amount(resource: str, amount: int) -> str:
 
 
 def _largest_size(state: State, subject: PendingItem) -> int:
-    """Return the largest reduced gang size that fits the free capacity and quota, or 0 if there is none."""
+    """Return the largest number of replicas, below the gang's current minimum, that could start now, or 0."""
     live, gang = subject.live, subject.task.gang
     domains = affinity_domains(state, live, subject.task)
 
@@ -406,14 +417,18 @@ def _largest_size(state: State, subject: PendingItem) -> int:
 
 
 def _priorities(state: State, subject: PendingItem) -> list[int]:
-    """Return up to two of the lowest priorities that would move the item ahead of pending work in its project."""
+    """Return up to two priorities that would move the task ahead of other pending work in its project, lowest first."""
     branches = state.ready_queue.branches.get(subject.live.row.project, {}).values()
     levels = {-level for branch in branches if branch.lane is not None for level in branch.lane.levels}
     return sorted(level + 1 for level in levels if subject.live.row.priority <= level < 1_000)[:2]
 
 
 def _more_nodes(state: State, subject: PendingItem) -> Iterator[tuple[str, ...]]:
-    """Yield changes that add copies of the largest suitable node: 1, 2, 4, and then one per replica."""
+    """Yield hypothetical changes that add more nodes, such as `nodes=+2x8:H100`.
+
+    The new nodes are copies of the largest node that could host a replica. The changes add 1, 2 and 4 nodes, and
+    finally as many nodes as the gang has replicas.
+    """
     hosts = [space.node for space in state.capacity.order if could_host(space.node, subject.ask)]
     template = max(hosts, key=lambda node: node.gpu_count, default=None)
     if template is None or template.gpu_count > MAX_GPUS_PER_NODE:

@@ -1,1 +1,1 @@
-"""The ready queue of pending items, and work that is deferred to later steps."""
+"""The queue of tasks that are ready to be scheduled, and the batched processing of large workflows."""

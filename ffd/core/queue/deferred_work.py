@@ -24,7 +24,7 @@ DEFER_THRESHOLD: Final = 1_000  # Lists up to this length are freed immediately.
 
 
 class DeferredWork:
-    """The processing that one workflow has deferred to later steps.
+    """The remaining work on a workflow that is too large to process in one step of the state machine.
 
     Attributes:
         retries: (task, next item index) for each retried task whose unsuccessful items must still be made ready.
@@ -59,7 +59,7 @@ class DeferredWork:
 
 
 class DeferredFrees:
-    """Unused objects that are freed in batches, because freeing a million objects at once would stall a step."""
+    """Unused objects that are freed in batches, because freeing a million objects at once would stall ffd."""
 
     __slots__ = ("_lists",)
 

@@ -1,4 +1,4 @@
-"""The data structures of the ready queue: shapes, kinds, lanes and branches.
+"""The data structures that group the pending task instances (items) in the ready queue.
 
 Similar pending items are grouped so that one check can rule out a whole group:
 
@@ -78,7 +78,7 @@ def item_key(entry: Entry) -> tuple[int, int, int]:
 class AgingBonus:
     """The priority points that pending items gain by waiting (priority aging).
 
-    Waiting is measured in admissions instead of time, so that the clock cannot reorder the queue (invariant S18).
+    Waiting is measured in gangs started (admissions), so that the clock cannot reorder the queue (invariant S18).
 
     Attributes:
         so_far_count: The project's current admission count.
@@ -107,22 +107,25 @@ class UndoLog:
         self.undo: list[Callable[[], None]] = []
 
     def dropped(self, lane: Lane, entry: Entry) -> None:
-        """Record that an entry was removed from a lane. For speed, the caller must check `is_open` first."""
+        """Record the removal of a queue entry, so that the entry is put back when the dry run ends.
+
+        Call this only during a dry run (`is_open`). For speed, the method does not check.
+        """
         self.undo.append(partial(lane.put_back, entry))
 
     def save_attribute(self, marked: object, field: str) -> None:
-        """Save an attribute of a shape, lane or tenant before it is modified, if a dry run is active."""
+        """Save an attribute's value so that it is restored when the dry run ends. Do nothing outside a dry run."""
         if self.is_open:
             self.undo.append(partial(setattr, marked, field, getattr(marked, field)))
 
     def reopen_on_undo(self, branch: Branch) -> None:
-        """Arrange for a branch that a dry run skips to be reopened when the dry run ends."""
+        """Ensure that a part of the queue (`branch`) that is skipped during a dry run is considered again afterward."""
         if self.is_open:
             self.undo.append(branch.reopen)
 
 
 class Shape:
-    """A group of pending items with the same resource request and gang settings.
+    """A group of pending task instances (items) with the same resource request and gang settings.
 
     The shape caches scheduling results that apply to all of its items. Results of searches for preemption victims are
     keyed by (tenant path, priority). They are validated against a version tuple of (GPU allocations, inventory, tenant
@@ -200,13 +203,13 @@ class Shape:
         self.deferred_searches[who] = (until_ms, *now[1:])
 
     def sizes(self) -> range:
-        """Return the replica counts to try, largest first."""
+        """Return the gang sizes (numbers of replicas) that the scheduler should try, largest first."""
         min_size = self.gang.min_replicas if self.is_small else self.gang.replicas
         return range(self.gang.replicas, min_size - 1, -1)
 
 
 class Lane:
-    """A priority queue of one project's pending items with the same request and a similar duration.
+    """A priority queue of one project's pending task instances (items) with the same request and a similar duration.
 
     Attributes:
         levels: A heap of entries for each priority level.
@@ -241,9 +244,10 @@ class Lane:
         self.compact_at_count = MIN_COMPACTION_SIZE
 
     def push(self, entries: list[Entry], truth: EligibilitySource) -> None:
-        """Add entries that all have the same priority.
+        """Add entries that all have the same priority to this queue.
 
-        The lane is compacted whenever it doubles in size, so that stale entries cannot pile up behind a blocked item.
+        Whenever the queue doubles in size, entries that are no longer valid are removed. Otherwise they could pile up
+        behind a gang that cannot start.
         """
         heap = self.levels.setdefault(entries[0][ENTRY_RANK], [])
         if len(entries) * 8 < len(heap):
@@ -260,9 +264,9 @@ class Lane:
                 self.drop_stopped(truth)
 
     def drop_stopped(self, truth: EligibilitySource) -> None:
-        """Drop the entries of workflows that have stopped, except for tasks that may still run, such as `finally`.
+        """Drop the queue entries of stopped workflows, except for tasks that may still run, such as `finally` tasks.
 
-        This is fast even for a large lane, because it queries the state once per workflow instead of once per entry.
+        This is fast even for a long queue, because it looks up each workflow once instead of checking each entry.
         """
         self.compact_at_count = 2 * self.count
         workflows = dict.fromkeys(chain.from_iterable(map(WORKFLOW, heap) for heap in self.levels.values()))
@@ -302,9 +306,10 @@ class Lane:
         return taken
 
     def head(self, truth: EligibilitySource, bonus: AgingBonus | None) -> tuple[int, Entry] | None:
-        """Return (rank after aging, entry) for the most urgent valid entry, or None if there is none.
+        """Return (sort rank, entry) for the entry to schedule next, or None if this queue has no valid entry.
 
-        Stale entries at the front of the lane are removed.
+        The rank includes the priority that the entry has gained by waiting. Invalid entries at the front of the queue,
+        such as those of cancelled tasks, are removed.
         """
         best: tuple[int, Entry] | None = None
         levels = self.levels
@@ -333,7 +338,7 @@ class Lane:
         return best
 
     def put_back(self, entry: Entry) -> None:
-        """Put a removed entry back into the lane."""
+        """Put a removed entry back into this queue."""
         heappush(self.levels.setdefault(entry[ENTRY_RANK], []), entry)
         self.count += 1
         self.branch.offer()
@@ -343,9 +348,10 @@ class Lane:
             yield from heap
 
     def ahead(self, urgency: tuple[int, Entry], bonus: AgingBonus | None, most: int) -> Iterator[Entry]:
-        """Yield up to `most` entries that sort before `urgency`, which is a (rank after aging, entry) pair.
+        """Yield up to `most` entries that are ahead of a given entry in the queue.
 
-        The entries are unordered and may be stale. Heap subtrees that sort after `urgency` are not visited.
+        `urgency` is the given entry's (sort rank, entry) pair, as returned by `head`. The results are unordered and may
+        include entries that are no longer valid. Parts of the heap that are behind the given entry are not visited.
         """
         remaining = most
         for level, heap in self.levels.items():
@@ -367,7 +373,9 @@ KEY_SHARE: Final = 1
 
 
 class Branch:
-    """A tenant's node in the tree that orders the lanes of one `Kind` by fair share.
+    """One tenant's part of the ready queue, for one group of similar pending gangs (a `Kind`).
+
+    Branches form a tree that mirrors the tenant tree. Each branch orders its children by fair share.
 
     Sort keys are computed lazily, when the scheduler visits the parent, because most tenant changes are irrelevant to
     most kinds.
@@ -420,7 +428,10 @@ class Branch:
         self.refused: list[Branch] = []
 
     def offer(self) -> None:
-        """Make this branch visible to the scheduler by queuing it and each ancestor in its parent."""
+        """Ensure that the scheduler reaches this tenant's pending gangs when it searches the tree from the root.
+
+        Each branch on the path to the root is added to the children that its parent will visit.
+        """
         branch = self
         while branch.parent is not None:
             if not branch.is_queued:
@@ -429,9 +440,9 @@ class Branch:
             branch = branch.parent
 
     def invalidate(self) -> None:
-        """Discard the cached sort key and quota results after the tenant has changed.
+        """Discard this tenant's cached sort key and quota results after its usage or settings have changed.
 
-        The call is needed only if `is_known` is set.
+        Callers can skip this call if `is_known` is False, because nothing is cached then.
         """
         self.is_known = False
         self.open()
@@ -444,7 +455,7 @@ class Branch:
             self.parent.fresh.append(self)
 
     def open(self) -> None:
-        """Clear the cached quota failures of this branch and of the descendants that its quota blocked."""
+        """Forget which pending gangs this tenant's quota has blocked, so that the scheduler checks them again."""
         self.is_closed = self.is_own_closed = False
         self.closed_pool = ""
         if self.refused:
@@ -471,7 +482,7 @@ class Branch:
 
 
 class Kind:
-    """A group of pending items with the same resource request and a similar expected duration.
+    """A group of pending task instances (items) with the same resource request and a similar expected duration.
 
     Attributes:
         duration_ms: The expected duration of the first item, which represents the group. 0 means unknown.
@@ -492,6 +503,9 @@ class Kind:
 
 
 def duration_class(duration_ms: int) -> int:
-    """Return the logarithmic bucket of a duration, with four buckets per doubling. Bucket 0 means unknown."""
+    """Return a bucket number that groups similar durations, or 0 for an unknown duration.
+
+    The scale is logarithmic, with four buckets each time the duration doubles.
+    """
     bits = duration_ms.bit_length()
     return 0 if duration_ms <= 0 else bits * 4 + ((duration_ms << 2 >> bits - 1) & 3) + 1

@@ -1,7 +1,7 @@
-"""The ready queue, which indexes all pending items.
+"""The ready queue, which holds every task instance (item) that is waiting to be scheduled.
 
-This module creates and removes the shapes, kinds, lanes and branches described in `queue.groups`. It also tracks which
-of them are blocked and when the scheduler must reconsider them. `State.apply` adds the items, and
+Similar items are grouped as described in `queue.groups`. This module creates and removes the groups. It also tracks
+which groups are blocked and when the scheduler must reconsider them. `State.apply` adds the items, and
 `scheduler.queue_order` decides which item is next.
 """
 
@@ -29,7 +29,7 @@ from ffd.core.spec import Gang, Resources, Task
 
 
 class ReadyQueue:
-    """The pending items, grouped into lanes by resource request, expected duration and project.
+    """The pending task instances (items), in one queue (lane) per resource request, expected duration and project.
 
     Attributes:
         branches: The branches by tenant path and then by kind key.
@@ -67,7 +67,7 @@ class ReadyQueue:
         self.blocked_lanes: dict[Lane, None] = {}
 
     def lane(self, ask: Resources, gang: Gang, follows: int, is_small: bool, duration_ms: int, project: str) -> Lane:
-        """Return the lane for items with this request, duration and project, creating it if necessary."""
+        """Return the queue (lane) for gangs with this resource request, duration and project, creating it if needed."""
         shape_key = (ask, gang, follows, is_small)
         key = (shape_key, duration_class(duration_ms))
         lane = self.lanes.get((key, project))
@@ -89,7 +89,10 @@ class ReadyQueue:
         return lane
 
     def push(self, lane: Lane, entries: list[Entry], truth: EligibilitySource) -> None:
-        """Add entries to a lane and request a scheduling cycle. The entries must be sorted and have equal priority."""
+        """Add entries to the queue `lane`, and request a scheduling cycle.
+
+        The entries must be sorted and must all have the same priority.
+        """
         self._save_level(lane, entries[0][ENTRY_RANK])
         lane.push(entries, truth)
         lane.kind.held_at = (NEVER, NEVER)  # A different item may now be first.
@@ -98,7 +101,7 @@ class ReadyQueue:
         lane.branch.offer()
 
     def _save_level(self, lane: Lane, level: int) -> None:
-        """Save a lane's entries at one priority level so that the active dry run, if any, can restore them."""
+        """Save the queue entries at one priority level of `lane`, so that an active dry run can restore them."""
         if self.journal.is_open:
             heap, count = list(lane.levels.get(level, ())), lane.count
 
@@ -111,10 +114,9 @@ class ReadyQueue:
 
     @contextmanager
     def trial(self) -> Iterator[None]:
-        """Start a dry run whose changes to the queue do not affect later scheduling decisions.
+        """Start a dry run whose changes to the queue are undone on exit.
 
-        On exit, entries, flags and counters are restored, new lanes are removed, and skipped branches are reopened. Dry
-        runs of the queue cannot be nested.
+        The changes therefore do not affect later scheduling decisions. Dry runs of the queue cannot be nested.
         """
         assert not self.journal.is_open
         journal, counts, flags = self.journal, dict(self.admitted), (self.admitted_count, self.is_dirty)
@@ -131,7 +133,10 @@ class ReadyQueue:
             self.drop_empty()
 
     def block(self, marked: Shape | Lane, version: int) -> None:
-        """Record that the items of a shape or lane do not fit at this version of the capacity index."""
+        """Record that a group of pending gangs does not fit, so that it is skipped until capacity is released.
+
+        `version` is the current `ClusterCapacity.version`.
+        """
         self.journal.save_attribute(marked, "blocked_at")
         marked.blocked_at = version
         if isinstance(marked, Lane):
@@ -141,9 +146,11 @@ class ReadyQueue:
     def begin_cycle(self, reserved: Container[Shape], version: int, now_ms: int) -> None:
         """Prepare the queue for a new scheduling cycle.
 
-        Deferred and failed victim searches are rescheduled if their wait has ended or the capacity has changed. Blocked
-        lanes with a reservation are visited once per cycle, because a reservation applies only to gangs later in the
-        queue order.
+        Request a new search for preemption victims wherever a deferral has ended, or capacity was released since a
+        search failed.
+
+        Also make the cycle visit blocked gangs that hold a reservation. The cycle enforces a reservation only after it
+        has reached the reservation's gang in the queue.
         """
         self.cycle_count += 1
         overdue = [lane for lane, until_ms in self.preemption_deferred.items() if until_ms <= now_ms]
@@ -160,7 +167,7 @@ class ReadyQueue:
                 lane.branch.offer()
 
     def retry_blocked(self, version: int) -> None:
-        """Make blocked lanes visible to the scheduler again if capacity was released since they were blocked."""
+        """Make the scheduler reconsider the gangs that did not fit, if capacity has been released since then."""
         for lane in [lane for lane in self.blocked_lanes if lane.blocked_at != version]:
             if not self.journal.is_open:
                 del self.blocked_lanes[lane]
@@ -168,20 +175,20 @@ class ReadyQueue:
                 lane.branch.offer()
 
     def recheck_preemption(self) -> None:
-        """Schedule a preemption check for every lane, after a change to tenant settings or nodes."""
+        """Make the next cycle recheck whether any pending gang may preempt, after tenant settings or nodes changed."""
         self.preemption_checks.update(dict.fromkeys(self.lanes.values()))
 
     def recheck_preemption_for(self, tenant: Tenant) -> None:
-        """Schedule a preemption check for a tenant's lanes, after one of its workflows changed priority."""
+        """Make the next cycle recheck whether a tenant's pending gangs may preempt, after a priority change."""
         for branch in self.branches.get(tenant.path, {}).values():
             if branch.lane is not None:
                 self.preemption_checks[branch.lane] = None
                 self.is_dirty = True
 
     def unblock_followers(self, workflow: int, tasks: Sequence[Task]) -> None:
-        """Unblock tasks that must run near another task (`with`), after a gang of that task was admitted.
+        """Make the scheduler reconsider `tasks`, which must run near a task that has just been allocated nodes.
 
-        The admitted gang may occupy a new topology domain, which these tasks can now use.
+        Those nodes may be in a new topology domain, such as another rack, which `tasks` can now use too.
         """
         keys = [(task.resources, task.gang, workflow, is_small) for task in tasks for is_small in (False, True)]
         shapes = [self.shapes[key] for key in keys if key in self.shapes]
@@ -194,12 +201,12 @@ class ReadyQueue:
         self.mark_dirty()
 
     def unblock(self) -> None:
-        """Unblock all lanes after a quota change, which may allow them to use other nodes."""
+        """Make the scheduler reconsider gangs that did not fit, because a quota change may let them use other nodes."""
         for lane in self.blocked_lanes:
             lane.blocked_at = NEVER
 
     def mark_infeasible(self, shape: Shape, inventory_version: int) -> None:
-        """Record that a shape would not fit on this version of the inventory even if all nodes were empty."""
+        """Record that gangs with this resource request would not fit on the current nodes even if all were empty."""
         self.journal.save_attribute(shape, "infeasible_at")
         shape.infeasible_at = inventory_version
 
@@ -212,11 +219,11 @@ class ReadyQueue:
         self.stamp += 1
 
     def discard(self, workflow: int, lane: Lane) -> None:
-        """Drop all entries of one workflow from this lane."""
+        """Remove all of one workflow's entries from the queue `lane`."""
         lane.keep(lambda entry: entry[ENTRY_WORKFLOW] != workflow)
 
     def drop_empty(self) -> None:
-        """Remove the empty lanes, along with any branches, kinds and shapes that become unused."""
+        """Remove the per-project queues (lanes) that are empty, and any parent groups that become empty as a result."""
         for lane in self.emptied:
             name = (lane.kind.key, lane.project)
             if lane.count or self.lanes.get(name) is not lane:
@@ -267,7 +274,7 @@ class ReadyQueue:
             del self.shapes[shape.ask, shape.gang, shape.follows, shape.is_small]
 
     def rebuild(self) -> None:
-        """Rebuild all branches after the structure of the tenant tree has changed."""
+        """Rebuild the trees that order pending gangs by tenant, after the tenant hierarchy has changed."""
         self.branches = {}
         for kind in self.kinds.values():
             kind.root = Branch(kind, self.tenancy.root, None)
@@ -279,9 +286,10 @@ class ReadyQueue:
         self.mark_dirty()
 
     def record_admission(self, tenant: Tenant, line: str) -> None:
-        """Count one admission for priority aging and for breaking ties between tenants.
+        """Record that the scheduler has allocated resources to one of the tenant's gangs.
 
-        `line` is the project of the gang's lane, or "" if the queue policy puts all projects in one queue.
+        The resulting counters measure how long other gangs have waited (priority aging) and break ties between tenants.
+        `line` is the gang's project, or "" if the queue policy puts all projects in one queue.
         """
         self.admitted[line] = self.admitted.get(line, 0) + 1
         self.admitted_count += 1
@@ -292,5 +300,5 @@ class ReadyQueue:
             level.served_at_count = self.admitted_count
 
     def bonus(self, lane: Lane, every_count: int, most: int) -> AgingBonus:
-        """Return the calculator for the priority points that this lane's entries have gained through aging."""
+        """Return an object that computes how many priority points the entries in `lane` have gained by waiting."""
         return AgingBonus(self.admitted.get(lane.project, 0), every_count, most)

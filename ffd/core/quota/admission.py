@@ -49,7 +49,7 @@ class QuotaBlock(msgspec.Struct, frozen=True):
 
     @property
     def is_full(self) -> bool:
-        """Whether the quota blocks every request of this size, even a request that would not borrow."""
+        """Whether the usage plus the request exceeds the quota, even ignoring amounts reserved for child tenants."""
         return self.used + self.ask > self.bound
 
     @property
@@ -58,16 +58,17 @@ class QuotaBlock(msgspec.Struct, frozen=True):
         return self.ask > self.bound
 
     def text(self) -> str:
-        """Format the block as a message, e.g. `quota of research: 60 of 64 gpus used, 8 more needed`."""
+        """Describe the blocking quota, e.g. `tenant research uses 60 of its quota of 64 gpus, and the task needs 8`."""
         used, bound, ask = (amount_text(self.resource, n) for n in (self.used, self.bound, self.ask))
-        kept = f", {amount_text(self.resource, self.kept)} reserved for child tenants" if self.kept else ""
-        return f"quota of {self.tenant or '/'}: {used} of {bound} {self.resource} used{kept}, {ask} more needed"
+        kept = f" (another {amount_text(self.resource, self.kept)} reserved for child tenants)" if self.kept else ""
+        owner = f"tenant {self.tenant}" if self.tenant else "the root tenant"
+        return f"{owner} uses {used} of its quota of {bound} {self.resource}{kept}, and the task needs {ask}"
 
 
 def is_within_nominal_quota(level: Tenant, asked: Amounts) -> bool:
     """Return whether the tenant would stay within its nominal quotas after this request.
 
-    Return False if the tenant has no quota for any of the requested resources.
+    Return False if none of the requested resources has a quota in this tenant.
     """
     quotas = level.row.quotas
     limited = {resource: ask for resource, ask in asked.items() if resource in quotas}

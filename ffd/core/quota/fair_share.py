@@ -25,7 +25,9 @@ BILLION: Final = 1_000_000_000
 
 
 def share_billionths(tenancy: TenantTree, tenant: Tenant) -> int:
-    """Return the tenant's weighted dominant share, or 0 if it has no usage.
+    """Return the tenant's share of the cluster in billionths, or 0 if it has no usage.
+
+    The share is the largest fraction of any one resource that the tenant uses, divided by the tenant's weight.
 
     If the tenant uses a resource that no node provides anymore, it counts as using 100% of that resource.
     """
@@ -33,7 +35,7 @@ def share_billionths(tenancy: TenantTree, tenant: Tenant) -> int:
 
 
 def own_share_billionths(tenancy: TenantTree, tenant: Tenant) -> int:
-    """Return the tenant's weighted dominant share, excluding the usage of its descendants."""
+    """Return the tenant's weighted share of the cluster in billionths, excluding the usage of its descendants."""
     own = dict(_effective_usage(tenancy, tenant))
     for child in tenant.children.values():
         for resource, used in _effective_usage(tenancy, child).items():
@@ -47,7 +49,7 @@ def dominant_resource(tenancy: TenantTree, tenant: Tenant) -> str:
 
 
 def _effective_usage(tenancy: TenantTree, tenant: Tenant) -> Amounts:
-    """Return the larger of the current usage and the decayed usage for each resource."""
+    """Return, for each resource, the tenant's current usage or its recent average usage, whichever is larger."""
     usage = tenant.usage
     past = tenancy.decayed_usage_of(tenant) if tenancy.half_life_ms else None
     return {name: max(usage.get(name, 0), past.get(name, 0)) for name in {**past, **usage}} if past else usage

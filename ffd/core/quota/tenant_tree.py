@@ -126,7 +126,7 @@ class Tenant:
         return max(reserve, quota.unlent - self.usage.get(resource, 0))
 
     def has_unused_quota(self, resource: str) -> bool:
-        """Return whether the tenant has nominal quota left, or withholds idle quota for its descendants."""
+        """Return whether the tenant has nominal quota left, or has descendants that refuse to lend idle quota."""
         quota = self.row.quotas.get(resource)
         return self.withheld(resource) > 0 or (quota is not None and self.usage.get(resource, 0) < quota.nominal)
 
@@ -197,7 +197,7 @@ class TenantTree:
         return len(_missing(paths, self.nodes))
 
     def count_without_idle(self, *paths: str) -> int:
-        """Return how many tenants would exist after dropping the idle tenants and then creating these paths."""
+        """Return how many tenants would exist after removing the unused tenants and creating those at these paths."""
         idle = self._idle()
         kept = {path: node for path, node in self.nodes.items() if path not in idle}
         return len(kept) + len(_missing(paths, kept))
@@ -224,10 +224,10 @@ class TenantTree:
         return {node.path: node for node in order if node.path not in needed}
 
     def declare(self, rows: Mapping[str, TenantRow]) -> None:
-        """Apply new tenant settings, and move each tenant whose row names a different parent.
+        """Apply new tenant settings, and move each tenant whose new settings name a different parent.
 
-        The caller must ensure that the resulting tree has no cycle. Tenants are moved to the root before they go to
-        their new parents, so no temporary cycle can form either.
+        The caller must ensure that the resulting tree has no cycle. To avoid a temporary cycle during the update, the
+        moving tenants are first attached to the root and only then to their new parents.
         """
         moves: list[tuple[Tenant, Tenant]] = []
         bounded = set(self._quota_counts)  # used only for comparison
@@ -278,7 +278,10 @@ class TenantTree:
                 )
 
     def _propagate_flags(self, top: Tenant) -> list[Tenant]:
-        """Propagate the enabled and quota flags through a subtree, and return its tenants with parents first."""
+        """Recompute whether each tenant in a subtree is enabled and subject to a quota, which depends on its ancestors.
+
+        Return the subtree's tenants, with parents before their children.
+        """
         order = self._parents_first(top)
         for node in order:
             parent = node.parent
@@ -350,7 +353,7 @@ class TenantTree:
             node = node.parent
 
     def _adjust_usage(self, node: Tenant, amounts: Amounts, sign: int) -> None:
-        """Adjust one tenant's usage, and update its parent's `lent` counter to match."""
+        """Adjust one tenant's usage, and update its parent's total of the quota that child tenants borrow (`lent`)."""
         before = {resource: node.above_nominal(resource) for resource in amounts if resource in self._quota_counts}
         add_amounts(node.usage, amounts, sign)
         if node.parent is not None:
@@ -402,7 +405,7 @@ class TenantTree:
         self._set_row(tenant, row)
 
     def _set_row(self, tenant: Tenant, row: TenantRow) -> None:
-        """Replace a tenant's settings, and update the `reserve` and `lent` counters of its ancestors."""
+        """Replace a tenant's settings, and update its ancestors' totals of borrowed and reserved quota."""
         old, resources = tenant.row.quotas, {**tenant.row.quotas, **row.quotas}
         withheld_before = {resource: tenant.withheld(resource) for resource in resources}
         excess_before = {resource: tenant.above_nominal(resource) for resource in resources}
@@ -443,9 +446,10 @@ class TenantTree:
     # ------------------------------------------------------------------------------------------------------ Usage decay
 
     def advance(self, now_ms: int) -> None:
-        """Advance the usage decay clock to `now_ms`, ignoring earlier times.
+        """Advance the clock for the moving averages of tenant usage to `now_ms`. The clock never moves backward.
 
-        A new tick can change shares, so it marks all tenants with current or past usage as changed.
+        The averages affect the fair-share order, so each new clock tick marks all tenants with current or past usage as
+        changed.
         """
         tick = tick_of(now_ms, self.half_life_ms) if self.half_life_ms else 0
         if tick > self.tick:
@@ -455,7 +459,7 @@ class TenantTree:
                     self._mark(node)
 
     def decayed_usage_of(self, node: Tenant) -> dict[str, int]:
-        """Bring a tenant's decayed usage up to date and return it. The result is empty if usage decay is off."""
+        """Update and return the moving average of a tenant's usage. The result is empty if usage decay is disabled."""
         if node.decay_tick != self.tick:
             if node.decayed_usage or node.usage:
                 node.decayed_usage = decay_usage(node.decayed_usage, node.usage, self.tick - node.decay_tick)
@@ -463,7 +467,7 @@ class TenantTree:
         return node.decayed_usage
 
     def decay_snapshot(self) -> dict[str, dict[str, int]] | None:
-        """Return the decayed usage by tenant path, to be stored so that it survives a restart.
+        """Return the moving average of each tenant's usage, by path, so that it can be stored and survive a restart.
 
         Return None if usage decay is off or the previous snapshot is still recent.
         """
@@ -476,7 +480,7 @@ class TenantTree:
         }
 
     def load_decay_snapshot(self, now_ms: int, past: Mapping[str, dict[str, int]]) -> None:
-        """Load a snapshot of decayed usage taken at `now_ms`. Tenants missing from it have no usage history."""
+        """Restore the moving averages of usage that were saved at `now_ms`. Tenants not in `past` have no history."""
         if not self.half_life_ms:
             return
         self.advance(now_ms)

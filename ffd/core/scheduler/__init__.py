@@ -1,4 +1,4 @@
 """The gang scheduler: fair-share ordering, scored placement, backfill and preemption.
 
-Start with `cycle`, which reads the state and returns proposals.
+Start with `cycle`, which proposes the gangs to start or preempt.
 """

@@ -49,7 +49,7 @@ class Reservation(NamedTuple):
         start_at_ms: The expected start time, or `FOREVER_MS` if it is unknown.
         places: The planned placement of each replica.
         counts_on: The attempts that must end first. For backfill, these are all on the reserved nodes.
-        made_at_count: The total admission count when the reservation was created.
+        made_at_count: How many gangs the scheduler had admitted when the reservation was created.
         victims: The attempts in `counts_on` that are being preempted for this gang.
         lane: The gang's lane in the ready queue. Set only for a preemption reservation.
         late_nodes: The nodes on which tasks overran their estimates and postponed the start.
@@ -69,7 +69,10 @@ class Reservation(NamedTuple):
 
     @property
     def alternatives(self) -> Iterator[Reservation]:
-        """This reservation, followed by a copy for each earlier placement that is still reserved."""
+        """Every placement that is reserved for the gang, each as a separate `Reservation`.
+
+        The current placement comes first. A postponed reservation also keeps the placements that it had before.
+        """
         yield self
         for places, counts_on in self.also_kept:
             yield self._replace(places=places, counts_on=counts_on)
@@ -111,7 +114,11 @@ def reserve(
 
 
 def is_enforced(state: State, reservation: Reservation) -> bool:
-    """Return whether a reservation is enforced: it has a known start time or has reached the overtake limit."""
+    """Return whether other gangs must avoid delaying this reservation.
+
+    A reservation with a known start time is always enforced. Without a start time, it is enforced only after
+    `overtakes_count` other gangs have started ahead of it.
+    """
     return reservation.start_at_ms < FOREVER_MS or is_overtaken(state, reservation)
 
 
@@ -121,10 +128,11 @@ def is_overtaken(state: State, reservation: Reservation) -> bool:
 
 
 def forbids_backfill(state: State, reservation: Reservation) -> bool:
-    """Return whether the reserved capacity is off limits even to gangs that would end before the reserved start.
+    """Return whether even a short gang must stay off the reserved capacity.
 
-    This applies to preemption reservations, to reservations without a start time, and to postponed reservations that
-    have reached the overtake limit.
+    Normally, a gang may use (backfill) the capacity if it will end before the reservation starts. This is forbidden if
+    the capacity was freed by preemption, or if the start time is unknown. It is also forbidden once a postponed
+    reservation has been overtaken by `overtakes_count` gangs.
     """
     if reservation.victims or reservation.start_at_ms == FOREVER_MS:
         return True
@@ -132,7 +140,10 @@ def forbids_backfill(state: State, reservation: Reservation) -> bool:
 
 
 def can_estimate_start(state: State, reservation: Reservation) -> bool:
-    """Return whether an unknown start time can now be estimated, because all blocking attempts are stopping."""
+    """Return whether a reservation that has no start time could now be given one.
+
+    This is the case once every attempt that the reservation waits for has been told to stop.
+    """
     if reservation.start_at_ms != FOREVER_MS:
         return False
     remaining = [current for current in map(state.current, reservation.counts_on) if current is not None]
@@ -140,15 +151,16 @@ def can_estimate_start(state: State, reservation: Reservation) -> bool:
 
 
 def is_usable_by(reservation: Reservation, lane: Lane) -> bool:
-    """Return whether gangs from this lane may use the reservation, assuming that their shape matches.
+    """Return whether the pending gangs in `lane` belong to a project that may use the reservation.
 
-    Capacity freed by preemption is available only to the project that preempted.
+    Capacity freed by preemption is available only to the project that preempted. The caller must check that the gangs
+    have the resource request for which the reservation was made.
     """
     return reservation.lane is None or reservation.lane.project == lane.project
 
 
 def fulfil(state: State, lane: Lane, places: tuple[Place, ...]) -> None:
-    """Remove the reservation for the lane's shape if admitting a gang at `places` consumes it."""
+    """Remove the reservation, if any, that a gang from `lane` uses up by starting at `places`."""
     reservation = state.reservations.get(lane.kind.shape)
     if reservation is not None and is_used_up(state, reservation, lane, places):
         del state.reservations[lane.kind.shape]
@@ -162,10 +174,10 @@ def register_preemption(state: State, found: Reservation) -> None:
 
 
 def is_used_up(state: State, reservation: Reservation, lane: Lane, places: tuple[Place, ...]) -> bool:
-    """Return whether admitting a gang from `lane` at `places` consumes the reservation for its shape.
+    """Return whether a gang that starts at `places` uses up the reservation made for its resource request.
 
-    A preemption reservation is consumed only if the gang takes the reserved capacity or quota. Otherwise the next gang
-    in the lane inherits it, so that the preemption is not wasted (invariant L7).
+    A reservation created by preemption is used up only if the gang takes the reserved capacity or quota. Otherwise it
+    passes to the next gang in the same queue (`lane`), so that the victims were not stopped for nothing (invariant L7).
     """
     if not is_usable_by(reservation, lane) or not reservation.victims:
         return is_usable_by(reservation, lane)
@@ -213,9 +225,11 @@ def conflicts(
 
 
 def _alone_and_together(reservations: Sequence[Reservation]) -> Iterator[Sequence[Reservation]]:
-    """Yield each reservation on its own, and then all preemption reservations as one group.
+    """Yield the groups of reservations against which a new gang must be checked for conflicts.
 
-    The individual checks are needed because one gang can start before the victims of the other gangs have ended.
+    Each reservation is first yielded alone, because its gang may start before the victims of other preemptions have
+    released their resources. If there are several preemption reservations, they follow as one group, because their
+    gangs must also fit together.
     """
     for reservation in reservations:
         yield (reservation,)

@@ -61,7 +61,7 @@ class CapacityArrays:
         self.kind_nodes: list[Node] = [first[kind] for kind in range(len(kind_ids))]
 
     def sync(self) -> None:
-        """Update the arrays from the capacity index's change log."""
+        """Bring the arrays up to date by copying the nodes that have changed since the last call."""
         space = self._space
         changed = space.changed_since(self._synced_count) if self._synced_count >= 0 else None
         if changed is None:
@@ -116,7 +116,11 @@ class CapacityArrays:
         return np.maximum(counts, 0, out=counts)
 
     def _fit_counts_ignoring_gpus(self, request: Resources, slots: Ints, indices: Ints | slice) -> Ints:
-        """Return how many replicas fit on each node based only on slots, CPU, memory and disk. Overwrites `slots`."""
+        """Return how many replicas fit on each node if GPUs are ignored.
+
+        `slots` holds the maximum number of additional replicas per node. It is lowered in place to the number that the
+        free CPU, memory and disk allow.
+        """
         for free, requested in (
             (self.cpu, request.cpu_millis),
             (self.memory, request.held_memory_bytes),
@@ -129,8 +133,8 @@ class CapacityArrays:
     def non_gpu_bottlenecks(self, ask: Resources) -> Ints:
         """Return the indices of the nodes on which a resource other than GPUs limits this request.
 
-        On these nodes, the free CPU, memory, disk or slots allow fewer replicas than the empty node would hold. Slots
-        occupied by GPU replicas count as free.
+        For example, a node has enough GPUs for 8 replicas but enough free memory for only 3. The check covers CPU,
+        memory, disk and the node's limit on replicas (slots). Slots occupied by GPU replicas count as free.
         """
         counts = self._fit_counts_ignoring_gpus(ask, self.slots + self.gpu_slots, slice(None))
         return np.flatnonzero(counts < self.fit_counts_when_empty(ask))

@@ -1,10 +1,10 @@
-"""The scheduling cycle, which proposes one admission or preemption at a time.
+"""The scheduling cycle, which decides one gang at a time whether to start (admit) it or preempt others for it.
 
-The cycle repeats these steps on the shapes, kinds and lanes of the ready queue (see `queue.groups`):
+The cycle repeats these steps on the pending gangs in the ready queue (see `queue.groups`):
 
-1. Take the next gang in fair-share order (`queue_order`). A shape that did not fit is not placed again until capacity
+1. Take the next gang in fair-share order (`queue_order`). A request that did not fit is not tried again until capacity
    is released.
-2. Check quotas (`quota.admission`). If a quota blocks the gang, skip its kind in that tenant subtree.
+2. Check quotas (`quota.admission`). If a quota blocks the gang, also skip the similar gangs that it blocks.
 3. Find a placement (`placement`) that does not delay the reservation of an earlier gang (`backfill`).
 4. If the gang cannot start, preempt for it if it is entitled to the resources (`preemption`). Otherwise, if it lacks
    only capacity, reserve nodes for it, up to the reservation limit.
@@ -160,10 +160,10 @@ class Cycle:
         return reservation.lane is not None and head_of(self._state, reservation.lane) is not None
 
     def _should_visit(self, kind: Kind) -> bool:
-        """Return whether this cycle needs to visit a group of pending items.
+        """Return whether this cycle needs to consider a group of similar pending gangs.
 
-        Items that are known not to fit are still visited if their queue position matters. This is the case if they have
-        or could get a reservation, or if backfill is off and they block the queue.
+        Gangs that are known not to fit are normally skipped. They are still considered if they affect the gangs behind
+        them, either through a reservation that they have or could get, or by blocking the queue when backfill is off.
         """
         state, shape = self._state, kind.shape
         if kind.held_at == (state.capacity.version, state.ready_queue.stamp):
@@ -176,14 +176,18 @@ class Cycle:
         )
 
     def _wants_reservation(self, shape: Shape) -> bool:
-        """Return whether other pending gangs could overtake this shape, unless it is known to be infeasible."""
+        """Return whether gangs with this resource request would benefit from a reservation.
+
+        A reservation helps only if gangs with a different request are pending, because only those could overtake. It is
+        pointless for a request that is known not to fit even on the empty cluster.
+        """
         is_infeasible = shape.infeasible_at == self._state.capacity.inventory_version
         return not is_infeasible and len(self._state.ready_queue.shapes) > 1
 
     # -------------------------------------------------------------------------------------------------------- Main loop
 
     def next(self) -> Proposal | None:
-        """Return the next proposal for the current state, or None when the cycle is over.
+        """Return the next proposal to start a gang or to preempt for one, or None when the cycle is over.
 
         The caller must apply the proposal or pass it to `refuse` before calling this method again.
         """
@@ -209,10 +213,10 @@ class Cycle:
                 return None
 
     def _before_admission(self, proposal: Proposal) -> None:
-        """Update the scheduler's bookkeeping for a gang that is about to be admitted.
+        """Update the scheduler's bookkeeping for a gang that is about to start.
 
-        The gang may consume its reservation or unblock tasks that must run near it. If it could become a preemption
-        victim for a gang whose search has already failed, another cycle is requested.
+        Stop enforcing the reservation that the gang uses up, and unblock the tasks that must run near the gang. Also
+        request another cycle if a pending gang, which found nothing to preempt earlier, could preempt the new gang.
         """
         state, lane = self._state, proposal.lane
         reservation = self._enforced.get(lane.kind.shape)
@@ -226,7 +230,7 @@ class Cycle:
             state.ready_queue.unblock_followers(workflow.row.id, followers)
 
     def _preempt_for_changed_lanes(self) -> Proposal | None:
-        """Try preemption for blocked lanes that have changed since the last cycle.
+        """Try preemption for blocked gangs that may have gained the right to preempt since the last cycle.
 
         The main loop skips a new gang if identical requests are already blocked. However, the new gang's priority or
         quota may entitle it to preempt when the others could not.
@@ -251,11 +255,14 @@ class Cycle:
         return None
 
     def postponed_lanes(self) -> dict[Lane, None]:
-        """Return the lanes whose victim searches must wait for the next cycle. Call this after the cycle has ended."""
+        """Return the groups of pending gangs (lanes) whose search for preemption victims was left for the next cycle.
+
+        Call this after the cycle has ended.
+        """
         return self._search_budget.postponed_lanes(reversed(self._preemption_checks))
 
     def _admit_preemptor(self) -> Proposal | None:
-        """Propose a gang whose preemption victims have all ended, ahead of the normal queue order.
+        """Propose starting a gang whose preemption victims have all ended, ahead of the normal queue order.
 
         Otherwise the victims or similar gangs could take the freed capacity and be preempted again (invariant L7).
         """
@@ -277,7 +284,7 @@ class Cycle:
         return None
 
     def _admit_on_reserved_nodes(self, candidate: Candidate, reservation: Reservation) -> Proposal | None:
-        """Propose the gang on the nodes that preemption freed for it, or return None if it cannot use them.
+        """Propose starting the gang on the nodes that preemption freed for it. Return None if it cannot use them.
 
         This is the fallback for when the best placement would conflict with another gang's reservation.
         """
@@ -293,7 +300,10 @@ class Cycle:
         return Proposal(_next_attempt_id(workflow, name, candidate), places, lane) if block is None else None
 
     def refuse(self, proposal: Proposal) -> None:
-        """Skip a proposal's shape for the rest of the cycle after it failed verification, which indicates a bug."""
+        """Record that a proposal failed verification, which indicates a scheduler bug.
+
+        All gangs with the same resource request are skipped for the rest of the cycle, so the proposal is not repeated.
+        """
         self._skipped_shapes.add(proposal.lane.kind.shape)
 
     def _schedule(self, candidate: Candidate) -> tuple[Proposal | None, bool]:
@@ -304,10 +314,10 @@ class Cycle:
 
     @contextmanager
     def _without_expiring_nodes(self, candidate: Candidate) -> Iterator[None]:
-        """Temporarily close the nodes that would expire before this gang finishes.
+        """Temporarily exclude the nodes that would expire before this gang finishes.
 
-        While nodes are excluded, results are valid only for the gang's lane, because other gangs with the same request
-        may be shorter.
+        A placement result found during the exclusion must not be reused for all gangs with the same resource request,
+        because a shorter gang could still use the excluded nodes.
         """
         state = self._state
         workflow, name = self._task_of(candidate)
@@ -320,10 +330,11 @@ class Cycle:
     def _try_admit(
         self, candidate: Candidate, max_replicas: int = 0
     ) -> tuple[Proposal | None, QuotaBlock | None, bool]:
-        """Try to admit a gang at the largest possible size, up to `max_replicas` (0 means no limit).
+        """Try to find resources for a gang, with as many replicas as possible up to `max_replicas` (0 means no limit).
 
-        Return (proposal, blocking quota, whether capacity is lacking). On failure, the last two values describe the
-        smallest size. If neither is set, the gang fits but would delay a reservation.
+        Return (proposal, blocking quota, whether capacity is lacking). If there is no proposal, the other two values
+        say why the gang cannot start even at its smallest size. The result (None, None, False) means that the gang fits
+        but would delay another gang's reservation.
         """
         state, lane, shape = self._state, candidate.lane, candidate.lane.kind.shape
         self._work_left -= 1
@@ -359,7 +370,9 @@ class Cycle:
     def _try_other_models(
         self, candidate: Candidate, size: int, models: tuple[str, ...] | None, block: QuotaBlock
     ) -> tuple[tuple[Place, ...] | None, QuotaBlock | None]:
-        """Try other GPU models when the quota for the best model is reserved for a preempting gang.
+        """Try to place the gang on a GPU model other than its first choice.
+
+        This is needed when the remaining quota for the first choice is reserved for a gang that is preempting others.
 
         Return (placement, None) on success, and (None, `block`) otherwise.
         """
@@ -500,7 +513,10 @@ class Cycle:
         return reservation
 
     def _ensure_reservation_slot(self) -> bool:
-        """Return whether another reservation may be created, evicting that of a later gang if necessary."""
+        """Return whether a new reservation fits within `max_reservations`.
+
+        If that limit has been reached, first try to remove the reservation of a gang that is further back in the queue.
+        """
         reservations, limit = self._state.reservations, self._state.max_reservations
         later = [shape for shape in reservations if shape not in self._enforced]
         if len(reservations) >= limit and later and limit:
@@ -547,5 +563,5 @@ def _next_attempt_id(workflow: LiveWorkflow, name: str, candidate: Candidate) ->
 
 
 def plan(state: State, now_ms: int) -> Proposal | None:
-    """Return the first proposal of a new scheduling cycle, or None. No stored row is changed."""
+    """Run a new scheduling cycle up to its first proposal, and return the proposal (or None) without applying it."""
     return Cycle(state, now_ms).next()

@@ -26,7 +26,7 @@ MAX_GANGS_PER_GROUP = 10_000  # limit per group when each gang needs its own quo
 
 
 def demand(state: State) -> tuple[Waiting, ...]:
-    """Return the groups of pending gangs that lack only capacity, in queue order.
+    """Return the groups of pending gangs that have enough quota and are waiting only for capacity, in queue order.
 
     Earlier gangs count against the quota that is available to later gangs.
     """
@@ -47,7 +47,11 @@ def demand(state: State) -> tuple[Waiting, ...]:
 
 
 def _allowed_count(state: State, tenant: Tenant, shape: Shape, max_count: int) -> int:
-    """Return how many gangs of this shape the quotas allow, and charge them to the tenant in the caller's dry run."""
+    """Return how many identical pending gangs, up to `max_count`, fit in the tenant's remaining quota.
+
+    The gangs are added to the tenant's usage, so that later calls do not count the same quota twice. The caller must
+    have started a dry run, which undoes the added usage.
+    """
     if not tenant.may_be_limited(shape.resources):
         return max_count
     count, size = 0, shape.sizes()[-1]

@@ -21,10 +21,13 @@ SPARE_COUNT = 64  # A list is rebuilt when it has this many entries more than tw
 
 
 def sorted_end_times(state: State, now_ms: int, *, with_gpus: bool) -> list[End]:
-    """Return (expected end time, admission sequence, attempt) for the running attempts, in ascending order.
+    """Return the running attempts, sorted by when they are expected to end.
 
-    All times are after `now_ms`. If `with_gpus` is set, only attempts with GPUs are listed. The caller must skip
-    attempts that no longer have an allocation, and use only the first entry of each attempt.
+    Each entry is (end time, admission sequence number, attempt), and all end times are after `now_ms`. If `with_gpus`
+    is set, only attempts with GPUs are listed.
+
+    The list can contain outdated entries. The caller must skip attempts that no longer have an allocation, and use only
+    the first entry of an attempt that appears twice.
     """
     allocations = state.allocations
     ends = allocations.gpu_ends if with_gpus else allocations.ends

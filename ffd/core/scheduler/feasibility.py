@@ -22,6 +22,7 @@ from ffd.core.scheduler.fit_index import fit_index_of
 from ffd.core.scheduler.placement import find_places
 from ffd.core.spec import Resources, Task
 from ffd.core.state.apply import State
+from ffd.core.text import counted
 
 WHERE = {"any": "", "compact": " on whole nodes"}
 MAX_CACHED_RESULTS = 1_024
@@ -64,7 +65,7 @@ def _cached_reason(state: State, task: Task, key: Hashable, closed: tuple[str, .
 
 
 def _compute_reason(state: State, task: Task) -> str:
-    """Try to place the task on the empty copy of the cluster. Return the reason for a failure, or ""."""
+    """Return the reason why the task does not fit on an empty copy of the cluster, or "" if it fits."""
     request, empty = task.resources, state.capacity.emptied()
     min_replicas = task.gang.min_replicas or task.gang.replicas
     if find_places(empty, request, task.gang, min_replicas) is not None:
@@ -84,15 +85,14 @@ def _compute_reason(state: State, task: Task) -> str:
     label_hint = (
         "" if is_known_level else f"; no node has a topology label for {topology}, so each node is a separate domain"
     )
-    return (
-        f"the gang needs {min_replicas} replicas at once{where}, and the whole cluster can hold {capacity}{label_hint}"
-    )
+    needed = counted(min_replicas, "replica")
+    return f"the gang needs {needed} at once{where}, and the eligible nodes can hold {capacity} in total{label_hint}"
 
 
 def unfit_counts(state: State, ask: Resources) -> dict[str, int]:
     """Count the nodes that could not host a replica even when empty, grouped by reason.
 
-    A node is counted as closed only if it otherwise matches the request.
+    A status such as `is cordoned` is given as the reason only if the node otherwise matches the request.
     """
     space = state.capacity
     arrays = fit_index_of(space).mirror
@@ -117,14 +117,17 @@ def unfit_counts(state: State, ask: Resources) -> dict[str, int]:
 
 
 def _closed_status(state: State, node_space: NodeCapacity) -> str:
-    """Return a short status for a closed node, such as `is cordoned`. `ffd nodes` shows the user and the reason."""
+    """Return a short phrase that says why a node is unschedulable, such as `is cordoned`.
+
+    The phrase omits who cordoned the node and why, because `ffd nodes` shows those details.
+    """
     if not state.health.mark(node_space.node.name).is_closed:
         return "ends too early"  # `node_expiry` closed the node for this task only.
     return f"is {closed_text(state.health.mark(node_space.node.name)).partition(' ')[0].rstrip(':;') or 'closed'}"
 
 
 def closed_hosts(state: State, ask: Resources) -> list[str]:
-    """Describe each closed or unhealthy node that could otherwise host a replica, giving its name and the reason."""
+    """List the unschedulable nodes that could otherwise host a replica, and say why each is unschedulable."""
     nodes, closed = state.capacity.nodes, dict(state.capacity.closed)
     for node_space in state.capacity.unhealthy:
         condition = condition_text(node_space.node, ask.tolerate)

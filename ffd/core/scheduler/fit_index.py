@@ -82,7 +82,7 @@ class FitVectors:
         self.histogram: list[int] = []
 
     def sync(self) -> None:
-        """Update the vectors to match the current free capacity."""
+        """Update each node's score and replica count to match its current free capacity."""
         space = self.space
         stamp = self._scorer.stamp
         changed = space.changed_since(self._synced_count) if self._synced_count >= 0 and stamp == self._stamp else None
@@ -145,10 +145,10 @@ class FitVectors:
         self._set_score(index, self._scorer.score(node_space, self.ask) if count else -inf)
 
     def _set_score(self, index: int, score: float) -> None:
-        """Set a node's score and update the cached best node.
+        """Set a node's score, and keep track of which node has the highest score.
 
-        The cache rarely needs a rescan, because placing a replica on the best node usually makes it an even tighter
-        fit.
+        Rescanning all nodes for the highest score is rarely necessary. Placing a replica on the best node usually
+        raises that node's score, because fuller nodes are preferred.
         """
         self.score[index] = score
         if self._best is not None:
@@ -166,7 +166,7 @@ class FitVectors:
         return self._best[0]
 
     def domain_fit_counts(self, level: Level) -> Ints:
-        """Return how many replicas fit in each domain of a topology level."""
+        """Return how many replicas fit in each domain of a topology level, e.g. in each rack."""
         counts = self._domains.get(level.word)
         if counts is None:
             counts = np.bincount(level.ids, weights=self.fit_counts, minlength=level.count).astype(np.int64)
@@ -225,7 +225,7 @@ class FitIndex:
 
 
 def fit_index_of(space: ClusterCapacity) -> FitIndex:
-    """Return the fit index of a cluster, creating it on first use."""
+    """Return the cluster's cache of node scores and replica counts (`FitIndex`), creating it on first use."""
     fit_index = space.memo
     if fit_index is None:
         fit_index = space.memo = FitIndex(space)
@@ -234,14 +234,14 @@ def fit_index_of(space: ClusterCapacity) -> FitIndex:
 
 
 def non_gpu_bottleneck_nodes(space: ClusterCapacity, ask: Resources) -> frozenset[str]:
-    """Return the names of the nodes on which tasks without GPUs could block this GPU request."""
+    """Return the names of the nodes on which this GPU request is limited by another resource, such as CPU or memory."""
     arrays = fit_index_of(space).mirror
     arrays.sync()
     return frozenset(space.order[index].node.name for index in arrays.non_gpu_bottlenecks(ask).tolist())
 
 
 def has_non_gpu_bottleneck(space: ClusterCapacity, ask: Resources) -> bool:
-    """Return whether tasks without GPUs could block this GPU request on any node."""
+    """Return whether this GPU request is limited on any node by another resource, such as CPU or memory."""
     arrays = fit_index_of(space).mirror
     arrays.sync()
     return bool(arrays.non_gpu_bottlenecks(ask).size)

@@ -65,18 +65,25 @@ class Fragments:
                     self._shares[kind, met:, group_index[count, millis]] += share
 
     def cpu_bounds_met(self, cpu: Ints) -> Ints:
-        """Return how many of the distinct typical CPU requests fit into each node's free millicores."""
+        """Count, for each node, the common CPU request sizes that fit in its free CPU.
+
+        For example, if requests commonly ask for 2, 8 or 32 cores, the count for a node with 10 free cores is 2.
+        """
         return np.searchsorted(self._cpu_bounds, cpu, side="right")
 
     def shares(self, kinds: Ints, met: Ints) -> Floats:
-        """Return the fraction of requests that each node's GPU model and free CPU allow, as a nodes x groups array."""
+        """Return the fraction of recent requests that could run on each node, given its GPU model and free CPU.
+
+        The array has one row per node and one column per GPU request size, such as half a GPU or 8 GPUs.
+        """
         fractions: Floats = self._shares[kinds, met]
         return fractions
 
     def usable_gpus(self, free: Ints) -> tuple[Ints, Ints]:
-        """Return the count and total free capacity of the GPUs on which each requested GPU fraction fits.
+        """Measure the GPUs that have enough free capacity for each commonly requested GPU fraction, such as 0.5.
 
-        Both arrays have one row per node and one column per distinct fraction.
+        Return two arrays: the number of those GPUs, and their total free capacity. Both arrays have one row per node
+        and one column per fraction.
         """
         enough = free[:, :, None] >= self._millis
         return enough.sum(axis=1), (free[:, :, None] * enough).sum(axis=1)
@@ -88,16 +95,20 @@ class Fragments:
         return usable
 
     def after_shared(self, counts: Ints, sums: Ints, free: Ints, taken: int) -> tuple[Ints, Ints]:
-        """Return the results of `usable_gpus` after allocating `taken` milli-GPUs from one GPU per row.
+        """Return the `counts` and `sums` of `usable_gpus` as they would be after allocating part of one GPU.
 
-        `free` holds the free capacity of each of these GPUs before the allocation.
+        Each row describes one candidate GPU. `free` is the GPU's free capacity before the allocation, and `taken` is
+        the amount to allocate. Both are in thousandths of a GPU.
         """
         before, remaining = free[:, None] >= self._millis, free[:, None] - taken
         after = remaining >= self._millis
         return counts - before + after, sums - before * free[:, None] + after * remaining
 
     def gain(self, kind: int, met: int, met_after: int, free: Ints, ask: Resources) -> float:
-        """Return how much placing a replica reduces a node's fragmentation. A fractional request uses the best GPU."""
+        """Return how much placing a replica would reduce a node's GPU fragmentation.
+
+        A request for part of a GPU is assumed to use the GPU that gives the largest reduction.
+        """
         if ask.gpu_count and ask.gpu_millis < WHOLE_MILLIS:
             return float(self.gpu_gains(kind, met, met_after, free, ask).max())
         taken = ask.gpu_count * WHOLE_MILLIS

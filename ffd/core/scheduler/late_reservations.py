@@ -36,7 +36,9 @@ MAX_KEPT_PLACEMENTS = 16
 
 
 def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Reservation | None:
-    """Return an overdue reservation with a later start time and, if possible, spare nodes.
+    """Postpone a reservation whose start time has passed, and return the updated reservation.
+
+    If possible, additional nodes are reserved, so that the gang can start on whichever nodes become free first.
 
     Return None if the reservation should be dropped, because the gang fits now or an earlier gang took its capacity.
     """

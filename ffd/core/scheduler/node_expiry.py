@@ -33,7 +33,10 @@ MAX_SEARCHES = 4  # Each new search excludes the nodes that expired too early fo
 
 @contextmanager
 def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms: int) -> Iterator[bool]:
-    """Temporarily close the nodes that would expire before the task finishes, and yield whether there are any."""
+    """Temporarily mark the nodes that would expire before the task finishes as unschedulable.
+
+    The context manager yields True if it excluded at least one node.
+    """
     duration_ms = state.duration_estimates.duration_ms(live.series, task)
     space = state.capacity
     too_early = [

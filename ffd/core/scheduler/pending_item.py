@@ -1,4 +1,7 @@
-"""Describe a pending item for `ffd why` and what-if queries, hiding names that the user may not see."""
+"""Describe a pending task instance (item) for `ffd why`.
+
+`Visibility` keeps the descriptions from naming workflows and tenants that the user has no permission to see.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ SECOND_MS, MINUTE_MS = 1_000, 60_000
 
 
 class PendingItem(NamedTuple):
-    """A pending item whose scheduling is being explained.
+    """A pending task instance (item) that `ffd why` is explaining.
 
     Attributes:
         live: The item's workflow.
@@ -50,7 +53,7 @@ class PendingItem(NamedTuple):
         return self.live.row.id, self.live.dag.vertices[self.task.name].order, self.number
 
     def sizes(self) -> range:
-        """Return the replica counts that the item currently accepts, largest first."""
+        """Return the gang sizes (numbers of replicas) at which this task instance may start now, largest first."""
         return Shape(self.ask, self.task.gang, 0, self.is_small).sizes()
 
 
@@ -60,7 +63,7 @@ def subject_of(state: State, live: LiveWorkflow, name: str, number: int) -> Pend
 
 
 def entry_of(state: State, it: PendingItem, lane: Lane) -> Entry:
-    """Build the item's queue entry as if the item had just become ready, without any priority aging."""
+    """Build the queue entry that a task instance would get if it became ready now, with no bonus for waiting."""
     live, task_index = it.live, it.live.dag.vertices[it.name].order
     ready_since = state.ready_queue.admitted.get(lane.project, 0)
     attempt = live.tasks[it.name].items[it.number].number
@@ -158,6 +161,6 @@ def time_until_text(at_ms: int, now_ms: int) -> str:
 
 
 def rounded_duration_text(ms: int) -> str:
-    """Format a duration, e.g. `4h29m`, rounded down to seconds or, from one hour up, to minutes."""
+    """Format a duration, e.g. `4h29m`. Round down to whole seconds, or to whole minutes if it is an hour or longer."""
     unit_ms = SECOND_MS if ms < 60 * MINUTE_MS else MINUTE_MS
     return duration_text(ms // unit_ms * unit_ms if ms >= unit_ms else ms)

@@ -48,8 +48,8 @@ def find_places(
 ) -> tuple[Place, ...] | None:
     """Return a placement for each replica in rank order, or None if the gang does not fit now.
 
-    If `domains` is not empty, it restricts the gang to those domains of its topology level (for `with`). If `models` is
-    not None, it restricts the gang to those GPU models (for quotas).
+    A nonempty `domains` restricts the gang to those topology domains, such as the rack of a task that it must run near.
+    `models` restricts the gang to the GPU models for which it has quota, and None allows all models.
     """
     fit_index = fit_index_of(space)
     if not ask.gpu_types:
@@ -63,7 +63,7 @@ def find_places(
 
 
 def has_capacity(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int]) -> bool:
-    """Return whether each node in `counts` has capacity for its number of replicas, on any of its GPUs."""
+    """Return whether the replicas fit now, where `counts` maps each node name to its number of replicas."""
     return all(name in space.nodes and space.nodes[name].fit_count(ask) >= count for name, count in counts.items())
 
 
@@ -87,7 +87,10 @@ def _place(vectors: FitVectors, gang: Gang, replicas: int, domains: frozenset[st
 
 
 def _place_in_topology(vectors: FitVectors, gang: Gang, replicas: int, domains: frozenset[str]) -> Counts | None:
-    """Choose nodes that satisfy the gang's topology constraint, even if it is only preferred, or return None."""
+    """Choose nodes that satisfy the gang's topology constraint, such as `same-rack`, or return None.
+
+    A preferred constraint is treated as required here. The caller can then try again without the constraint.
+    """
     topology = gang.topology
     if topology == ANY:
         return _on_fewest_nodes(vectors, None, replicas)
@@ -107,7 +110,10 @@ def _place_in_topology(vectors: FitVectors, gang: Gang, replicas: int, domains: 
 
 
 def _in_rank_order(vectors: FitVectors, counts: Counts) -> Counts:
-    """Sort the chosen nodes by topology domain, widest level first, and then by inventory order."""
+    """Sort the chosen nodes so that replicas with adjacent ranks are close together in the network.
+
+    The nodes are sorted from the widest topology level to the narrowest (e.g. zone, then rack), and then by index.
+    """
     if len(counts) == 1:
         return counts
     indices = np.array([index for index, _ in counts])
@@ -219,12 +225,13 @@ def _min_node_count(histogram: list[int], replicas: int) -> int | None:
 
 
 def _greedy_fill(histogram: list[int], replicas: int) -> tuple[int, int, int, int] | None:
-    """Compute the result of filling nodes in descending order of free capacity, without sorting them.
+    """Compute how many nodes a gang fills if the nodes with the most free capacity are used first.
 
-    `histogram[n]` counts the nodes on which exactly n replicas fit. No single node may fit the whole gang.
+    `histogram[n]` counts the nodes on which exactly n replicas fit. The gang must be too large for any single node.
 
     Return (cutoff, nodes filled above the cutoff, nodes filled at the cutoff, replicas left for one more node), or None
-    if the gang does not fit. For example, 9 replicas on nodes that fit 4, 3, 3 and 1 give (3, 1, 1, 2).
+    if the gang does not fit. The cutoff is the capacity of the smallest node needed. For example, 9 replicas on nodes
+    that fit 4, 3, 3 and 1 are split as 4 + 3 + 2, so the result is (3, 1, 1, 2).
     """
     counts = histogram[:replicas]
     remaining, above = replicas, 0

@@ -119,7 +119,10 @@ def _cannot_free_enough_gpus(state: State, shape: Shape, victims: list[Victim]) 
 
 
 def _stopping_attempts(state: State, places: tuple[Place, ...], *, is_quota: bool) -> Iterator[AttemptId]:
-    """Yield the stopping attempts on the nodes in `places`, or on all nodes if the gang is waiting for quota."""
+    """Yield the attempts that are already stopping and whose resources the pending gang may need.
+
+    If the gang is waiting for quota, yield all stopping attempts. Otherwise yield only those on the nodes in `places`.
+    """
     nodes = {place.node for place in places}  # membership tests only
     for attempt in state.allocations.stopping:
         if is_quota or any(place.node in nodes for place in allocation_of(state, attempt)[0]):
@@ -129,10 +132,10 @@ def _stopping_attempts(state: State, places: tuple[Place, ...], *, is_quota: boo
 def defer_preemption_until_ms(
     state: State, shape: Shape, tenant: Tenant, domains: frozenset[str], block: QuotaBlock, now_ms: int
 ) -> int:
-    """Return the time until which to defer preemption for a quota-blocked gang, or 0 not to defer it.
+    """Decide whether a gang that is blocked by a quota should wait for running attempts instead of preempting.
 
-    Preemption is deferred if the attempts expected to end within `patience_ms` would free enough quota and capacity.
-    The result is the earliest of their end times.
+    The gang should wait if the attempts expected to end within `patience_ms` would free enough quota and capacity. In
+    that case, return the time at which the first of them should end. Otherwise return 0.
     """
     candidates, allocations = _release_candidates(state, shape, block), state.allocations
     ends = sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only)
@@ -171,12 +174,12 @@ def grace_ms(state: State, attempt: AttemptId) -> int:
 def _candidate_victims(
     state: State, shape: Shape, workflow: LiveWorkflow, block: QuotaBlock | None, now_ms: int
 ) -> list[Victim]:
-    """Return the candidate victims for a gang, in the order in which they should be preempted.
+    """Return the attempts that a gang could preempt, in the order in which they should be preempted.
 
-    The list is limited to `victims_count` or the node count, whichever is larger, up to `MAX_CANDIDATES`. A large
-    cluster needs more candidates to free a whole node, because the cheapest ones are scattered.
+    The length of the list is limited to keep the search fast. The limit starts at `victims_count` and grows with the
+    number of nodes up to `MAX_CANDIDATES`, because a large cluster needs more candidates to free one whole node.
 
-    Other tenants are not considered if the gang is blocked by its own tenant's quota.
+    Attempts of other tenants are left out if the gang is blocked by its own tenant's quota.
     """
     candidates = _release_candidates(state, shape, block)
     victims: list[Victim] = []
@@ -194,7 +197,7 @@ def _candidate_victims(
 
 
 def _order_by_node_cost(state: State, shape: Shape, victims: list[Victim]) -> list[Victim]:
-    """Order the candidate victims so that the nodes that are cheapest to empty come first.
+    """Sort the preemption candidates by node, starting with the node that can be emptied with the least lost work.
 
     Only candidates on nodes whose GPUs can all be freed are included. Return an empty list if there is no such node, or
     if the gang does not need whole nodes.
@@ -234,10 +237,11 @@ def _reclaim_victims(
 
 
 def _project_victims(state: State, reason: int, allocations: Iterable[AllocationEntry], now_ms: int) -> list[Victim]:
-    """Turn one project's launching and running attempts into candidate victims.
+    """Return one project's launching and running attempts as preemption candidates, each with a cost.
 
-    Each candidate's lost work is raised to at least that of all lower-priority candidates, so that those are preempted
-    first. Otherwise a high-priority victim would preempt them next, and both would lose their work.
+    The cost is the work that the attempt would lose, adjusted so that a higher-priority attempt is never cheaper than a
+    lower-priority one. Without the adjustment, a high-priority attempt could be preempted first. It would then preempt
+    a low-priority attempt in order to restart, and both would lose their work.
     """
     victims: list[Victim] = []
     for sequence, attempt, workflow in allocations:
@@ -269,9 +273,10 @@ def work_lost(live: LiveWorkflow, attempt: AttemptId, running: Attempt, now_ms: 
 
 
 def reclaiming_tenants(shape: Shape, tenant: Tenant) -> tuple[Tenant, ...]:
-    """Return the tenants, among `tenant` and its ancestors, that could reclaim quota for a gang of this shape.
+    """Return the tenants that could take back lent quota so that a pending gang can start.
 
-    A tenant qualifies if the gang fits within its nominal quota and a sibling is borrowing a requested resource.
+    Only the gang's `tenant` and its ancestors are considered. A tenant qualifies if the gang fits within its nominal
+    quota and a sibling tenant is borrowing a resource that the gang requests.
     """
     requested = shape.asked
     return tuple(
@@ -280,13 +285,18 @@ def reclaiming_tenants(shape: Shape, tenant: Tenant) -> tuple[Tenant, ...]:
 
 
 def lends(level: Tenant, asked: Amounts) -> bool:
-    """Return whether any child of the tenant's parent borrows a requested resource covered by the tenant's quotas."""
+    """Check cheaply whether the tenant `level` may have lent out quota for one of the requested resources.
+
+    Return True if the tenant has a quota for the resource, and any tenant with the same parent is borrowing it.
+    """
     parent = level.parent
     return parent is not None and any(resource in level.row.quotas and parent.lent.get(resource) for resource in asked)
 
 
 def borrowing_siblings(due: tuple[Tenant, ...], asked: Amounts) -> frozenset[str]:
-    """Return the paths of the borrowing siblings from which the tenants in `due` may reclaim a requested resource.
+    """Return the paths of the tenants from which the lending tenants in `due` may take back quota.
+
+    These are the lenders' siblings that exceed their own nominal quota for a requested resource.
 
     Use the set only for membership tests, because its order is not deterministic.
     """
@@ -299,7 +309,10 @@ def borrowing_siblings(due: tuple[Tenant, ...], asked: Amounts) -> frozenset[str
 
 
 def is_reclaimable(due: tuple[Tenant, ...], shape: Shape, tenant: Tenant) -> bool:
-    """Return whether `tenant` or an ancestor is borrowing resources that a sibling in `due` may reclaim."""
+    """Return whether work of `tenant` may be preempted to return quota to one of the lending tenants in `due`.
+
+    This requires `tenant`, or one of its ancestors, to be a lender's sibling and to borrow a requested resource.
+    """
     requested = amounts(shape.ask, 1)
     for level in tenant.chain():
         for lender in due:
@@ -309,9 +322,10 @@ def is_reclaimable(due: tuple[Tenant, ...], shape: Shape, tenant: Tenant) -> boo
 
 
 def safe_size(state: State, tenant: Tenant, shape: Shape, promised: int) -> int:
-    """Return the largest size at which an elastic gang may start after preempting for `promised` replicas.
+    """Return how many replicas an elastic (variable-size) gang may start after it has preempted other gangs.
 
-    The gang gets additional replicas only if no pending gang could reclaim their resources.
+    The gang may always start the `promised` replicas for which it preempted. It may start more only if the extra usage
+    would not entitle another tenant's pending gang to preempt it in turn.
     """
     larger_sizes = range(promised + 1, shape.gang.replicas + 1)
     return promised + bisect_left(
@@ -320,7 +334,7 @@ def safe_size(state: State, tenant: Tenant, shape: Shape, promised: int) -> int:
 
 
 def is_safe_from_reclaim(state: State, tenant: Tenant, ask: Resources, replicas: int) -> bool:
-    """Return whether a tenant could start these replicas without another tenant's pending gang reclaiming them."""
+    """Return whether a tenant could start these replicas without borrowing quota that a pending gang could reclaim."""
     if not state.tenancy.has_quotas:
         return True
     with state.tenancy.trial():
@@ -346,10 +360,13 @@ def _has_pending_reclaim(state: State, lender: Tenant, borrower: Tenant) -> bool
 
 
 def _borrows_from(borrower: Tenant, lender: Tenant, requested: Amounts) -> bool:
-    """Return whether `borrower` exceeds its nominal quota for a requested resource for which `lender` has a quota.
+    """Return whether `borrower` is using quota that `lender` may take back for this request.
 
-    A missing quota counts as zero. Return False if the request includes a resource for which only `borrower` has a
-    quota. Otherwise two tenants with quotas on different resources could preempt each other forever (invariant L7).
+    This is the case if `lender` has a quota for a requested resource and `borrower` exceeds its own nominal quota for
+    that resource. A missing quota counts as zero.
+
+    As an exception, return False if the request includes a resource for which only `borrower` has a quota. Without the
+    exception, two tenants with quotas on different resources could preempt each other forever (invariant L7).
     """
     quotas = borrower.row.quotas
     if any(quotas[r].nominal for r in requested if r in quotas and r not in lender.row.quotas):
@@ -439,9 +456,10 @@ class SimulatedEviction:
             yield
 
     def eligible_victims(self, victims: list[Victim]) -> list[AttemptId]:
-        """Return the candidates that may still be preempted after the candidates before them have been evicted.
+        """Filter the preemption candidates so that reclaiming quota stops once a tenant is no longer borrowing.
 
-        Reclaim takes no more victims from a tenant once that tenant is back within its nominal quota.
+        The candidates are evicted in order in a dry run. When a borrowing tenant is back within its nominal quota, its
+        remaining candidates are left out.
         """
         state, eligible = self._state, list[AttemptId]()
         lenders = reclaiming_tenants(self._shape, self._tenant)
@@ -456,10 +474,10 @@ class SimulatedEviction:
 
 
 def _minimal_victims(state: State, simulation: SimulatedEviction, victims: list[Victim]) -> list[AttemptId]:
-    """Return a minimal set of victims that lets the gang fit, or an empty list if none is found.
+    """Return a minimal set of attempts to preempt so that the gang fits, or an empty list if none is found.
 
-    Start with the shortest sufficient prefix of the candidates. Most of these are not on the gang's nodes, so try to
-    drop those in one step before checking the rest individually.
+    First take candidates in order until the gang fits. Then try to spare, all at once, the candidates that are not on
+    the nodes chosen for the gang. Finally, try to spare each remaining candidate.
     """
     result = shortest_sufficient_prefix(
         iter(simulation.eligible_victims(victims)), simulation.end, simulation.trial, simulation.fits

@@ -1,7 +1,7 @@
 """Limit the searches for preemption victims in one scheduling cycle.
 
 A search is expensive and usually fails. A cycle therefore runs only a few searches, and at most one for each
-combination of tenant, shape and priority. It skips searches that are known to fail.
+combination of tenant, resource request and priority. It skips searches that are known to fail.
 
 For example, if six different gangs could preempt, the first four get a search and the other two wait for the next
 cycle. A failed search for a GPU gang is cached until allocations, nodes or quotas change, so it does not use up that
@@ -26,7 +26,10 @@ MAX_SEARCHES_PER_CYCLE = 4  # The gangs at the front of the queue get these sear
 
 
 class VictimSearchBudget:
-    """One cycle's budget of searches for preemption victims. A dry run caches no results for later cycles."""
+    """A limit on how many searches for preemption victims one scheduling cycle may run.
+
+    Failed searches are cached so that later cycles can skip them. The cache is not used during a dry run.
+    """
 
     def __init__(self, state: State) -> None:
         self.left_count = MAX_SEARCHES_PER_CYCLE if state.policy.preempt != "off" else 0
@@ -70,15 +73,19 @@ class VictimSearchBudget:
             self._state.ready_queue.preemption_failed[lane] = self._state.capacity.version
 
     def postponed_lanes(self, news: Iterable[Lane]) -> dict[Lane, None]:
-        """Return the lanes that got no victim search because the budget ran out.
+        """Return the groups of pending gangs (lanes) that still need a search for preemption victims.
 
-        Call this at the end of the cycle, passing the lanes that were not checked yet as `news`.
+        The result is empty unless the cycle used up its search budget. Call this at the end of the cycle, with `news`
+        set to the lanes that the cycle did not reach.
         """
         is_exhausted = not self.left_count and self._state.policy.preempt != "off"
         return {lane: None for lane in (*self._postponed, *news) if is_exhausted and lane.branch.lane is lane}
 
     def _versions(self) -> tuple[int, int, int]:
-        """Return the versions of the GPU allocations, inventory and tenant settings, to validate cached searches."""
+        """Return the change counters of the GPU allocations, the node inventory and the tenant settings.
+
+        A cached search result is compared with these counters to detect whether it is outdated.
+        """
         state = self._state
         return state.allocations.gpu_version, state.capacity.inventory_version, state.tenancy.rules_count
 
@@ -93,10 +100,10 @@ class VictimSearchBudget:
 
 
 class FailedVictimSearches:
-    """A summary of the gangs that found no preemption victims in this cycle.
+    """A summary of the pending gangs that found nothing to preempt in this scheduling cycle.
 
-    It detects whether a gang admitted later could be a victim for one of them. The cost of this check does not depend
-    on the number of failed searches.
+    When another gang starts, the scheduler uses the summary to check whether one of the pending gangs could preempt the
+    new gang. The cost of this check does not depend on the number of failed searches.
     """
 
     def __init__(self, state: State) -> None:
@@ -112,10 +119,10 @@ class FailedVictimSearches:
                 self._reclaimable.setdefault(level.parent, {}).update(dict.fromkeys(limited))
 
     def may_stop(self, live: LiveWorkflow, ask: Resources, replicas: int) -> bool:
-        """Return whether a gang that is about to be admitted could be a victim for one of the failed searches.
+        """Return whether a gang that is about to start could be preempted by a gang that found no victims earlier.
 
-        This is possible if it has a lower priority in the same project, or if it borrows quota that a sibling tenant
-        could reclaim.
+        This is possible if the new gang has a lower priority in the same project, or if it borrows quota that a sibling
+        tenant could reclaim.
         """
         priority = live.row.priority
         if self._preempts_by_priority and priority < self._priorities.get(live.tenant, priority):
@@ -132,10 +139,12 @@ class FailedVictimSearches:
 
 
 def depends_on_non_gpu_allocations(state: State, shape: Shape, tenant: Tenant, *, is_without_room: bool) -> bool:
-    """Return whether allocations without GPUs could change the result of a failed victim search for a GPU gang.
+    """Return whether tasks without GPUs can affect a GPU gang's search for preemption victims.
 
-    Such allocations matter if they count against a quota that the gang needs. If the gang failed to fit
-    (`is_without_room`), they can also occupy its nodes or belong to a task that it must run near.
+    If they cannot, a failed search need not be repeated whenever one of those tasks starts or ends.
+
+    The tasks matter if they count against a quota that the gang needs. If the gang did not fit (`is_without_room`),
+    they also matter when a node is short of a resource such as memory, or when the gang must run near another task.
     """
     if any(not resource.startswith("gpus") for resource in shape.resources & tenant.quota_resources):
         return True

@@ -36,10 +36,10 @@ class Proposal:
 
 
 def verify(state: State, proposal: Proposal) -> bool:
-    """Return whether a proposal is valid in the current state.
+    """Return whether a scheduler proposal can safely be applied now.
 
-    The item must be ready and allowed to run. An admission must be within quota, and every replica must fit at its
-    placement. For a preemption, every victim must be launching or running.
+    The task instance must be ready and allowed to run. A proposal to start a gang must be within quota, and every
+    replica must fit on its assigned node. In a proposal to preempt, every victim must be launching or running.
     """
     attempt = proposal.attempt
     target = state.find(attempt)

@@ -59,7 +59,10 @@ class Candidate:
 
 
 def peek(state: State, kind: Kind, order: int) -> Candidate | None:
-    """Return the next eligible gang of a kind, or None. Stale queue entries are removed along the way."""
+    """Return the next gang to schedule from a group of similar pending gangs (`kind`), or None.
+
+    Queue entries that are no longer valid are removed along the way.
+    """
     if _is_single_project(state):
         for lane in kind.lanes.values():
             head = _head(state, lane)
@@ -68,7 +71,10 @@ def peek(state: State, kind: Kind, order: int) -> Candidate | None:
 
 
 def head_of(state: State, lane: Lane) -> Candidate | None:
-    """Return the first eligible gang in a lane, or None. This ignores fair share and works on blocked lanes."""
+    """Return the first eligible gang in one project's queue of similar gangs (`lane`), or None.
+
+    Unlike `peek`, this does not compare tenants, and it returns the gang even if it is known not to fit.
+    """
     head = _head(state, lane, include_blocked=True)
     return None if head is None else Candidate((), *head, 0, lane)
 
@@ -80,7 +86,10 @@ def _is_single_project(state: State) -> bool:
 
 
 def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], order: int) -> Candidate | None:
-    """Return the next gang in a branch's subtree, or None. `path` holds the sort keys from the root to the branch."""
+    """Return the next gang to schedule from the tenant of `branch` or its descendants, or None.
+
+    `path` holds the sort key of each tenant from the root down to `branch`.
+    """
     if branch.is_closed:
         return None
     if branch.fresh:
@@ -119,14 +128,17 @@ def _head(state: State, lane: Lane, *, include_blocked: bool = False) -> tuple[i
 
 
 def bonus_of(state: State, lane: Lane) -> AgingBonus | None:
-    """Return the priority aging calculator for a lane, or None if aging is off."""
+    """Return an object that computes how much priority the gangs in `lane` have gained by waiting.
+
+    Return None if priority aging is disabled.
+    """
     policy = state.policy
     max_points = policy.aging_points_count if state.is_fair else 0
     return state.ready_queue.bonus(lane, policy.aging_admissions_count, max_points) if max_points else None
 
 
 def _update_heap(state: State, branch: Branch) -> None:
-    """Compute the sort keys of new and changed children, and push them onto the branch's heap.
+    """Update the heap that orders a tenant's child tenants, by pushing a sort key for each new or changed child.
 
     The heap is rebuilt if it has accumulated too many outdated entries.
     """
@@ -147,14 +159,14 @@ def _update_heap(state: State, branch: Branch) -> None:
 
 
 def _cached_share(state: State, tenant: Tenant) -> int:
-    """Return the tenant's share, which is cached until `refresh` sees that the tenant has changed."""
+    """Return the tenant's weighted share of the cluster. The value is cached until `refresh` sees the tenant change."""
     if tenant.known_share < 0:
         tenant.known_share = share_billionths(state.tenancy, tenant)
     return tenant.known_share
 
 
 def key_of(state: State, branch: Branch) -> Key:
-    """Compute the current sort key that orders a branch among its siblings."""
+    """Compute the key that sorts the tenant of `branch` among its sibling tenants in fair-share order."""
     return _key(branch, share_billionths(state.tenancy, branch.tenant))
 
 
@@ -169,11 +181,13 @@ def _own_key(state: State, tenant: Tenant) -> Key:
 
 
 def borrows(tenant: Tenant, asked: frozenset[str]) -> bool:
-    """Return whether the tenant has used up its nominal quota for a requested resource, or has no quota for any.
+    """Return whether the queue order should treat the tenant as borrowing quota for the resources in `asked`.
 
-    Such tenants sort last, because their allocations could be reclaimed immediately. The size of the request is
-    deliberately ignored. Otherwise a tenant with large gangs would sort last even while below its nominal quota
-    (decision 12).
+    A tenant is borrowing if it has used up its nominal quota for one of the resources, or if none of them has a quota.
+    Borrowing tenants are scheduled last, because their new gangs could be preempted immediately.
+
+    The size of the request is deliberately ignored. Otherwise a tenant with large gangs would be scheduled last even
+    while below its nominal quota (decision 12).
     """
     quotas = tenant.row.quotas
     exhausted = [tenant.usage.get(name, 0) >= quota.nominal for name, quota in quotas.items() if name in asked]
@@ -196,9 +210,10 @@ def refresh(state: State) -> None:
 
 
 def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
-    """Skip the lane's kind in the subtree that a quota blocks, until the tenant with that quota changes.
+    """Record that a quota blocked a gang in `lane`, so that the scheduler skips similar gangs under the same quota.
 
-    Return False if there is no such subtree, because all projects share one queue (`fifo` and `sjf`).
+    The gangs are skipped until the usage or settings of the quota's tenant change. Return False if they cannot be
+    skipped by tenant, because the queue policy (`fifo` or `sjf`) puts all projects in one queue.
     """
     subtree: Branch | None = None
     branch: Branch | None = lane.branch
@@ -227,10 +242,10 @@ def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
 
 
 def in_order(state: State) -> Iterator[list[Lane]]:
-    """Yield groups of lanes in scheduling order, assuming that the shares stay as they are.
+    """Yield the queues of similar pending gangs (lanes) in fair-share order, based on the tenants' current usage.
 
-    The lanes in a group belong to one tenant and have the same sort key, so their first items decide their order. The
-    groups are computed lazily, which makes it cheap to read only the first few.
+    Each result is a list of one tenant's lanes that tie in this order. The caller can break the tie by comparing the
+    first gang of each lane. The lists are computed lazily, so it is cheap to read only the first few.
     """
     refresh(state)
     roots = [kind.root for kind in state.ready_queue.kinds.values()]
@@ -249,7 +264,7 @@ def in_order(state: State) -> Iterator[list[Lane]]:
 
 
 def _children(state: State, branches: list[Branch]) -> dict[Key, list[Branch]]:
-    """Group the children of one tenant's branches by sort key."""
+    """Collect the children of `branches`, which all belong to one tenant, and group them by fair-share sort key."""
     by_tenant: dict[str, list[Branch]] = {}
     for branch in branches:
         for path, child in branch.children.items():
@@ -263,7 +278,7 @@ def _children(state: State, branches: list[Branch]) -> dict[Key, list[Branch]]:
 
 
 def path_of(state: State, branch: Branch) -> tuple[Key, ...]:
-    """Return the current sort keys along the path from the root to this branch."""
+    """Return the fair-share sort key of each tenant from the top of the tenant tree down to `branch`."""
     path: list[Key] = []
     if branch.tenant.children:
         path.append(_own_key(state, branch.tenant))
@@ -275,10 +290,10 @@ def path_of(state: State, branch: Branch) -> tuple[Key, ...]:
 
 
 class Heads:
-    """A heap that merges the first gang of each kind into one queue order.
+    """A heap that finds the next gang to schedule, by comparing the first gang of each group of similar gangs.
 
-    The heap is updated lazily. Shares only grow during a cycle, so a gang that is still on top after its key is
-    recomputed must be the next gang overall.
+    Only the sort key of the top gang is recomputed. This is enough because tenant usage only grows during a cycle, so
+    updating the other keys could only move those gangs further back.
     """
 
     def __init__(self, state: State, kinds: list[Kind]) -> None:
@@ -290,7 +305,7 @@ class Heads:
         heapify(self._heap)
 
     def next(self, done: set[Shape]) -> Candidate | None:
-        """Return the most urgent gang whose shape is not in `done`, or None.
+        """Return the next gang in queue order, or None. Skip gangs whose resource request (shape) is in `done`.
 
         The gang is not removed. It is returned again until the queue changes or `drop` is called.
         """
@@ -314,5 +329,5 @@ class Heads:
         return None
 
     def drop(self) -> None:
-        """Skip the gang that `next` returned, and all gangs of the same kind, for the rest of the cycle."""
+        """Skip the gang that `next` returned, and its whole group of similar gangs, for the rest of the cycle."""
         heappop(self._heap)

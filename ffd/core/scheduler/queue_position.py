@@ -84,7 +84,7 @@ class QueuePosition(NamedTuple):
 
 
 def ahead_of(state: State, lane: Lane, it: PendingItem, sight: Visibility) -> QueuePosition:
-    """Return the tenants and gangs that are ahead of a pending item, based on the current shares."""
+    """Return the tenants and gangs that are ahead of a pending task instance in the current fair-share order."""
     tenants, hidden, has_all_tenants = _tenants_ahead(state, lane, sight)
     urgent, older, aged, has_all_gangs = _gangs_ahead(state, lane, it)
     return QueuePosition(tuple(tenants), hidden, urgent, older, aged, has_all_gangs and has_all_tenants)
@@ -118,16 +118,17 @@ def _compare_tenants(tenant: str, own: str, key: Key, own_key: Key) -> TenantAhe
 
 
 def has_work(state: State, branch: Branch) -> bool:
-    """Return whether a branch or any of its descendants has a pending item that is eligible to start."""
+    """Return whether `branch`, a tenant's subtree of the ready queue, contains a gang that is eligible to start."""
     if branch.lane is not None and branch.lane.head(state, None) is not None:
         return True
     return any(has_work(state, child) for child in branch.children.values())
 
 
 def _gangs_ahead(state: State, lane: Lane, item: PendingItem) -> tuple[int, int, int, bool]:
-    """Count the gangs that are ahead of an item in its own project.
+    """Count the gangs in the same project that are ahead of a pending task instance.
 
-    Return the counts by reason (priority, submission order, aging), followed by whether the counts are complete.
+    Return three counts: gangs with a higher priority, earlier gangs with the same priority, and gangs that moved ahead
+    by waiting longer. A fourth value is False if counting stopped at `MAX_GANGS_EXAMINED`.
     """
     entry = entry_of(state, item, lane)
     bonus = bonus_of(state, lane)
@@ -150,9 +151,10 @@ def _gangs_ahead(state: State, lane: Lane, item: PendingItem) -> tuple[int, int,
 
 
 def _find_entry(lane: Lane, entry: Entry, key: tuple[int, int, int]) -> Entry | None:
-    """Find an item's actual queue entry near the front of its lane.
+    """Find the queue entry of the task instance identified by `key`, examining at most `MAX_GANGS_EXAMINED` entries.
 
-    Return None if the item is too far back, or `entry` itself if the item has not been queued yet.
+    Return None if the instance is further back in the queue. If it has not been queued yet, return the placeholder
+    `entry`.
     """
     upper_bound = (entry[ENTRY_RANK], (*entry[:ENTRY_READY_SINCE], 1 << 62, 0))
     count = 0
@@ -186,6 +188,6 @@ def _tenant_text(rival: TenantAhead) -> str:
     if rival.is_within:
         return f"tenant {rival.tenant} (within its nominal quota, while {rival.own} would have to borrow)"
     if not rival.has_lower_share:
-        return f"tenant {rival.tenant} (same share of {rival.share / BILLION:.1%}, but served less recently)"
+        return f"tenant {rival.tenant} (same share of {rival.share / BILLION:.1%}, but started a task less recently)"
     shares = f"{rival.share / BILLION:.1%}, compared with {rival.own_share / BILLION:.1%} for {rival.own}"
     return f"tenant {rival.tenant} (weighted share of {shares})"

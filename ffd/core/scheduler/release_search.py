@@ -105,9 +105,10 @@ def shortest_sufficient_prefix(
         return halve(count, len(attempts), result)
 
     def halve(low: int, high: int, result: T) -> tuple[int, T]:
-        """Binary-search for the shortest sufficient prefix, given that length `low` fails and `high` gives `result`.
+        """Binary-search for the smallest number of attempts that must end before the gang fits.
 
-        The first `low` attempts must already have been released.
+        Ending the first `low` attempts is not enough, and their resources must already have been released. Ending the
+        first `high` attempts is enough and gives `result`.
         """
         while high - low > 1:
             middle = (low + high) // 2

@@ -57,11 +57,14 @@ class Scorer(Protocol):
     def scores(self, ask: Resources, at: Ints) -> Floats: ...
 
     def shared(self, space: NodeCapacity, free_millis: Sequence[int], ask: Resources) -> int:
-        """Return the index of the node's best GPU for a fractional request."""
+        """Return the index of the node's best GPU for a replica that requests only part of a GPU."""
 
 
 class BestFit:
-    """A scorer that prefers the node with the least free CPU and GPU capacity, and then the fewest free slots."""
+    """A scorer that packs nodes tightly by preferring the node with the least free CPU and GPU capacity.
+
+    A tie goes to the node that is closest to its limit on the number of replicas.
+    """
 
     stamp: int = 0
     few_count: int = MAX_SCALAR_NODES_WARM
@@ -116,7 +119,7 @@ class Gradient:
         return MAX_SCALAR_NODES_WARM if self._miss_count * 8 <= self._lookup_count else MAX_SCALAR_NODES_COLD
 
     def to_scores(self, gains: Floats) -> Floats:
-        """Convert fragmentation gains into scores from 0 to 100."""
+        """Convert reductions in GPU fragmentation into node scores from 0 to 100."""
         scores: Floats = np.floor(100 / (1 + np.exp(-gains / 1000)))
         return scores
 
@@ -152,7 +155,11 @@ class Gradient:
         return int(gpu_index)
 
     def _state(self, space: NodeCapacity, request: Resources) -> tuple[int, int, int]:
-        """Return the node's kind, and how many typical CPU requests fit on it before and after the placement."""
+        """Return the properties of a node, other than its free GPUs, that determine its fragmentation.
+
+        The first value identifies the node's hardware type. The other two count the common CPU request sizes that fit
+        on the node, before and after placing `request`.
+        """
         if self._stamp != self._space.mix.stamp:
             self._rebuild()
         bounds, cpu = self._fragments.cpu_bounds, space.cpu_millis
@@ -172,7 +179,7 @@ class Gradient:
         return value
 
     def _rebuild(self) -> None:
-        """Rebuild the fragmentation tables and clear the cache after the request mix has changed."""
+        """Rebuild the fragmentation tables and clear cached results after the distribution of requests has changed."""
         self._fragments = Fragments(self._space.mix.typical, self._arrays.kind_nodes)
         self._cache.clear()
         self._stamp, self._synced_count = self._space.mix.stamp, -1
@@ -235,7 +242,9 @@ class Gradient:
 
 
 class Blend(Gradient):
-    """The default scorer, which combines fragmentation gain, best fit and inventory order.
+    """The default node scorer, which adds up three preferences.
+
+    It favors nodes where GPU fragmentation falls most, nodes that are nearly full, and nodes early in the inventory.
 
     The weights were tuned on the openb default trace (bench/scheduling/openb.py). On that trace, each of the three
     terms improves GPU allocation by 0.1 to 0.3 percentage points.

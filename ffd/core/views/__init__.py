@@ -1,1 +1,1 @@
-"""Read-only views that build API responses (the types in `core.pages`) from the state."""
+"""Read-only views that build API responses (the types in `core.pages`) from the daemon's in-memory state."""

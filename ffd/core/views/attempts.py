@@ -1,4 +1,4 @@
-"""Reconstruct the attempt history of items from the event log.
+"""Reconstruct the attempt history of task instances (items) from the event log.
 
 The row of a finished item keeps only its last cause and outputs. The nodes, timing and outcome of each attempt come
 from the event log, which the caller reads in batches:
@@ -22,7 +22,7 @@ STATES = {ev.AttemptLaunching: "launching", ev.AttemptRunning: "running", ev.Att
 
 
 class Histories:
-    """The attempt histories of a range of items in one task."""
+    """The attempt histories for a range of one task's instances (items), built from the event log."""
 
     def __init__(self, task: str, items: range) -> None:
         self.task = task
@@ -56,9 +56,9 @@ class Histories:
                 )
 
     def added_to(self, page: ItemPage) -> ItemPage:
-        """Return the item's page with its attempts added, oldest first.
+        """Return a task instance's API response (`page`) with its attempts added, oldest first.
 
-        If the page has no nodes or progress, those of the last attempt are used.
+        If the response has no nodes or progress, they are filled in from the last attempt.
         """
         attempts = tuple(self._attempts.get(page.item, {}).values())
         if not attempts:

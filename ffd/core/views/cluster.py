@@ -178,9 +178,9 @@ def _gpu_page(state: State, model: str, spaces: list[NodeCapacity]) -> GpuPage:
 
 
 def _largest_domains(state: State, nodes: list[Node]) -> dict[str, int]:
-    """Return, for each topology level, the largest number of `nodes` that share one domain.
+    """Return, for each topology level, the largest number of `nodes` that are in the same domain, e.g. the same rack.
 
-    Levels that do not divide the cluster are omitted.
+    Levels that do not divide the cluster into groups are omitted.
     """
     largest: dict[str, int] = {}
     for level in state.capacity.topology.useful():
@@ -292,9 +292,10 @@ def drain_page(
 
 
 def _new_placements(state: State, trial: Trial, evicted: list[Victim]) -> list[tuple[str, ...]]:
-    """Place the evicted attempts in order and return the new nodes of each, or `()` for one that does not fit.
+    """Predict the nodes on which each attempt evicted by a drain could restart, using `()` if it would not fit.
 
-    Free capacity only shrinks along the way, so a request that failed to fit is not tried again.
+    The attempts are placed in order. Free capacity only shrinks along the way, so a resource request that failed to fit
+    is not tried again.
     """
     nodes: list[tuple[str, ...]] = []
     unplaceable: set[tuple[Resources, Gang]] = set()  # membership tests only

@@ -46,7 +46,8 @@ def public_event(
 ) -> PublicEvent | None:
     """Convert an internal event to its public form, or return None if its type is not published.
 
-    The event is at position `index` in commit `number`. `project` and `handle` identify its workflow.
+    The event is at position `index` in commit `number`. `project` and `handle` (a name such as `llm.4`) identify its
+    workflow.
     """
     form = FORMS[type(event)]
     if form is None:
@@ -73,7 +74,7 @@ def public_event(
 
 
 def _cause(cause: Cause | None) -> dict[str, Any] | None:
-    """Convert a cause to a dictionary, omitting the fields that are unset."""
+    """Convert a `Cause`, which says why work failed or stopped, to a dictionary without the unset fields."""
     if cause is None:
         return None
     fields: dict[str, Any] = {"kind": cause.kind}
@@ -177,7 +178,7 @@ FORMS: Mapping[type, Form | None] = {
         "task.ended", "All items of the task have ended, or the task ended without running.", "state", cause=_CAUSE
     ),
     ev.ItemReady: _form("item.ready", "The item is ready to run again after a backoff, preemption or manual retry."),
-    ev.ItemQueued: _form("item.queued", "The item got a `max_parallel` slot and is now waiting for resources."),
+    ev.ItemQueued: _form("item.queued", "`max_parallel` now lets the item run, and it is waiting for resources."),
     ev.ItemBackedOff: _form(
         "item.backoff", "An attempt failed. The item will be retried after a delay.", "retry_at_ms", is_infra="infra"
     ),
@@ -219,7 +220,7 @@ FORMS: Mapping[type, Form | None] = {
         is_draining="draining",
     ),
     ev.NodeUncordoned: _form("node.uncordoned", "An operator returned the node to service.", "node", "by"),
-    ev.NodeFailed: _form("node.failed", "An attempt ended because of this node.", "node", kind="kind"),
+    ev.NodeFailed: _form("node.failed", "An attempt ended because of a problem with this node.", "node", kind="kind"),
     ev.NodeQuarantined: _form(
         "node.quarantined", "The node failed too often and temporarily accepts no new work.", "node", "until_at_ms",
         reason="why",
@@ -239,7 +240,8 @@ FORMS: Mapping[type, Form | None] = {
         "tenant", "resource", "by", quota=_quota,
     ),
     ev.NumbersSkipped: _form(
-        "log.truncated", "The store may have lost its latest commits, so ffd skipped a range of workflow numbers.",
+        "log.truncated",
+        "The store may have lost its latest commits, so ffd skipped some workflow numbers to avoid reusing them.",
     ),
     ev.SpecAdded: None,
     ev.KeyRemembered: None,
@@ -254,7 +256,7 @@ FIELDS: Mapping[str, str] = {
     "by": "the user who requested the change; empty if it was automatic",
     "cause": "an object that gives the reason: `kind` and, if known, `message`, `rank`, `exit_code`, `signal`, `tail`"
     " (the last lines of the log), and the `task`, `item`, `attempt` and `node` where it happened",
-    "checkpoint": "the value that the task saved",
+    "checkpoint": "the checkpoint value that the task saved",
     "exit_code": "the replica's exit code; 128+n if it was killed by signal n, or -1 if unknown",
     "gone": "names of the removed nodes",
     "grace_ms": "how long the attempt has to stop before it is killed",
@@ -288,7 +290,7 @@ FIELDS: Mapping[str, str] = {
     "round": "a counter that starts at 1 and increases with each manual retry",
     "skip_finally": "whether the `finally` tasks are also cancelled",
     "state": "succeeded, failed, cancelled, or (for tasks only) skipped",
-    "tasks": "tasks that start over",
+    "tasks": "the tasks that the retry runs again from the beginning",
     "tenant": "path of the tenant; empty for the root",
     "until_at_ms": "the time at which the quarantine ends",
     "weight": "the tenant's fair-share weight relative to its siblings",

@@ -109,9 +109,18 @@ def _explain_workflow(state: State, live: LiveWorkflow, sight: Visibility, now_m
         name = next((name for name, by_state in counts.items() if item_state in by_state), "")
         if name:
             page = explain(state, row.id, name, -1, now_ms, sight.projects)
-            headline = _workflow_headline(row) or f"{page.subject.removeprefix(f'{row.handle}/')}: {page.headline}"
+            headline = _workflow_headline(row) or _with_task_name(page.subject.removeprefix(f"{row.handle}/"), page)
             return replace(page, headline=headline, subject=row.handle, state=row.state, groups=groups)
     return Explain(subject=row.handle, state=row.state, headline=row.state, groups=groups)
+
+
+def _with_task_name(name: str, page: Explain) -> str:
+    """Prefix a task's one-line explanation with its name, as a sentence if possible, e.g. `train is running on n1`."""
+    if page.headline.startswith(page.state):
+        return f"{name} {page.headline}" if page.state in TERMINAL else f"{name} is {page.headline}"
+    if page.headline.startswith(("it is ", "needs ", "requests ", "will ")):
+        return f"{name} {page.headline.removeprefix('it ')}"
+    return f"{name}: {page.headline}"
 
 
 def _workflow_headline(row: Workflow) -> str:
@@ -129,9 +138,10 @@ def _workflow_headline(row: Workflow) -> str:
 def _groups(
     state: State, live: LiveWorkflow, counts: dict[str, dict[str, int]], sight: Visibility, now_ms: int
 ) -> Iterator[WaitPage]:
-    """Yield the workflow's waiting items, grouped by the reason for the wait.
+    """Yield summaries of the workflow's waiting tasks, grouped by the reason for the wait.
 
-    Queued and unapproved tasks are listed individually. Tasks that wait for a retry or for dependencies are combined.
+    Tasks that are queued or need approval are listed individually. All tasks that are waiting to retry share one
+    summary, and so do all tasks that are waiting for dependencies.
     """
     more_tasks = more_items = 0
     examined = 0
@@ -167,9 +177,9 @@ def _groups(
 def _ready_groups(
     state: State, live: LiveWorkflow, name: str, ready_count: int, sight: Visibility, now_ms: int
 ) -> Iterator[WaitPage]:
-    """Yield one group for the task's queued items and one for the items that `max_parallel` blocks.
+    """Yield one summary of the task's queued instances, and one of the instances that `max_parallel` holds back.
 
-    The first item of each group determines the group's reason.
+    Only the first instance in each group is examined, and its reason for waiting is reported for the whole group.
     """
     items = live.tasks[name].items
     for has_slot in (True, False):
@@ -192,7 +202,10 @@ def _first_ready(live: LiveWorkflow) -> str:
 
 
 def _explain_task(live: LiveWorkflow, name: str, task: LiveTask) -> Explain:
-    """Explain a task as a whole, because it has no items, lacks approval or has succeeded."""
+    """Build the `ffd why` response for a whole task instead of one of its instances (items).
+
+    This is used when the task has no instances, has not been approved, or has succeeded.
+    """
     subject, cause = f"{live.row.handle}/{name}", task.row.cause
     if task.row.state == "unapproved":
         return _explain_unapproved(subject, task)
@@ -200,7 +213,7 @@ def _explain_task(live: LiveWorkflow, name: str, task: LiveTask) -> Explain:
         headline = _ended(task.row.state, cause)
         if not task.items and not cause:
             is_workflow = live.dag.tasks[name].is_workflow
-            headline += ": its sub-workflow has finished" if is_workflow else ": its fan-out list is empty"
+            headline += ": its sub-workflow succeeded" if is_workflow else ": its fan-out list is empty"
         elif len(task.items) > 1 and task.row.state == "succeeded":
             headline += f": all {len(task.items)} items"
         origins = [item.origin.ref for item in task.items if item.origin is not None]
@@ -298,7 +311,7 @@ def _waiting_page(
 def _hints(
     what_ifs: tuple[WhatIfPage, ...], holders: tuple[HolderPage, ...], sight: Visibility, now_ms: int
 ) -> Iterator[str]:
-    """Yield one hint for each what-if result and for each attempt that uses resources that the item needs."""
+    """Yield the hints for `ffd why`: first the effect of each hypothetical change, then the attempts in the way."""
     for page in what_ifs:
         if page.outcome == "starts":
             yield f"would start now with {' and '.join(page.changes)}{_where(page)}"
@@ -338,7 +351,10 @@ def _not_ready(item: Item, cause: Cause | None, now_ms: int) -> str:
         return f"attempt {item.number} failed{_cause_suffix(cause)}; retrying in {seconds:.1f} s"
     if item.state in TERMINAL:
         return _ended(item.state, cause) + (_with_result_of(item.origin.ref) if item.origin else "")
-    return f"{item.state} on {', '.join(nodes_of(item))}" + (_cause_suffix(cause) if item.state == "stopping" else "")
+    reason = _cause_suffix(cause) if item.state == "stopping" else ""
+    if reason.startswith(": stopped to "):  # Avoid the repetition in "stopping on n1: stopped to free ...".
+        reason = reason.removeprefix(": stopped")
+    return f"{item.state} on {', '.join(nodes_of(item))}{reason}"
 
 
 def _with_result_of(ref: str) -> str:
@@ -352,9 +368,10 @@ def _ended(state: str, cause: Cause | None) -> str:
 
 
 def _cause_suffix(cause: Cause | None) -> str:
-    """Format a cause as a headline suffix, e.g. `: load[3] attempt 2 rank 5: exit code 4`.
+    """Format the reason for a failure or stop as a suffix, e.g. `: load[3] attempt 2 rank 5: exit code 4`.
 
-    Item 0, attempt 1 and rank 0 are omitted, as is a task name that already starts the message.
+    For brevity, the defaults (index 0, attempt 1 and rank 0) are omitted. The task name is omitted if the cause's
+    message already starts with it.
     """
     if cause is None:
         return ""

@@ -37,7 +37,7 @@ from ffd.core.workflow.spec_diff import diff_spec
 
 
 def workflow_page(state: State, workflow: int, number: int = 0) -> WorkflowPage:
-    """Describe one workflow. `number` is the number of the commit that `state` reflects."""
+    """Build the API response for one workflow. `number` identifies the latest commit that `state` includes."""
     live = state.workflows[workflow]
     return page_of(live.row, live.summary(), number)
 
@@ -89,7 +89,10 @@ def live_workflow_pages(
 
 
 def task_display_state(task: LiveTask, counts: dict[str, int]) -> str:
-    """Return the state to display for a task. For a task in progress, this is its highest-precedence item state."""
+    """Return the state to display for a task.
+
+    The instances of a task in progress can be in different states. `STATE_PRECEDENCE` then decides which is shown.
+    """
     return task.row.state if task.row.state != "open" else next(state for state in STATE_PRECEDENCE if state in counts)
 
 
@@ -144,7 +147,7 @@ def _approval_page(task: LiveTask) -> ApprovalPage:
 
 
 def _first_warning(task: LiveTask) -> str:
-    """Return the first item warning of a successful task, with a count of the other items that have warnings."""
+    """Return the first warning among a successful task's instances, with a count of the others that have warnings."""
     if task.row.state != "succeeded":
         return ""
     warned = [item for item in task.items if item.warnings]
@@ -275,7 +278,7 @@ def attempt_ids(state: State, workflow: int, task: str, item: int) -> list[Attem
 
 
 def event_page(number: int, index: int, at_ms: int, event: ev.AnyEvent, handle: str = "") -> EventPage:
-    """Describe an event as both text and structured data. `handle` is the handle of its workflow, if known."""
+    """Describe an event as both text and structured data. `handle` names its workflow (e.g. `llm.4`), if known."""
     subject = ev.subject_of(event)
     fields = {} if isinstance(event, ev.SpecAdded) else _fields(event)
     return EventPage(
@@ -315,7 +318,8 @@ def has_cache(state: State, attempt: AttemptId) -> bool:
 def _subworkflow_prefixes(live: LiveWorkflow, name: str) -> list[str]:
     """Return the name prefix of each sub-workflow that contains the task, outermost first.
 
-    The task's program refers to parameters and other tasks without these prefixes.
+    For example, the task `train__fit` in the sub-workflow `train` has the prefix `train__`. The task's program refers
+    to parameters and other tasks without these prefixes.
     """
     prefixes, start, rest = [], "", ""
     for part in name.split(SUBWORKFLOW_SEPARATOR)[:-1]:
@@ -328,7 +332,7 @@ def _subworkflow_prefixes(live: LiveWorkflow, name: str) -> list[str]:
 
 
 def _uses_workflow(live: LiveWorkflow, name: str) -> bool:
-    """Return whether `name` is a task that uses a sub-workflow (`train`) or an item of such a task (`train_0`)."""
+    """Return whether `name` runs a sub-workflow, either as a task (`train`) or as one fan-out instance (`train_0`)."""
     task = live.dag.tasks.get(name) or live.dag.tasks.get(name.rpartition("_")[0])
     return task is not None and task.is_workflow
 
