@@ -103,7 +103,7 @@ class Log(Lines):
         if self._shown is not self.entries:
             self._shown += [entry for entry in entries if self._has_match(entry)]
         for lines in {id(kept): kept for kept in (self.entries, self._shown)}.values():
-            del lines[: len(lines) - MAX_LINES]
+            del lines[:-MAX_LINES]
         self._breadth = max(
             self._breadth, max((len(entry.head) + 1 + terminal.width(entry.text) for entry in entries), default=0)
         )
