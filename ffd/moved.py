@@ -1281,6 +1281,11 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.plugins.runtime.kubernetes.runtime": {
         "ANSWER_S": "SYNC_TIMEOUT_S",
         "OTHERS_S": "FOREIGN_PODS_TIMEOUT_S",
+        "Replica.fate": "outcome",
+        "Replica.is_asked": "is_delete_requested",
+        "Replica.is_let_go": "is_ungated",
+        "Replica.is_start_told": "is_start_reported",
+        "Replica.told": "final_report",
     },
     "ffd.plugins.runtime.kubernetes.settings": {
         "LINUX_RIGHT": "LINUX_CAPABILITY",
@@ -1747,8 +1752,8 @@ RENAMED: dict[str, dict[str, str]] = {
     },
 }
 
-# Changed signatures: released module path -> {released name: adapter}. The adapter is either "old=new" for a renamed
-# parameter, or the name of a function in `ffd.compat.old_calls`.
+# Changed signatures: released module path -> {released name: adapter}. The adapter is either "old=new" for each
+# renamed parameter, or the name of a function in `ffd.compat.old_calls`.
 OLD_CALLS = {
     "ffd.api.grpc_server": {"GrpcServer.__init__": "grpc_server"},
     "ffd.api.route": {"Route.__new__": "route"},
@@ -1766,6 +1771,7 @@ OLD_CALLS = {
     "ffd.core.forecast": {"Forecast.learn": "duration_ms=sample"},
     "ffd.core.memory": {"Memory.set_hopeless": "is_hopeless=is_infeasible"},
     "ffd.core.spec": {"share_parts": "share_parts"},
+    "ffd.core.views": {"retry_page": "mended=updated"},
     "ffd.daemon.launcher": {"Launcher.__init__": "tenure=lease_guard"},
     "ffd.daemon.leader": {"Leader.__init__": "new_reign=new_term"},
     "ffd.daemon.publisher": {
@@ -1775,6 +1781,10 @@ OLD_CALLS = {
     },
     "ffd.daemon.reign": {"Reign.__init__": "tenure=lease_guard"},
     "ffd.daemon.watcher": {"Watcher.__init__": "watcher"},
+    "ffd.plugins.runtime.kubernetes.runtime": {
+        "Replica.__init__": "fate=outcome is_let_go=is_ungated is_asked=is_delete_requested"
+        " is_start_told=is_start_reported told=final_report",
+    },
     "ffd.plugins.runtime.machine": {"gpus": "gpus"},
     "ffd.plugins.runtime.replica": {"Replica.stop": "warden=supervisor"},
     "ffd.plugins.store.memory": {"MemoryDatabase.remove": "remove_workflows"},

@@ -4,10 +4,10 @@ Example: `from ffd.core.space import Space`.
 
 1. `ffd.core.space` is in MOVED, so `_AliasLoader` imports `ffd.core.cluster.capacity` and registers the same module
    object under the old path.
-2. That module is in RENAMED, so it gets a `__getattr__` (PEP 562) that resolves `Space` to `ClusterCapacity`.
+2. That module is in RENAMED, so `_PatchingLoader` gives it a `__getattr__` (PEP 562) that resolves `Space` to
+   `ClusterCapacity`. It also adds the old names of methods and attributes to the module's classes.
 
-A module that kept its path gets its old names from `_PatchingLoader`, right after it is executed. The type checker
-sees none of this, so it rejects old names in ffd's own code.
+The type checker sees none of this, so it rejects old names in ffd's own code.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial, update_wrapper
 from importlib import import_module
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ExtensionFileLoader, ModuleSpec
 from importlib.util import find_spec
 from types import CodeType, ModuleType
 from typing import TYPE_CHECKING, Any
@@ -27,6 +27,7 @@ else:
     Loader = object  # importlib.abc would add several milliseconds to the start of every command
 
 Table = Mapping[str, str]
+COMPILED_PACKAGES = ("ffd.core.", "ffd.simulate.")  # these may contain modules compiled by mypyc
 
 
 def install_finder(
@@ -47,7 +48,8 @@ class _Finder:
         self, moved: Table, now_packages: Table, renamed: Mapping[str, Table], old_calls: Mapping[str, Table]
     ) -> None:
         self._moved, self._now_packages, self._renamed = moved, now_packages, renamed
-        self._old_calls = {moved.get(path, path): adapters for path, adapters in old_calls.items()}
+        paths = {**moved, **now_packages}
+        self._old_calls = {paths.get(path, path): adapters for path, adapters in old_calls.items()}
         self._patched: set[ModuleType] = set()
         self._patch_on_import = {*now_packages, *renamed, *self._old_calls}
 
@@ -55,8 +57,8 @@ class _Finder:
         package, _, submodule = name.rpartition(".")
         if name in self._moved or package in self._moved:
             current = self._moved.get(name) or f"{self._moved[package]}.{submodule}"
-            return ModuleSpec(name, _AliasLoader(current, self.patch)) if find_spec(current) else None
-        if name in self._patch_on_import:
+            return ModuleSpec(name, _AliasLoader(current)) if find_spec(current) else None
+        if name in self._patch_on_import or name.startswith(COMPILED_PACKAGES):
             # Earlier finders have already been asked, and one that delegates like this would call us again.
             for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
                 if hasattr(finder, "find_spec") and (spec := finder.find_spec(name, path, target)):
@@ -74,12 +76,12 @@ class _Finder:
         def resolve(name: str) -> Any:
             if name in renamed:
                 home, _, current = renamed[name].rpartition(":")
-                return getattr(self._load(home) if home else module, current)
+                return getattr(import_module(home) if home else module, current)
             # `from package import submodule` asks here first, and must not load the main module's dependencies.
             if main and not name.startswith("_") and not find_spec(f"{module.__name__}.{name}"):
-                return getattr(self._load(main), name)
+                return getattr(import_module(main), name)
             if name == "__all__":  # for `from module import *`
-                source = self._load(main) if main else module
+                source = import_module(main) if main else module
                 names = (*vars(source), *self._renamed.get(source.__name__, ()))
                 return [each for each in names if each.isidentifier() and not each.startswith("_")]
             raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
@@ -100,11 +102,11 @@ class _Finder:
             if old in self._old_calls.get(module.__name__, ()):
                 vars(module).pop(old, None)
         self.patch(module)
-
-    def _load(self, name: str) -> ModuleType:
-        module = import_module(name)
-        self.patch(module)  # compiled modules can import each other without consulting the finder
-        return module
+        if isinstance(module.__loader__, ExtensionFileLoader):
+            # Compiled modules import each other without consulting the finders, so patch those that came along.
+            for name in self._patch_on_import:
+                if (other := sys.modules.get(name)) and not getattr(other.__spec__, "_initializing", False):
+                    self.patch(other)
 
 
 class _MemberAlias:
@@ -126,12 +128,12 @@ class _MemberAlias:
 def _adapt(owner: object, name: str, adapter: str) -> None:
     """Wrap a function or method so that it also accepts its old calls. `adapter` is a value from OLD_CALLS."""
     current: Any = getattr(owner, name, None)
-    old, _, new = adapter.partition("=")
-    target = current if new else partial(getattr(import_module("ffd.compat.old_calls"), adapter), current)
+    keywords = dict(pair.split("=") for pair in adapter.split() if "=" in pair)
+    target = current if keywords else partial(getattr(import_module("ffd.compat.old_calls"), adapter), current)
 
     def adapted(*args: Any, **kwargs: Any) -> Any:
-        if new and old in kwargs:
-            kwargs[new] = kwargs.pop(old)
+        if kwargs:
+            kwargs = {keywords.get(key, key): value for key, value in kwargs.items()}
         return target(*args, **kwargs)
 
     if current:
@@ -144,8 +146,8 @@ def _adapt(owner: object, name: str, adapter: str) -> None:
 class _AliasLoader(Loader):
     """A loader that registers a module under its old path as well."""
 
-    def __init__(self, current: str, patch: Callable[[ModuleType], None]) -> None:
-        self._current, self._patch = current, patch
+    def __init__(self, current: str) -> None:
+        self._current = current
 
     def create_module(self, spec: ModuleSpec) -> ModuleType | None:
         """Import the current module and return a placeholder, which `exec_module` replaces.
@@ -157,8 +159,7 @@ class _AliasLoader(Loader):
         return placeholder
 
     def exec_module(self, module: ModuleType) -> None:
-        current = sys.modules[module.__name__] = import_module(self._current)
-        self._patch(current)
+        sys.modules[module.__name__] = import_module(self._current)
 
     def get_code(self, name: str) -> CodeType:
         """Return the current module's code, for `python -m OLD_PATH`."""

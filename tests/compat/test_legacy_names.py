@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import importlib
 import inspect
+import re
 import subprocess
 import sys
 from operator import attrgetter
@@ -12,9 +13,11 @@ from pathlib import Path
 
 import pytest
 
+from ffd.core import step
 from ffd.moved import MOVED, NOW_PACKAGES, OLD_CALLS, RENAMED
 
 ROOT = Path(__file__).parents[2]
+IS_COMPILED = not step.__file__.endswith(".py")  # compiled functions have no inspectable signature
 
 
 def released(release):
@@ -62,10 +65,10 @@ def test_released_names_and_signatures_still_work(release):
         except AttributeError:
             broken.append(f"{module}:{name} is missing")
             continue
-        old, _, new = OLD_CALLS.get(module, {}).get(name, "").partition("=")
-        if new:
-            parameters = [each.replace(old, new) for each in parameters]
-        if release != "2f07827" and parameters is not None and not accepts(target, parameters):
+        adapters = OLD_CALLS.get(module, {})
+        for old, new in re.findall(r"(\w+)=(\w+)", adapters.get(name) or adapters.get(f"{name}.__init__", "")):
+            parameters = parameters and [re.sub(rf"\b{old}\b", new, each) for each in parameters]
+        if release != "2f07827" and not IS_COMPILED and parameters is not None and not accepts(target, parameters):
             broken.append(f"{module}:{name} no longer accepts {parameters}")
     assert not broken
 
@@ -117,6 +120,12 @@ def test_old_names_work_as_the_first_import_of_a_program(package):
         if module.split(".")[1] == package:
             lines += [f"import {module} as module; module.{name}" for name in names]
     python("-c", "\n".join(lines))
+
+
+@pytest.mark.parametrize("first", ["ffd.core.step", "ffd.core.state.apply", "ffd.simulate.engine"])
+def test_indirectly_imported_classes_have_their_old_members(first):
+    """In the compiled build, these modules import the base classes of State without using the import hook."""
+    python("-c", f"import {first}; from ffd.core.state import State; State.space, State.let_go")
 
 
 def test_star_imports_include_old_names():

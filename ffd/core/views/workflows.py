@@ -236,16 +236,16 @@ def item_pages(
     ]
 
 
-def retry_page(live: LiveWorkflow, mended: Spec | None = None, given: Mapping[str, Any] | None = None) -> RetryPage:
+def retry_page(live: LiveWorkflow, updated: Spec | None = None, given: Mapping[str, Any] | None = None) -> RetryPage:
     """Preview which tasks `ffd retry` would run again.
 
-    `mended` is the updated workflow definition, if any, and `given` holds the parameter values for it. Raise `Refusal`
+    `updated` is the updated workflow definition, if any, and `given` holds the parameter values for it. Raise `Refusal`
     if the workflow has not ended, a parameter has no value, or there is nothing to retry.
     """
     row = live.row
     if row.state not in TERMINAL:
         raise not_finished_error(row)
-    change = diff_spec(live, mended, given or {}) if mended else None
+    change = diff_spec(live, updated, given or {}) if updated else None
     plan = plan_retry(live, change)
     names, counts = plan.names(), dict(plan.partly)
     existing, dag = live.tasks, change.dag if change else live.dag

@@ -18,6 +18,7 @@ import logging
 import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -52,38 +53,40 @@ SYNC_TIMEOUT_S = 20.0
 FOREIGN_PODS_TIMEOUT_S = 5.0
 RETRY_S = 1.0
 TOO_LARGE = "$FFD_OUTPUT must be smaller than 4 KiB on Kubernetes; set large outputs with the SDK"
+WAITING = PodOutcome("waiting")
 
 _log = logging.getLogger(__name__)
 
 
-class Replica(msgspec.Struct, eq=False):
+@dataclass(slots=True, eq=False)
+class Replica:
     """The runtime's state for one task pod.
 
     Attributes:
-        fate: The state derived from the pod's latest status.
+        outcome: The state derived from the pod's latest status.
         node: The pod's target node, or "" until all of the gang's pods exist.
-        is_let_go: Whether ffd has removed its scheduling gate.
-        is_asked: Whether ffd requested the pod's deletion.
-        is_start_told: Whether the replica's start has been reported.
+        is_ungated: Whether ffd has removed its scheduling gate.
+        is_delete_requested: Whether ffd requested the pod's deletion.
+        is_start_reported: Whether the replica's start has been reported.
         is_over: Whether the replica has ended.
         is_forgotten: Whether the exit has been committed and the pod is being removed.
         verdict: The launch failure for which ffd deleted the pod. It is reported instead of the pod's own status.
-        told: The final report, which is set once the log has been collected.
+        final_report: The final report, which is set once the log has been collected.
         patience: The `kubernetes.patience_ms` timer, started when an error keeps the pod from starting.
         pending: The `kubernetes.pending_ms` timer, started when the pod has no scheduling gates left.
     """
 
     key: Key
     pod: Pod
-    fate: PodOutcome = PodOutcome("waiting")
+    outcome: PodOutcome = WAITING
     node: str = ""
-    is_let_go: bool = False
-    is_asked: bool = False
-    is_start_told: bool = False
+    is_ungated: bool = False
+    is_delete_requested: bool = False
+    is_start_reported: bool = False
     is_over: bool = False
     is_forgotten: bool = False
     verdict: LaunchFailed | None = None
-    told: AnyReport | None = None
+    final_report: AnyReport | None = None
     patience: asyncio.TimerHandle | None = None
     pending: asyncio.TimerHandle | None = None
 
@@ -234,8 +237,10 @@ class KubernetesRuntime:
             return
         replica.pod = pod
         self._attempts_by_pod_uid[pod.metadata.uid] = key[0]
-        replica.fate = (
-            classify_pod(pod, replica.is_asked) if exists else classify_removed_pod(replica.fate, replica.is_asked)
+        replica.outcome = (
+            classify_pod(pod, replica.is_delete_requested)
+            if exists
+            else classify_removed_pod(replica.outcome, replica.is_delete_requested)
         )
         self._advance(replica)
 
@@ -249,11 +254,11 @@ class KubernetesRuntime:
 
     def _advance(self, replica: Replica) -> None:
         """Take the next step in a replica's lifecycle, based on its pod's current status."""
-        outcome = replica.fate
+        outcome = replica.outcome
         if outcome.has_run:
             self._collector.follow(replica.key, path_of(replica.pod))
-            if not replica.is_start_told:
-                replica.is_start_told = True
+            if not replica.is_start_reported:
+                replica.is_start_reported = True
                 if not self._is_adopting:
                     self._report_start(replica)
         if outcome.stage != "waiting":
@@ -267,7 +272,7 @@ class KubernetesRuntime:
             if replica.pending is None and not replica.pod.spec.scheduling_gates:
                 wait_s = self._settings.pending_ms / 1000
                 replica.pending = asyncio.get_running_loop().call_later(wait_s, self._on_pending_timeout, replica)
-            if replica.node and not replica.is_let_go and self._gangs.release(replica.pod, replica.node):
+            if replica.node and not replica.is_ungated and self._gangs.release(replica.pod, replica.node):
                 self._spawn(_retry_unavailable(lambda: self._release(replica)))
 
     def _on_start_error(self, replica: Replica) -> None:
@@ -275,14 +280,14 @@ class KubernetesRuntime:
 
         Kubernetes itself would keep the pod pending forever.
         """
-        if replica.fate.is_final:
+        if replica.outcome.is_final:
             self._fail_if_stuck(replica)
         elif replica.patience is None:
             wait_s = self._settings.patience_ms / 1000
             replica.patience = asyncio.get_running_loop().call_later(wait_s, self._fail_if_stuck, replica)
 
     def _fail_if_stuck(self, replica: Replica) -> None:
-        outcome = replica.fate
+        outcome = replica.outcome
         replica.patience = None
         if outcome.stage == "waiting" and outcome.kind:
             self._fail_launch(replica, outcome.kind, self._pending_reason(replica))
@@ -292,7 +297,7 @@ class KubernetesRuntime:
 
         This covers problems that the pod's status does not show, such as a stuck volume mount or a scheduler outage.
         """
-        if replica.fate.stage == "waiting":
+        if replica.outcome.stage == "waiting":
             fallback = (
                 "the node did not start the pod"
                 if replica.pod.spec.node_name
@@ -300,13 +305,13 @@ class KubernetesRuntime:
             )
             detail = self._pending_reason(replica) or fallback
             reason = f"the pod was pending for longer than kubernetes.pending_ms: {detail}"
-            self._fail_launch(replica, replica.fate.kind or "launch", reason)
+            self._fail_launch(replica, replica.outcome.kind or "launch", reason)
 
     def _reject_gang(self, gang: str, reason: str) -> None:
         """Fail the pending replicas of a gang that the gang backend will never admit."""
         for attempt, ranks in list(self._attempts.items()):
             for replica in ranks.values() if gang_name(self._settings, attempt) == gang else ():
-                if replica.fate.stage == "waiting":
+                if replica.outcome.stage == "waiting":
                     self._fail_launch(replica, "error", reason)
 
     def _fail_launch(self, replica: Replica, kind: str, reason: str) -> None:
@@ -323,7 +328,9 @@ class KubernetesRuntime:
             for replica in ranks.values():
                 if replica.pod.spec.node_name == node and not replica.is_over:
                     replica.is_over = True
-                    replica.fate = PodOutcome("ended", has_run=replica.fate.has_run, kind="node-lost", message=reason)
+                    replica.outcome = PodOutcome(
+                        "ended", has_run=replica.outcome.has_run, kind="node-lost", message=reason
+                    )
                     self._spawn(self._finalize_lost(replica))
 
     async def _finalize_lost(self, replica: Replica) -> None:
@@ -336,7 +343,7 @@ class KubernetesRuntime:
 
         The log comes first because the report includes its last lines, and the pod may be deleted after the report.
         """
-        outcome, tail = replica.fate, ""
+        outcome, tail = replica.outcome, ""
         has_failed = outcome.has_run and outcome.exit_code != 0
         await self._collector.finish(replica.key, outcome.output if has_failed else "")
         if has_failed:
@@ -344,16 +351,16 @@ class KubernetesRuntime:
         self._report_exit(replica, tail)
 
     def _report_exit(self, replica: Replica, tail: str) -> None:
-        outcome, key = replica.fate, replica.key
+        outcome, key = replica.outcome, replica.key
         at_ms = outcome.ended_at_ms or _now_ms()
         if replica.verdict is not None and not outcome.has_run:
-            replica.told = replica.verdict
+            replica.final_report = replica.verdict
         elif outcome.has_failed:
-            replica.told = LaunchFailed(*key, cast(Any, outcome.kind), outcome.message, at_ms)
+            replica.final_report = LaunchFailed(*key, cast(Any, outcome.kind), outcome.message, at_ms)
         else:
             outputs = _outputs_of(outcome)
             kind, message = ("error", outputs.lacks) if outputs.lacks else (outcome.kind, outcome.message)
-            replica.told = ReplicaExited(
+            replica.final_report = ReplicaExited(
                 *key,
                 outcome.exit_code,
                 outcome.signal,
@@ -365,22 +372,22 @@ class KubernetesRuntime:
                 at_ms,
                 outputs.are_json,
             )
-        self._report(replica.told)
+        self._report(replica.final_report)
 
     def _resend_status(self, replica: Replica) -> None:
         """Report again that a replica has started or exited.
 
         Do nothing while the replica is still starting or exiting, because a report follows when that step completes.
         """
-        if replica.told is not None:
-            self._report(replica.told)
-        elif replica.fate.stage == "running":
+        if replica.final_report is not None:
+            self._report(replica.final_report)
+        elif replica.outcome.stage == "running":
             self._report_start(replica)
 
     def _report_start(self, replica: Replica) -> None:
         """Report a replica's start and its actual node, which Kueue may have chosen instead of the requested node."""
         place = Place(replica.pod.spec.node_name)
-        self._report(ReplicaStarted(*replica.key, replica.fate.started_at_ms, place))
+        self._report(ReplicaStarted(*replica.key, replica.outcome.started_at_ms, place))
 
     def _report(self, report: AnyReport) -> None:
         self._reports.append(report)
@@ -432,7 +439,7 @@ class KubernetesRuntime:
         """
         ranks = self._attempts.get(launch.attempt, {})
         if len(ranks) < len(launch.places) or any(
-            member.is_over and member.fate.exit_code != 0 for member in ranks.values()
+            member.is_over and member.outcome.exit_code != 0 for member in ranks.values()
         ):
             return
         if len(launch.places) > 1:
@@ -450,14 +457,14 @@ class KubernetesRuntime:
 
     async def _release(self, replica: Replica) -> None:
         """Remove a pod's scheduling gate if the gang backend allows it. Otherwise the next pod update tries again."""
-        patch = None if replica.is_let_go else self._gangs.release(replica.pod, replica.node)
+        patch = None if replica.is_ungated else self._gangs.release(replica.pod, replica.node)
         if patch is None:
             return
-        replica.is_let_go = True
+        replica.is_ungated = True
         try:
             await self._pods.patch(replica.pod, patch)
         except BaseException:
-            replica.is_let_go = False
+            replica.is_ungated = False
             raise
 
     def _pod_credentials(self, credentials: dict[str, str]) -> dict[str, str]:
@@ -518,7 +525,7 @@ class KubernetesRuntime:
             self._on_pod(msgspec.convert(pod, Pod), True)
 
     async def _delete(self, replica: Replica, grace_s: int) -> None:
-        replica.is_asked = True
+        replica.is_delete_requested = True
         await self._pods.delete(replica.pod, grace_s)
 
     # ------------------------------------------------------------------------------------------------ runtime interface
@@ -543,13 +550,13 @@ class KubernetesRuntime:
         reasons = {attempt: reason for attempt, reason in self._create_errors.items() if attempt.workflow == workflow}
         for attempt, ranks in self._attempts.items():
             for replica in ranks.values() if attempt.workflow == workflow else ():
-                if replica.fate.stage == "waiting" and (reason := self._pending_reason(replica)):
+                if replica.outcome.stage == "waiting" and (reason := self._pending_reason(replica)):
                     reasons[attempt] = reason
         return reasons
 
     def _pending_reason(self, replica: Replica) -> str:
         """Return a human-readable reason why a replica's pod is pending."""
-        return self._gangs.obstacle(replica.pod, replica.node) or replica.fate.message
+        return self._gangs.obstacle(replica.pod, replica.node) or replica.outcome.message
 
     async def identify(self, token: str) -> AttemptId:
         await self._open()
@@ -572,7 +579,7 @@ class KubernetesRuntime:
         The order matters. Removing the finalizer from an undeleted pod would cause a watch event that looks like a new
         replica. The finalizers also keep the pods visible, so that a restarted daemon can finish the cleanup.
         """
-        ranks = [replica for replica in self._attempts.get(attempt, {}).values() if replica.told is not None]
+        ranks = [replica for replica in self._attempts.get(attempt, {}).values() if replica.final_report is not None]
         if not ranks:
             return
         for replica in ranks:
