@@ -68,7 +68,7 @@ def test_total_file_size_is_limited() -> None:
         f'tasks: {{big: {{run: work, outputs: {{xs: json}}}}, use: {{run: work, files: {{a: "{half}", b: "{half}"}}}}}}'
     )
     (message,) = causes(decision_after(document, {"xs": LARGE}))
-    assert "`b` brings the total size above" in message and "files_bytes limit" in message
+    assert "`b` brings the total size of the task's files above" in message and "files_bytes limit" in message
 
 
 def test_escaping_or_duplicate_file_paths_fail_the_attempt() -> None:

@@ -104,7 +104,11 @@ def test_live_task_limit_counts_items_across_workflows() -> None:
     state = started(task("a", foreach=tuple(range(8))), limits=Limits(live_tasks_count=10))
     decision = step(state, [submit(spec(task("b", foreach=(1, 2, 3))))], 1)
     (ended,) = [event for event in decision.events if isinstance(event, ev.TaskEnded)]
-    assert ended.state == "failed" and ended.cause and "limits.live_tasks_count allows only 2" in ended.cause.message
+    assert (
+        ended.state == "failed"
+        and ended.cause
+        and "limits.live_tasks_count leaves room for only 2" in ended.cause.message
+    )
 
 
 # ------------------------------------------------------------------------------------------------- idempotency keys

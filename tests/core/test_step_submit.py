@@ -22,7 +22,7 @@ def warnings_of(*tasks: object) -> tuple[str, ...]:
 def test_submit_warns_about_gang_larger_than_cluster() -> None:
     big = task("big", resources=Resources(gpu_count=8), gang=Gang(replicas=3))
     assert warnings_of(task("small"), big) == (
-        "task big will never run here: the gang needs 3 replicas at once, and the whole cluster can hold 2",
+        "task big will never run here: the gang needs 3 replicas at once, and the eligible nodes can hold 2 in total",
     )
 
 
@@ -42,7 +42,7 @@ def test_expression_budget_applies_per_submission() -> None:
     events = step(State(), [submit(spec(*heavy)), submit(spec(heavy[0]))], 1_000).events
     failed = [event for event in events if isinstance(event, TaskEnded) and event.state == "failed"]
     assert failed and {event.workflow for event in failed} == {1}
-    assert failed[0].cause is not None and "process too much data" in failed[0].cause.message
+    assert failed[0].cause is not None and "too much data was read" in failed[0].cause.message
 
 
 def test_submit_warns_about_unknown_topology_level() -> None:

@@ -175,8 +175,9 @@ def test_cohort_lends_idle_quota_up_to_lending_limit() -> None:
     assert a.borrowed("gpus") == 5
     block = check_quota(a, {"gpus": 1})
     assert block is not None and block.is_pool and block.kept == 15
-    assert (
-        block.text() == "quota of cohort: 0.025 of 0.04 gpus used, 0.015 reserved for child tenants, 0.001 more needed"
+    assert block.text() == (
+        "tenant cohort uses 0.025 of its quota of 0.04 gpus (another 0.015 reserved for child tenants), "
+        "and the task needs 0.001"
     )
     assert check_quota(b, {"gpus": 15}) is None
     assert check_quota(b, {"gpus": 16}) is not None, "lent quota is unavailable until the borrower releases it"
@@ -211,7 +212,9 @@ def test_quota_is_checked_per_gpu_model() -> None:
     assert allowed_models(tenancy, a, only, 1) == ()
     block = check_gang(tenancy, a, only, 1)
     assert (
-        block is not None and block.is_permanent and block.text() == "quota of a: 0 of 4 gpus/H100 used, 8 more needed"
+        block is not None
+        and block.is_permanent
+        and block.text() == "tenant a uses 0 of its quota of 4 gpus/H100, and the task needs 8"
     )
     assert permanent_quota_block(tenancy, a, only, 1) == block and permanent_quota_block(tenancy, a, eight, 1) is None
     assert allowed_models(tenancy, tenancy.tenant("b"), only, 1) is None

@@ -190,7 +190,7 @@ def test_submit_and_why_report_gang_that_can_never_fit_quota() -> None:
     cluster = make_cluster()
     cluster.send(quota("p", gpus=2))
     (answer,) = cluster.send(submit(spec(task("a", replicas=3, resources=gpus(1))), project="p"))
-    shortfall = "quota of p: 0 of 2 gpus used, 3 more needed"
+    shortfall = "tenant p uses 0 of its quota of 2 gpus, and the task needs 3"
     message = f"requests more than its quota can ever allow ({shortfall})"
     assert answer.warnings == (f"task a will never run here: {shortfall}",)
     assert explain(cluster.state, 1, "a", 0, 1).headline == message
@@ -281,11 +281,11 @@ def test_event_log_records_tenant_changes_and_their_authors() -> None:
     cluster.send(quota("p", gpus=5, memory={"nominal": 1 << 30, "borrow_max": 0, "lend_max": 0}))
     cluster.send(SetTenant(tenant="p", weight_millis=500, enabled=False, parent="q", by="ann"), quota("p", gpus=None))
     assert [event_text(event) for _, event in cluster.event_log[start:]] == [
-        "tenant p has a quota of 5 gpus, borrows at most 0 by root",
-        "tenant p has a quota of 1.0 GiB memory, borrows at most 0.0 GiB, lends at most 0.0 GiB by root",
+        "tenant p gpus quota set to 5 (borrowing limit 0) by root",
+        "tenant p memory quota set to 1.0 GiB (borrowing limit 0.0 GiB, lending limit 0.0 GiB) by root",
         "tenant p disabled, weight 0.5 by ann",
         "tenant p moved under q by ann",
-        "tenant p has no quota for gpus by root",
+        "tenant p gpus quota removed by root",
     ]
 
 

@@ -197,7 +197,7 @@ def test_why_explains_each_task_state(busy: Cluster) -> None:
 def test_why_for_workflow_explains_queued_task(busy: Cluster) -> None:
     explanation = explain(busy.state, 1, "", -1, busy.now_ms)
     assert (explanation.subject, explanation.state) == ("demo.1", "running")
-    assert explanation.headline.startswith("queued: needs 2 x (1 slot)")
+    assert explanation.headline.startswith("queued needs 2 x (1 slot)")
 
 
 def test_why_for_workflow_reports_suspension_or_cancellation_first(busy: Cluster) -> None:

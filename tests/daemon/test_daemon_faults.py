@@ -365,7 +365,7 @@ async def test_daemon_exits_after_repeated_leader_term_failures() -> None:
     store.load = load  # type: ignore[method-assign,assignment]
     with pytest.raises(KeyError, match="unrecognized row"):
         await Daemon(world.deps(store)).run()
-    assert world.messages().count("the leader term failed; reloading the state") == 3
+    assert world.messages().count("stepped down as leader after an error; reloading the state from the store") == 3
 
 
 @run

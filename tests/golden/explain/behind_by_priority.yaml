@@ -18,7 +18,7 @@ expected:
     cluster       pass    1 of 1 node could host a replica
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    has a reservation on n1; start time unknown (no duration estimate for full.1/a); at most 16 more gangs may overtake it
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with nodes=+2x8:H100
   - full.1/a is using the required resources on n1 and has no estimated end time
@@ -35,7 +35,7 @@ expected:
     cluster       pass    1 of 1 node could host a replica
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    has a reservation on n1; start time unknown (no duration estimate for full.1/a); at most 16 more gangs may overtake it
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with priority=700 and nodes=+1x8:H100
   - full.1/a is using the required resources on n1 and has no estimated end time
@@ -52,7 +52,7 @@ expected:
     cluster       pass    1 of 1 node could host a replica
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    has a reservation on n1; start time unknown (no duration estimate for full.1/a); at most 16 more gangs may overtake it
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - with nodes=+1x8:H100 it would still wait (space): needs 8 GPUs, but no node has enough free resources; 4 GPUs are free on nodes that cannot fit a replica; closest fit: what-if-0000 has 4 GPUs free, 8 needed
   - full.1/a is using the required resources on n1 and has no estimated end time

@@ -18,7 +18,7 @@ expected:
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    no reservation, because no other pending work could overtake it; start time unknown (no duration estimate for full.1/a)
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with nodes=+2x8:H100
   - full.1/a is using the required resources on n1, n2 and has no estimated end time
@@ -35,7 +35,7 @@ expected:
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    no reservation, because no other pending work could overtake it; start time unknown (no duration estimate for full.1/a)
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with nodes=+2x8:H100
   - full.1/a is using the required resources on n1, n2 and has no estimated end time

@@ -18,7 +18,7 @@ expected:
     cluster       pass    3 of 3 nodes could host a replica
     space         wait    needs 3 x (8 GPUs): 2 of 3 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed; in 9m it will accept as few as 2 replicas
     reservation   pass    has a reservation on n1, n2, n3; start time unknown (no duration estimate for full.1/a); at most 16 more gangs may overtake it
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with gang.replicas=2, on n2, n3
   - would start now with gpus=4, on n2, n3
@@ -37,7 +37,7 @@ expected:
     cluster       pass    3 of 3 nodes could host a replica
     space         wait    needs 3 x (8 GPUs): 2 of 3 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed; in 9m it will accept as few as 2 replicas
     reservation   pass    has a reservation on n1, n2, n3; start time unknown (no duration estimate for full.1/a); at most 16 more gangs may overtake it
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with gang.min=2, on n2, n3
   - full.1/a is using the required resources on n1 and has no estimated end time

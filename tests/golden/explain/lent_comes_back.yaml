@@ -14,7 +14,7 @@ expected:
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
     tenant        pass    tenant org/a is enabled
-    quota         wait    quota of org: 16 of 16 gpus used, 8 more needed; org/a uses 0 of its nominal quota of 8 and has lent the rest; the shared pool of org is exhausted
+    quota         wait    tenant org uses 16 of its quota of 16 gpus, and the task needs 8; org/a uses 0 of its nominal quota of 8 and has lent the rest; this quota is shared by all tenants under org
     order         pass    next in line
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n3
@@ -30,7 +30,7 @@ expected:
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
     tenant        pass    tenant org/a is enabled
-    quota         wait    quota of org: 16 of 16 gpus used, 8 more needed; org/a uses 0 of its nominal quota of 8 and has lent the rest; the shared pool of org is exhausted
+    quota         wait    tenant org uses 16 of its quota of 16 gpus, and the task needs 8; org/a uses 0 of its nominal quota of 8 and has lent the rest; this quota is shared by all tenants under org
     order         pass    next in line
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n3

@@ -10,7 +10,7 @@ expected:
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
-    max_parallel  pass    not counted toward the limit, because it cannot run with the current nodes and quotas
+    max_parallel  pass    the task does not count toward max_parallel, because it cannot run with the current nodes and quotas
     tenant        pass    tenant default is enabled
     quota         pass    no quota applies
     order         pass    next in line

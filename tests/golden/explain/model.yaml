@@ -17,7 +17,7 @@ expected:
     cluster       pass    1 of 3 nodes could host a replica; 2 have A100
     space         wait    needs 8 H100, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    no reservation, because no other pending work could overtake it; start time unknown (no duration estimate for full.1/a)
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with gpu_type=A100, on n2
   - would start now with nodes=+1x8:H100
@@ -35,7 +35,7 @@ expected:
     cluster       pass    1 of 3 nodes could host a replica; 2 have A100
     space         wait    needs 8 H100, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    no reservation, because no other pending work could overtake it; start time unknown (no duration estimate for full.1/a)
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with gpu_type=A100, on n2
   - full.1/a is using the required resources on n1 and has no estimated end time

@@ -12,7 +12,7 @@ expected:
     needs b  wait    b must succeed (current state: launching)
 
   $ ffd why one.1
-  one.1 is running: a: launching on n1
+  one.1 is running: a is launching on n1
 
     TASK  ITEMS  WAITS FOR  DETAIL
     c         1  needs      waiting for a, b

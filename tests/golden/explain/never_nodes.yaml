@@ -7,7 +7,7 @@ ask: [{why: one.1/a}, {why: two.1/a}, {why: huge.1/a}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: will never run here: the gang needs 5 replicas at once, and the whole cluster can hold 2
+  one.1/a is queued: will never run here: the gang needs 5 replicas at once, and the eligible nodes can hold 2 in total
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -15,7 +15,7 @@ expected:
     tenant        pass    tenant default is enabled
     quota         pass    no quota applies
     order         pass    next in line
-    cluster       fail    will never run here: the gang needs 5 replicas at once, and the whole cluster can hold 2
+    cluster       fail    will never run here: the gang needs 5 replicas at once, and the eligible nodes can hold 2 in total
     space         wait    needs 5 x (8 GPUs): 2 of 5 replicas fit now; short by 3 replicas (24 GPUs)
 
   - would start now with gang.replicas=2, on n1, n2
@@ -36,7 +36,7 @@ expected:
   - would start now with gpu_type=H100, on n1
 
   $ ffd why huge.1/a
-  huge.1/a is queued: will never run here: the gang needs 20000 replicas at once, and the whole cluster can hold 2
+  huge.1/a is queued: will never run here: the gang needs 20000 replicas at once, and the eligible nodes can hold 2 in total
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -44,7 +44,7 @@ expected:
     tenant        pass    tenant default is enabled
     quota         pass    no quota applies
     order         wait    ahead in the queue: 2 gangs in this project with the same priority, submitted earlier
-    cluster       fail    will never run here: the gang needs 20000 replicas at once, and the whole cluster can hold 2
+    cluster       fail    will never run here: the gang needs 20000 replicas at once, and the eligible nodes can hold 2 in total
     space         wait    needs 20000 x (8 GPUs): 2 of 20000 replicas fit now; short by 19998 replicas (159984 GPUs)
 
   - would start now with gang.replicas=2, on n1, n2

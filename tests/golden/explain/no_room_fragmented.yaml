@@ -17,7 +17,7 @@ expected:
     cluster       pass    3 of 3 nodes could host a replica
     space         wait    needs 2 x (4 GPUs): 0 of 2 replicas fit now; short by 2 replicas (8 GPUs); 9 GPUs are free on nodes that cannot fit a replica; closest fit: n1 has 3 GPUs free, 4 needed
     reservation   pass    no reservation, because no other pending work could overtake it; start time unknown (no duration estimate for bits.1/a)
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with gpus=2, on n1, n2
   - would start now with nodes=+1x8:H100

@@ -33,7 +33,7 @@ expected:
   - jobs.1/job[2] is using the required resources on n2 and should end in 5m29s (based on earlier attempts)
 
   $ ffd why quick.2/short
-  quick.2/short is queued: held back: wide.1/t (due to start in 5m29s) has been postponed and can no longer be overtaken. It is number 2 in line.
+  quick.2/short is queued: held back: wide.1/t (due to start in 5m29s) has already been delayed, so no other gang may use its reserved nodes. It is number 2 in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -43,7 +43,7 @@ expected:
     order         wait    ahead in the queue: 1 gang in this project with the same priority, submitted earlier
     cluster       pass    2 of 2 nodes could host a replica
     space         pass    fits now on n2
-    reservation   wait    held back: wide.1/t (due to start in 5m29s) has been postponed and can no longer be overtaken
+    reservation   wait    held back: wide.1/t (due to start in 5m29s) has already been delayed, so no other gang may use its reserved nodes
     preemption    pass    preemption is disabled
 
   - would start now with priority=501, on n2

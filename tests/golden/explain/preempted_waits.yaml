@@ -24,7 +24,7 @@ expected:
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    has a reservation on n1; start time unknown (no duration estimate for wide.1/a of guar); at most 16 more gangs may overtake it
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   previous attempt: preempted: stopped to free resources for a gang that takes precedence
 
@@ -43,7 +43,7 @@ expected:
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    no reservation, because be.1/a is ahead of it with the same resource request; start time unknown (no duration estimate for wide.1/a of guar)
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with nodes=+2x8:H100
   - wide.1/a of guar is using the required resources on n1, n2 and has no estimated end time

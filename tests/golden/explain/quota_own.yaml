@@ -8,69 +8,69 @@ ask: [{why: one.1/a}, {why: two.1/a}, {why: one.1/a, sees: [team/y]}, {why: two.
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: quota of team: 16 of 16 gpus used, 8 more needed; the shared pool of team is exhausted. It is next in line.
+  one.1/a is queued: tenant team uses 16 of its quota of 16 gpus, and the task needs 8; this quota is shared by all tenants under team. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
     tenant        pass    tenant team/y is enabled
-    quota         wait    quota of team: 16 of 16 gpus used, 8 more needed; the shared pool of team is exhausted
+    quota         wait    tenant team uses 16 of its quota of 16 gpus, and the task needs 8; this quota is shared by all tenants under team
     order         pass    next in line
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n3
     reservation   pass    no reservation while it is waiting for quota
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with quota.gpus=+8, on n3
   - full.1/a of team/x is using the required resources on n1, n2 and should end in 2h (based on its declared duration)
 
   $ ffd why two.1/a
-  two.1/a is queued: quota of team: 16 of 16 gpus used, 8 more needed; the shared pool of team is exhausted. It is number 2 in line.
+  two.1/a is queued: tenant team uses 16 of its quota of 16 gpus, and the task needs 8; this quota is shared by all tenants under team. It is number 2 in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
     tenant        pass    tenant team/y is enabled
-    quota         wait    quota of team: 16 of 16 gpus used, 8 more needed; the shared pool of team is exhausted
+    quota         wait    tenant team uses 16 of its quota of 16 gpus, and the task needs 8; this quota is shared by all tenants under team
     order         wait    ahead in the queue: 1 gang in this project with the same priority, submitted earlier
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n3
     reservation   pass    no reservation while it is waiting for quota
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with quota.gpus=+16, on n4
   - full.1/a of team/x is using the required resources on n1, n2 and should end in 2h (based on its declared duration)
 
   $ ffd why one.1/a   # as a user who can see only team/y
-  one.1/a is queued: quota of team: 16 of 16 gpus used, 8 more needed; the shared pool of team is exhausted. It is next in line.
+  one.1/a is queued: tenant team uses 16 of its quota of 16 gpus, and the task needs 8; this quota is shared by all tenants under team. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
     tenant        pass    tenant team/y is enabled
-    quota         wait    quota of team: 16 of 16 gpus used, 8 more needed; the shared pool of team is exhausted
+    quota         wait    tenant team uses 16 of its quota of 16 gpus, and the task needs 8; this quota is shared by all tenants under team
     order         pass    next in line
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n3
     reservation   pass    no reservation while it is waiting for quota
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with quota.gpus=+8, on n3
   - 1 gang from other tenants is using the required resources
 
   $ ffd why two.1/a --what-if quota.gpus=+8
-  two.1/a is queued: quota of team: 16 of 16 gpus used, 8 more needed; the shared pool of team is exhausted. It is number 2 in line.
+  two.1/a is queued: tenant team uses 16 of its quota of 16 gpus, and the task needs 8; this quota is shared by all tenants under team. It is number 2 in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
     tenant        pass    tenant team/y is enabled
-    quota         wait    quota of team: 16 of 16 gpus used, 8 more needed; the shared pool of team is exhausted
+    quota         wait    tenant team uses 16 of its quota of 16 gpus, and the task needs 8; this quota is shared by all tenants under team
     order         wait    ahead in the queue: 1 gang in this project with the same priority, submitted earlier
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n3
     reservation   pass    no reservation while it is waiting for quota
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
-  - with quota.gpus=+8 it would still wait (quota): quota of team: 24 of 24 gpus used, 8 more needed; the shared pool of team is exhausted
+  - with quota.gpus=+8 it would still wait (quota): tenant team uses 24 of its quota of 24 gpus, and the task needs 8; this quota is shared by all tenants under team
   - full.1/a of team/x is using the required resources on n1, n2 and should end in 2h (based on its declared duration)

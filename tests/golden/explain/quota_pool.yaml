@@ -8,13 +8,13 @@ ask: [{why: one.1/a}, {why: one.1/a, sees: [org/a]}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: quota of org: 16 of 16 gpus used, 8 more needed; org/a uses 0 of its nominal quota of 8 and has lent the rest; the shared pool of org is exhausted. It is next in line.
+  one.1/a is queued: tenant org uses 16 of its quota of 16 gpus, and the task needs 8; org/a uses 0 of its nominal quota of 8 and has lent the rest; this quota is shared by all tenants under org. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
     tenant        pass    tenant org/a is enabled
-    quota         wait    quota of org: 16 of 16 gpus used, 8 more needed; org/a uses 0 of its nominal quota of 8 and has lent the rest; the shared pool of org is exhausted
+    quota         wait    tenant org uses 16 of its quota of 16 gpus, and the task needs 8; org/a uses 0 of its nominal quota of 8 and has lent the rest; this quota is shared by all tenants under org
     order         pass    next in line
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n3
@@ -25,13 +25,13 @@ expected:
   - full.1/a of org/b is using the required resources on n1, n2 and has no estimated end time
 
   $ ffd why one.1/a   # as a user who can see only org/a
-  one.1/a is queued: quota of org: 16 of 16 gpus used, 8 more needed; org/a uses 0 of its nominal quota of 8 and has lent the rest; the shared pool of org is exhausted. It is next in line.
+  one.1/a is queued: tenant org uses 16 of its quota of 16 gpus, and the task needs 8; org/a uses 0 of its nominal quota of 8 and has lent the rest; this quota is shared by all tenants under org. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
     tenant        pass    tenant org/a is enabled
-    quota         wait    quota of org: 16 of 16 gpus used, 8 more needed; org/a uses 0 of its nominal quota of 8 and has lent the rest; the shared pool of org is exhausted
+    quota         wait    tenant org uses 16 of its quota of 16 gpus, and the task needs 8; org/a uses 0 of its nominal quota of 8 and has lent the rest; this quota is shared by all tenants under org
     order         pass    next in line
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n3

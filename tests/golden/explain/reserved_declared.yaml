@@ -20,7 +20,7 @@ expected:
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 2 x (8 GPUs): 0 of 2 replicas fit now; short by 2 replicas (16 GPUs); 6 GPUs are free on nodes that cannot fit a replica; closest fit: n2 has 6 GPUs free, 8 needed
     reservation   pass    has a reservation on n1, n2; expected to start in 29m, when full.1/a ends (based on declared durations)
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with nodes=+2x8:H100
   - full.1/a is using the required resources on n1 and should end in 29m (based on its declared duration)

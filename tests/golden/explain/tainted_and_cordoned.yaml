@@ -6,7 +6,7 @@ ask: [{why: one.1/a}, {why: one.1/a, what_if: [uncordon=n2]}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: needs nodes that are not accepting work (n2 cordoned by ann: disk); the other nodes are not enough (the gang needs 2 replicas at once, and the whole cluster can hold 1); of 3 nodes, 1 has the taint maintenance, 1 is cordoned. It is next in line.
+  one.1/a is queued: needs nodes that are not accepting work (n2 cordoned by ann: disk); the other nodes are not enough (the gang needs 2 replicas at once, and the eligible nodes can hold 1 in total); of 3 nodes, 1 has the taint maintenance, 1 is cordoned. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -14,10 +14,10 @@ expected:
     tenant        pass    tenant default is enabled
     quota         pass    no quota applies
     order         pass    next in line
-    cluster       wait    needs nodes that are not accepting work (n2 cordoned by ann: disk); the other nodes are not enough (the gang needs 2 replicas at once, and the whole cluster can hold 1); of 3 nodes, 1 has the taint maintenance, 1 is cordoned
+    cluster       wait    needs nodes that are not accepting work (n2 cordoned by ann: disk); the other nodes are not enough (the gang needs 2 replicas at once, and the eligible nodes can hold 1 in total); of 3 nodes, 1 has the taint maintenance, 1 is cordoned
     space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); nodes not accepting work: n2 cordoned by ann: disk
     reservation   pass    no reservation, because no other pending work could overtake it; start time unknown
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with gang.replicas=1, on n1
   - would start now with gpus=4, on n1
@@ -25,7 +25,7 @@ expected:
   - would start now with nodes=+1x8:H100, on n1
 
   $ ffd why one.1/a --what-if uncordon=n2
-  one.1/a is queued: needs nodes that are not accepting work (n2 cordoned by ann: disk); the other nodes are not enough (the gang needs 2 replicas at once, and the whole cluster can hold 1); of 3 nodes, 1 has the taint maintenance, 1 is cordoned. It is next in line.
+  one.1/a is queued: needs nodes that are not accepting work (n2 cordoned by ann: disk); the other nodes are not enough (the gang needs 2 replicas at once, and the eligible nodes can hold 1 in total); of 3 nodes, 1 has the taint maintenance, 1 is cordoned. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -33,9 +33,9 @@ expected:
     tenant        pass    tenant default is enabled
     quota         pass    no quota applies
     order         pass    next in line
-    cluster       wait    needs nodes that are not accepting work (n2 cordoned by ann: disk); the other nodes are not enough (the gang needs 2 replicas at once, and the whole cluster can hold 1); of 3 nodes, 1 has the taint maintenance, 1 is cordoned
+    cluster       wait    needs nodes that are not accepting work (n2 cordoned by ann: disk); the other nodes are not enough (the gang needs 2 replicas at once, and the eligible nodes can hold 1 in total); of 3 nodes, 1 has the taint maintenance, 1 is cordoned
     space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); nodes not accepting work: n2 cordoned by ann: disk
     reservation   pass    no reservation, because no other pending work could overtake it; start time unknown
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with uncordon=n2, on n1, n2

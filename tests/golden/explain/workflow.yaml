@@ -11,7 +11,7 @@ ask: [{why: one.1}]
 
 expected:
   $ ffd why one.1
-  one.1 is running: b[0]: needs 4 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 4 needed. It is next in line.
+  one.1 is running: b[0] needs 4 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 4 needed. It is next in line.
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -22,7 +22,7 @@ expected:
     cluster       pass    1 of 1 node could host a replica
     space         wait    needs 4 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 4 needed
     reservation   pass    has a reservation on n1; start time unknown (no duration estimate for one.1/a); at most 16 more gangs may overtake it
-    preemption    pass    cannot preempt other gangs: its tenant has no lent quota to reclaim, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
     TASK  ITEMS  WAITS FOR     DETAIL
     b         3  space         needs 4 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 4 needed

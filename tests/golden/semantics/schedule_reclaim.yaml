@@ -21,9 +21,9 @@ expected:
       0.000  1 t[0]#1 admitted to n1
       0.000  1 t[0]#1 launching
       0.010  > quota lent gpus=1
-      0.010  0 tenant lent has a quota of 1 gpus
+      0.010  0 tenant lent gpus quota set to 1
       0.010  > quota due gpus=3
-      0.010  0 tenant due has a quota of 3 gpus
+      0.010  0 tenant due gpus quota set to 3
       0.020  > submit project=lent
       0.020  2 accepted as demo.1
       0.020  2 started
