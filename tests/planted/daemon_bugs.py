@@ -1,33 +1,33 @@
-"""Bugs to plant into the shell, and into what it trusts the stores with. The simulation must find each."""
+"""Bugs to plant in the daemon's commit, recovery and timer code. The simulation detects most of them."""
 
 from __future__ import annotations
 
 from planting import Bug
 
-SIM = "tests/sim/test_simulation.py::test_nothing_is_broken_by_faults"
+SIM = "tests/sim/test_simulation.py::test_invariants_hold_under_fault_injection"
 
 BUGS = [
     Bug(
-        "effects go out before they are durable",
+        "effects are dispatched before the commit is durable",
         "S4",
         "daemon/controller.py",
-        '                await self._parts.failpoints.reach("commit.before")\n',
+        '                await self._deps.failpoints.reach("commit.before")\n',
         "                self._release(prepared.decision, None)\n"
-        '                await self._parts.failpoints.reach("commit.before")\n',
+        '                await self._deps.failpoints.reach("commit.before")\n',
         SIM,
     ),
     Bug(
-        "callers are answered before it is durable",
+        "clients get a response before the commit is durable",
         "S2",
         "daemon/controller.py",
-        '                await self._parts.failpoints.reach("commit.before")\n',
+        '                await self._deps.failpoints.reach("commit.before")\n',
         "                for index, answer in prepared.decision.answers:\n"
-        "                    settle(prepared.entries[index].waiter, answer)\n"
-        '                await self._parts.failpoints.reach("commit.before")\n',
+        "                    resolve_waiter(prepared.entries[index].waiter, answer)\n"
+        '                await self._deps.failpoints.reach("commit.before")\n',
         SIM,
     ),
     Bug(
-        "idempotency keys are lost at a restart",
+        "idempotency keys are lost after a restart",
         "S2",
         "core/state/persistence.py",
         'if name.startswith("key/")',
@@ -35,15 +35,15 @@ BUGS = [
         SIM,
     ),
     Bug(
-        "launches are not said again after a restart",
+        "launch requests are not re-sent after a restart",
         "L6",
         "core/handlers/launch.py",
-        "        work.effect(make_order(work, attempt))\n",
-        "        make_order(work, attempt)\n",
+        "        work.effect(build_launch_request(work, attempt))\n",
+        "        build_launch_request(work, attempt)\n",
         SIM,
     ),
     Bug(
-        "timers are not set again after a restart",
+        "backoff timers are not restored after a restart",
         "L6",
         "core/handlers/launch.py",
         "        _wait_backoffs(work, live)\n",
@@ -51,15 +51,15 @@ BUGS = [
         SIM,
     ),
     Bug(
-        "a commit that was refused for now is taken for done",
-        "failed",
+        "a commit to an unavailable store is treated as successful",
+        "S4",
         "daemon/controller.py",
-        '                self._parts.log.warning("the store is away, trying again", reason=error.message)\n',
-        "                return\n",
+        '                self._deps.log.warning("the store is unavailable; retrying", reason=error.message)\n',
+        "                return 0.0\n",
         SIM,
     ),
     Bug(
-        "quarantines are not watched again after a restart",
+        "quarantine timers are not restored after a restart",
         "L6",
         "core/handlers/launch.py",
         "        work.effect(effects.SetTimer(quarantine_timer(node), min(until_at_ms, latest_at_ms)))\n",
@@ -67,11 +67,11 @@ BUGS = [
         SIM,
     ),
     Bug(
-        "the timers of all nodes are one",
-        "test_a_node_has_a_timer_of_its_own",
+        "clearing one quarantine timer clears the timers of all nodes",
+        "test_each_node_has_a_separate_quarantine_timer",
         "core/cluster/node_health.py",
         'return Timer("quarantine", AttemptId(0, node, 0, 0))',
         'return Timer("quarantine", AttemptId(0, node, -1, 0))',
-        "tests/daemon/test_daemon_timers.py::test_a_node_has_a_timer_of_its_own",
+        "tests/daemon/test_daemon_timers.py::test_each_node_has_a_separate_quarantine_timer",
     ),
 ]

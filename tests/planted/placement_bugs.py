@@ -1,83 +1,83 @@
-"""Bugs to plant into the books of free space and the finder of places."""
+"""Bugs to plant in capacity tracking and placement."""
 
 from __future__ import annotations
 
 from planting import Bug
 
-FINDER = "tests/core/test_placement.py"
-BOOKS = "tests/core/test_capacity.py"
+PLACEMENT = "tests/core/test_placement.py"
+CAPACITY = "tests/core/test_capacity.py"
 
 BUGS = [
     Bug(
-        "a trial leaves the version as it made it",
-        "a_trial_is_undone",
+        "a trial does not restore the capacity version",
+        "test_trial_rolls_back_after_an_exception",
         "core/cluster/capacity.py",
         "        space.version, space.inventory_version = self._versions\n",
         "",
-        f"{BOOKS}::test_a_trial_is_undone_also_when_it_fails",
+        f"{CAPACITY}::test_trial_rolls_back_after_an_exception",
     ),
     Bug(
-        "who follows the books is not told of the end of a trial",
-        "a trace of what was tried",
+        "a trial rollback is missing from the capacity change log",
+        "a trial was not rolled back",
         "core/cluster/capacity.py",
-        "        space._touch_again(list(self._saved))\n",
+        "        space._log_restored(list(self._saved))\n",
         "",
-        f"{BOOKS}::test_the_books_equal_their_recomputation_and_trials_leave_no_trace",
+        f"{CAPACITY}::test_index_matches_a_rebuild_and_trials_roll_back",
     ),
     Bug(
-        "a taint keeps nobody away",
+        "the taint toleration check is inverted",
         "has the taint spot",
         "core/cluster/node_capacity.py",
         "        if taint not in ask.tolerate:\n",
         "        if taint in ask.tolerate:\n",
-        f"{BOOKS}::test_what_does_not_fit_is_said",
+        f"{CAPACITY}::test_placement_error_explains_why_a_placement_does_not_fit",
     ),
     Bug(
-        "a GPU is given to two replicas of a gang",
-        "test_an_answer_fits",
+        "a GPU is assigned to two replicas of a gang",
+        "test_valid_placement_is_found_whenever_one_exists",
         "core/cluster/gpu_assignment.py",
         "                free = [index for index in free if index not in chosen]\n",
         "                pass\n",
-        f"{FINDER}::test_an_answer_fits_and_is_found_whenever_there_is_one",
+        f"{PLACEMENT}::test_valid_placement_is_found_whenever_one_exists",
     ),
     Bug(
-        "a node takes what comes although it is closed",
-        "test_vectors_that_follow",
+        "fit counts include unschedulable nodes",
+        "test_incremental_fit_vectors_match_rebuilt_vectors_and_reference",
         "core/scheduler/capacity_arrays.py",
-        "        room[self.closed[at]] = 0\n",
+        "        counts[self.closed[at]] = 0\n",
         "",
-        f"{FINDER}::test_vectors_that_follow_equal_vectors_made_anew_and_the_plain_reading",
+        f"{PLACEMENT}::test_incremental_fit_vectors_match_rebuilt_vectors_and_reference",
     ),
     Bug(
-        "the sum of rooms is not kept",
-        "test_vectors_that_follow",
+        "the total fit count is not updated",
+        "test_incremental_fit_vectors_match_rebuilt_vectors_and_reference",
         "core/scheduler/fit_index.py",
-        "            self.total += more\n",
+        "            self.total += delta\n",
         "",
-        f"{FINDER}::test_vectors_that_follow_equal_vectors_made_anew_and_the_plain_reading",
+        f"{PLACEMENT}::test_incremental_fit_vectors_match_rebuilt_vectors_and_reference",
     ),
     Bug(
-        "the domain of another task is not followed",
-        "test_another_task_is_followed",
+        "a task is not placed in the domain of the task that it follows",
+        "test_topology_with_restricts_gang_to_domain_of_other_task",
         "core/scheduler/placement.py",
         "        enough &= np.array([name in domains for name in level.names], bool)\n",
         "        pass\n",
-        "tests/core/test_scheduler.py::test_another_task_is_followed_into_its_domain",
+        "tests/core/test_scheduler.py::test_topology_with_restricts_gang_to_domain_of_other_task",
     ),
     Bug(
-        "a compact gang fills nodes that others use",
-        "test_a_compact_gang",
+        "compact placement treats partly used nodes as empty",
+        "test_compact_gang_fills_empty_nodes_then_best_fitting_node",
         "core/scheduler/placement.py",
-        "    empty = np.flatnonzero((room > 0) & (room == rooms.capacity))\n",
-        "    empty = np.flatnonzero(room > 0)\n",
-        f"{FINDER}::test_a_compact_gang_fills_empty_nodes_and_the_tightest_other_one",
+        "    empty = np.flatnonzero((fit_counts > 0) & (fit_counts == vectors.capacity))\n",
+        "    empty = np.flatnonzero(fit_counts > 0)\n",
+        f"{PLACEMENT}::test_compact_gang_fills_empty_nodes_then_best_fitting_node",
     ),
     Bug(
-        "what is idle on GPUs with too little free is of use",
-        "test_a_gain_is",
+        "the fragmentation score counts unusable GPU fractions as usable",
+        "test_gain_equals_reduction_in_fragmentation",
         "core/scheduler/fragmentation.py",
         "(free[:, :, None] * enough).sum(axis=1)",
         "(free[:, :, None] * (enough | True)).sum(axis=1)",
-        f"{FINDER}::test_a_gain_is_the_fragmentation_that_goes_away",
+        f"{PLACEMENT}::test_gain_equals_reduction_in_fragmentation",
     ),
 ]

@@ -1,12 +1,13 @@
-"""Plant a bug into a copy of the package, and see whether the suite finds it.
+"""Mutation testing: plant a bug in a copy of the package and check that the tests detect it.
 
-A suite is only worth what it catches: each `Bug` is a small, plausible mistake against one promise, and the tests named
-with it must fail and name that promise (an invariant, or the golden transcript or test that tells it).
+Each `Bug` is a small, plausible mistake that breaks one guarantee. Its tests must fail, and their output must identify
+the guarantee, for example by naming an invariant, a golden file or a test.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -14,44 +15,59 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
-COPIED = ("ffd", "tests/core", "tests/golden", "tests/sim", "tests/daemon")
+COPIED_DIRECTORIES = ("ffd", "tests/core", "tests/golden", "tests/sim", "tests/daemon")
 TIMEOUT_S = 600
+# These errors usually mean that a replacement is out of date, so the tests failed for the wrong reason.
+STALE_CODE_ERRORS = re.compile(r"\b(Name|UnboundLocal|Attribute|Import|ModuleNotFound|Syntax|Indentation)Error\b")
 
 
 class Bug(NamedTuple):
-    """`old` stands exactly once in `file` (under ffd/) and is replaced by `new`. `tests`: what pytest runs. `told`:
-    what its output must name."""
+    """A source code change and the tests that must detect it."""
 
     name: str
-    told: str
-    file: str
-    old: str
-    new: str
-    tests: str
+    expected_output: str  # text that the failing pytest run must print
+    file: str  # relative to ffd/
+    old: str  # the snippet to replace, which must appear exactly once in the file
+    new: str  # the replacement
+    tests: str  # pytest IDs, separated by spaces
 
 
-def plant(bug: Bug, folder: Path) -> subprocess.CompletedProcess[str]:
-    """Run the tests of a bug against a copy that has it, made in `folder`."""
-    copy(folder)
-    path = folder / "ffd" / bug.file
+def assert_detected(bug: Bug, directory: Path) -> None:
+    """Plant `bug` in a copy of the project in `directory`, and check that its tests fail for the expected reason."""
+    copy_project(directory)
+    plant(bug, directory)
+    result = run_tests(directory, bug.tests)
+    output = result.stdout[-3_000:] + result.stderr[-2_000:]
+    stale = STALE_CODE_ERRORS.search(result.stdout + result.stderr)
+    assert stale is None, f"the tests raised {stale[0]}; update the replacement to match {bug.file}:\n{output}"
+    assert result.returncode != 0, f"the tests did not detect the bug:\n{output}"
+    assert result.returncode == 1, f"pytest could not run the tests; check their IDs:\n{output}"
+    assert bug.expected_output in result.stdout, f"the tests failed without printing {bug.expected_output!r}:\n{output}"
+
+
+def plant(bug: Bug, directory: Path) -> None:
+    """Apply `bug` to the copy of the project in `directory`."""
+    path = directory / "ffd" / bug.file
     text = path.read_text()
-    assert text.count(bug.old) == 1, f"{bug.name}: its old text stands {text.count(bug.old)} times in {bug.file}"
-    path.unlink()  # the original is linked, not copied
+    count = text.count(bug.old)
+    assert count == 1, f"{bug.name}: the snippet must appear once in {bug.file}, but appears {count} times"
+    path.unlink()  # Break the hard link so that the original file is not modified.
     path.write_text(text.replace(bug.old, bug.new))
-    return run(folder, bug.tests)
 
 
-def copy(folder: Path) -> None:
-    """The package and the tests of its core, as they are."""
-    for name in COPIED:
-        shutil.copytree(ROOT / name, folder / name, copy_function=os.link)  # compiled files stay valid
-    shutil.copy(ROOT / "pyproject.toml", folder)
+def copy_project(directory: Path) -> None:
+    """Copy the package and the required tests into `directory`, using hard links to keep cached bytecode valid."""
+    for name in COPIED_DIRECTORIES:
+        shutil.copytree(ROOT / name, directory / name, copy_function=os.link)
+    shutil.copy(ROOT / "pyproject.toml", directory)
 
 
-def run(folder: Path, tests: str) -> subprocess.CompletedProcess[str]:
+def run_tests(directory: Path, tests: str) -> subprocess.CompletedProcess[str]:
+    """Run `tests` against the copy in `directory`, stopping at the first failure."""
     command = [sys.executable, "-m", "pytest", "-q", "-x", "-p", "no:cacheprovider", "--tb=short", *tests.split()]
-    own = {"PYTHONPATH": str(folder), "PYTHONDONTWRITEBYTECODE": "1", "FFD_PLANTED": "1"}
+    command += ["-o", "verbosity_assertions=2"]  # Truncated output could hide an error that the simulation recorded.
+    overrides = {"PYTHONPATH": str(directory), "PYTHONDONTWRITEBYTECODE": "1", "FFD_PLANTED": "1"}
     return subprocess.run(
-        command, cwd=folder, env={**os.environ, **own},
+        command, cwd=directory, env={**os.environ, **overrides},
         capture_output=True, text=True, check=False, timeout=TIMEOUT_S,
     )  # fmt: skip

@@ -1,4 +1,4 @@
-"""Each bug that is planted into the core is found, by the test that tells of its promise."""
+"""Check that the tests detect each bug planted in the core."""
 
 from __future__ import annotations
 
@@ -7,20 +7,32 @@ from pathlib import Path
 import core_bugs
 import placement_bugs
 import pytest
-from planting import Bug, copy, plant, run
+from planting import Bug, assert_detected, copy_project, run_tests
 
 BUGS = core_bugs.BUGS + placement_bugs.BUGS
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name.replace(" ", "-"))
-def test_a_planted_bug_is_found(bug: Bug, tmp_path: Path) -> None:
-    found = plant(bug, tmp_path)
-    assert found.returncode == 1, f"nobody found it: {found.stdout[-2_000:]}{found.stderr[-2_000:]}"
-    assert bug.told in found.stdout, f"found, but {bug.told} is not named: {found.stdout[-3_000:]}"
+def test_planted_bug_is_detected(bug: Bug, tmp_path: Path) -> None:
+    assert_detected(bug, tmp_path)
 
 
-def test_the_copy_is_sound_without_them(tmp_path: Path) -> None:
-    copy(tmp_path)
+def test_unmodified_copy_passes(tmp_path: Path) -> None:
+    copy_project(tmp_path)
     tests = dict.fromkeys(test for bug in BUGS for test in bug.tests.split())
-    found = run(tmp_path, " ".join(tests))
-    assert found.returncode == 0, found.stdout[-3_000:]
+    result = run_tests(tmp_path, " ".join(tests))
+    assert result.returncode == 0, result.stdout[-3_000:]
+
+
+@pytest.mark.parametrize(("replacement", "error"), [("renamed", "NameError"), ("self.renamed", "AttributeError")])
+def test_replacement_with_a_stale_name_is_rejected(replacement: str, error: str, tmp_path: Path) -> None:
+    bug = Bug(
+        "the replacement uses a name that no longer exists",
+        "rule_6_cancel",
+        "core/state/apply.py",
+        "item.live.stop_cause = e.cause",
+        f"item.live.stop_cause = {replacement}",
+        core_bugs.golden("rule_6_cancel"),
+    )
+    with pytest.raises(AssertionError, match=f"the tests raised {error}"):
+        assert_detected(bug, tmp_path)

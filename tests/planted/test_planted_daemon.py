@@ -1,4 +1,4 @@
-"""Each bug that is planted into the shell is found, by the simulation or a test that names what was broken."""
+"""Check that the simulation or a daemon test detects each bug planted in the daemon."""
 
 from __future__ import annotations
 
@@ -6,11 +6,9 @@ from pathlib import Path
 
 import pytest
 from daemon_bugs import BUGS
-from planting import Bug, plant
+from planting import Bug, assert_detected
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name.replace(" ", "-"))
-def test_a_planted_bug_is_found(bug: Bug, tmp_path: Path) -> None:
-    found = plant(bug, tmp_path)
-    assert found.returncode == 1, f"nobody found it: {found.stdout[-2_000:]}{found.stderr[-2_000:]}"
-    assert bug.told in found.stdout, f"found, but {bug.told} is not named: {found.stdout[-3_000:]}"
+def test_planted_bug_is_detected(bug: Bug, tmp_path: Path) -> None:
+    assert_detected(bug, tmp_path)
