@@ -26,7 +26,7 @@ EVERYTHING = Capabilities(runs_images=True, claims=(), secrets=(), templates={})
             Capabilities(runs_images=True, has_files=False),
             "tasks with a `path` artifact are never cached",
         ),
-        ({"secrets": {"KEY": "wandb"}}, Capabilities(runs_images=True), "`secrets` are not set"),
+        ({"secrets": {"KEY": "wandb"}}, Capabilities(runs_images=True), "`secrets` is ignored"),
         ({"template": "rdma"}, Capabilities(runs_images=True), "`template` is ignored"),
         ({"volumes": [{"claim": "x", "mount": "/x"}]}, Capabilities(runs_images=True), "`volumes` and `storage` are"),
         (

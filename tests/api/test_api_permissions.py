@@ -125,7 +125,8 @@ async def test_one_team_cannot_monopolize_streams() -> None:
             await anyio.wait_all_tasks_blocked()
         group.cancel_scope.cancel()
     evicted = (
-        "this stream was closed to admit another team's stream, because the daemon reached limits.watchers_count (4)"
+        "this stream was closed so that another team could open one, "
+        "because the daemon reached limits.watchers_count (4)"
     )
     full = "the number of open streams has reached limits.watchers_count (4)"
     assert errors == [f"llm: {full}", f"llm: {evicted}", f"llm: {evicted}", f"robotics: {full}", f"llm: {evicted}"]

@@ -180,7 +180,7 @@ def test_wait_fails_if_the_state_is_no_longer_reachable(ffd: Ffd, running: Netwo
     running.workflows[0] = msgspec.structs.replace(running.workflows[0], state="succeeded")
     result = ffd("wait", "hello.1", "--for", "running")
     assert result.exit_code == 1
-    assert "hello.1 has ended (succeeded) and can no longer be running" in result.stderr
+    assert "hello.1 has ended (succeeded), so it will not reach the state `running`" in result.stderr
 
 
 def test_wait_for_several_workflows_returns_the_first_nonzero_exit_code(ffd: Ffd, running: Network) -> None:

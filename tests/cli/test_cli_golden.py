@@ -215,7 +215,7 @@ def add_explanations_and_events(network: Network) -> None:
     event_log.add("WorkflowStarted", text="started")
     event_log.add("WorkflowEnded", text="failed: oom: out of memory (rank 5)", state="failed", cause=None)
     cluster = EventLog(network, "", 0, NOW_MS - 7_200_000)
-    cluster.add("QuotaChanged", text="tenant research gpus 64, borrows at most 0 by root")
+    cluster.add("QuotaChanged", text="tenant research gpus quota set to 64 (borrowing limit 0) by root")
     cluster.add("KeyRemembered", text="idempotency key remembered")
 
 

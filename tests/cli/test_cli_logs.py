@@ -54,7 +54,7 @@ def test_dropped_bytes_are_reported(ffd: Ffd, network: Network) -> None:
     network.logs = [lines("hi", b"one\n"), lines("hi", b"two\n", offset=1004, dropped_bytes=1000)]
     result = ffd("logs", "w.1")
     assert result.stdout == "one\ntwo\n"
-    assert result.stderr == "-- 1000 bytes of hi#1 dropped --\n"
+    assert result.stderr == "-- 1000 bytes dropped from the log of hi#1 --\n"
 
 
 def test_empty_log_prints_a_notice(ffd: Ffd, network: Network) -> None:

@@ -37,7 +37,7 @@ def ffd(environment: dict[str, str], *arguments: str, input: str = "") -> subpro
         ("tasks: {a: {run: echo hello}}", 0, "stdin.1 succeeded in ", "hello\n"),
         ("tasks: {a: {run: echo hello}, b: {run: echo}}", 0, "stdin.1 succeeded in ", ""),
         ("tasks: {a: {run: x, when: 1 > 2}, b: {run: x, needs: [a]}}", 0, "nothing ran:  ffd why stdin.1/b", ""),
-        ("tasks: {a: {run: exit 3}}", 1, "after a fix:  ffd retry stdin.1", ""),
+        ("tasks: {a: {run: exit 3}}", 1, "to retry:  ffd retry stdin.1", ""),
         ("tasks: {a: {runn: exit 3}}", 3, "did you mean `run`?", ""),
         ("tasks: {a: {run: x, needs: [nobody]}}", 3, "unknown task `nobody`", ""),
     ],
@@ -314,12 +314,12 @@ tasks:
 """)
     failed = ffd(environment, "run", "main.yaml")
     assert failed.returncode == 1
-    assert re.search("full log:     ffd logs main.1/train_[01]__fit\n", failed.stderr)  # whichever failed first
+    assert re.search("full log:  ffd logs main.1/train_[01]__fit\n", failed.stderr)  # whichever failed first
     (work / "ready").touch()
     assert ffd(environment, "retry", "main.1").returncode == 0
     assert ffd(environment, "logs", "main.1/train_1__load").stdout == "loads /data\n"
     assert ffd(environment, "logs", "main.1/report").stdout == "best 0.1\n"
-    assert "main.1/train succeeded: its sub-workflow has finished" in ffd(environment, "why", "main.1/train").stdout
+    assert "main.1/train succeeded: its sub-workflow succeeded" in ffd(environment, "why", "main.1/train").stdout
     (work / "parts" / "train.yaml").write_text("tasks:\n  fit: {rum: x}\n")
     for command in ("lint", "run"):
         rejected = ffd(environment, command, "main.yaml")

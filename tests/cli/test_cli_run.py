@@ -104,8 +104,8 @@ def test_failed_run_prints_progress_and_the_cause(ffd: Ffd, workflow_file: Path,
         "  | one",
         "  | two \\x1b[31m",
         "1 failed, 1 skipped",
-        "full log:     ffd logs hello.1/hi",
-        f"after a fix:  ffd retry hello.1 --with {workflow_file}",
+        "full log:  ffd logs hello.1/hi",
+        f"to retry:  ffd retry hello.1 --with {workflow_file}",
     ]
 
 

@@ -58,8 +58,12 @@ def test_every_shell_registers_files_directories_and_uris(tmp_path: Path, shell:
 @pytest.mark.parametrize(
     ("script", "path", "message"),
     [
-        ("true", "out/m", "{0}/out/m does not exist; make the task write to $FFD_ARTIFACT_m, or"),
-        ("mkfifo m", "m", "{0}/m does not exist"),
+        (
+            "true",
+            "out/m",
+            "no regular file or directory exists at {0}/out/m; make the task write to $FFD_ARTIFACT_m, or",
+        ),
+        ("mkfifo m", "m", "no regular file or directory exists at {0}/m"),
         ("mkdir m; ln -s . m/m", "m", "cannot read {0}/m; see the task's log for details"),
         (WRITE_ARTIFACT, "$NOWHERE/m", "$NOWHERE is not set in the task's environment; use a different `path`"),
         (WRITE_ARTIFACT, "a\nb", "the path contains a line break after {0}/a; use a different `path`"),
@@ -83,7 +87,7 @@ def test_slow_checksum_prints_progress(tmp_path: Path, shell: str) -> None:
     """Check for the progress lines that keep `timeout.idle` from stopping the task."""
     log = tmp_path / "log"
     slow = tmp_path / "sha256sum"
-    message = "the checksum of artifact m is still being made"
+    message = "still computing the checksum of artifact m"
     wait_script = f'until grep -q "{message}" "{log}"; do sleep 0.05; done'
     slow.write_text(f'#!/bin/sh\n{wait_script}\nexec {shutil.which("sha256sum")} "$@"\n')
     slow.chmod(0o755)
@@ -136,7 +140,7 @@ async def test_failed_program_registers_no_artifacts(world: LocalWorld) -> None:
 async def test_a_missing_artifact_fails_the_replica(world: LocalWorld) -> None:
     exited = await run(world, launch_of(A, argv=("true",), env={"FFD_ARTIFACT_m": "/nowhere/m"}))
     assert (exited.exit_code, exited.kind) == (1, "error")
-    assert exited.message.startswith("artifact m: /nowhere/m does not exist")
+    assert exited.message.startswith("artifact m: no regular file or directory exists at /nowhere/m")
 
 
 @in_loop
