@@ -116,7 +116,11 @@ def test_changed_since_lists_changes_until_the_history_is_truncated() -> None:
         ((Place("n1", (2,), 400),), Resources(gpu_count=1, gpu_millis=400), ""),
         ((Place("n1", (2,), 600),), Resources(gpu_count=1, gpu_millis=600), "n1 has GPU 2 in use"),
         ((Place("n1", mig=(1,)),), Resources(mig_profile="1g", mig_count=1), ""),
-        ((Place("n1", mig=(7,)),), Resources(mig_profile="1g", mig_count=1), "n1 has slice 7 of 1g in use"),
+        (
+            (Place("n1", mig=(7,)),),
+            Resources(mig_profile="1g", mig_count=1),
+            "n1 already has MIG slice 7 of profile 1g in use",
+        ),
         ((Place("n9"),), Resources(), "n9 is not in the inventory"),
         ((Place("n2"),), Resources(), "n2 is not accepting new work"),
         ((Place("n1"),) * 2, Resources(cpu_millis=3_000), "n1 has insufficient cpu: 5000 free, 6000 requested"),
