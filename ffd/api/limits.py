@@ -69,7 +69,7 @@ def page_size(asked: int, limits: ApiLimits) -> int:
     `PAGE_COUNT`, so that lowering the setting does not break clients.
     """
     if asked < 0:
-        raise Refusal(f"limit must be positive, got {asked}", field="limit")
+        raise Refusal(f"limit must not be negative, got {asked}", field="limit")
     if asked > max(limits.page_count, PAGE_COUNT):
         raise value_too_large("limit", "page_count", limits.page_count, "request the results in smaller pages")
     return min(asked or limits.page_count, limits.page_count)

@@ -1,4 +1,4 @@
-"""Serve live views: pages of a list that update automatically and are shared by all of their subscribers.
+"""Serve live views: pages of a list that refresh automatically, under a rate limit, and are shared by subscribers.
 
 Suppose that ten dashboards show the newest 50 workflows. They share one `LivePage`. After a commit, one subscriber
 refreshes the page and compares each row with its previous value, while the others wait. All ten then send the same

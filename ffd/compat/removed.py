@@ -1,4 +1,4 @@
-"""Functions and constants that ffd no longer uses, kept for programs that import them from an earlier release.
+"""Functions and constants that ffd no longer uses, kept for programs that were written for an earlier release.
 
 `ffd.moved.RENAMED` points their old names here. This module is loaded only when one of them is requested.
 """

@@ -17,7 +17,7 @@ class Report(msgspec.Struct, frozen=True, tag=True, gc=False):
     """The base class of reports, which tell the core what a runtime, a timer or a running task has observed.
 
     Some runtimes can run a replica on a different node than ffd requested. These runtimes give the actual location in
-    the `place` field of their replica reports. They leave its GPU indices empty if they do not know them.
+    the `place` field of their replica reports. The GPU indices in `place` are empty if they are unknown.
     """
 
 

@@ -1,4 +1,4 @@
-"""The storage format version, and the procedure for migrating from earlier versions.
+"""The storage format version, and the procedure for schema migrations from earlier versions.
 
 Format versions:
 

@@ -1,4 +1,4 @@
-"""Restore the daemon's state whenever it becomes the leader, for example after a crash.
+"""Crash recovery: restore the daemon's state whenever it becomes the leader.
 
 Recovery loads the active workflows from the store and asks the runtime which replicas exist.
 `core.handlers.launch.recovered` compares the two and repeats any unfinished actions, such as launches and stops.

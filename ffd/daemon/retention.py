@@ -1,4 +1,4 @@
-"""Delete finished workflows and their logs when their retention period expires.
+"""Garbage collection: delete finished workflows and their logs when their retention period expires.
 
 Only the leader sweeps. The first sweep runs shortly after startup. Later sweeps run hourly, or more often if a
 retention period is shorter than ten hours. `Store.sweep` selects the expired workflows and deletes them in small

@@ -164,9 +164,7 @@ class RunCalls:
         lines = [f"{page['subject']} {headline if headline.startswith(state) else f'{state}: {headline}'}"]
         failing = [check for check in page.get("checks", ()) if check["verdict"] != "pass"]
         lines += [f"  {check['name']}: {check['detail']}" for check in failing]
-        lines += [
-            f"  {group['task']} is waiting for {group['reason']}: {group['detail']}" for group in page.get("groups", ())
-        ]
+        lines += [f"  {group['task']} ({group['reason']}): {group['detail']}" for group in page.get("groups", ())]
         lines += [f"  | {line}" for line in (page.get("cause") or {}).get("tail", "").splitlines()]
         lines += [f"  hint: {hint}" for hint in page.get("hints", ())]
         return "\n".join(lines)

@@ -70,8 +70,7 @@ class Context(NamedTuple):
     def restored(self) -> bool:
         """Whether there is a checkpoint to resume from with `load_checkpoint`.
 
-        Reading this property may contact the daemon, unless this is the first attempt and torchrun has not restarted
-        the process.
+        Reading this property may contact the daemon after a retry or a restart by torchrun.
         """
         was_restarted = read_env().restart > 0
         if self.attempt <= 1 and not was_restarted:

@@ -96,7 +96,7 @@ def check_progress(step: object, total: object, metrics: dict[str, object]) -> P
     """Validate the arguments of `ffd.progress` and return them as a report.
 
     Any value that converts to an int or float is accepted, including NumPy and PyTorch scalars. JSON cannot represent
-    NaN or infinity, so such metrics are skipped with a one-time warning instead of ending the training run.
+    NaN or infinity, so a metric with such a value is skipped, with a one-time warning.
     """
     if len(metrics) > MAX_METRICS_COUNT:
         raise Refusal(

@@ -319,7 +319,7 @@ tasks:
     assert ffd(environment, "retry", "main.1").returncode == 0
     assert ffd(environment, "logs", "main.1/train_1__load").stdout == "loads /data\n"
     assert ffd(environment, "logs", "main.1/report").stdout == "best 0.1\n"
-    assert "main.1/train succeeded: its sub-workflow succeeded" in ffd(environment, "why", "main.1/train").stdout
+    assert "main.1/train succeeded: it is a sub-workflow" in ffd(environment, "why", "main.1/train").stdout
     (work / "parts" / "train.yaml").write_text("tasks:\n  fit: {rum: x}\n")
     for command in ("lint", "run"):
         rejected = ffd(environment, command, "main.yaml")

@@ -214,7 +214,7 @@ def test_quota_is_checked_per_gpu_model() -> None:
     assert (
         block is not None
         and block.is_permanent
-        and block.text() == "tenant a uses 0 of its quota of 4 gpus/H100, and the task needs 8"
+        and block.text() == "tenant a has a quota of 4 gpus/H100, and the task needs 8"
     )
     assert permanent_quota_block(tenancy, a, only, 1) == block and permanent_quota_block(tenancy, a, eight, 1) is None
     assert allowed_models(tenancy, tenancy.tenant("b"), only, 1) is None

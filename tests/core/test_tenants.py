@@ -190,7 +190,7 @@ def test_submit_and_why_report_gang_that_can_never_fit_quota() -> None:
     cluster = make_cluster()
     cluster.send(quota("p", gpus=2))
     (answer,) = cluster.send(submit(spec(task("a", replicas=3, resources=gpus(1))), project="p"))
-    shortfall = "tenant p uses 0 of its quota of 2 gpus, and the task needs 3"
+    shortfall = "tenant p has a quota of 2 gpus, and the task needs 3"
     message = f"requests more than its quota can ever allow ({shortfall})"
     assert answer.warnings == (f"task a will never run here: {shortfall}",)
     assert explain(cluster.state, 1, "a", 0, 1).headline == message

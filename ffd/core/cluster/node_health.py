@@ -1,4 +1,4 @@
-"""Node health: cordon, drain, and automatic quarantine after repeated failures.
+"""Node health: cordon, drain, and automatic quarantine after repeated failures (a circuit breaker).
 
     open ── cordon ──► cordoned ── uncordon ──► open
     open ── failures ──► quarantined ── timeout ──► on probation ── one success ──► open

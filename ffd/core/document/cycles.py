@@ -1,4 +1,4 @@
-"""Detect dependency cycles without recursion, in time linear in the number of edges.
+"""Dependency cycle detection without recursion, in time linear in the number of edges.
 
 A topological sort (Kahn's algorithm) removes every task that could run. Each remaining task depends on another
 remaining task, so following those dependencies always leads to a cycle.

@@ -1,4 +1,4 @@
-"""Quota admission: check a request against hierarchical quotas with borrowing and lending limits.
+"""Admission control: check a request against hierarchical quotas with borrowing and lending limits.
 
 Two rules apply to each resource, at every level from the requesting tenant up to the root:
 
@@ -62,6 +62,8 @@ class QuotaBlock(msgspec.Struct, frozen=True):
         used, bound, ask = (amount_text(self.resource, n) for n in (self.used, self.bound, self.ask))
         kept = f" (another {amount_text(self.resource, self.kept)} reserved for child tenants)" if self.kept else ""
         owner = f"tenant {self.tenant}" if self.tenant else "the root tenant"
+        if self.is_permanent:
+            return f"{owner} has a quota of {bound} {self.resource}, and the task needs {ask}"
         return f"{owner} uses {used} of its quota of {bound} {self.resource}{kept}, and the task needs {ask}"
 
 

@@ -4,7 +4,7 @@ The preferences are, in order:
 
 1. The earliest GPU model in the task's list. A gang that lists models runs on a single model.
 2. The requested topology, in the domain with the least free capacity that still fits the gang (best fit).
-3. The fewest nodes, then few domains, then the highest node scores.
+3. The fewest nodes, spread over few racks or blocks. Ties go to the nodes that `scoring` ranks highest.
 
 For example, a gang has 6 replicas and no topology constraint:
 

@@ -205,7 +205,7 @@ class State(PersistentState):
         self._clear_lookup_cache()
 
     def _reset_task(self, live: LiveWorkflow, name: str, since_round: int, *, forgets: bool) -> None:
-        """Discard a task's results and reset it to `waiting`. Keep its attempt count, so that no ID is reused."""
+        """Discard a task's results and reset it to `waiting`. Attempt numbers continue from where they were."""
         old = live.tasks[name]
         advance(TASK, old.row.state, "WorkflowReopened.waiting", f"{live.row.handle}/{name}")
         attempts = old.highest_attempt

@@ -148,7 +148,8 @@ class PersistentState(IndexedState):
                 self._restore_deferred_work(live)
 
     def adopt_tasks(self, rows: Rows) -> None:
-        """Load workflow definitions, workflows and tasks from stored rows. `adopt_items` loads the task instances."""
+        """Load workflow definitions, workflows and tasks from stored rows. `adopt_items` then loads each task's
+        items."""
         for digest, blob in rows.specs.items():
             if digest not in self.dags:
                 self.dags[digest] = Dag(_decode_spec(blob))

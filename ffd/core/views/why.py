@@ -213,7 +213,7 @@ def _explain_task(live: LiveWorkflow, name: str, task: LiveTask) -> Explain:
         headline = _ended(task.row.state, cause)
         if not task.items and not cause:
             is_workflow = live.dag.tasks[name].is_workflow
-            headline += ": its sub-workflow succeeded" if is_workflow else ": its fan-out list is empty"
+            headline += ": it is a sub-workflow" if is_workflow else ": its fan-out list is empty"
         elif len(task.items) > 1 and task.row.state == "succeeded":
             headline += f": all {len(task.items)} items"
         origins = [item.origin.ref for item in task.items if item.origin is not None]

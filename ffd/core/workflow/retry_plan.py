@@ -134,5 +134,5 @@ def discarded_results_error(row: Workflow, lost: Sequence[str]) -> Refusal:
         f"{row.handle}: the updated workflow file would discard the results of {', '.join(lost[:10])}{more}",
         code="conflict",
         field="may_lose",
-        hint="confirm with `ffd retry --yes`, or leave these tasks unchanged",
+        hint="repeat the `ffd retry` command with --yes, or leave these tasks unchanged",
     )

@@ -138,8 +138,8 @@ def read_outputs(path: str, limit_bytes: int) -> Outputs:
 def parse_outputs(data: bytes, fault: str = "") -> Outputs:
     """Parse the contents of a replica's output file.
 
-    If the file was too large to read in full, the caller passes its end as `data` and an error message as `fault`. Only
-    the artifact lines are parsed in that case.
+    If the file was too large to read in full, `data` holds only its last bytes and `fault` is an error message. In that
+    case, only the lines that register artifacts are parsed.
     """
     artifacts = parse_artifacts(data)
     outputs = Outputs(fault=fault) if fault else _parse(artifacts.rest)

@@ -1,4 +1,4 @@
-"""Lease-based leader election, shared by all stores. Each store supplies the lease row and the lock.
+"""Lease-based leader election and fencing, shared by all stores. Each store supplies the lease row and the lock.
 
 Clocks on different machines are never compared. The leader shows that it is alive by incrementing the renewal counter
 or by committing. A standby that sees neither for a full TTL, on its own monotonic clock, may take over with the next

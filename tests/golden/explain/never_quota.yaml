@@ -6,13 +6,13 @@ ask: [{why: one.1/a}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: requests more than its quota can ever allow (tenant team uses 0 of its quota of 12 gpus, and the task needs 16)
+  one.1/a is queued: requests more than its quota can ever allow (tenant team has a quota of 12 gpus, and the task needs 16)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
     tenant        pass    tenant team is enabled
-    quota         fail    requests more than its quota can ever allow (tenant team uses 0 of its quota of 12 gpus, and the task needs 16)
+    quota         fail    requests more than its quota can ever allow (tenant team has a quota of 12 gpus, and the task needs 16)
     order         pass    next in line
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n1, n2

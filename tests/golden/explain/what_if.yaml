@@ -15,13 +15,13 @@ ask:
 
 expected:
   $ ffd why one.1/a --what-if quota.gpus=+16
-  one.1/a is queued: requests more than its quota can ever allow (tenant team uses 8 of its quota of 8 gpus, and the task needs 16)
+  one.1/a is queued: requests more than its quota can ever allow (tenant team has a quota of 8 gpus, and the task needs 16)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
     tenant        pass    tenant team is enabled
-    quota         fail    requests more than its quota can ever allow (tenant team uses 8 of its quota of 8 gpus, and the task needs 16)
+    quota         fail    requests more than its quota can ever allow (tenant team has a quota of 8 gpus, and the task needs 16)
     order         pass    next in line
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
@@ -29,13 +29,13 @@ expected:
   - with quota.gpus=+16 it would still wait (space): needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
 
   $ ffd why one.1/a --what-if quota.gpus=+16 --what-if nodes=+1x8:H100
-  one.1/a is queued: requests more than its quota can ever allow (tenant team uses 8 of its quota of 8 gpus, and the task needs 16)
+  one.1/a is queued: requests more than its quota can ever allow (tenant team has a quota of 8 gpus, and the task needs 16)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
     tenant        pass    tenant team is enabled
-    quota         fail    requests more than its quota can ever allow (tenant team uses 8 of its quota of 8 gpus, and the task needs 16)
+    quota         fail    requests more than its quota can ever allow (tenant team has a quota of 8 gpus, and the task needs 16)
     order         pass    next in line
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
@@ -43,13 +43,13 @@ expected:
   - would start now with quota.gpus=+16 and nodes=+1x8:H100, on n2
 
   $ ffd why one.1/a --what-if quota.gpus=+8 --what-if gang.replicas=1
-  one.1/a is queued: requests more than its quota can ever allow (tenant team uses 8 of its quota of 8 gpus, and the task needs 16)
+  one.1/a is queued: requests more than its quota can ever allow (tenant team has a quota of 8 gpus, and the task needs 16)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
     max_parallel  pass    no limit
     tenant        pass    tenant team is enabled
-    quota         fail    requests more than its quota can ever allow (tenant team uses 8 of its quota of 8 gpus, and the task needs 16)
+    quota         fail    requests more than its quota can ever allow (tenant team has a quota of 8 gpus, and the task needs 16)
     order         pass    next in line
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed

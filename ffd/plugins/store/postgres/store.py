@@ -438,7 +438,7 @@ class PostgresStore:
         self._high_water.reset(head)
 
     async def verify(self) -> Verdict:
-        """Check the integrity of the event log, reading one snapshot page by page."""
+        """Check the integrity of the event log, reading it in batches from one transaction snapshot."""
         self._check_open()
         specs: dict[str, bytes] = {}  # The specs of the current page.
         audit = Audit(specs.get)
