@@ -176,6 +176,7 @@ class Connection:
         try:
             yield
         except GRPCError as error:
+            self._uncancel(task, cancels_count)
             self._reached = True
             raise from_grpc(error) from None
         except TimeoutError:
@@ -192,12 +193,13 @@ class Connection:
 
     @staticmethod
     def _uncancel(task: asyncio.Task[Any] | None, cancels_count: int) -> None:
-        """Undo the cancellation request that grpclib leaves on an asyncio task.
+        """Undo the cancellation requests that grpclib leaves on an asyncio task.
 
-        grpclib interrupts a call by cancelling its task and swallowing the `CancelledError`. If the task's cancellation
-        count stayed raised, an enclosing timeout would mistake its own cancellation for an external one.
+        grpclib interrupts a call by cancelling its task, sometimes more than once, and swallows the `CancelledError`.
+        If the task's cancellation count stayed raised, an enclosing timeout would mistake its own cancellation for an
+        external one.
         """
-        if task and task.cancelling() > cancels_count:
+        while task and task.cancelling() > cancels_count:
             task.uncancel()
 
     def _unreachable(self, error: Exception) -> Unavailable:

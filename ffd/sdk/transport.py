@@ -9,7 +9,7 @@ import asyncio
 import json
 import os
 import ssl
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
@@ -27,6 +27,7 @@ from ffd.errors import FfdError, Unavailable
 from ffd.proto.ffd.v1 import errors_pb2, tasks_pb2
 from ffd.proto.ffd.v1.tasks_grpc import TasksStub
 from ffd.sdk.errors import NotYet
+from ffd.sdk.retry import within
 from ffd.sdk.session import Inputs
 from ffd.sdk.target import Target
 from ffd.sdk.values import Progress
@@ -176,10 +177,14 @@ class Transport:
         self._disconnect()
         await asyncio.sleep(0)  # asyncio closes the socket in the next loop iteration
 
-    async def _call_once(self, call: Callable[[TasksStub], Awaitable[T]]) -> T:
-        """Make a gRPC call once, and translate failures into `ffd.errors` exceptions."""
+    async def _call_once(self, call: Callable[[TasksStub], Coroutine[Any, Any, T]]) -> T:
+        """Make a gRPC call once, and translate failures into `ffd.errors` exceptions.
+
+        grpclib interrupts a call by cancelling its asyncio task, and never undoes the cancellation request. `within`
+        runs the call in a separate task, so that the caller's task is not affected.
+        """
         try:
-            return await call(TasksStub(self._connection()))
+            return await within(None, call(TasksStub(self._connection())))
         except GRPCError as error:
             raise self._handle_error_response(error) from None
         except TimeoutError:

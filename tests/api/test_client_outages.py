@@ -15,6 +15,10 @@ from pathlib import Path
 from unittest.mock import AsyncMock, patch
 
 import anyio
+import h2.config
+import h2.connection
+import h2.events
+import h2.exceptions
 import pytest
 from scripted import HELLO, KEY, ScriptedEngine, Served, served
 
@@ -171,3 +175,47 @@ async def test_a_call_fails_at_its_deadline(connect: Connect, daemon: Served, ou
         with anyio.fail_after(LONG_S), pytest.raises(Unavailable):
             await write()
     writes.assert_awaited()
+    assert asyncio.current_task().cancelling() == 0
+
+
+def reset_stream(connection: h2.connection.H2Connection, stream_id: int) -> None:
+    connection.reset_stream(stream_id)
+
+
+def go_away(connection: h2.connection.H2Connection, stream_id: int) -> None:
+    connection.close_connection()
+
+
+def reset_and_go_away(connection: h2.connection.H2Connection, stream_id: int) -> None:
+    connection.reset_stream(stream_id)
+    connection.close_connection()
+
+
+def fail_and_go_away(connection: h2.connection.H2Connection, stream_id: int) -> None:
+    unavailable = [(":status", "200"), ("content-type", "application/grpc"), ("grpc-status", "14")]
+    connection.send_headers(stream_id, unavailable, end_stream=True)
+    connection.close_connection()
+
+
+@pytest.mark.parametrize("interrupt", [reset_stream, go_away, reset_and_go_away, fail_and_go_away])
+async def test_an_interrupted_call_leaves_its_caller_uncancelled(connect: Connect, tmp_path: Path, interrupt) -> None:
+    """grpclib interrupts a call by cancelling its asyncio task, sometimes more than once, and never undoes that.
+
+    The HTTP/2 server here behaves like a proxy that restarts. HTTP/1.1 clients only see it close their connection.
+    """
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        connection = h2.connection.H2Connection(h2.config.H2Configuration(client_side=False))
+        connection.initiate_connection()
+        with closing(writer), suppress(ConnectionError, h2.exceptions.ProtocolError):
+            while data := await reader.read(1 << 16):
+                for event in connection.receive_data(data):
+                    if isinstance(event, h2.events.StreamEnded):
+                        interrupt(connection, event.stream_id)
+                writer.write(connection.data_to_send())
+
+    path = tmp_path / "proxy.sock"
+    async with await asyncio.start_unix_server(serve, path), connect(f"unix:{path}", SHORT_S) as write:
+        with pytest.raises(Unavailable):
+            await write()
+    assert asyncio.current_task().cancelling() == 0
