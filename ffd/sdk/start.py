@@ -14,7 +14,8 @@ if os.path.realpath(sys.path[0]) == os.path.dirname(os.path.realpath(__file__)):
     sys.path[0] = os.getcwd()  # as with `python -m`
 sys.path.append(os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)))))
 
-from ffd.sdk import call
+if __name__ == "__main__":  # multiprocessing imports this file again in each worker that it spawns
+    from ffd.sdk import call
 
-sys.excepthook = call.show_fault
-sys.exit(call.main(sys.argv[1:]))
+    sys.excepthook = call.show_fault
+    sys.exit(call.main(sys.argv[1:]))

@@ -254,6 +254,25 @@ def test_a_function_is_run_by_the_tasks_own_python(tmp_path: Path) -> None:
     assert os.listdir(directory) == ["ffd"]
 
 
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
+@pytest.mark.parametrize("python_flags", ["", "-S"], ids=["installed", "copied"])
+def test_a_function_that_starts_worker_processes_runs_once(tmp_path: Path, method: str, python_flags: str) -> None:
+    """With `spawn` and `forkserver`, each worker imports the main script again."""
+    (tmp_path / "mine.py").write_text(
+        "import ffd, multiprocessing\n"
+        "def work():\n"
+        "    print('worker of', ffd.current().task)\n"
+        "def main(method):\n"
+        "    print('main')\n"
+        "    worker = multiprocessing.get_context(method).Process(target=work)\n"
+        "    worker.start()\n"
+        "    worker.join()\n"
+    )
+    env = tool(tmp_path, "python3", f'exec {sys.executable} {python_flags} "$@"')
+    request = launch_of(A, function="mine:main", with_={"method": method}, base_dir=str(tmp_path), env=env)
+    assert run_successfully(tmp_path, request) == ["main\nworker of a\n"]
+
+
 def test_a_variable_can_be_extended(tmp_path: Path) -> None:
     env = {"PATH": "/my/bin:$PATH", "HOME": "${HOME}/x", "OTHER": "$HOME $OTHERS $OTHER."}
     (log,) = run_successfully(tmp_path, launch_of(A, script='echo "$PATH $HOME $OTHER"', env=env))
