@@ -1300,6 +1300,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "MOST_COUNT": "MAX_POOL_SIZE",
     },
     "ffd.plugins.runtime.local.machine": {
+        "Gpu.index": "uuid",
         "SAID_CHARS": "MAX_ERROR_CHARS",
         "SLOTS_LEAST": "MIN_SLOTS",
     },
@@ -1785,9 +1786,21 @@ OLD_CALLS = {
         "Replica.__init__": "fate=outcome is_let_go=is_ungated is_asked=is_delete_requested"
         " is_start_told=is_start_reported told=final_report",
     },
-    "ffd.plugins.runtime.machine": {"gpus": "gpus"},
+    "ffd.plugins.runtime.machine": {"Gpu.__init__": "index=uuid", "gpus": "gpus"},
     "ffd.plugins.runtime.replica": {"Replica.stop": "warden=supervisor"},
     "ffd.plugins.store.memory": {"MemoryDatabase.remove": "remove_workflows"},
+}
+
+# Current module path -> the names that `from module import *` used to provide and that its `__all__` now omits.
+# "*" stands for all names, for a module that had no `__all__`.
+OLD_EXPORTS = {
+    "ffd.cli.refs": "shown",
+    "ffd.core.cluster.capacity": "NodeSpace Space misfit",
+    "ffd.protocol.address": "SOCKET_PATH_BYTES Scheme led_by",
+    "ffd.simulate.trace": "ALIASES COLUMNS Cell NAMES_COUNT PER_ROW PLACES ROWS_COUNT WHOSE WORDS",
+    "ffd.testing.conformance.logs": "*",
+    "ffd.testing.conformance.runtime": "*",
+    "ffd.testing.conformance.store": "*",
 }
 
 
@@ -1795,4 +1808,4 @@ def install() -> None:
     """Make the old names importable. Every package that has entries above calls this when it is imported."""
     from ffd.compat.importer import install_finder
 
-    install_finder(MOVED, NOW_PACKAGES, RENAMED, OLD_CALLS)
+    install_finder(MOVED, NOW_PACKAGES, RENAMED, OLD_CALLS, OLD_EXPORTS)

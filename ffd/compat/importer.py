@@ -7,6 +7,9 @@ Example: `from ffd.core.space import Space`.
 2. That module is in RENAMED, so `_PatchingLoader` gives it a `__getattr__` (PEP 562) that resolves `Space` to
    `ClusterCapacity`. It also adds the old names of methods and attributes to the module's classes.
 
+A package's `__getattr__` also resolves its old submodules. `from ffd.core.schedule import place` needs this, because
+Python looks for the submodule under the package's current name, and `ffd.core.scheduler.place` never existed.
+
 The type checker sees none of this, so it rejects old names in ffd's own code.
 """
 
@@ -31,13 +34,13 @@ COMPILED_PACKAGES = ("ffd.core.", "ffd.simulate.")  # these may contain modules 
 
 
 def install_finder(
-    moved: Table, now_packages: Table, renamed: Mapping[str, Table], old_calls: Mapping[str, Table]
+    moved: Table, now_packages: Table, renamed: Mapping[str, Table], old_calls: Mapping[str, Table], old_exports: Table
 ) -> None:
     """Install the import hook, unless it is already installed."""
     if not any(isinstance(finder, _Finder) for finder in sys.meta_path):
-        finder = _Finder(moved, now_packages, renamed, old_calls)
+        finder = _Finder(moved, now_packages, renamed, old_calls, old_exports)
         sys.meta_path.insert(0, finder)
-        for name in renamed.keys() & sys.modules.keys():  # the package whose import got us here
+        for name in finder.patch_on_import & sys.modules.keys():  # the package whose import got us here
             finder.patch(sys.modules[name])
 
 
@@ -45,20 +48,29 @@ class _Finder:
     """A meta path finder for old module paths and for modules that contain renamed symbols."""
 
     def __init__(
-        self, moved: Table, now_packages: Table, renamed: Mapping[str, Table], old_calls: Mapping[str, Table]
+        self,
+        moved: Table,
+        now_packages: Table,
+        renamed: Mapping[str, Table],
+        old_calls: Mapping[str, Table],
+        old_exports: Table,
     ) -> None:
-        self._moved, self._now_packages, self._renamed = moved, now_packages, renamed
+        self._moved, self._now_packages, self._renamed, self._old_exports = moved, now_packages, renamed, old_exports
         paths = {**moved, **now_packages}
         self._old_calls = {paths.get(path, path): adapters for path, adapters in old_calls.items()}
+        self._old_submodules: dict[str, dict[str, str]] = {}  # current package -> {old submodule name: old path}
+        for old in moved:
+            package, _, submodule = old.rpartition(".")
+            self._old_submodules.setdefault(moved.get(package, package), {})[submodule] = old
         self._patched: set[ModuleType] = set()
-        self._patch_on_import = {*now_packages, *renamed, *self._old_calls}
+        self.patch_on_import = {*now_packages, *renamed, *old_exports, *self._old_calls, *self._old_submodules}
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         package, _, submodule = name.rpartition(".")
         if name in self._moved or package in self._moved:
             current = self._moved.get(name) or f"{self._moved[package]}.{submodule}"
             return ModuleSpec(name, _AliasLoader(current)) if find_spec(current) else None
-        if name in self._patch_on_import or name.startswith(COMPILED_PACKAGES):
+        if name in self.patch_on_import or name.startswith(COMPILED_PACKAGES):
             # Earlier finders have already been asked, and one that delegates like this would call us again.
             for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
                 if hasattr(finder, "find_spec") and (spec := finder.find_spec(name, path, target)):
@@ -68,25 +80,31 @@ class _Finder:
 
     def patch(self, module: ModuleType) -> None:
         """Add the module's old names and old signatures, once."""
-        if module in self._patched or module.__name__ not in self._patch_on_import:
+        if module in self._patched or module.__name__ not in self.patch_on_import:
             return
         self._patched.add(module)
         renamed, main = self._renamed.get(module.__name__, {}), self._now_packages.get(module.__name__)
+        old_submodules = self._old_submodules.get(module.__name__, {})
 
         def resolve(name: str) -> Any:
             if name in renamed:
                 home, _, current = renamed[name].rpartition(":")
                 return getattr(import_module(home) if home else module, current)
+            if name in old_submodules:
+                return import_module(old_submodules[name])
             # `from package import submodule` asks here first, and must not load the main module's dependencies.
             if main and not name.startswith("_") and not find_spec(f"{module.__name__}.{name}"):
                 return getattr(import_module(main), name)
             if name == "__all__":  # for `from module import *`
-                source = import_module(main) if main else module
-                names = (*vars(source), *self._renamed.get(source.__name__, ()))
-                return [each for each in names if each.isidentifier() and not each.startswith("_")]
+                return self._all_names(import_module(main) if main else module)
             raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
 
         vars(module)["__getattr__"] = resolve
+        if exports := self._old_exports.get(module.__name__):
+            vars(module)["__all__"] = [
+                *module.__all__,
+                *(self._all_names(module) if exports == "*" else exports.split()),
+            ]
         for old, current in renamed.items():
             class_name, _, member = old.partition(".")
             if member:
@@ -94,6 +112,11 @@ class _Finder:
         for name, adapter in self._old_calls.get(module.__name__, {}).items():
             class_name, _, member = name.rpartition(".")
             _adapt(getattr(module, class_name) if class_name else module, member, adapter)
+
+    def _all_names(self, module: ModuleType) -> list[str]:
+        """Return the module's current and old names that do not start with an underscore."""
+        names = (*vars(module), *self._renamed.get(module.__name__, ()))
+        return [name for name in names if name.isidentifier() and not name.startswith("_")]
 
     def _patch_executed(self, module: ModuleType) -> None:
         """Patch a module that was just executed. After a reload, this replaces the earlier patches."""
@@ -104,7 +127,7 @@ class _Finder:
         self.patch(module)
         if isinstance(module.__loader__, ExtensionFileLoader):
             # Compiled modules import each other without consulting the finders, so patch those that came along.
-            for name in self._patch_on_import:
+            for name in self.patch_on_import:
                 if (other := sys.modules.get(name)) and not getattr(other.__spec__, "_initializing", False):
                     self.patch(other)
 

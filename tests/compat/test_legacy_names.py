@@ -8,6 +8,7 @@ import inspect
 import re
 import subprocess
 import sys
+from collections import defaultdict
 from operator import attrgetter
 from pathlib import Path
 
@@ -18,6 +19,13 @@ from ffd.moved import MOVED, NOW_PACKAGES, OLD_CALLS, RENAMED
 
 ROOT = Path(__file__).parents[2]
 IS_COMPILED = not step.__file__.endswith(".py")  # compiled functions have no inspectable signature
+# The modules whose `__all__` already hid some of their names from star imports in each release.
+ALWAYS_HAD_ALL = {"ffd", "ffd.aio", "ffd.core.document", "ffd.core.expr", "ffd.core.space", "ffd.sdk"}
+HAD_ALL = {
+    "2f07827": ALWAYS_HAD_ALL | {"ffd.api.client"},
+    "d9722ce": ALWAYS_HAD_ALL
+    | {"ffd.cli.refs", "ffd.client.client", "ffd.protocol.address", "ffd.sdk.runs", "ffd.simulate.trace"},
+}
 
 
 def released(release):
@@ -128,8 +136,33 @@ def test_indirectly_imported_classes_have_their_old_members(first):
     python("-c", f"import {first}; from ffd.core.state import State; State.space, State.let_go")
 
 
-def test_star_imports_include_old_names():
-    python("-c", "from ffd.core.lanes import *; from ffd.core.state import *; assert Lanes is ReadyQueue and State")
+@pytest.mark.parametrize(
+    "statement",
+    ["from {package} import {name} as module", "import {package}; module = {package}.{name}"],
+    ids=["from-import", "attribute"],
+)
+def test_an_old_module_is_found_through_its_package(statement):
+    """Each lookup must be the first use of that path, because importing a module also adds it to its package."""
+    lines = ["import sys"]
+    for old, current in MOVED.items():
+        package, _, name = old.rpartition(".")
+        lines += [statement.format(package=package, name=name), f"assert module is sys.modules[{current!r}]"]
+    python("-c", "\n".join(lines))
+
+
+@pytest.mark.parametrize("release", ["2f07827", "d9722ce"])
+def test_star_imports_include_old_names(release):
+    expected = defaultdict(set)
+    for module, name, _ in released(release):
+        if name.isidentifier() and not name.startswith("_") and module not in HAD_ALL[release]:
+            expected[module].add(name)
+    expected["ffd.core.space"] = {"NodeSpace", "Space", "Trial", "could_host", "misfit"}
+    expected["ffd.protocol.address"] = {"led_by"}
+    expected["ffd.cli.refs"] |= {"shown"}
+    for module, names in expected.items():
+        namespace = {}
+        exec(f"from {module} import *", namespace)  # noqa: S102
+        assert not names - namespace.keys(), module
 
 
 def test_an_old_path_runs_as_a_script():

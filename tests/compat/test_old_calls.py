@@ -346,6 +346,11 @@ def test_gpus_without_a_shared_memory_size(tmp_path, monkeypatch):
     assert [gpu.memory_bytes for gpu in machine.gpus()] == [1 << 30, 0]
 
 
+def test_a_gpu_with_its_old_field_name():
+    gpu = machine.Gpu(model="H100", memory_bytes=1, index="3", numa=0, is_cut=False)
+    assert gpu.index == gpu.uuid == "3"
+
+
 async def test_stopping_a_replica_with_the_old_keyword(tmp_path):
     supervisor = mock.Mock(["signal"])
     Replica((attempt("a"), 0), "a-0", str(tmp_path / "a")).stop(warden=supervisor, grace_ms=0, reason="cancelled")

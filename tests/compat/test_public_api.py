@@ -31,6 +31,13 @@ DATA_TYPES = (
 )
 
 
+def public_names(module_name):
+    """Return the names in a module's own `__all__`, without the legacy names that are added to it for star imports."""
+    tree = ast.parse(Path(importlib.import_module(module_name).__file__).read_text())
+    (names,) = (node.value for node in tree.body if ast.unparse(node).startswith("__all__ = "))
+    return sorted(ast.literal_eval(names))
+
+
 def describe(name, value):
     """Yield one line for a public name, and one for each public member if it is a class."""
     if inspect.isfunction(value):
@@ -54,7 +61,7 @@ def test_public_names_and_signatures_match_the_snapshot():
     """After a compatible addition, update the snapshot with FFD_GOLDEN=write."""
     lines = []
     for module in [importlib.import_module(name) for name in PUBLIC]:
-        for name in sorted(module.__all__):
+        for name in public_names(module.__name__):
             lines += describe(f"{module.__name__}.{name}", getattr(module, name))
     if os.environ.get("FFD_GOLDEN") == "write":
         SNAPSHOT.write_text("\n".join(lines) + "\n")
@@ -62,7 +69,7 @@ def test_public_names_and_signatures_match_the_snapshot():
 
 
 def test_examples_in_the_docs_import_only_public_names():
-    allowed = {f"{module}.{name}" for module in PUBLIC for name in importlib.import_module(module).__all__}
+    allowed = {f"{module}.{name}" for module in PUBLIC for name in public_names(module)}
     imported = set()
     for page in (ROOT / "README.md", *(ROOT / "docs").rglob("*.md")):
         for line in re.findall(r"^ *((?:from|import) ffd\b.*)", page.read_text(), re.MULTILINE):

@@ -11,6 +11,7 @@ import re
 import shutil
 import socket
 import subprocess
+from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
@@ -57,7 +58,8 @@ class Devices(msgspec.Struct, frozen=True):
         return ",".join(device_ids)
 
 
-class Gpu(msgspec.Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class Gpu:
     """A GPU reported by nvidia-smi."""
 
     model: str
