@@ -79,7 +79,7 @@ class BusyClient:
             for number in range(ROWS_COUNT)
         ]
 
-    def look_for(self, away_ms: int) -> None: ...
+    def set_reconnect_timeout(self, away_ms: int) -> None: ...
 
     async def whoami(self) -> Any:
         from ffd.protocol.shapes import Caller

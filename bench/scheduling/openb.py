@@ -143,7 +143,7 @@ def simulate(
         start = time.thread_time()
         places = find_places(cluster, arrival.request, GANG, 1, frozenset(), arrival.models)
         if places is not None:
-            cluster.take(places, arrival.request)
+            cluster.allocate(places, arrival.request)
             cluster.mix.observe(arrival.request, 1)
         seconds.append(time.thread_time() - start)
         arrived += arrival.request.held_gpu_millis
@@ -159,7 +159,7 @@ def simulate(
 def fragment_share(space: ClusterCapacity) -> float:
     """Return the percentage of idle GPU capacity that is fragmented."""
     scorer = fit_index_of(space).scorer
-    gradient = scorer if isinstance(scorer, Gradient) else Gradient(space, fit_index_of(space).mirror)
+    gradient = scorer if isinstance(scorer, Gradient) else Gradient(space, fit_index_of(space).arrays)
     lost, idle = gradient.fragment_millis()
     return 100 * lost / idle
 

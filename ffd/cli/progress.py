@@ -112,10 +112,10 @@ class Plain(Quiet):
     why tasks are waiting.
     """
 
-    told_count = 0
+    event_count = 0
 
     def told(self, event: PublicEvent, changes: list[Change]) -> None:
-        self.told_count += 1
+        self.event_count += 1
         for change in changes:
             terminal.say(f"{_clock(event.at_ms)} {describe_change(change, event.at_ms)}")
 
@@ -127,9 +127,9 @@ class Plain(Quiet):
 
         previous_reasons: dict[str, str] = {}
         while True:
-            before = self.told_count
+            before = self.event_count
             await anyio.sleep(SILENCE_SECONDS)
-            if self.told_count == before:
+            if self.event_count == before:
                 current_reasons = await reasons(client, self.board)
                 for name, reason in current_reasons.items():
                     if previous_reasons.get(name) != reason:

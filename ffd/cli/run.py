@@ -172,13 +172,13 @@ class Run:
                 await stack.enter_async_context(embedded.daemon(self.session.config, self.pretend))
             client = await stack.enter_async_context(self.session.client())
             if not self.session.config.chosen:
-                client.look_for(TAKE_OVER_MS)
+                client.set_reconnect_timeout(TAKE_OVER_MS)
             if self.follower is None:
                 follower_or_code = await self.begin(client)
                 if isinstance(follower_or_code, int):
                     return follower_or_code
                 self.follower = follower_or_code
-            client.tell_waits(self._report_outage)
+            client.set_wait_callback(self._report_outage)
             page = await self.follower.follow(client, self.interrupts)
             if is_embedded and page is not None:
                 await embedded.report_unfinished(client, self.session.config)

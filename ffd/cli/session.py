@@ -32,8 +32,8 @@ async def connect(config: contexts.Config) -> Client:
     from ffd.client.client import Client
 
     client = await Client.connect(config.address.text, project=config.project.text, token=config.token.text)
-    client.tell_waits(report_wait)
-    client.outlast_outages()
+    client.set_wait_callback(report_wait)
+    client.retry_during_outages()
     return client
 
 

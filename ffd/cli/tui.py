@@ -46,7 +46,7 @@ def tui(
     use_ascii = is_ascii or locale.getencoding().lower() not in ("utf-8", "utf8")
 
     async def work(client: Client) -> None:
-        client.tell_waits(None)  # status messages on stderr would corrupt the display
+        client.set_wait_callback(None)  # status messages on stderr would corrupt the display
         config = session.config
         uses_context = config.address.origin == f"context {config.context.text}"
         name = config.context.text if uses_context else config.address.text if config.chosen else ""

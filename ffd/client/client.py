@@ -77,7 +77,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
     """
 
     def __init__(self, link: Connection, project: str) -> None:
-        self._link = link
+        self._connection = link
         self._project = project
 
     @classmethod
@@ -105,35 +105,40 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
 
         The two clients share one connection, so close only one of them.
         """
-        return type(self)(self._link, project)
+        return type(self)(self._connection, project)
 
     async def aclose(self) -> None:
         """Close the connection. A later call reopens it."""
-        await self._link.aclose()
+        await self._connection.aclose()
 
-    def look_for(self, away_ms: int) -> None:
+    def set_reconnect_timeout(self, away_ms: int) -> None:
         """Limit how long the client tries to reconnect to an unreachable daemon, in milliseconds.
 
         This does not change the timeout for a daemon that is reachable but slow.
         """
-        self._link.reconnect_timeout_s = away_ms / 1000
+        self._connection.reconnect_timeout_s = away_ms / 1000
 
-    def outlast_outages(self) -> None:
+    def retry_during_outages(self) -> None:
         """Make `watch`, `events` and `follow_log` keep retrying indefinitely while the daemon reports an outage.
 
         For example, the daemon reports an outage while its database is down. If the client cannot connect to the daemon
         at all, these methods still time out as usual.
         """
-        self._link.waits_out_outages = True
+        self._connection.waits_out_outages = True
 
-    def tell_waits(self, on_wait: Callable[[FfdError, float], None] | None) -> None:
+    def set_wait_callback(self, on_wait: Callable[[FfdError, float], None] | None) -> None:
         """Set a callback to notify when a call has spent about two seconds waiting for an unavailable daemon.
 
         Args:
             on_wait: Called with the error that caused the wait and the maximum remaining wait in seconds, which can be
-                `math.inf` after `outlast_outages`. Pass None to remove the callback.
+                `math.inf` after `retry_during_outages`. Pass None to remove the callback.
         """
-        self._link.on_wait = on_wait
+        self._connection.on_wait = on_wait
+
+    # compat: the 0.1.0 names are part of the public API, so type checkers must see them
+    look_for = set_reconnect_timeout
+    outlast_outages = retry_during_outages
+    tell_waits = set_wait_callback
 
     async def __aenter__(self) -> Self:
         return self
@@ -209,7 +214,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         if len(submission.source) <= ONE_MESSAGE_BYTES:
             request.source = submission.source
             return _result(await self._call_workflows("Submit", request))
-        budget = self._link.retry_budget()
+        budget = self._connection.retry_budget()
         while True:
             try:
                 return _result(await self._submit_stream(request, submission.source))
@@ -217,7 +222,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
                 await budget.wait(error)
 
     async def _submit_stream(self, header: pb.SubmitRequest, source: bytes) -> pb.SubmitReply:
-        async with self._link.send(WorkflowsStub, "SubmitStream") as stream:
+        async with self._connection.send(WorkflowsStub, "SubmitStream") as stream:
             await stream.send_message(pb.SubmitPart(header=header))
             for start in range(0, len(source), PIECE_BYTES):
                 chunk = pb.SubmitPart(source=source[start : start + PIECE_BYTES])
@@ -517,10 +522,10 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         return pb.WatchRequest(ref=ref, project=self._project, token=token, scope=project, until_now=not follow)
 
     async def _events(self, kind: type[P], request: pb.WatchRequest) -> AsyncIterator[P]:
-        budget = self._link.retry_budget(lasts=not request.until_now)
+        budget = self._connection.retry_budget(lasts=not request.until_now)
         while True:
             try:
-                async with self._link.subscribe(WorkflowsStub, "Watch", request, budget) as messages:
+                async with self._connection.subscribe(WorkflowsStub, "Watch", request, budget) as messages:
                     async for message in messages:
                         if message.gap and request.version and _is_at_or_before(request.token, message.token):
                             break  # we fell behind: resubscribe to read the missed events from the event log
@@ -588,7 +593,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
             offset=offset,
             limit_bytes=limit_bytes,
         )
-        return from_proto(LogChunk, await self._link.call(LogsStub, "Read", request))
+        return from_proto(LogChunk, await self._connection.call(LogsStub, "Read", request))
 
     async def follow_log(
         self,
@@ -620,7 +625,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
             follow: If false, stop after the existing output instead of waiting for more.
             cursor: The `cursor` of a previously received batch, to resume after that batch.
         """
-        budget = self._link.retry_budget(lasts=follow)
+        budget = self._connection.retry_budget(lasts=follow)
         while True:
             request = logs_pb2.FollowLogRequest(
                 ref=ref,
@@ -635,7 +640,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
                 cursor=cursor,
             )
             try:
-                async with self._link.subscribe(LogsStub, "Follow", request, budget) as messages:
+                async with self._connection.subscribe(LogsStub, "Follow", request, budget) as messages:
                     async for message in messages:
                         cursor = message.cursor
                         budget.renew()
@@ -645,7 +650,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
                 await budget.wait(error)
 
     async def _call_workflows(self, method: str, request: Any) -> Any:
-        return await self._link.call(WorkflowsStub, method, request)
+        return await self._connection.call(WorkflowsStub, method, request)
 
 
 def _is_at_or_before(token: str, other: str) -> bool:

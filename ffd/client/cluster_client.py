@@ -26,7 +26,7 @@ def new_key() -> str:
 class ClusterCalls:
     """A mixin that provides the cluster and daemon methods of `Client`."""
 
-    _link: Connection
+    _connection: Connection
 
     async def nodes(self) -> builtins.list[NodePage]:
         """List all nodes, sorted by name."""
@@ -34,14 +34,14 @@ class ClusterCalls:
         more = True
         while more:
             request = pb.NodesRequest(after=pages[-1].name if pages else "")
-            reply = await self._link.call(ClusterStub, "Nodes", request)
+            reply = await self._connection.call(ClusterStub, "Nodes", request)
             pages += [from_proto(NodePage, page) for page in reply.nodes]
             more = reply.more
         return pages
 
     async def node(self, name: str) -> NodeDetail:
         """Return a node's status and the resource allocations on it."""
-        return from_proto(NodeDetail, await self._link.call(ClusterStub, "Node", pb.NodeRequest(name=name)))
+        return from_proto(NodeDetail, await self._connection.call(ClusterStub, "Node", pb.NodeRequest(name=name)))
 
     async def snapshot(self) -> tuple[SnapshotHead, Rows]:
         """Download a consistent snapshot of the daemon's live state. Requires the `admin` permission.
@@ -50,8 +50,8 @@ class ClusterCalls:
             The snapshot's header and its rows, which all reflect the same commit.
         """
         head, rows = None, Rows()
-        async with self._link.subscribe(
-            ClusterStub, "Snapshot", pb.SnapshotRequest(), self._link.retry_budget()
+        async with self._connection.subscribe(
+            ClusterStub, "Snapshot", pb.SnapshotRequest(), self._connection.retry_budget()
         ) as messages:
             async for message in messages:
                 if message.HasField("head"):
@@ -64,7 +64,7 @@ class ClusterCalls:
 
     async def gpus(self) -> builtins.list[GpuPage]:
         """Return the cluster's GPU capacity and usage, with one entry per GPU model."""
-        reply = await self._link.call(ClusterStub, "Gpus", pb.GpusRequest())
+        reply = await self._connection.call(ClusterStub, "Gpus", pb.GpusRequest())
         return [from_proto(GpuPage, page) for page in reply.gpus]
 
     async def cordon(
@@ -81,7 +81,7 @@ class ClusterCalls:
             key: An idempotency key.
         """
         request = pb.CordonRequest(nodes=nodes, labels=labels, why=why, key=key or new_key())
-        return from_proto(NodesMarked, await self._link.call(ClusterStub, "Cordon", request))
+        return from_proto(NodesMarked, await self._connection.call(ClusterStub, "Cordon", request))
 
     async def uncordon(
         self, nodes: Sequence[str] = (), *, labels: Mapping[str, str] | None = None, key: str = ""
@@ -91,7 +91,7 @@ class ClusterCalls:
         Nodes are selected as in `cordon`. Requires the `operate` permission.
         """
         request = pb.UncordonRequest(nodes=nodes, labels=labels, key=key or new_key())
-        return from_proto(NodesMarked, await self._link.call(ClusterStub, "Uncordon", request))
+        return from_proto(NodesMarked, await self._connection.call(ClusterStub, "Uncordon", request))
 
     async def drain(
         self,
@@ -114,21 +114,21 @@ class ClusterCalls:
             key: An idempotency key.
         """
         request = pb.DrainRequest(nodes=nodes, labels=labels, why=why, grace_ms=grace_ms, key=key or new_key())
-        return from_proto(NodesMarked, (await self._link.call(ClusterStub, "Drain", request)).marked)
+        return from_proto(NodesMarked, (await self._connection.call(ClusterStub, "Drain", request)).marked)
 
     async def preview_drain(
         self, nodes: Sequence[str] = (), *, labels: Mapping[str, str] | None = None, grace_ms: int | None = None
     ) -> DrainPage:
         """Report which tasks `drain` would stop and where they could restart, without changing anything."""
         request = pb.DrainRequest(nodes=nodes, labels=labels, grace_ms=grace_ms, preview=True)
-        return from_proto(DrainPage, (await self._link.call(ClusterStub, "Drain", request)).preview)
+        return from_proto(DrainPage, (await self._connection.call(ClusterStub, "Drain", request)).preview)
 
     async def queue(self, project: str = "") -> builtins.list[QueuePage]:
         """List pending work in scheduling order.
 
         If `project` is empty, the list covers all projects. Entries of projects that you cannot access are anonymized.
         """
-        reply = await self._link.call(ClusterStub, "Queue", pb.QueueRequest(project=project))
+        reply = await self._connection.call(ClusterStub, "Queue", pb.QueueRequest(project=project))
         return [from_proto(QueuePage, page) for page in reply.queue]
 
     async def whoami(self) -> Caller:
@@ -136,11 +136,11 @@ class ClusterCalls:
 
         A user interface can use the result to hide actions that the user cannot perform.
         """
-        return from_proto(Caller, await self._link.call(ClusterStub, "WhoAmI", pb.WhoAmIRequest()))
+        return from_proto(Caller, await self._connection.call(ClusterStub, "WhoAmI", pb.WhoAmIRequest()))
 
     async def status(self) -> DaemonPage:
         """Return the daemon's status, including whether it is the leader."""
-        return from_proto(DaemonPage, await self._link.call(ClusterStub, "Status", pb.StatusRequest()))
+        return from_proto(DaemonPage, await self._connection.call(ClusterStub, "Status", pb.StatusRequest()))
 
     async def stop_daemon(self) -> None:
         """Ask the daemon to shut down. Running tasks continue.
@@ -148,7 +148,7 @@ class ClusterCalls:
         Requires the `admin` permission. It is not an error if the daemon disconnects before its response arrives.
         """
         try:
-            await self._link.call(ClusterStub, "Stop", pb.StopRequest())
+            await self._connection.call(ClusterStub, "Stop", pb.StopRequest())
         except Unavailable:
             if await self._is_responding():
                 raise

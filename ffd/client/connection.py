@@ -229,7 +229,7 @@ class RetryBudget:
     """The retry deadline and exponential backoff for one call or stream."""
 
     def __init__(self, link: Connection, timeout_s: float) -> None:
-        self._link = link
+        self._connection = link
         self._timeout_s = timeout_s
         self.renew()
 
@@ -258,13 +258,13 @@ class RetryBudget:
         """Sleep until the next retry, or raise `error` if the daemon was never reached or the time has run out."""
         now = anyio.current_time()
         self._reconnect_deadline = (
-            min(self._reconnect_deadline, now + self._link.reconnect_timeout_s)
-            if self._link._connection_failed
+            min(self._reconnect_deadline, now + self._connection.reconnect_timeout_s)
+            if self._connection._connection_failed
             else math.inf
         )
-        if not self._link._reached or now + self._backoff_s >= min(self._deadline, self._reconnect_deadline):
+        if not self._connection._reached or now + self._backoff_s >= min(self._deadline, self._reconnect_deadline):
             raise error
-        redirected = self._link._follow_redirect(error.hint, is_long=self._backoff_s >= LONGEST_PAUSE_S)
+        redirected = self._connection._follow_redirect(error.hint, is_long=self._backoff_s >= LONGEST_PAUSE_S)
         self._notify(error, now, redirected)
         await anyio.sleep(self._backoff_s)
         self._backoff_s = min(2 * self._backoff_s, LONGEST_PAUSE_S)
@@ -277,9 +277,9 @@ class RetryBudget:
         """
         if self._backoff_s == FIRST_PAUSE_S:
             self._notify_at = now + NOTIFY_AFTER_S
-        elif now >= self._notify_at and not redirected and self._link.on_wait is not None:
+        elif now >= self._notify_at and not redirected and self._connection.on_wait is not None:
             self._notify_at = math.inf
-            self._link.on_wait(error, min(self._deadline, self._reconnect_deadline) - now)
+            self._connection.on_wait(error, min(self._deadline, self._reconnect_deadline) - now)
 
 
 class _Channel(Channel):

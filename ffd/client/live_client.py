@@ -50,7 +50,7 @@ class LivePage(msgspec.Struct, Generic[R], frozen=True):
 class LiveCalls:
     """A mixin that provides `Client.live`."""
 
-    _link: Connection
+    _connection: Connection
     _project: str
 
     async def live(
@@ -109,12 +109,12 @@ class LiveCalls:
             skip=skip,
             limit=limit,
         )
-        budget = self._link.retry_budget()
+        budget = self._connection.retry_budget()
         rows: dict[str, R] = {}
         reconnected = False
         while True:
             try:
-                async with self._link.subscribe(LiveStub, "Page", request, budget) as messages:
+                async with self._connection.subscribe(LiveStub, "Page", request, budget) as messages:
                     async for message in messages:
                         budget.renew()
                         updated = {str(getattr(row, key_field)): row for row in decoder.decode(message.rows_json)}

@@ -18,14 +18,14 @@ from ffd.protocol.codec import encode_json, from_proto
 class TenantCalls:
     """A mixin that provides the tenant, quota and fair share methods of `Client`."""
 
-    _link: Connection
+    _connection: Connection
 
     async def tenants(self) -> builtins.list[TenantPage]:
         """List the tenants that you can see, sorted by path.
 
         You can see your own projects, their subprojects and their ancestors in the tenant tree, whose root is `/`.
         """
-        reply = await self._link.call(ClusterStub, "Tenants", pb.TenantsRequest())
+        reply = await self._connection.call(ClusterStub, "Tenants", pb.TenantsRequest())
         return [from_proto(TenantPage, page) for page in reply.tenants]
 
     async def quotas(self, tenant: str = "") -> builtins.list[QuotaPage]:
@@ -33,7 +33,7 @@ class TenantCalls:
 
         If `tenant` is given, list only that tenant.
         """
-        reply = await self._link.call(ClusterStub, "Quotas", pb.QuotasRequest(tenant=tenant))
+        reply = await self._connection.call(ClusterStub, "Quotas", pb.QuotasRequest(tenant=tenant))
         return [from_proto(QuotaPage, page) for page in reply.quotas]
 
     async def shares(self) -> builtins.list[SharePage]:
@@ -41,7 +41,7 @@ class TenantCalls:
 
         The value is the largest fraction of any cluster resource that the tenant uses, divided by the tenant's weight.
         """
-        reply = await self._link.call(ClusterStub, "Shares", pb.SharesRequest())
+        reply = await self._connection.call(ClusterStub, "Shares", pb.SharesRequest())
         return [from_proto(SharePage, page) for page in reply.shares]
 
     async def set_tenant(
@@ -67,7 +67,7 @@ class TenantCalls:
         changes: dict[str, Any] = {"weight": weight, "enabled": enabled, "parent": parent}
         fields = {name: value for name, value in changes.items() if value is not None}
         request = pb.SetTenantRequest(tenant=tenant, key=key or new_key(), **fields)
-        return from_proto(TenantSet, await self._link.call(ClusterStub, "SetTenant", request))
+        return from_proto(TenantSet, await self._connection.call(ClusterStub, "SetTenant", request))
 
     async def remove_tenant(self, tenant: str, *, key: str = "") -> TenantSet:
         """Delete an unused tenant. Requires the `admin` permission.
@@ -76,7 +76,7 @@ class TenantCalls:
             Refusal: If the tenant does not exist (`not_found`) or is still in use (`conflict`).
         """
         request = pb.RemoveTenantRequest(tenant=tenant, key=key or new_key())
-        return from_proto(TenantSet, await self._link.call(ClusterStub, "RemoveTenant", request))
+        return from_proto(TenantSet, await self._connection.call(ClusterStub, "RemoveTenant", request))
 
     async def set_quota(
         self, tenant: str, changes: Mapping[str, Any], *, replace: bool = False, key: str = ""
@@ -98,4 +98,4 @@ class TenantCalls:
         request = pb.SetQuotaRequest(
             tenant=tenant, key=key or new_key(), changes_json=encode_json(dict(changes)), replace=replace
         )
-        return from_proto(TenantSet, await self._link.call(ClusterStub, "SetQuota", request))
+        return from_proto(TenantSet, await self._connection.call(ClusterStub, "SetQuota", request))

@@ -58,7 +58,7 @@ def _check_capacity(state: State) -> Iterator[str]:
     recomputed.replace(state.nodes)
     allocated: Counter[tuple[str, str, int]] = Counter()  # allocated thousandths of each GPU and MIG slice
     for attempt, running, live in state.active_attempts():
-        recomputed.take(running.places, live.dag.tasks[attempt.task].resources)
+        recomputed.allocate(running.places, live.dag.tasks[attempt.task].resources)
         profile = live.dag.tasks[attempt.task].resources.mig_profile
         for place in running.places:
             allocated.update({(place.node, "GPU", gpu): place.gpu_millis for gpu in place.gpus})
@@ -131,11 +131,11 @@ def _check_tenants(state: State) -> Iterator[str]:
         if _counters(node) != _counters(expected):
             yield f"S7 tenant {node.label} has counters {_counters(node)}, expected {_counters(expected)}"
         for resource, quota in node.row.quotas.items():
-            used, excused = node.usage.get(resource, 0), node.excused.get(resource, 0)
-            if quota.bound is not None and used > max(quota.bound, excused):
+            used, allowed_overage = node.usage.get(resource, 0), node.allowed_overage.get(resource, 0)
+            if quota.bound is not None and used > max(quota.bound, allowed_overage):
                 yield (
                     f"S6 {node.label} uses {used} {resource}, which exceeds its limit of {quota.bound} "
-                    f"(it used {excused} when the limit was set)"
+                    f"(it used {allowed_overage} when the limit was set)"
                 )
 
 
@@ -169,10 +169,10 @@ def _check_tasks(live: LiveWorkflow, deferred: DeferredWork) -> Iterator[str]:
         label = f"{live.row.handle}/{name}"
         parents = [(need, live.tasks[need.task]) for need in live.dag.tasks[name].needs]
         ended = [(need, parent.outcome) for need, parent in parents if parent.row.state in TERMINAL]
-        unheard, unmet = len(parents) - len(ended), len(parents) - sum(is_met(need, end) for need, end in ended)
-        if (task.unfinished_needs, task.unmet) != (unheard, unmet):
+        unfinished, unmet = len(parents) - len(ended), len(parents) - sum(is_met(need, end) for need, end in ended)
+        if (task.unfinished_needs, task.unmet) != (unfinished, unmet):
             yield (
-                f"S7 {label} has {unheard} unfinished and {unmet} unsatisfied dependencies, "
+                f"S7 {label} has {unfinished} unfinished and {unmet} unsatisfied dependencies, "
                 f"but its counters are {task.unfinished_needs} and {task.unmet}"
             )
         if task.row.state == "open":

@@ -84,7 +84,7 @@ EFFECT: dict[type, Stage] = {
     ev.AttemptLaunching: launch.start,
     ev.AttemptRunning: launch.watch_run,
     ev.AttemptStopping: launch.stop,
-    ev.AttemptEnded: launch.settle,
+    ev.AttemptEnded: launch.acknowledge_exit,
     ev.ItemBackedOff: launch.wait_backoff,
     ev.ItemReady: queue_timeouts.watch_ready,
     ev.ItemQueued: queue_timeouts.watch_ready,
@@ -114,7 +114,7 @@ def step(
     while state.deferred_work or state.deferred_frees:
         completion.resume_deferred_work(work)
         _dispatch_events(work)
-        if work.room <= 0 or not any(deferred.cache_lookups for deferred in state.deferred_work.values()):
+        if work.budget <= 0 or not any(deferred.cache_lookups for deferred in state.deferred_work.values()):
             break  # the loop repeats only when cache hits lead to further cache lookups
     is_done = _schedule(work)
     if state.slot_grants:
@@ -182,12 +182,12 @@ def _schedule(work: StepContext) -> bool:
 
 def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
     state = work.state
-    if proposal.promise is not None:
-        register_preemption(state, proposal.promise)
+    if proposal.reservation is not None:
+        register_preemption(state, proposal.reservation)
     for victim in proposal.victims:
         cause = Cause("preempted", "stopped to free resources for a gang that takes precedence")
         task = state.workflows[victim.workflow].dag.tasks[victim.task]
         work.emit(ev.AttemptStopping(victim, cause, work.stop_grace_ms(task)))
-    if proposal.promise is None:
+    if proposal.reservation is None:
         fulfil(state, proposal.lane, proposal.places)  # the next similar gang needs its own reservation
         work.emit(ev.ItemAdmitted(proposal.attempt, proposal.places))

@@ -32,21 +32,21 @@ class Commits:
         self._is_storage_full = False
         self._closed: FfdError | None = None
         self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()  # sorted by commit number
-        self._at_rest = asyncio.Event()
-        self._at_rest.set()
+        self._idle = asyncio.Event()
+        self._idle.set()
 
     async def step_in_thread(self, step: Callable[[], T]) -> T:
         """Run a long state update in a worker thread so that it does not block the event loop."""
-        self._at_rest.clear()
+        self._idle.clear()
         try:
             return await anyio.to_thread.run_sync(step)
         finally:
-            self._at_rest.set()
+            self._idle.set()
 
     async def wait_readable(self) -> None:
         """Wait until no worker thread is modifying the state. The state is then safe to read until the next `await`."""
-        while not self._at_rest.is_set():
-            await self._at_rest.wait()
+        while not self._idle.is_set():
+            await self._idle.wait()
 
     async def wait_durable(self) -> bool:
         """Wait until the store has saved all state changes made so far, then return True.

@@ -550,7 +550,7 @@ class DaemonEngine:
         return self._metrics.text()
 
     def _register_gauges(self) -> None:
-        def spaces(term: LeaderTerm) -> list[NodeCapacity]:
+        def node_capacities(term: LeaderTerm) -> list[NodeCapacity]:
             return term.state.capacity.order
 
         def gauge(name: str, text: str, read: Callable[[LeaderTerm], int]) -> None:
@@ -567,11 +567,15 @@ class DaemonEngine:
         gauge(
             "ffd_closed_nodes", "Nodes that accept no new tasks", lambda term: term.state.capacity.unschedulable_count
         )
-        gauge("ffd_gpus", "GPUs in the cluster", lambda term: sum(space.node.gpu_count for space in spaces(term)))
+        gauge(
+            "ffd_gpus",
+            "GPUs in the cluster",
+            lambda term: sum(node_capacity.node.gpu_count for node_capacity in node_capacities(term)),
+        )
         gauge(
             "ffd_free_gpus",
             "GPUs with no allocations",
-            lambda term: sum(max(space.whole_count, 0) for space in spaces(term)),
+            lambda term: sum(max(node_capacity.whole_count, 0) for node_capacity in node_capacities(term)),
         )
         gauge("ffd_stale_reports", "Reports received from superseded attempts", lambda term: term.state.stale_count)
         gauge("ffd_watchers", "Open watch streams", lambda term: len(term.publisher))

@@ -207,7 +207,7 @@ class World:
                     self._exit(attempt, running, inputs)
         if self._timers and self._timers[0][0] <= now_ms:
             self._fire_timers(inputs)
-        tags = self._take_fed(inputs) if self._feeds and self._feeds[0][0] <= now_ms else None
+        tags = self._take_fed_inputs(inputs) if self._feeds and self._feeds[0][0] <= now_ms else None
         decision = step(self.state, inputs, now_ms, keeps_rows=self._keep is not None)
         self.step_count += 1
         if self._keep is not None:
@@ -228,7 +228,7 @@ class World:
         if self._check_every_count and self.step_count % self._check_every_count == 0:
             self._check()
 
-    def _take_fed(self, inputs: list[AnyInput]) -> dict[int, Any]:
+    def _take_fed_inputs(self, inputs: list[AnyInput]) -> dict[int, Any]:
         """Move the inputs that are now due from the `feed` streams to `inputs`, putting submissions last.
 
         Return a map from each submission's index in `inputs` to its tag, the data that `behave` will receive.

@@ -110,7 +110,7 @@ class Cluster:
         self.final_states: dict[int, dict[str, str]] = {}  # the final task states of each workflow
         self._replicas: dict[tuple[AttemptId, int], _Replica] = {}
         self._timers: dict[Timer, int] = {}
-        self._agenda: list[tuple[int, int, Callable[[], None]]] = []
+        self._scheduled_actions: list[tuple[int, int, Callable[[], None]]] = []
         self._sequence = 0
         self._began_at_ms = now_ms
         self.send(reports.InventoryReported(inventory))
@@ -171,7 +171,7 @@ class Cluster:
 
     def _schedule(self, at_ms: int, action: Callable[[], Any]) -> None:
         self._sequence += 1
-        heappush(self._agenda, (max(at_ms, self.now_ms), self._sequence, action))
+        heappush(self._scheduled_actions, (max(at_ms, self.now_ms), self._sequence, action))
 
     def run(self, for_ms: int | None = None) -> None:
         """Advance the virtual clock by `for_ms` or, by default, until no timers or actions remain."""
@@ -179,14 +179,14 @@ class Cluster:
         for _ in range(MAX_STEPS):
             timer = min(self._timers, key=lambda timer: (self._timers[timer], timer), default=None)
             timer_ms = self._timers[timer] if timer is not None else None
-            agenda_ms = self._agenda[0][0] if self._agenda else None
-            due = [ms for ms in (timer_ms, agenda_ms) if ms is not None]
+            next_action_ms = self._scheduled_actions[0][0] if self._scheduled_actions else None
+            due = [ms for ms in (timer_ms, next_action_ms) if ms is not None]
             if not due or (until_ms is not None and min(due) > until_ms):
                 self.now_ms = max(self.now_ms, until_ms or 0)
                 return
             self.now_ms = max(self.now_ms, min(due))
-            if agenda_ms is not None and agenda_ms == min(due):
-                heappop(self._agenda)[2]()
+            if next_action_ms is not None and next_action_ms == min(due):
+                heappop(self._scheduled_actions)[2]()
             elif timer is not None:
                 del self._timers[timer]
                 self.send(reports.TimerFired(timer))

@@ -25,7 +25,7 @@ from ffd.tui.screens.describe import Describe
 from ffd.tui.screens.frame import Frame
 from ffd.tui.screens.help import Help
 from ffd.tui.screens.logs import Logs
-from ffd.tui.screens.overview import Pulse
+from ffd.tui.screens.overview import Overview
 from ffd.tui.screens.why import Why
 from ffd.tui.screens.workflows import Workflows
 from ffd.tui.widgets.question import Question
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from ffd.client.client import Client
 
 TOP_LEVEL_SCREENS: dict[str, Callable[[], Frame]] = {
-    "pulse": Pulse, "workflows": Workflows, "queue": Queue, "nodes": Nodes, "gpus": Gpus, "shares": Shares,
+    "pulse": Overview, "workflows": Workflows, "queue": Queue, "nodes": Nodes, "gpus": Gpus, "shares": Shares,
     "quotas": Quotas, "daemon": Daemon,
 }  # fmt: skip
 DETAIL_SCREENS: dict[str, type[Why | Logs | Describe]] = {"why": Why, "logs": Logs, "describe": Describe}
@@ -90,7 +90,7 @@ class Dashboard(App[None], inherit_bindings=False):
         return [*super().get_line_filters(), *self._extra_filters]
 
     def on_mount(self) -> None:
-        self.push_screen(Pulse())
+        self.push_screen(Overview())
         if self._start:
             self.call_later(self.go, self._start)
         self.run_worker(self.feed.monitor_connection(self.update_frame))

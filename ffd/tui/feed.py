@@ -49,7 +49,9 @@ class Feed:
         self.error: FfdError | None = None  # the reason why the daemon is unavailable
         self.asked_at_ms = 0  # start time of the health check in flight, or 0 if there is none
         self.latency_ms = 0  # latency of the last successful health check
-        client.look_for(0)  # fail immediately on a lost connection, so that the dashboard can show the outage
+        client.set_reconnect_timeout(
+            0
+        )  # fail immediately on a lost connection, so that the dashboard can show the outage
 
     @property
     def is_live(self) -> bool:

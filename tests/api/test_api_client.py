@@ -455,7 +455,7 @@ async def test_short_reconnect_timeout_applies_only_to_an_unreachable_daemon(
     """The client keeps waiting for a daemon that responds but is not yet the leader."""
     async with served(tmp_path) as daemon, daemon.client(timeout_ms=600_000) as client:
         await client.status()
-        client.look_for(1)
+        client.set_reconnect_timeout(1)
         errors = [Unavailable("not leading yet")]
 
         def check_available() -> None:
@@ -476,7 +476,7 @@ async def test_long_wait_for_a_leader_is_reported_once(tmp_path: Path, monkeypat
     notifications: list[tuple[str, float]] = []
     async with served(tmp_path) as daemon, daemon.client(timeout_ms=600_000) as client:
         await client.status()
-        client.tell_waits(lambda error, left_s: notifications.append((error.message, left_s)))
+        client.set_wait_callback(lambda error, left_s: notifications.append((error.message, left_s)))
         errors = [Unavailable("not leading yet"), *[Unavailable("a standby", hint=daemon.unix)] * 5]
 
         def check_available() -> None:
@@ -495,7 +495,7 @@ async def test_streams_can_wait_out_an_outage(tmp_path: Path, monkeypatch: pytes
     notified = anyio.Event()
     async with served(tmp_path) as daemon, daemon.client(timeout_ms=400) as client:
         await client.status()
-        client.outlast_outages()
+        client.retry_during_outages()
         is_down = True
 
         def check_available() -> None:
@@ -505,7 +505,7 @@ async def test_streams_can_wait_out_an_outage(tmp_path: Path, monkeypatch: pytes
         monkeypatch.setattr(daemon.engine, "_check", check_available)
         with pytest.raises(Unavailable, match="no database"):
             await client.submit(HELLO)
-        client.tell_waits(lambda error, left_s: notified.set() if left_s == math.inf else None)
+        client.set_wait_callback(lambda error, left_s: notified.set() if left_s == math.inf else None)
 
         async def follow() -> None:
             await anext(client.events(token="0.0"))
@@ -576,14 +576,14 @@ async def test_hung_call_does_not_block_shutdown(tmp_path: Path) -> None:
 
         async def submit() -> None:
             try:
-                await client._link.call(WorkflowsStub, "Submit", pb.SubmitRequest(source=HELLO))
+                await client._connection.call(WorkflowsStub, "Submit", pb.SubmitRequest(source=HELLO))
             except Unavailable as error:
                 errors.append(error)
 
         async with anyio.create_task_group() as group:
             group.start_soon(submit)
             await engine.holding.wait()
-            client._link._reached = False  # disables reconnection
+            client._connection._reached = False  # disables reconnection
             await daemon.server.aclose(grace_ms=0)
         assert "at unix:" in str(errors[0])
 

@@ -121,13 +121,13 @@ class Client:
     async def __aexit__(self, *error: object) -> None:
         self.network.calls.append(("close", {}))
 
-    def look_for(self, away_ms: int) -> None:
+    def set_reconnect_timeout(self, away_ms: int) -> None:
         pass
 
-    def outlast_outages(self) -> None:
+    def retry_during_outages(self) -> None:
         pass
 
-    def tell_waits(self, on_wait: object) -> None:
+    def set_wait_callback(self, on_wait: object) -> None:
         pass
 
     async def submit(self, source: bytes, **kwargs: Any) -> SubmitResult:

@@ -250,7 +250,7 @@ def test_preallocated_file_behaves_like_a_new_file(pool: FilePool) -> None:
     for name in ("first", "second"):
         os.close(claim(name, "boot"))
     assert Path("second").read_bytes() == Path("first").read_bytes() == b"boot boot\nstart\n"
-    assert len(pool.stock) == MIN_POOL_SIZE - 1
+    assert len(pool.available) == MIN_POOL_SIZE - 1
     pool.unlink_used()
     assert (os.stat("second").st_nlink, len(os.listdir(POOL_DIR))) == (1, MIN_POOL_SIZE - 1)
 
@@ -260,7 +260,7 @@ def test_preallocated_file_never_replaces_an_existing_file(pool: FilePool) -> No
     for name in ("new.log", "old.log", "missing/new.log"):
         pool.link_to(name)
     assert (Path("new.log").read_bytes(), Path("old.log").read_bytes()) == (b"", b"data")
-    assert len(pool.stock) == MIN_POOL_SIZE - 1
+    assert len(pool.available) == MIN_POOL_SIZE - 1
 
 
 def test_files_are_created_on_demand_without_hard_link_support(pool: FilePool, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -271,7 +271,7 @@ def test_files_are_created_on_demand_without_hard_link_support(pool: FilePool, m
     pool.link_to("second")
     os.close(claim("second", "boot"))
     assert Path("second").read_bytes() == b"boot boot\nstart\n"
-    assert len(pool.stock) == MIN_POOL_SIZE
+    assert len(pool.available) == MIN_POOL_SIZE
 
 
 def test_full_disk_pauses_pool_refill_until_the_next_request(pool: FilePool, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -297,7 +297,7 @@ def test_file_pool_grows_to_the_largest_burst(pool: FilePool, monkeypatch: pytes
         pool.unlink_used()
         while pool.needs_refill():
             pool.make()
-        assert len(pool.stock) == min(max(count, MIN_POOL_SIZE + 5), MAX_POOL_SIZE)
+        assert len(pool.available) == min(max(count, MIN_POOL_SIZE + 5), MAX_POOL_SIZE)
 
 
 def test_next_supervisor_reuses_only_unused_pool_files(pool: FilePool) -> None:
@@ -308,6 +308,6 @@ def test_next_supervisor_reuses_only_unused_pool_files(pool: FilePool) -> None:
     os.unlink("removed")
     Path(POOL_DIR, "9.record").touch()  # Left by another version of ffd.
     next_pool = FilePool()
-    assert sorted(next_pool.stock) == sorted(pool.stock)
+    assert sorted(next_pool.available) == sorted(pool.available)
     assert len(os.listdir(POOL_DIR)) == MIN_POOL_SIZE - 3
-    assert len(_full_pool().stock) == MIN_POOL_SIZE
+    assert len(_full_pool().available) == MIN_POOL_SIZE

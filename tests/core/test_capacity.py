@@ -33,10 +33,10 @@ def apply_random_changes(draw: Any, capacity: ClusterCapacity, allocations: Allo
             resources, gang = draw(requests()), draw(gangs())
             places = find_places(capacity, resources, gang, gang.replicas)
             if places is not None:
-                capacity.take(places, resources)
+                capacity.allocate(places, resources)
                 allocations.append((places, resources))
         elif action == "give" and allocations:
-            capacity.give(*allocations.pop(draw(st.integers(0, len(allocations) - 1))))
+            capacity.release(*allocations.pop(draw(st.integers(0, len(allocations) - 1))))
         elif action == "close":
             capacity.close(draw(st.sampled_from(("n0", "n1", "elsewhere"))), "test")
         elif action == "open":
@@ -58,7 +58,7 @@ def test_index_matches_a_rebuild_and_trials_roll_back(inventory: tuple[Node, ...
     fresh.closed = dict(capacity.closed)
     fresh.replace(inventory)
     for places, resources in allocations:
-        fresh.take(places, resources)
+        fresh.allocate(places, resources)
     assert [node.snapshot() for node in capacity.order] == [node.snapshot() for node in fresh.order]
     for node in capacity.order:
         assert node.gpus == [k for k, free in enumerate(node.gpu_millis) if free == 1000]
@@ -75,9 +75,9 @@ def test_trial_rolls_back_after_an_exception() -> None:
     capacity.replace(nodes(2, gpu_count=2, mig={"1g": 2}))
     before = snapshot(capacity)
     with pytest.raises(ZeroDivisionError), capacity.trial() as trial:
-        trial.take((Place("n1", (0,), 400), Place("n2", mig=(1,))), Resources(mig_profile="1g"))
+        trial.allocate((Place("n1", (0,), 400), Place("n2", mig=(1,))), Resources(mig_profile="1g"))
         trial.close("n2", "what if")
-        trial.give((Place("n1", (0,), 100),), Resources())
+        trial.release((Place("n1", (0,), 100),), Resources())
         _ = 1 / 0
     assert snapshot(capacity) == before
 
@@ -86,10 +86,10 @@ def test_changed_since_lists_changes_until_the_history_is_truncated() -> None:
     capacity = ClusterCapacity()
     capacity.replace(nodes(2))
     start = capacity.change_count
-    capacity.take((Place("n2"),), Resources())
+    capacity.allocate((Place("n2"),), Resources())
     assert capacity.changed_since(start) == [1] and capacity.changed_since(capacity.change_count) == []
     for _ in range(5_000):
-        capacity.take((Place("n1"),), Resources())
+        capacity.allocate((Place("n1"),), Resources())
     assert capacity.changed_since(start) is None
     capacity.replace(nodes(1))
     assert capacity.changed_since(capacity.change_count) == []
@@ -138,7 +138,7 @@ def test_placement_error_explains_why_a_placement_does_not_fit(
     capacity = ClusterCapacity()
     node = Node("n1", gpu_count=4, cpu_millis=5_000, memory_bytes=8, slot_count=8, mig={"1g": 3})
     capacity.replace((node, Node("n2"), Node("n3", taints=("spot",))))
-    capacity.take((Place("n1", (2,), 500),), Resources(gpu_count=1, gpu_millis=500))
+    capacity.allocate((Place("n1", (2,), 500),), Resources(gpu_count=1, gpu_millis=500))
     capacity.close("n2", "maintenance")
     assert capacity.placement_error(places, resources) == reason
 
@@ -146,10 +146,10 @@ def test_placement_error_explains_why_a_placement_does_not_fit(
 def test_closed_node_stays_closed_after_releases_and_inventory_updates() -> None:
     capacity, compact = ClusterCapacity(), Gang(replicas=2)
     capacity.replace(nodes(2, gpu_count=1))
-    capacity.take((Place("n1", (0,)),), gpus(1))
+    capacity.allocate((Place("n1", (0,)),), gpus(1))
     capacity.close("n1", "drained")
     version = capacity.version
-    capacity.give((Place("n1", (0,)),), gpus(1))
+    capacity.release((Place("n1", (0,)),), gpus(1))
     assert capacity.version > version and find_places(capacity, gpus(1), compact, 2) is None
     capacity.replace(nodes(2, gpu_count=1))
     assert find_places(capacity, gpus(1), compact, 2) is None
@@ -162,13 +162,13 @@ def test_release_ignores_devices_that_the_node_no_longer_has() -> None:
     capacity, resources = ClusterCapacity(), Resources(gpu_count=2)
     capacity.replace(nodes(1, gpu_count=1, mig={"1g": 1}))
     places = (Place("n1", (0, 5)),)
-    capacity.take(places, resources)
+    capacity.allocate(places, resources)
     assert capacity.nodes["n1"].gpu_millis == [0]
-    capacity.give(places, resources)
+    capacity.release(places, resources)
     assert capacity.nodes["n1"].gpus == [0]
     slices = Resources(mig_profile="1g", mig_count=2)
-    capacity.take((Place("n1", mig=(0, 4)),), slices)
-    capacity.give((Place("n1", mig=(0, 4)),), slices)
+    capacity.allocate((Place("n1", mig=(0, 4)),), slices)
+    capacity.release((Place("n1", mig=(0, 4)),), slices)
     assert capacity.nodes["n1"].mig == {"1g": [0]}
 
 

@@ -52,10 +52,10 @@ def occupy(draw: Any, capacity: ClusterCapacity) -> list[tuple[tuple[Place, ...]
         request, gang = draw(requests()), draw(gangs())
         places = find_places(capacity, request, gang, gang.replicas)
         if places is not None:
-            capacity.take(places, request)
+            capacity.allocate(places, request)
             allocations.append((places, request))
         if allocations and draw(st.integers(0, 3)) == 0:
-            capacity.give(*allocations.pop(0))
+            capacity.release(*allocations.pop(0))
         if draw(st.integers(0, 5)) == 0:
             capacity.close(draw(st.sampled_from(capacity.order)).node.name, "test")
     return allocations
@@ -193,7 +193,7 @@ def test_incremental_fit_vectors_match_rebuilt_vectors_and_reference(
             np.testing.assert_allclose(incremental.score, rebuilt.score, rtol=1e-9, atol=1e-9)
             for level in capacity.topology.useful():
                 assert incremental.domain_fit_counts(level).tolist() == rebuilt.domain_fit_counts(level).tolist()
-        mirror, copy = fit_index_of(capacity).mirror, FitIndex(capacity).mirror
+        mirror, copy = fit_index_of(capacity).arrays, FitIndex(capacity).arrays
         mirror.sync()
         copy.sync()
         for name in ("gpu_millis", "gpu_slots", "whole", "cpu", "slots", "closed"):
@@ -214,7 +214,7 @@ def test_scalar_score_matches_vectorized_score(
     capacity = make_capacity(inventory, placement, data.draw(st.sampled_from(MIXES)))
     occupy(data.draw, capacity)
     fits, scorer = fit_index_of(capacity).vectors(request, None), fit_index_of(capacity).scorer
-    fit_index_of(capacity).mirror.sync()  # Vectorized scoring requires an up-to-date mirror.
+    fit_index_of(capacity).arrays.sync()  # Vectorized scoring requires an up-to-date mirror.
     for index in np.flatnonzero(fits.fit_counts).tolist():
         (score,) = scorer.scores(request, np.array([index]))
         assert scorer.score(capacity.order[index], request) == pytest.approx(score) == pytest.approx(fits.score[index])
@@ -253,7 +253,7 @@ def test_gain_equals_reduction_in_fragmentation(
         gains = []
         for places in candidate_placements(capacity, index, request):
             with capacity.trial() as trial:
-                trial.take(places, request)
+                trial.allocate(places, request)
                 gains.append(before - reference_fragmentation(capacity, index, typical))
         assert gain == pytest.approx(max(gains)) == pytest.approx(scorer.gain(capacity.order[index], request))
     lost, idle = scorer.fragment_millis()
@@ -282,7 +282,7 @@ def test_fgd_handles_empty_workload_mix() -> None:
 def test_fractional_request_prefers_partly_used_gpu() -> None:
     half = Resources(gpu_count=1, gpu_millis=500)
     capacity = make_capacity(nodes(2, gpu_count=2))
-    capacity.take((Place("n2", (1,), 300),), Resources(gpu_count=1, gpu_millis=300))
+    capacity.allocate((Place("n2", (1,), 300),), Resources(gpu_count=1, gpu_millis=300))
     assert find_places(capacity, half, Gang(), 1) == (Place("n2", (1,), 500),)
     assert find_places(capacity, half, Gang(replicas=3), 3) == (
         Place("n2", (1,), 500), Place("n2", (0,), 500), Place("n2", (0,), 500),
@@ -292,7 +292,7 @@ def test_fractional_request_prefers_partly_used_gpu() -> None:
 def test_replica_gpus_share_numa_node_when_possible() -> None:
     inventory = (Node("n", gpu_count=8, numa=(0, 1, 0, 1, 0, 1, 0, 1)),)
     capacity = make_capacity(inventory)
-    capacity.take((Place("n", (0,)),), gpus(1))
+    capacity.allocate((Place("n", (0,)),), gpus(1))
     assert find_places(capacity, gpus(2), Gang(), 1) == (Place("n", (2, 4)),), "the fuller NUMA node is preferred"
     assert find_places(capacity, gpus(4), Gang(), 1) == (Place("n", (1, 3, 5, 7)),)
     assert find_places(capacity, gpus(5), Gang(), 1) == (Place("n", (1, 2, 3, 5, 7)),)
@@ -303,7 +303,7 @@ def test_mig_slices_are_allocated_in_index_order() -> None:
     capacity = make_capacity((Node("n", mig={"1g.10gb": 5}),))
     found = find_places(capacity, request, Gang(replicas=2), 2)
     assert found == (Place("n", mig=(0, 1)), Place("n", mig=(2, 3)))
-    capacity.take(found, request)
+    capacity.allocate(found, request)
     assert find_places(capacity, request, Gang(), 1) is None
 
 
@@ -314,13 +314,13 @@ def test_cpu_only_request_prefers_node_without_gpus() -> None:
 
 def test_compact_gang_fills_empty_nodes_then_best_fitting_node() -> None:
     capacity = make_capacity(nodes(5, gpu_count=8))
-    capacity.take((Place("n2", (0, 1)), Place("n4", (0, 1, 2))), Resources())
+    capacity.allocate((Place("n2", (0, 1)), Place("n4", (0, 1, 2))), Resources())
     compact = Gang(replicas=12, topology="compact")
     found = find_places(capacity, gpus(1), compact, 12)
     assert found is not None
     assert [place.node for place in found] == ["n1"] * 8 + ["n4"] * 4
     assert find_places(capacity, gpus(1), compact, 24) is not None
-    capacity.take((Place("n1", (0,)), Place("n3", (0,)), Place("n5", (0,))), Resources())
+    capacity.allocate((Place("n1", (0,)), Place("n3", (0,)), Place("n5", (0,))), Resources())
     assert find_places(capacity, gpus(1), compact, 12) is None
     preferred = Gang(replicas=12, topology="compact", topology_required=False)
     assert find_places(capacity, gpus(1), preferred, 12) is not None
@@ -330,7 +330,7 @@ def test_unconstrained_gang_minimizes_nodes_then_domains() -> None:
     inventory = (*rack("r1", ["a", "b"], gpu_count=8), *rack("r2", ["c", "d", "e"], gpu_count=8))
     capacity = make_capacity(inventory)
     assert nodes_of(find_places(capacity, gpus(8), Gang(replicas=2), 2)) == ["a", "b"], "the tightest rack"
-    capacity.take((Place("a", (0,)),), gpus(1))
+    capacity.allocate((Place("a", (0,)),), gpus(1))
     assert nodes_of(find_places(capacity, gpus(8), Gang(replicas=2), 2)) == ["c", "d"]
     assert nodes_of(find_places(capacity, gpus(1), Gang(replicas=7), 7)) == ["a"] * 7
     assert nodes_of(find_places(capacity, gpus(8), Gang(replicas=4), 4)) == ["b", "c", "d", "e"]

@@ -53,8 +53,8 @@ def test_every_proposal_can_be_applied(
         assert proposal.attempt not in seen, "proposed twice"
         seen.add(proposal.attempt)
         assert verify(state, proposal), f"{proposal} cannot be applied"
-        if proposal.promise is not None:
-            _preempt(state, proposal.promise, now_ms)
+        if proposal.reservation is not None:
+            _preempt(state, proposal.reservation, now_ms)
             continue
         gpus = [(place.node, gpu) for place in proposal.places for gpu in place.gpus]
         assert len(set(gpus)) == len(gpus), f"{proposal} gives one GPU to two replicas"
@@ -92,8 +92,8 @@ def test_planning_under_quotas_is_valid_and_has_no_side_effects(
         while (proposal := cycle.next()) is not None:
             assert verify(state, proposal), f"{proposal} cannot be applied"
             assert before == _accounting_snapshot(state), "planning changed the resource accounting"
-            if proposal.promise is not None:
-                _preempt(state, proposal.promise, now_ms)
+            if proposal.reservation is not None:
+                _preempt(state, proposal.reservation, now_ms)
             else:
                 state.apply(ev.ItemAdmitted(proposal.attempt, proposal.places), now_ms)
                 state.apply(ev.AttemptLaunching(proposal.attempt), now_ms)
@@ -112,7 +112,7 @@ def _accounting_snapshot(state: State) -> bytes:
     """Serialize the state that planning modifies temporarily, ignoring the order of resource names."""
     free = [(name, repr(capacity.snapshot())) for name, capacity in state.capacity.nodes.items()]
     usage = [
-        (path, [sorted(amounts.items()) for amounts in (node.usage, node.reserve, node.excused, node.lent)])
+        (path, [sorted(amounts.items()) for amounts in (node.usage, node.reserve, node.allowed_overage, node.lent)])
         for path, node in state.tenancy.nodes.items()
     ]
     return repr((free, usage, state.capacity.version, sorted(state.allocations))).encode()

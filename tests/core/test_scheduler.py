@@ -36,7 +36,7 @@ def place(
     """Return the node name for each rank, or None if the gang does not fit."""
     capacity = ClusterCapacity()
     capacity.replace(tuple(inventory))
-    capacity.take(tuple(taken), Resources(gpu_count=1))
+    capacity.allocate(tuple(taken), Resources(gpu_count=1))
     placements = find_places(capacity, gang_task.resources, gang_task.gang, gang_task.gang.replicas, frozenset(domains))
     return None if placements is None else [placement.node for placement in placements]
 

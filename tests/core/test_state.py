@@ -176,7 +176,7 @@ def test_release_does_not_restore_gpus_removed_from_node() -> None:
 def test_fit_count_is_never_negative() -> None:
     capacity = NodeCapacity(Node("n", cpu_millis=1_000, slot_count=2))
     for _ in range(3):
-        capacity.take(Place("n"), Resources(cpu_millis=500))
+        capacity.allocate(Place("n"), Resources(cpu_millis=500))
     assert capacity.fit_count(Resources(cpu_millis=100)) == 0 and capacity.fit_count(Resources()) == 0
 
 

@@ -141,7 +141,7 @@ class TenancyMachine(RuleBasedStateMachine):
                 assert node.withheld(kind) == self.model.held(path, kind) - used, f"S7 {path}"
                 quota = self.model.quotas.get((path, kind))
                 if quota is not None and quota.bound is not None:
-                    assert used <= max(quota.bound, node.excused.get(kind, 0)), f"S6 {path}"
+                    assert used <= max(quota.bound, node.allowed_overage.get(kind, 0)), f"S6 {path}"
 
 
 TestTenancy = TenancyMachine.TestCase
@@ -194,9 +194,9 @@ def test_lowered_limit_keeps_existing_usage_and_blocks_new_requests() -> None:
     a = tenancy.tenant("a")
     tenancy.charge(a, {"pods": 5})
     tenancy.declare({"a": quota_row(pods=Quota(2, 0))})
-    assert a.excused == {"pods": 5}
+    assert a.allowed_overage == {"pods": 5}
     tenancy.discharge(a, {"pods": 3})
-    assert a.excused == {"pods": 2}
+    assert a.allowed_overage == {"pods": 2}
     assert check_quota(a, {"pods": 1}) is not None
     tenancy.discharge(a, {"pods": 1})
     assert check_quota(a, {"pods": 1}) is None

@@ -271,7 +271,7 @@ def test_restart_preserves_tenant_settings_and_usage() -> None:
     assert not cluster.ledger.compare(cluster.state)
     loaded = State.load(cluster.ledger.loadable())
     assert loaded.tenancy.accounting() == cluster.state.tenancy.accounting()
-    assert loaded.tenancy.nodes["p"].excused == {"gpus": 5_000}
+    assert loaded.tenancy.nodes["p"].allowed_overage == {"gpus": 5_000}
     assert loaded.tenancy.nodes["p/x"].row.weight_millis == 3_000
 
 

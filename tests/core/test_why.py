@@ -79,7 +79,7 @@ def snapshot(state: State) -> dict[str, Any]:
         "free": [node.snapshot() for node in state.capacity.order],
         "usage": {path: (node.row, dict(node.usage), dict(node.reserve)) for path, node in tenancy.nodes.items()},
         "served": {path: node.served_at_count for path, node in tenancy.nodes.items()},
-        "excused": {path: dict(node.excused) for path, node in tenancy.nodes.items()},
+        "allowed_overage": {path: dict(node.allowed_overage) for path, node in tenancy.nodes.items()},
         "capacity": (dict(tenancy.capacity), tenancy.models),
         "lanes": {key: entries[key] for key in nonempty},
         "blocked": {key: lane.blocked_at for key, lane in nonempty.items()},

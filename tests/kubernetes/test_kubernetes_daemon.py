@@ -136,7 +136,7 @@ async def run_kills(world: KubernetesWorld, on_first_pod: Callable[[Callable[[],
         killed.clear()
         await daemon.start()
         async with daemon.client() as client:
-            client.look_for(0)
+            client.set_reconnect_timeout(0)
             await client.submit(gang, key=f"first-{number}")
             on_first_pod(kill)
             with contextlib.suppress(Unavailable):

@@ -31,7 +31,7 @@ BUGS = [
         "        item.live.stop_cause = e.cause\n",
         "        item.live.stop_cause = e.cause\n"
         "        live = self.workflows[e.attempt.workflow]\n"
-        "        self.capacity.give(item.live.places, live.dag.tasks[e.attempt.task].resources)\n",
+        "        self.capacity.release(item.live.places, live.dag.tasks[e.attempt.task].resources)\n",
         golden("rule_6_cancel"),
     ),
     Bug(

@@ -91,7 +91,7 @@ class FakeClient:
         if self.is_unavailable:
             raise Unavailable("lost the daemon at unix:/run/ffd.sock", hint="start one with `ffd daemon run`")
 
-    def look_for(self, away_ms: int) -> None:
+    def set_reconnect_timeout(self, away_ms: int) -> None:
         pass
 
     def in_project(self, project: str) -> FakeClient:

@@ -5,7 +5,7 @@ permanently. The scheduler tests hypothetical changes in a dry run (`Trial`), wh
 restores it:
 
     with space.trial() as trial:
-        trial.give(victim_places, victim_request)  # Pretend that a running attempt has ended.
+        trial.release(victim_places, victim_request)  # Pretend that a running attempt has ended.
         places = find_places(space, request, gang, replicas)
 
 A bounded change log records which nodes were modified, so that the scheduler can update its caches incrementally.
@@ -85,21 +85,21 @@ class ClusterCapacity:
 
     # ---------------------------------------------------------------------------------------------------------- Updates
 
-    def take(self, places: tuple[Place, ...], ask: Resources) -> None:
+    def allocate(self, places: tuple[Place, ...], ask: Resources) -> None:
         """Allocate the resources `ask` for each replica in `places`, skipping nodes that are not in the inventory."""
         for place in places:
-            space = self.nodes.get(place.node)
-            if space is not None:
-                self._touch(space)
-                space.take(place, ask)
+            node_capacity = self.nodes.get(place.node)
+            if node_capacity is not None:
+                self._touch(node_capacity)
+                node_capacity.allocate(place, ask)
 
-    def give(self, places: tuple[Place, ...], ask: Resources) -> None:
+    def release(self, places: tuple[Place, ...], ask: Resources) -> None:
         """Release the resources `ask` for each replica in `places`, skipping nodes that are not in the inventory."""
         for place in places:
-            space = self.nodes.get(place.node)
-            if space is not None:
-                self._touch(space)
-                space.give(place, ask)
+            node_capacity = self.nodes.get(place.node)
+            if node_capacity is not None:
+                self._touch(node_capacity)
+                node_capacity.release(place, ask)
         self.version += 1
 
     def close(self, name: str, why: str) -> None:
@@ -124,15 +124,19 @@ class ClusterCapacity:
         assert not self._trials, "the node inventory must not change during a dry run"
         before = self.nodes
         order = [self._reuse_or_create(before.get(node.name), node, index) for index, node in enumerate(nodes)]
-        self._set_order(order, {space.node.name: space for space in order})
-        return frozenset(space.node.name for space in self.order if before.get(space.node.name) is not space)
+        self._set_order(order, {node_capacity.node.name: node_capacity for node_capacity in order})
+        return frozenset(
+            node_capacity.node.name
+            for node_capacity in self.order
+            if before.get(node_capacity.node.name) is not node_capacity
+        )
 
     def _set_order(self, order: list[NodeCapacity], by_name: dict[str, NodeCapacity]) -> None:
         """Install a new node list, and reset everything that is derived from the inventory."""
-        nodes = [space.node for space in order]
+        nodes = [node_capacity.node for node_capacity in order]
         self.order, self.nodes = order, by_name
-        self.expiring = [space for space in order if space.node.ends_at_ms]
-        self.unhealthy = [space for space in order if space.node.conditions]
+        self.expiring = [node_capacity for node_capacity in order if node_capacity.node.ends_at_ms]
+        self.unhealthy = [node_capacity for node_capacity in order if node_capacity.node.conditions]
         self.topology = Topology(nodes, self.policy.levels)
         self.memo = None
         self.feasibility_cache = {}
@@ -152,11 +156,14 @@ class ClusterCapacity:
         """
         assert not self._trials, "the node inventory must not change during a dry run"
         current = self.nodes
-        if not removed and all(space.name in current and current[space.name].is_same_machine(space) for space in nodes):
+        if not removed and all(
+            node_capacity.name in current and current[node_capacity.name].is_same_machine(node_capacity)
+            for node_capacity in nodes
+        ):
             for node in nodes:
                 self._touch(current[node.name])
                 current[node.name].adopt(node)
-            self.expiring = [space for space in self.order if space.node.ends_at_ms]
+            self.expiring = [node_capacity for node_capacity in self.order if node_capacity.node.ends_at_ms]
             self.version += 1
             return frozenset()
         order, by_name = list(self.order), dict(current)
@@ -164,26 +171,26 @@ class ClusterCapacity:
             del by_name[order.pop(index).node.name]
         has_new_nodes = False
         for node in nodes:
-            space = self._reuse_or_create(None, node, 0)
+            node_capacity = self._reuse_or_create(None, node, 0)
             position = bisect_left(order, node.name, key=_name_of)
             if position < len(order) and order[position].node.name == node.name:
-                order[position] = by_name[node.name] = space
+                order[position] = by_name[node.name] = node_capacity
             else:
-                order.insert(position, space)
+                order.insert(position, node_capacity)
                 has_new_nodes = True
         if has_new_nodes:
-            by_name = {space.node.name: space for space in order}
-        for index, space in enumerate(order):
-            space.index = index
+            by_name = {node_capacity.node.name: node_capacity for node_capacity in order}
+        for index, node_capacity in enumerate(order):
+            node_capacity.index = index
         self._set_order(order, by_name)
         return frozenset(node.name for node in nodes)
 
-    def _reuse_or_create(self, space: NodeCapacity | None, node: Node, index: int) -> NodeCapacity:
-        if space is None or (space.node is not node and space.node != node):
-            space = NodeCapacity(node, index)
-            space.is_closed = node.name in self.closed
-        space.node, space.index = node, index
-        return space
+    def _reuse_or_create(self, node_capacity: NodeCapacity | None, node: Node, index: int) -> NodeCapacity:
+        if node_capacity is None or (node_capacity.node is not node and node_capacity.node != node):
+            node_capacity = NodeCapacity(node, index)
+            node_capacity.is_closed = node.name in self.closed
+        node_capacity.node, node_capacity.index = node, index
+        return node_capacity
 
     def with_extra_nodes(self, nodes: tuple[Node, ...]) -> ClusterCapacity:
         """Return a view of the cluster's capacity with hypothetical nodes added, for `ffd why --what-if`.
@@ -196,8 +203,8 @@ class ClusterCapacity:
         added = [larger._reuse_or_create(None, node, len(self.order) + k) for k, node in enumerate(nodes)]
         larger.order = [*self.order, *added]
         larger.expiring, larger.unhealthy = self.expiring, self.unhealthy
-        larger.nodes = {**self.nodes, **{space.node.name: space for space in added}}
-        larger.topology = Topology([space.node for space in larger.order], self.policy.levels)
+        larger.nodes = {**self.nodes, **{node_capacity.node.name: node_capacity for node_capacity in added}}
+        larger.topology = Topology([node_capacity.node for node_capacity in larger.order], self.policy.levels)
         # A request that fits the current cluster also fits a larger one.
         larger.feasibility_cache = {request: reason for request, reason in self.feasibility_cache.items() if not reason}
         larger._emptied = self._emptied and self._emptied.with_extra_nodes(nodes)
@@ -205,12 +212,12 @@ class ClusterCapacity:
         larger.version, larger.inventory_version = self.version + 1, self.inventory_version + 1
         return larger
 
-    def _touch(self, space: NodeCapacity) -> None:
+    def _touch(self, node_capacity: NodeCapacity) -> None:
         """Log a node as changed, and save its state if a dry run is active. Call this before modifying the node."""
         if self._trials:
-            self._trials[-1].keep(space)
+            self._trials[-1].keep(node_capacity)
         changes = self._changes
-        changes.append(space.index)
+        changes.append(node_capacity.index)
         if len(changes) > self._max_changes:
             self._dropped_count += len(changes)
             self._changes = []
@@ -222,10 +229,10 @@ class ClusterCapacity:
     def _sync_closed(self, names: Iterable[str]) -> None:
         """Update the `is_closed` flag of these nodes, and log them as changed."""
         for name in names:
-            space = self.nodes.get(name)
-            if space is not None:
-                space.is_closed = name in self.closed
-                self._changes.append(space.index)
+            node_capacity = self.nodes.get(name)
+            if node_capacity is not None:
+                node_capacity.is_closed = name in self.closed
+                self._changes.append(node_capacity.index)
 
     def _save_closed(self) -> None:
         if self._trials:
@@ -236,7 +243,7 @@ class ClusterCapacity:
     @property
     def unschedulable_count(self) -> int:
         """The number of nodes that accept no new work because they are closed or unhealthy."""
-        return len({*self.closed, *(space.node.name for space in self.unhealthy)})
+        return len({*self.closed, *(node_capacity.node.name for node_capacity in self.unhealthy)})
 
     @property
     def change_count(self) -> int:
@@ -262,7 +269,7 @@ class ClusterCapacity:
         """
         if self._emptied is None:
             self._emptied = ClusterCapacity(self.policy)
-            self._emptied.replace(tuple(without_others(space.node) for space in self.order))
+            self._emptied.replace(tuple(without_others(node_capacity.node) for node_capacity in self.order))
         return self._emptied
 
     def placement_error(self, places: tuple[Place, ...], ask: Resources) -> str:
@@ -280,17 +287,17 @@ class ClusterCapacity:
         )
 
     def _error_on_node(self, name: str, places: list[Place], request: Resources) -> str:
-        space = self.nodes.get(name)
-        reason = "is not in the inventory" if space is None else space.placement_error(places, request)
+        node_capacity = self.nodes.get(name)
+        reason = "is not in the inventory" if node_capacity is None else node_capacity.placement_error(places, request)
         return f"{name} {reason}" if reason else ""
 
     def trial(self) -> Trial:
-        """Return a context manager for a dry run, which undoes all `take`, `give`, `close` and `open` calls on exit."""
+        """Return a context manager for a dry run, which undoes all allocations, releases and node closures on exit."""
         return Trial(self)
 
 
-def _name_of(space: NodeCapacity) -> str:
-    return space.node.name
+def _name_of(node_capacity: NodeCapacity) -> str:
+    return node_capacity.node.name
 
 
 class Trial:
@@ -299,17 +306,17 @@ class Trial:
     Each node's state is saved before its first change, and so is the set of unschedulable nodes.
     """
 
-    __slots__ = ("_closed", "_saved", "_space", "_versions", "close", "give", "open", "take")
+    __slots__ = ("_capacity", "_closed", "_saved", "_versions", "allocate", "close", "open", "release")
 
     def __init__(self, space: ClusterCapacity) -> None:
-        self._space = space
-        self.take, self.give, self.close, self.open = space.take, space.give, space.close, space.open
+        self._capacity = space
+        self.allocate, self.release, self.close, self.open = space.allocate, space.release, space.close, space.open
 
     def __enter__(self) -> Self:
         self._saved: dict[int, tuple[Any, ...]] = {}
         self._closed: dict[str, str] | None = None
-        self._versions = self._space.version, self._space.inventory_version
-        self._space._trials.append(self)
+        self._versions = self._capacity.version, self._capacity.inventory_version
+        self._capacity._trials.append(self)
         return self
 
     def keep(self, space: NodeCapacity) -> None:
@@ -318,22 +325,22 @@ class Trial:
 
     def keep_closed(self) -> None:
         if self._closed is None:
-            self._closed = dict(self._space.closed)
+            self._closed = dict(self._capacity.closed)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        space = self._space
-        innermost = space._trials.pop()
+        capacity = self._capacity
+        innermost = capacity._trials.pop()
         assert innermost is self, "a nested dry run must end before the dry run that contains it"
         for index, free in self._saved.items():
-            space.order[index].restore(free)
-        space._log_restored(list(self._saved))
+            capacity.order[index].restore(free)
+        capacity._log_restored(list(self._saved))
         if self._closed is not None:
-            closed_in_trial, space.closed = space.closed, self._closed
-            space._sync_closed(
+            closed_in_trial, capacity.closed = capacity.closed, self._closed
+            capacity._sync_closed(
                 name
-                for name in {**closed_in_trial, **space.closed}
-                if (name in closed_in_trial) != (name in space.closed)
+                for name in {**closed_in_trial, **capacity.closed}
+                if (name in closed_in_trial) != (name in capacity.closed)
             )
-        space.version, space.inventory_version = self._versions
+        capacity.version, capacity.inventory_version = self._versions

@@ -62,12 +62,14 @@ def place_on(space: NodeCapacity | None, told: Place, ask: Resources) -> Place:
     return Place(told.node, gpus if ask.gpu_count else (), ask.gpu_millis, mig if ask.mig_count else ())
 
 
-def _shared_places(space: NodeCapacity, request: Resources, replicas: int, choose_gpu: ChooseShared) -> list[Place]:
-    free, places = list(space.gpu_millis), []
+def _shared_places(
+    node_capacity: NodeCapacity, request: Resources, replicas: int, choose_gpu: ChooseShared
+) -> list[Place]:
+    free, places = list(node_capacity.gpu_millis), []
     for _ in range(replicas):
-        index = choose_gpu(space, free, request)
+        index = choose_gpu(node_capacity, free, request)
         free[index] -= request.gpu_millis
-        places.append(Place(space.node.name, (index,), request.gpu_millis))
+        places.append(Place(node_capacity.node.name, (index,), request.gpu_millis))
     return places
 
 

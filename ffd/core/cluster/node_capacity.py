@@ -139,7 +139,7 @@ class NodeCapacity:
             - self.node.others.gpu_count * replicas_per_gpu
         )
 
-    def take(self, place: Place, ask: Resources) -> None:
+    def allocate(self, place: Place, ask: Resources) -> None:
         """Allocate resources for one replica. The GPUs and MIG slices in `place` must be free."""
         self._adjust(ask, -1)
         if ask.gpu_count or ask.mig_count:
@@ -151,7 +151,7 @@ class NodeCapacity:
             free, taken = self.mig.get(ask.mig_profile, []), place.mig
             self.mig[ask.mig_profile] = [index for index in free if index not in taken]
 
-    def give(self, place: Place, ask: Resources) -> None:
+    def release(self, place: Place, ask: Resources) -> None:
         """Release the resources of one replica."""
         self._adjust(ask, 1)
         if ask.gpu_count or ask.mig_count:

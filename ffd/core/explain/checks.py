@@ -129,7 +129,7 @@ class _Examination:
         self, state: State, it: PendingItem, sight: Visibility, now_ms: int, *, is_brief: bool = False
     ) -> None:
         self.is_brief = is_brief
-        self.state, self.subject, self.sight, self.now_ms = state, it, sight, now_ms
+        self.state, self.subject, self.visibility, self.now_ms = state, it, sight, now_ms
         self.live, self.tenant, self.sizes = it.live, it.live.tenant, it.sizes()
         self.lane: Lane = state.lane_for(it.live, it.task, it.is_small)
         self.shape = self.lane.kind.shape
@@ -146,8 +146,8 @@ class _Examination:
         state, subject = self.state, self.subject
         checks = [suspended(self.live), parallel(subject), enabled(self.tenant), self._quota()]
         is_queued = all(check.verdict == "pass" for check in checks[:3])
-        ahead = ahead_of(state, self.lane, subject, self.sight) if is_queued and not self.is_brief else None
-        checks += [self._order(ahead), self._cluster(), self._space()]
+        ahead = ahead_of(state, self.lane, subject, self.visibility) if is_queued and not self.is_brief else None
+        checks += [self._order(ahead), self._cluster(), self._capacity()]
         if is_queued and all(check.verdict != "fail" for check in checks):
             checks += [self._reservation(), self._preemption()]
         if not state.ready_queue.journal.is_open and not self.is_brief:
@@ -188,7 +188,7 @@ class _Examination:
             if any(level.path == block.tenant for level in live.tenant.chain())
             and (not model or model in running.models)
         ]
-        return holder_pages(state, attempts, self.sight, self.now_ms)
+        return holder_pages(state, attempts, self.visibility, self.now_ms)
 
     # --------------------------------------------------------------------------------------- queue order and capacity
 
@@ -231,7 +231,7 @@ class _Examination:
     def _models(self, size: int) -> Models:
         return allowed_models(self.state.tenancy, self.tenant, self.subject.ask, size)
 
-    def _space(self) -> Check:
+    def _capacity(self) -> Check:
         state, subject = self.state, self.subject
         if self.is_brief and state.capacity.version in (self.shape.blocked_at, self.lane.blocked_at):
             return Check(name="space", verdict="wait", detail="")  # a cycle already found that it does not fit
@@ -250,7 +250,7 @@ class _Examination:
         self.near = nearest(state, subject, self.domains, self._models(self.sizes[-1]))
         detail = self.near.detail + self._elastic_text()
         if not self.holders:
-            self.holders = holders_on(state, self.near.nodes, self.sight, self.now_ms)
+            self.holders = holders_on(state, self.near.nodes, self.visibility, self.now_ms)
         return Check(name="space", verdict="wait", detail=detail, facts=self.near.facts)
 
     def _elastic_text(self) -> str:
@@ -278,7 +278,7 @@ class _Examination:
             and (existing.victims or is_reservation_intact(self.state, existing, self.now_ms))
         ):
             self.reservation = existing
-            self.holders = holders_for(self.state, existing, self.sight, self.now_ms) or self.holders
+            self.holders = holders_for(self.state, existing, self.visibility, self.now_ms) or self.holders
             nodes = list(dict.fromkeys(place.node for place in existing.places))
             facts = {"nodes": nodes[:100], "start_at_ms": _timestamp_or_zero(existing.start_at_ms)}
             detail = f"has a reservation on {some(nodes)}; {self._start_text(existing)}"
@@ -287,7 +287,7 @@ class _Examination:
             return Check(name="reservation", verdict="pass", detail="no reservation while it is waiting for quota")
         self.reservation = self._forecast()
         if self.reservation is not None and not self.holders:
-            self.holders = holders_for(self.state, self.reservation, self.sight, self.now_ms)
+            self.holders = holders_for(self.state, self.reservation, self.visibility, self.now_ms)
         when = self._start_text(self.reservation) if self.reservation else "start time unknown"
         facts = {"start_at_ms": _timestamp_or_zero(self.reservation.start_at_ms)} if self.reservation else {}
         detail = f"no reservation, because {self._why_no_reservation(owner)}; {when}"
@@ -310,7 +310,7 @@ class _Examination:
         if self.is_own:
             return "gangs ahead of it took the reserved resources"
         if owner is not None:
-            return f"{self.sight.entry(self.state, owner)} is ahead of it with the same resource request"
+            return f"{self.visibility.entry(self.state, owner)} is ahead of it with the same resource request"
         if not policy.backfill:
             return "backfill is disabled"
         count = self.state.max_reservations
@@ -335,11 +335,11 @@ class _Examination:
             return f"starts {when} at the latest, once the preempted gangs have stopped"
         running = [attempt for attempt in reservation.counts_on if state.is_live(attempt)]
         if reservation.start_at_ms >= FOREVER_MS:
-            unknown = [self.sight.attempt(state, attempt) for attempt in running if not basis_of(state, attempt)]
+            unknown = [self.visibility.attempt(state, attempt) for attempt in running if not basis_of(state, attempt)]
             left = max(0, state.policy.overtakes_count - (state.ready_queue.admitted_count - reservation.made_at_count))
             overtakes = f"; at most {counted(left, 'more gang')} may overtake it" if left and self.is_own else ""
             return f"start time unknown (no duration estimate for {some(unknown) or 'the running tasks'}){overtakes}"
-        names = [self.sight.attempt(state, attempt) for attempt in running]
+        names = [self.visibility.attempt(state, attempt) for attempt in running]
         sources = [
             "past" if source == "learnt" else source for attempt in running if (source := basis_of(state, attempt))
         ]
@@ -373,7 +373,7 @@ class _Examination:
         ):
             return Check(name="reservation", verdict="pass", detail="would not delay any reservation")
         first = delayed[0]
-        gang = self.sight.entry(state, first.entry)
+        gang = self.visibility.entry(state, first.entry)
         if first.start_at_ms < FOREVER_MS:
             gang += f" (due to start {time_until_text(first.start_at_ms, self.now_ms)})"
         if not duration_ms:
@@ -406,7 +406,7 @@ class _Examination:
         detail = "" if self.is_brief else self._why_no_preemption()
         own = self.state.reservations.get(self.shape)
         if own is not None and own.victims and item_key(own.entry) == item_key(self.entry):
-            victims = [self.sight.attempt(self.state, who) for who in own.victims if self.state.is_live(who)]
+            victims = [self.visibility.attempt(self.state, who) for who in own.victims if self.state.is_live(who)]
             when = time_until_text(own.start_at_ms, self.now_ms)
             verb = "is" if len(victims) == 1 else "are"
             who = f"{counted(len(victims), 'gang')} {verb} being preempted for it ({some(victims)})"

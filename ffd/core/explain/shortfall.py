@@ -51,11 +51,11 @@ def nearest(state: State, it: PendingItem, domains: frozenset[str], models: Mode
     If the gang accepts several GPU models, use the model on which the most replicas fit.
     """
     ask, gang, finder = it.ask, it.task.gang, fit_index_of(state.capacity)
-    finder.mirror.sync()
+    finder.arrays.sync()
     choices = [(model,) for model in ask.gpu_types if models is None or model in models] if ask.gpu_types else [models]
     by_model = [finder.vectors(ask, choice) for choice in choices or [()]]
     vectors = max(by_model, key=lambda model_fit: model_fit.total)  # ties go to the preferred model, which comes first
-    hosts = np.flatnonzero(vectors.hosts & ~finder.mirror.closed)
+    hosts = np.flatnonzero(vectors.hosts & ~finder.arrays.closed)
     where, nodes = _best_domain(vectors, gang.topology, domains, hosts)
     size = it.sizes()[-1]
     fit = min(int(vectors.fit_counts[nodes].sum()), size)
@@ -66,7 +66,7 @@ def nearest(state: State, it: PendingItem, domains: frozenset[str], models: Mode
         if size > 1
         else ", but no node has enough free resources"
     )
-    parts = [f"needs {gang_words(it, size)}{fits}"]
+    parts = [f"needs {gang_text(it, size)}{fits}"]
     if where and fit_anywhere > fit:
         parts.append(f"{fit_anywhere} would fit across the cluster, but not within one {gang.topology} domain")
         facts["fit_anywhere_count"] = fit_anywhere
@@ -83,7 +83,7 @@ def nearest(state: State, it: PendingItem, domains: frozenset[str], models: Mode
     return Nearest("; ".join(parts), facts, nodes)
 
 
-def gang_words(it: PendingItem, size: int) -> str:
+def gang_text(it: PendingItem, size: int) -> str:
     return f"{size} x ({request_text(it.ask)})" if size > 1 else request_text(it.ask)
 
 
@@ -96,8 +96,8 @@ def _best_domain(vectors: FitVectors, topology: str, domains: frozenset[str], ho
         return "", hosts
     if topology == SAME_NODE:
         node = int(hosts[vectors.fit_counts[hosts].argmax()])
-        return f"on {vectors.space.order[node].node.name}", np.array([node])
-    level = vectors.space.topology.level(topology)
+        return f"on {vectors.cluster.order[node].node.name}", np.array([node])
+    level = vectors.cluster.topology.level(topology)
     fit_counts = np.bincount(level.ids[hosts], weights=vectors.fit_counts[hosts], minlength=level.count)
     eligible = np.bincount(level.ids[hosts], minlength=level.count) > 0
     if domains:
@@ -127,7 +127,7 @@ def _missing(
         return
     facts["missing_gpu_millis"] = replicas * ask.held_gpu_millis
     full = nodes[vectors.fit_counts[nodes] == 0]
-    idle = int(np.maximum(fit_index_of(state.capacity).mirror.gpu_millis[full], 0).sum())
+    idle = int(np.maximum(fit_index_of(state.capacity).arrays.gpu_millis[full], 0).sum())
     facts["idle_gpu_millis"] = idle
     if idle:
         yield f"{idle / 1000:g} {'GPU is' if idle == 1000 else 'GPUs are'} free on nodes that cannot fit a replica"
@@ -141,9 +141,9 @@ def _closest(state: State, vectors: FitVectors, nodes: Ints) -> NodeCapacity | N
     full = nodes[vectors.fit_counts[nodes] == 0]
     if not full.size:
         return None
-    mirror = fit_index_of(state.capacity).mirror
+    arrays = fit_index_of(state.capacity).arrays
     ask = vectors.ask
-    free = mirror.whole[full] if ask.gpu_count else np.minimum(mirror.cpu[full], ask.cpu_millis)
+    free = arrays.whole[full] if ask.gpu_count else np.minimum(arrays.cpu[full], ask.cpu_millis)
     return state.capacity.order[int(full[free.argmax()])]
 
 
@@ -209,7 +209,7 @@ def is_reservation_intact(state: State, reservation: Reservation, now_ms: int) -
             if any(place.node in counts for place in running.places) and (
                 attempt in reservation.counts_on or end_at_ms(state, attempt, now_ms) <= reservation.start_at_ms
             ):
-                trial.give(running.places, state.resources_of(attempt, live))
+                trial.release(running.places, state.resources_of(attempt, live))
         return has_capacity(state.capacity, reservation.ask, counts) or len(state.allocations) > MAX_HOLDERS_SCANNED
 
 

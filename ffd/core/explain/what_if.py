@@ -162,8 +162,8 @@ def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int) -> Proposal | 
             attempt = proposal.attempt
             if (attempt.workflow, attempt.task, attempt.item) == (subject.live.row.id, subject.name, subject.number):
                 return proposal
-            if proposal.promise is not None:
-                register_preemption(state, proposal.promise)
+            if proposal.reservation is not None:
+                register_preemption(state, proposal.reservation)
                 continue
             admitted_count += 1
             if admitted_count > MAX_ADMISSIONS:
@@ -429,7 +429,9 @@ def _more_nodes(state: State, subject: PendingItem) -> Iterator[tuple[str, ...]]
     The new nodes are copies of the largest node that could host a replica. The changes add 1, 2 and 4 nodes, and
     finally as many nodes as the gang has replicas.
     """
-    hosts = [space.node for space in state.capacity.order if could_host(space.node, subject.ask)]
+    hosts = [
+        node_capacity.node for node_capacity in state.capacity.order if could_host(node_capacity.node, subject.ask)
+    ]
     template = max(hosts, key=lambda node: node.gpu_count, default=None)
     if template is None or template.gpu_count > MAX_GPUS_PER_NODE:
         return

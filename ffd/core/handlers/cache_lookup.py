@@ -35,10 +35,10 @@ def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
     task = live.tasks[name]
     misses = []
     for position, number in enumerate(numbers):
-        if work.room <= 0:
+        if work.budget <= 0:
             left.cache_lookups.appendleft((name, numbers[position:]))
             break
-        work.room -= 1
+        work.budget -= 1
         if task.items[number].state != "ready":
             continue  # the item was cancelled while it waited for the lookup
         result = None if live.is_aborted(name) else _cached_result(work, live, task, number)
@@ -69,7 +69,7 @@ def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number
         return None
     if 0 < spec.cache.ttl_ms < work.now_ms - result.origin.ended_at_ms:
         return None
-    work.room -= size_bytes // BYTES_PER_WORK_UNIT
+    work.budget -= size_bytes // BYTES_PER_WORK_UNIT
     return result
 
 

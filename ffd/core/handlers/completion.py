@@ -63,22 +63,22 @@ def resume_deferred_work(work: StepContext) -> None:
     """
     state = work.state
     for workflow in tuple(state.deferred_work):
-        if work.room <= 0:
+        if work.budget <= 0:
             break
         live, deferred = state.workflows[workflow], state.deferred_work[workflow]
         work.meter = Meter()
-        while deferred.retries and work.room > 0:
+        while deferred.retries and work.budget > 0:
             _make_ready(work, live, *deferred.retries.popleft())
         if deferred.finalize_from is not None:
             position, deferred.finalize_from = deferred.finalize_from, None
             _abort_remaining(work, live, *position)
-        while deferred.evaluations and work.room > 0:
+        while deferred.evaluations and work.budget > 0:
             name = deferred.evaluations.popleft()
             _evaluate_task(work, live, name, live.dag.tasks[name].needs)
-        while deferred.cache_lookups and work.room > 0:
+        while deferred.cache_lookups and work.budget > 0:
             look_up(work, live, deferred)
-        while deferred.queue and work.room > 0:
-            work.room -= 1 + state.queue_more(live) // ITEMS_PER_WORK_UNIT
+        while deferred.queue and work.budget > 0:
+            work.budget -= 1 + state.queue_more(live) // ITEMS_PER_WORK_UNIT
         state.end_turn(workflow)
 
 
@@ -88,10 +88,10 @@ def _make_ready(work: StepContext, live: LiveWorkflow, name: str, first: int) ->
     for number in range(first, len(task.items)):
         item = task.items[number]
         if task.awaits_retry(item):
-            if work.room <= 0:
+            if work.budget <= 0:
                 work.state.deferred_work_for(live).retries.appendleft((name, number))
                 return
-            work.room -= 1
+            work.budget -= 1
             work.emit(ev.ItemReady(AttemptId(live.row.id, name, number, item.number)))
 
 
@@ -118,7 +118,7 @@ def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
     if spec.approve and item_count and not is_approved:
         work.emit(ev.ApprovalAsked(workflow, name, spec.approve))
         return
-    work.room -= item_count // ITEMS_PER_WORK_UNIT
+    work.budget -= item_count // ITEMS_PER_WORK_UNIT
     work.emit(ev.TaskOpened(workflow, name, item_count, foreach))
     if item_count == 0:
         work.emit(ev.TaskEnded(workflow, name, "succeeded", None))
@@ -292,7 +292,7 @@ def _evaluate_tasks(work: StepContext, live: LiveWorkflow, names: Sequence[str])
     Once this step reaches its work limit, the remaining tasks are postponed to a later step.
     """
     for position, name in enumerate(names):
-        if work.room <= 0:
+        if work.budget <= 0:
             work.state.deferred_work_for(live).evaluations.extend(names[position:])
             return
         _evaluate_task(work, live, name, live.dag.tasks[name].needs)
@@ -312,10 +312,10 @@ def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs: Sequ
         return
     if task.vertex.awaits_all_needs and task.unfinished_needs:
         return
-    if work.room <= 0:
+    if work.budget <= 0:
         work.state.deferred_work_for(live).evaluations.append(name)
         return
-    work.room -= 1
+    work.budget -= 1
     for need in needs:
         parent = live.tasks[need.task]
         if parent.row.state in TERMINAL and not is_met(need, parent.outcome):
@@ -375,15 +375,15 @@ def _abort_remaining(work: StepContext, live: LiveWorkflow, first: int, first_it
         for number in range(first_item if order == first else 0, len(task.items)):
             item = task.items[number]
             if item.state in ABORTABLE_STATES:
-                if work.room <= 0:
+                if work.budget <= 0:
                     break
-                work.room -= 1
+                work.budget -= 1
                 _stop_item(work, AttemptId(row.id, name, number, item.number), item, cause)
-        if work.room <= 0:
+        if work.budget <= 0:
             work.state.deferred_work_for(live).finalize_from = (order, number)
             return
         if task.row.state in ("waiting", "unapproved"):
-            work.room -= 1
+            work.budget -= 1
             work.emit(ev.TaskEnded(row.id, name, "cancelled", cause))
 
 

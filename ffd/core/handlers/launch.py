@@ -74,7 +74,7 @@ def stop(work: StepContext, event: ev.AttemptStopping) -> None:
         work.effect(stop)
 
 
-def settle(work: StepContext, event: ev.AttemptEnded) -> None:
+def acknowledge_exit(work: StepContext, event: ev.AttemptEnded) -> None:
     """Clear a finished attempt's timers and notify the runtime that its outcome has been recorded."""
     task = _timed_task(work, event.attempt)
     if task is not None and (task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts.idle_ms):

@@ -144,9 +144,9 @@ def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_ag
         for _, running, _ in work.state.active_attempts()
     )
     closed = {
-        space.node.name: condition_text(space.node)
-        for space in work.state.capacity.unhealthy
-        if space.node.name in nodes
+        node_capacity.node.name: condition_text(node_capacity.node)
+        for node_capacity in work.state.capacity.unhealthy
+        if node_capacity.node.name in nodes
     }
     return NodesMarked(names, stopping, is_again, closed if isinstance(command, Uncordon) else {})
 

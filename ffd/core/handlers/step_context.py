@@ -22,6 +22,7 @@ class StepContext:
     __slots__ = (
         "_at_ms",
         "answers",
+        "budget",
         "contents",
         "done_count",
         "effects",
@@ -30,7 +31,6 @@ class StepContext:
         "meter",
         "now_ms",
         "orders",
-        "room",
         "state",
     )
 
@@ -46,7 +46,7 @@ class StepContext:
         self.contents: dict[tuple[int, str], dict[str, str]] = {}  # file contents shared by all items of a task
         self.input_index = -1  # index of the input being handled
         self.meter = Meter()  # tracks the cost of the expressions evaluated for that input
-        self.room = state.limits.portion_count  # remaining work budget, in tasks and items; the excess is deferred
+        self.budget = state.limits.portion_count  # remaining work budget, in tasks and items; the excess is deferred
 
     def emit(self, event: AnyEvent) -> None:
         self.state.apply(event, self._at_ms)

@@ -40,7 +40,7 @@ class Tenant:
         usage: The resources allocated to this tenant and its descendants. Zero amounts are omitted.
         reserve: The idle quota that the children do not lend to other tenants.
         lent: The children's usage above their nominal quotas. Covers only resources for which some tenant has a quota.
-        excused: Usage that already exceeded a quota limit when the limit was set. It can only decrease.
+        allowed_overage: Usage that already exceeded a quota limit when the limit was set. It can only decrease.
         served_at_count: The cluster-wide admission count at this tenant's latest admission.
         is_open: Whether this tenant and all of its ancestors are enabled.
         has_quota: Whether this tenant or an ancestor has a quota.
@@ -52,11 +52,11 @@ class Tenant:
 
     __slots__ = (
         "_chain",
+        "allowed_overage",
         "children",
         "decay_tick",
         "decayed_usage",
         "declared",
-        "excused",
         "has_quota",
         "is_marked",
         "is_open",
@@ -80,7 +80,7 @@ class Tenant:
         self.declared = False
         self.usage: dict[str, int] = {}
         self.reserve: dict[str, int] = {}
-        self.excused: dict[str, int] = {}
+        self.allowed_overage: dict[str, int] = {}
         self.lent: dict[str, int] = {}
         self.is_open: bool = parent.is_open if parent else True
         self.has_quota: bool = parent.has_quota if parent else False
@@ -173,7 +173,7 @@ class TenantTree:
         self._lend_limit_counts: dict[str, int] = {}  # resource -> number of tenants that limit lending it
         self._quota_counts: dict[str, int] = {}  # resource -> number of tenants with a quota for it
         self.rules_count = 0  # incremented whenever tenant settings change
-        self._over_limit: dict[str, Tenant] = {}  # tenants with `excused` usage, by path
+        self._over_limit: dict[str, Tenant] = {}  # tenants with `allowed_overage` usage, by path
         self._changed: list[Tenant] = []
         self._undo_log: list[Callable[[], None]] | None = None  # the active dry run's undo actions, oldest first
 
@@ -293,12 +293,12 @@ class TenantTree:
 
     def _record_excess(self, node: Tenant) -> None:
         """Record any usage that already exceeds the tenant's quota limits, so that it does not count as a violation."""
-        node.excused = {
+        node.allowed_overage = {
             resource: node.usage[resource]
             for resource, quota in node.row.quotas.items()
             if quota.bound is not None and node.usage.get(resource, 0) > quota.bound
         }
-        if node.excused:
+        if node.allowed_overage:
             self._over_limit[node.path] = node
         else:
             self._over_limit.pop(node.path, None)
@@ -329,8 +329,8 @@ class TenantTree:
         self._add(tenant, amounts, -1)
         if self._over_limit:
             for node in tenant.chain():
-                for resource in node.excused:
-                    node.excused[resource] = min(node.excused[resource], node.usage.get(resource, 0))
+                for resource in node.allowed_overage:
+                    node.allowed_overage[resource] = min(node.allowed_overage[resource], node.usage.get(resource, 0))
 
     def _add(self, tenant: Tenant, amounts: Amounts, sign: int) -> None:
         if self._undo_log is not None:
@@ -380,15 +380,15 @@ class TenantTree:
         """
         outer, self._undo_log = self._undo_log, []
         changed, count = self._changed, len(self._changed)
-        excuses = [(node, dict(node.excused)) for node in self._over_limit.values()]
+        overages = [(node, dict(node.allowed_overage)) for node in self._over_limit.values()]
         try:
             yield
         finally:
             undo_log, self._undo_log = self._undo_log, None
             for undo in reversed(undo_log):
                 undo()
-            for node, excused in excuses:
-                node.excused = excused
+            for node, allowed_overage in overages:
+                node.allowed_overage = allowed_overage
             self._undo_log = outer
             if self._changed is changed:
                 for node in changed[count:]:

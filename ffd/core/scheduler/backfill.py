@@ -99,7 +99,7 @@ def reserve(
 
     result = shortest_sufficient_prefix(
         by_end_time(),
-        lambda attempt: state.capacity.give(*allocation_of(state, attempt)),
+        lambda attempt: state.capacity.release(*allocation_of(state, attempt)),
         state.capacity.trial,
         lambda: find_places(state.capacity, shape.ask, shape.gang, size, domains, models),
     )
@@ -213,14 +213,14 @@ def conflicts(
         with state.capacity.trial() as trial:
             for attempt in dict.fromkeys(attempt for reservation in group for attempt in reservation.counts_on):
                 if state.is_live(attempt):
-                    trial.give(*allocation_of(state, attempt))
-            trial.take(places, ask)
+                    trial.release(*allocation_of(state, attempt))
+            trial.allocate(places, ask)
             for reservation in group:
                 counts = Counter(place.node for place in reservation.places if place.node in nodes)
                 if not has_capacity(state.capacity, reservation.ask, counts):
                     conflicting.append(reservation)
                 elif reservation is not group[-1]:
-                    trial.take(places_on(state.capacity, reservation.ask, counts), reservation.ask)
+                    trial.allocate(places_on(state.capacity, reservation.ask, counts), reservation.ask)
     return conflicting
 
 

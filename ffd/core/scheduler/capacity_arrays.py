@@ -17,7 +17,7 @@ class CapacityArrays:
     """The free capacity of all nodes as arrays, indexed by `NodeCapacity.index`. Call `sync` before reading them."""
 
     __slots__ = (
-        "_space",
+        "_capacity",
         "_synced_count",
         "closed",
         "cpu",
@@ -38,8 +38,8 @@ class CapacityArrays:
 
     def __init__(self, space: ClusterCapacity) -> None:
         count = len(space.order)
-        max_gpus = max((node_space.node.gpu_count for node_space in space.order), default=0)
-        self._space, self._synced_count = space, -1
+        max_gpus = max((node_capacity.node.gpu_count for node_capacity in space.order), default=0)
+        self._capacity, self._synced_count = space, -1
         self.slots, self.cpu, self.memory, self.disk, self.whole, self.gpu_slots, self.others = (
             np.zeros(count, np.int64) for _ in range(7)
         )  # `others` counts the GPUs used by external workloads.
@@ -50,56 +50,62 @@ class CapacityArrays:
         self.gpu_versions = [-1] * count
         self.closed = np.zeros(count, bool)
         self.mig: dict[str, Ints] = {}  # profile -> free slices
-        self.has_gpus = np.array([node_space.has_gpus for node_space in space.order], bool)
+        self.has_gpus = np.array([node_capacity.has_gpus for node_capacity in space.order], bool)
         kind_ids: dict[tuple[object, ...], int] = {}
         self.kinds = np.array(
-            [kind_ids.setdefault(node_space.kind, len(kind_ids)) for node_space in space.order], np.int64
+            [kind_ids.setdefault(node_capacity.kind, len(kind_ids)) for node_capacity in space.order], np.int64
         )
         self.kind_of: list[int] = self.kinds.tolist()
-        first = {kind: node_space.node for kind, node_space in zip(self.kind_of[::-1], space.order[::-1], strict=True)}
+        first = {
+            kind: node_capacity.node for kind, node_capacity in zip(self.kind_of[::-1], space.order[::-1], strict=True)
+        }
         # One representative node for each distinct `NodeCapacity.kind`.
         self.kind_nodes: list[Node] = [first[kind] for kind in range(len(kind_ids))]
 
     def sync(self) -> None:
         """Bring the arrays up to date by copying the nodes that have changed since the last call."""
-        space = self._space
-        changed = space.changed_since(self._synced_count) if self._synced_count >= 0 else None
+        capacity = self._capacity
+        changed = capacity.changed_since(self._synced_count) if self._synced_count >= 0 else None
         if changed is None:
-            self._copy(space.order)
+            self._copy(capacity.order)
         elif changed:
-            self._copy([space.order[index] for index in dict.fromkeys(changed)])
-        self._synced_count = space.change_count
+            self._copy([capacity.order[index] for index in dict.fromkeys(changed)])
+        self._synced_count = capacity.change_count
 
     def _copy(self, nodes: list[NodeCapacity]) -> None:
         """Copy these nodes into the arrays in one batch, which is much faster than assigning single elements."""
-        indices = np.array([node_space.index for node_space in nodes], np.int64)
-        self.slots[indices] = [node_space.slots for node_space in nodes]
-        self.cpu[indices] = [node_space.cpu_millis for node_space in nodes]
-        self.memory[indices] = [node_space.memory_bytes for node_space in nodes]
-        self.disk[indices] = [node_space.disk_bytes for node_space in nodes]
-        self.closed[indices] = [node_space.is_closed for node_space in nodes]
+        indices = np.array([node_capacity.index for node_capacity in nodes], np.int64)
+        self.slots[indices] = [node_capacity.slots for node_capacity in nodes]
+        self.cpu[indices] = [node_capacity.cpu_millis for node_capacity in nodes]
+        self.memory[indices] = [node_capacity.memory_bytes for node_capacity in nodes]
+        self.disk[indices] = [node_capacity.disk_bytes for node_capacity in nodes]
+        self.closed[indices] = [node_capacity.is_closed for node_capacity in nodes]
         self._copy_gpus(
-            [node_space for node_space in nodes if self.gpu_versions[node_space.index] != node_space.gpu_version]
+            [
+                node_capacity
+                for node_capacity in nodes
+                if self.gpu_versions[node_capacity.index] != node_capacity.gpu_version
+            ]
         )
 
     def _copy_gpus(self, nodes: list[NodeCapacity]) -> None:
         if not nodes:
             return
-        indices = np.array([node_space.index for node_space in nodes], np.int64)
-        self.gpu_slots[indices] = [node_space.gpu_slots for node_space in nodes]
-        self.whole[indices] = [node_space.whole_count for node_space in nodes]
-        self.others[indices] = [node_space.node.others.gpu_count for node_space in nodes]
+        indices = np.array([node_capacity.index for node_capacity in nodes], np.int64)
+        self.gpu_slots[indices] = [node_capacity.gpu_slots for node_capacity in nodes]
+        self.whole[indices] = [node_capacity.whole_count for node_capacity in nodes]
+        self.others[indices] = [node_capacity.node.others.gpu_count for node_capacity in nodes]
         max_gpus = self.gpu_millis.shape[1]
         if max_gpus:
             self.gpu_millis[indices] = [
-                node_space.gpu_millis + [0] * (max_gpus - len(node_space.gpu_millis)) for node_space in nodes
+                node_capacity.gpu_millis + [0] * (max_gpus - len(node_capacity.gpu_millis)) for node_capacity in nodes
             ]
-        for node_space in nodes:
-            self.gpu_versions[node_space.index] = node_space.gpu_version
-            for profile in node_space.mig:
+        for node_capacity in nodes:
+            self.gpu_versions[node_capacity.index] = node_capacity.gpu_version
+            for profile in node_capacity.mig:
                 if profile not in self.mig:
-                    self.mig[profile] = np.zeros(len(self._space.order), np.int64)
-                self.mig[profile][node_space.index] = node_space.free_slices_count(profile)
+                    self.mig[profile] = np.zeros(len(self._capacity.order), np.int64)
+                self.mig[profile][node_capacity.index] = node_capacity.free_slices_count(profile)
 
     def fit_counts(self, ask: Resources, at: Ints | slice) -> Ints:
         """Return how many more replicas fit on each node selected by `at`, ignoring constraints such as labels."""

@@ -127,11 +127,11 @@ class Cycle:
         nodes is unavailable, its start time has passed, or its unknown start time can now be estimated. The cycle
         creates a replacement if one is needed.
         """
-        state, space = self._state, self._state.capacity
+        state, capacity = self._state, self._state.capacity
         completed = {}
         for shape, reservation in list(state.reservations.items()):
             has_lost_node = any(
-                place.node not in space.nodes or place.node in space.closed for place in reservation.places
+                place.node not in capacity.nodes or place.node in capacity.closed for place in reservation.places
             )
             is_expired = (
                 has_lost_node or reservation.start_at_ms <= self._now_ms or can_estimate_start(state, reservation)

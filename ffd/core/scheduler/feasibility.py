@@ -41,9 +41,11 @@ def infeasible_reason(state: State, task: Task) -> str:
 
 def infeasible_reason_on_open_nodes(state: State, task: Task) -> str:
     """Explain why the task would not fit on the currently schedulable nodes even if they were empty, or return ""."""
-    space, tolerate = state.capacity, task.resources.tolerate
-    closed = tuple(name for name in space.closed if name in space.nodes)
-    closed += tuple(node_space.node.name for node_space in space.unhealthy if condition_text(node_space.node, tolerate))
+    capacity, tolerate = state.capacity, task.resources.tolerate
+    closed = tuple(name for name in capacity.closed if name in capacity.nodes)
+    closed += tuple(
+        node_capacity.node.name for node_capacity in capacity.unhealthy if condition_text(node_capacity.node, tolerate)
+    )
     return (
         _cached_reason(state, task, (task.resources, task.gang, closed), closed)
         if closed
@@ -70,15 +72,15 @@ def _compute_reason(state: State, task: Task) -> str:
     min_replicas = task.gang.min_replicas or task.gang.replicas
     if find_places(empty, request, task.gang, min_replicas) is not None:
         return ""
-    hosts = [node_space for node_space in empty.order if could_host(node_space.node, request)]
+    hosts = [node_capacity for node_capacity in empty.order if could_host(node_capacity.node, request)]
     if not hosts:
-        reasons = Counter(mismatch_reason(node_space.node, request) for node_space in empty.order)
+        reasons = Counter(mismatch_reason(node_capacity.node, request) for node_capacity in empty.order)
         subjects = {1: "one node", len(empty.order): "every node"}
         clauses = (
             f"{subjects.get(count, f'each of {count} nodes')} {reason}" for reason, count in sorted(reasons.items())
         )
         return "; ".join(clauses) or "there are no nodes"
-    capacity = sum(node_space.fit_count(request) for node_space in hosts)
+    capacity = sum(node_capacity.fit_count(request) for node_capacity in hosts)
     topology = task.gang.topology
     where = WHERE.get(topology, f" in one {topology} domain")
     is_known_level = topology in (*WHERE, SAME_NODE) or empty.topology.level(topology).is_labelled
@@ -94,8 +96,8 @@ def unfit_counts(state: State, ask: Resources) -> dict[str, int]:
 
     A status such as `is cordoned` is given as the reason only if the node otherwise matches the request.
     """
-    space = state.capacity
-    arrays = fit_index_of(space).mirror
+    capacity = state.capacity
+    arrays = fit_index_of(capacity).arrays
     without_labels = msgspec.structs.replace(ask, node_labels=())
     by_kind = [mismatch_reason(node, without_labels) for node in arrays.kind_nodes]
     sizes = np.bincount(arrays.kinds, minlength=len(by_kind)).tolist() if by_kind else []
@@ -104,35 +106,35 @@ def unfit_counts(state: State, ask: Resources) -> dict[str, int]:
         if reason:
             counts[reason] = counts.get(reason, 0) + size
     if ask.node_labels:
-        for node_space in space.order:
-            reason = mismatch_reason(node_space.node, ask)
+        for node_capacity in capacity.order:
+            reason = mismatch_reason(node_capacity.node, ask)
             if reason.startswith("has no label"):
                 counts[reason] = counts.get(reason, 0) + 1
-    for name in space.closed:
-        closed_node = space.nodes.get(name)
+    for name in capacity.closed:
+        closed_node = capacity.nodes.get(name)
         if closed_node is not None and not mismatch_reason(closed_node.node, ask):
             status = _closed_status(state, closed_node)
             counts[status] = counts.get(status, 0) + 1
     return dict(sorted(counts.items()))
 
 
-def _closed_status(state: State, node_space: NodeCapacity) -> str:
+def _closed_status(state: State, node_capacity: NodeCapacity) -> str:
     """Return a short phrase that says why a node is unschedulable, such as `is cordoned`.
 
     The phrase omits who cordoned the node and why, because `ffd nodes` shows those details.
     """
-    if not state.health.mark(node_space.node.name).is_closed:
+    if not state.health.mark(node_capacity.node.name).is_closed:
         return "ends too early"  # `node_expiry` closed the node for this task only.
-    return f"is {closed_text(state.health.mark(node_space.node.name)).partition(' ')[0].rstrip(':;') or 'closed'}"
+    return f"is {closed_text(state.health.mark(node_capacity.node.name)).partition(' ')[0].rstrip(':;') or 'closed'}"
 
 
 def closed_hosts(state: State, ask: Resources) -> list[str]:
     """List the unschedulable nodes that could otherwise host a replica, and say why each is unschedulable."""
     nodes, closed = state.capacity.nodes, dict(state.capacity.closed)
-    for node_space in state.capacity.unhealthy:
-        condition = condition_text(node_space.node, ask.tolerate)
+    for node_capacity in state.capacity.unhealthy:
+        condition = condition_text(node_capacity.node, ask.tolerate)
         if condition:
-            closed.setdefault(node_space.node.name, condition)
+            closed.setdefault(node_capacity.node.name, condition)
     return [
         f"{name} {reason}"
         for name, reason in closed.items()

@@ -54,11 +54,11 @@ class FitVectors:
         "_synced_count",
         "ask",
         "capacity",
+        "cluster",
         "fit_counts",
         "histogram",
         "hosts",
         "score",
-        "space",
         "total",
         "used_at",
     )
@@ -66,7 +66,7 @@ class FitVectors:
     def __init__(
         self, space: ClusterCapacity, mirror: CapacityArrays, scorer: Scorer, ask: Resources, models: Models
     ) -> None:
-        self.space, self.ask = space, ask
+        self.cluster, self.ask = space, ask
         self._arrays, self._scorer = mirror, scorer
         self.hosts = _hosts(space, mirror, ask, models)
         count = len(space.order)
@@ -83,9 +83,11 @@ class FitVectors:
 
     def sync(self) -> None:
         """Update each node's score and replica count to match its current free capacity."""
-        space = self.space
+        capacity = self.cluster
         stamp = self._scorer.stamp
-        changed = space.changed_since(self._synced_count) if self._synced_count >= 0 and stamp == self._stamp else None
+        changed = (
+            capacity.changed_since(self._synced_count) if self._synced_count >= 0 and stamp == self._stamp else None
+        )
         if changed is None:
             self._best = None
             self._update_all()
@@ -97,7 +99,7 @@ class FitVectors:
             else:
                 self._best = None
                 self._update_nodes(np.array(list(unique), np.int64))
-        self._synced_count, self._stamp = space.change_count, stamp
+        self._synced_count, self._stamp = capacity.change_count, stamp
 
     def _update_all(self) -> None:
         self._arrays.sync()
@@ -117,7 +119,7 @@ class FitVectors:
         delta = counts - before
         self.total += int(delta.sum())
         for level_name, sums in self._domains.items():
-            np.add.at(sums, self.space.topology.level(level_name).ids[indices], delta)
+            np.add.at(sums, self.cluster.topology.level(level_name).ids[indices], delta)
         self.fit_counts[indices] = counts
         self._update_histogram()
         self.score[indices[counts == 0]] = -np.inf
@@ -131,8 +133,8 @@ class FitVectors:
             self.score[indices] = self._scorer.scores(self.ask, indices)
 
     def _update_node(self, index: int) -> None:
-        node_space = self.space.order[index]
-        count = node_space.fit_count(self.ask) if self.hosts[index] else 0
+        node_capacity = self.cluster.order[index]
+        count = node_capacity.fit_count(self.ask) if self.hosts[index] else 0
         before = int(self.fit_counts[index])
         delta = count - before
         if delta:
@@ -141,8 +143,8 @@ class FitVectors:
             self.histogram[before] -= 1
             self.histogram[count] += 1
             for level_name, sums in self._domains.items():
-                sums[self.space.topology.level(level_name).ids[index]] += delta
-        self._set_score(index, self._scorer.score(node_space, self.ask) if count else -inf)
+                sums[self.cluster.topology.level(level_name).ids[index]] += delta
+        self._set_score(index, self._scorer.score(node_capacity, self.ask) if count else -inf)
 
     def _set_score(self, index: int, score: float) -> None:
         """Set a node's score, and keep track of which node has the highest score.
@@ -175,10 +177,10 @@ class FitVectors:
 
     def places(self, index: int, replicas: int) -> Sequence[Place]:
         """Return placements for `replicas` replicas on one node, using the best-scoring GPUs."""
-        return assign(self.space.order[index], self.ask, replicas, self._scorer.shared)
+        return assign(self.cluster.order[index], self.ask, replicas, self._scorer.shared)
 
 
-def _hosts(space: ClusterCapacity, arrays: CapacityArrays, request: Resources, models: Models) -> NDArray[np.bool_]:
+def _hosts(capacity: ClusterCapacity, arrays: CapacityArrays, request: Resources, models: Models) -> NDArray[np.bool_]:
     """Return a mask of the nodes that could host a replica when empty."""
     without_labels, labels = (
         (request, ()) if not request.node_labels else (_without_labels(request), request.node_labels)
@@ -190,7 +192,7 @@ def _hosts(space: ClusterCapacity, arrays: CapacityArrays, request: Resources, m
     ]
     hosts = np.array(by_kind, bool)[arrays.kinds] if by_kind else np.zeros(0, bool)
     for index in np.flatnonzero(hosts).tolist() if labels else ():
-        node_labels = space.order[index].node.labels
+        node_labels = capacity.order[index].node.labels
         hosts[index] = all(node_labels.get(key) == value for key, value in labels)
     return hosts
 
@@ -202,12 +204,12 @@ def _without_labels(request: Resources) -> Resources:
 class FitIndex:
     """An LRU cache of the `FitVectors` for recent resource requests."""
 
-    __slots__ = ("_clock", "_space", "_vectors", "mirror", "scorer")
+    __slots__ = ("_capacity", "_clock", "_vectors", "arrays", "scorer")
 
     def __init__(self, space: ClusterCapacity) -> None:
-        self._space = space
-        self.mirror = CapacityArrays(space)
-        self.scorer = scorer_of(space, self.mirror)
+        self._capacity = space
+        self.arrays = CapacityArrays(space)
+        self.scorer = scorer_of(space, self.arrays)
         self._vectors: dict[tuple[Resources, Models], FitVectors] = {}
         self._clock = 0  # lookup counter for LRU eviction
 
@@ -217,7 +219,7 @@ class FitIndex:
         if vectors is None:
             if len(self._vectors) >= MAX_CACHED_REQUESTS:
                 del self._vectors[min(self._vectors, key=lambda key: self._vectors[key].used_at)]
-            vectors = self._vectors[ask, models] = FitVectors(self._space, self.mirror, self.scorer, ask, models)
+            vectors = self._vectors[ask, models] = FitVectors(self._capacity, self.arrays, self.scorer, ask, models)
         self._clock += 1
         vectors.used_at = self._clock
         vectors.sync()
@@ -235,13 +237,13 @@ def fit_index_of(space: ClusterCapacity) -> FitIndex:
 
 def non_gpu_bottleneck_nodes(space: ClusterCapacity, ask: Resources) -> frozenset[str]:
     """Return the names of the nodes on which this GPU request is limited by another resource, such as CPU or memory."""
-    arrays = fit_index_of(space).mirror
+    arrays = fit_index_of(space).arrays
     arrays.sync()
     return frozenset(space.order[index].node.name for index in arrays.non_gpu_bottlenecks(ask).tolist())
 
 
 def has_non_gpu_bottleneck(space: ClusterCapacity, ask: Resources) -> bool:
     """Return whether this GPU request is limited on any node by another resource, such as CPU or memory."""
-    arrays = fit_index_of(space).mirror
+    arrays = fit_index_of(space).arrays
     arrays.sync()
     return bool(arrays.non_gpu_bottlenecks(ask).size)

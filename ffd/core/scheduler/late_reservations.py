@@ -75,7 +75,7 @@ def _delay_on_same_nodes(
             if any(place.node in counts for place in places):
                 is_late = is_late or _is_overdue(state, attempt, now_ms)
                 ended[attempt] = None
-                trial.give(places, request)
+                trial.release(places, request)
                 if has_capacity(state.capacity, reservation.ask, counts):
                     return reservation._replace(start_at_ms=at_ms, counts_on=tuple(ended)) if is_late else None
     return None

@@ -38,20 +38,21 @@ def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms:
     The context manager yields True if it excluded at least one node.
     """
     duration_ms = state.duration_estimates.duration_ms(live.series, task)
-    space = state.capacity
+    capacity = state.capacity
     too_early = [
-        node_space
-        for node_space in space.expiring
-        if node_space.node.ends_at_ms <= now_ms + duration_ms and not node_space.is_closed
+        node_capacity
+        for node_capacity in capacity.expiring
+        if node_capacity.node.ends_at_ms <= now_ms + duration_ms and not node_capacity.is_closed
     ]
     if not too_early:
         yield False
         return
     duration_note = f", but the task takes {duration_text(duration_ms)}" if duration_ms else ""
-    with space.trial() as trial:
-        for node_space in too_early:
+    with capacity.trial() as trial:
+        for node_capacity in too_early:
             trial.close(
-                node_space.node.name, f"expires {time_until_text(node_space.node.ends_at_ms, now_ms)}{duration_note}"
+                node_capacity.node.name,
+                f"expires {time_until_text(node_capacity.node.ends_at_ms, now_ms)}{duration_note}",
             )
         yield True
 
@@ -70,14 +71,14 @@ def reserve_before_expiry(
             if reservation is None:
                 return None
             nodes = {place.node for place in reservation.places}  # membership tests only
-            expiring = [node_space for node_space in state.capacity.expiring if node_space.node.name in nodes]
+            expiring = [node_capacity for node_capacity in state.capacity.expiring if node_capacity.node.name in nodes]
             too_early = [
-                node_space
-                for node_space in expiring
-                if node_space.node.ends_at_ms <= reservation.start_at_ms + duration_ms
+                node_capacity
+                for node_capacity in expiring
+                if node_capacity.node.ends_at_ms <= reservation.start_at_ms + duration_ms
             ]
             if not too_early:
                 return reservation
-            for node_space in too_early:
-                trial.close(node_space.node.name, "ends too early")
+            for node_capacity in too_early:
+                trial.close(node_capacity.node.name, "ends too early")
     return None

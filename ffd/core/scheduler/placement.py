@@ -98,7 +98,7 @@ def _place_in_topology(vectors: FitVectors, gang: Gang, replicas: int, domains: 
         return _compact(vectors, replicas)
     if topology == SAME_NODE:
         return _one_node(vectors, None, replicas, domains)
-    level = vectors.space.topology.level(topology)
+    level = vectors.cluster.topology.level(topology)
     available = vectors.domain_fit_counts(level)
     enough = available >= replicas
     if domains:
@@ -118,7 +118,7 @@ def _in_rank_order(vectors: FitVectors, counts: Counts) -> Counts:
         return counts
     indices = np.array([index for index, _ in counts])
     # `lexsort` uses its last key as the primary key, and the widest level comes last.
-    levels = [level.ids[indices] for level in vectors.space.topology.useful()]
+    levels = [level.ids[indices] for level in vectors.cluster.topology.useful()]
     return [counts[k] for k in np.lexsort((indices, *levels)).tolist()]
 
 
@@ -138,7 +138,7 @@ def _one_node(
         return None
     enough = fit_counts >= replicas
     if names:
-        enough &= np.array([node_space.node.name in names for node_space in vectors.space.order], bool)
+        enough &= np.array([node_capacity.node.name in names for node_capacity in vectors.cluster.order], bool)
     if not enough.any():
         return None
     best = int(np.where(enough, score, -np.inf).argmax())
@@ -185,7 +185,7 @@ def _on_fewest_nodes(vectors: FitVectors, members: Ints | None, replicas: int) -
     fewest = _min_node_count(vectors.histogram if members is None else _histogram(vectors, members), replicas)
     if fewest is None:
         return None
-    for level in vectors.space.topology.useful():
+    for level in vectors.cluster.topology.useful():
         for domain in _tightest_domains(vectors, level, members, replicas):
             inside = level.members(domain) if members is None else members[level.ids[members] == domain]
             if _min_node_count(_histogram(vectors, inside), replicas) == fewest:
@@ -276,7 +276,7 @@ def _break_tie(vectors: FitVectors, tied: Ints, count: int) -> Ints:
     """
     if count == 0 or count >= tied.size:
         return tied[:count]
-    for level in vectors.space.topology.useful()[::-1]:
+    for level in vectors.cluster.topology.useful()[::-1]:
         ids = level.ids[tied]
         domain_sizes = np.bincount(ids, minlength=level.count)
         order = np.argsort(-domain_sizes, kind="stable")

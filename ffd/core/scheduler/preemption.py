@@ -390,11 +390,11 @@ class SimulatedEviction:
         self._shape = shape
         self._tenant = tenant
         self._domains = domains
-        self._space = state.capacity.trial()
+        self._capacity_trial = state.capacity.trial()
         self._tenancy = state.tenancy.trial()
 
     def __enter__(self) -> SimulatedEviction:
-        self._space.__enter__()
+        self._capacity_trial.__enter__()
         self._tenancy.__enter__()
         for attempt in self._state.allocations.stopping:
             self.end(attempt)
@@ -407,24 +407,24 @@ class SimulatedEviction:
         for reservation in state.reservations.values():
             places = reserved_places(state, reservation) if reservation.victims else None
             if places is not None:
-                state.capacity.take(places, reservation.ask)
+                state.capacity.allocate(places, reservation.ask)
                 state.tenancy.charge(*reserved_usage(state, reservation))
 
     def __exit__(self, *error: Any) -> None:
         self._tenancy.__exit__(*error)
-        self._space.__exit__(*error)
+        self._capacity_trial.__exit__(*error)
 
     def end(self, attempt: AttemptId) -> None:
         """Simulate evicting an attempt by releasing its capacity and quota."""
         workflow, places, request, amounts = self._allocation_of(attempt)
         self._state.tenancy.discharge(workflow.tenant, amounts)
-        self._space.give(places, request)
+        self._capacity_trial.release(places, request)
 
     def undo(self, attempt: AttemptId) -> None:
         """Undo a simulated eviction by allocating the attempt's capacity and quota again."""
         workflow, places, request, amounts = self._allocation_of(attempt)
         self._state.tenancy.charge(workflow.tenant, amounts)
-        self._space.take(places, request)
+        self._capacity_trial.allocate(places, request)
 
     def _allocation_of(self, attempt: AttemptId) -> tuple[LiveWorkflow, tuple[Place, ...], Resources, Amounts]:
         workflow = self._state.workflows[attempt.workflow]

@@ -19,11 +19,11 @@ class Proposal:
         attempt: The ID that the gang's new attempt will have.
         places: The placement of each replica. Empty for a preemption.
         lane: The gang's lane in the ready queue.
-        promise: For a preemption, the reservation that protects the freed resources.
+        reservation: For a preemption, the reservation that protects the freed resources.
         victims: The attempts to preempt. Empty for an admission.
     """
 
-    __slots__ = ("attempt", "lane", "places", "promise", "victims")
+    __slots__ = ("attempt", "lane", "places", "reservation", "victims")
 
     def __init__(
         self, attempt: AttemptId, places: tuple[Place, ...], lane: Lane, promise: Reservation | None = None
@@ -31,7 +31,7 @@ class Proposal:
         self.attempt = attempt
         self.places = places
         self.lane = lane
-        self.promise = promise
+        self.reservation = promise
         self.victims: tuple[AttemptId, ...] = promise.victims if promise is not None else ()
 
 

@@ -71,7 +71,7 @@ class BestFit:
 
     def __init__(self, space: ClusterCapacity, mirror: CapacityArrays) -> None:
         self._arrays = mirror
-        nodes = [node_space.node for node_space in space.order]
+        nodes = [node_capacity.node for node_capacity in space.order]
         cpu = max((node.cpu_millis for node in nodes), default=0)
         gpus = max((node.gpu_count for node in nodes), default=0)
         slots = max((node.slot_count for node in nodes), default=0)
@@ -101,7 +101,7 @@ class Gradient:
     """
 
     def __init__(self, space: ClusterCapacity, mirror: CapacityArrays) -> None:
-        self._space, self._arrays = space, mirror
+        self._capacity, self._arrays = space, mirror
         self._stamp, self._synced_count = -1, -1
         self._fragments = Fragments({}, [])
         self._cache: dict[tuple[object, ...], float] = {}
@@ -112,7 +112,7 @@ class Gradient:
 
     @property
     def stamp(self) -> int:
-        return self._space.mix.stamp
+        return self._capacity.mix.stamp
 
     @property
     def few_count(self) -> int:
@@ -130,7 +130,7 @@ class Gradient:
 
     def gain(self, space: NodeCapacity, ask: Resources) -> float:
         """Return how much placing one replica would reduce the node's GPU fragmentation."""
-        if not space.gpu_millis or not (ask.gpu_count or ask.cpu_millis) or not self._space.mix.typical:
+        if not space.gpu_millis or not (ask.gpu_count or ask.cpu_millis) or not self._capacity.mix.typical:
             return 0.0
         state = self._state(space, ask)
         _kind, bounds_before, bounds_after = state
@@ -144,7 +144,7 @@ class Gradient:
         return gain
 
     def shared(self, space: NodeCapacity, free_millis: Sequence[int], ask: Resources) -> int:
-        if not self._space.mix.typical:
+        if not self._capacity.mix.typical:
             return tightest_shared(space, free_millis, ask)
         state = self._state(space, ask)
         key = (*state, ask.gpu_millis, *free_millis)
@@ -154,17 +154,17 @@ class Gradient:
             gpu_index = self._store(key, int(self.to_scores(gains).argmax()))
         return int(gpu_index)
 
-    def _state(self, space: NodeCapacity, request: Resources) -> tuple[int, int, int]:
+    def _state(self, node_capacity: NodeCapacity, request: Resources) -> tuple[int, int, int]:
         """Return the properties of a node, other than its free GPUs, that determine its fragmentation.
 
         The first value identifies the node's hardware type. The other two count the common CPU request sizes that fit
         on the node, before and after placing `request`.
         """
-        if self._stamp != self._space.mix.stamp:
+        if self._stamp != self._capacity.mix.stamp:
             self._rebuild()
-        bounds, cpu = self._fragments.cpu_bounds, space.cpu_millis
+        bounds, cpu = self._fragments.cpu_bounds, node_capacity.cpu_millis
         return (
-            self._arrays.kind_of[space.index],
+            self._arrays.kind_of[node_capacity.index],
             bisect_right(bounds, cpu),
             bisect_right(bounds, cpu - request.cpu_millis),
         )
@@ -180,9 +180,9 @@ class Gradient:
 
     def _rebuild(self) -> None:
         """Rebuild the fragmentation tables and clear cached results after the distribution of requests has changed."""
-        self._fragments = Fragments(self._space.mix.typical, self._arrays.kind_nodes)
+        self._fragments = Fragments(self._capacity.mix.typical, self._arrays.kind_nodes)
         self._cache.clear()
-        self._stamp, self._synced_count = self._space.mix.stamp, -1
+        self._stamp, self._synced_count = self._capacity.mix.stamp, -1
 
     # ----------------------------------------------------------------------------------------------- Vectorized scoring
 
@@ -194,7 +194,7 @@ class Gradient:
 
         A fractional request is assumed to use the node's best GPU.
         """
-        if not self._space.mix.typical:
+        if not self._capacity.mix.typical:
             return np.zeros(at.size)
         self._sync()
         arrays, fragments = self._arrays, self._fragments
@@ -215,11 +215,11 @@ class Gradient:
         return np.maximum.reduceat(useful, starts) - before + ask.gpu_millis
 
     def _sync(self) -> None:
-        space, arrays = self._space, self._arrays
+        capacity, arrays = self._capacity, self._arrays
         arrays.sync()
-        if self._stamp != space.mix.stamp:
+        if self._stamp != capacity.mix.stamp:
             self._rebuild()
-        changed = space.changed_since(self._synced_count) if self._synced_count >= 0 else None
+        changed = capacity.changed_since(self._synced_count) if self._synced_count >= 0 else None
         fragments = self._fragments
         if changed is None:
             self._counts, self._sums = fragments.usable_gpus(arrays.gpu_millis)
@@ -232,7 +232,7 @@ class Gradient:
             self._counts[indices], self._sums[indices] = fragments.usable_gpus(arrays.gpu_millis[indices])
             shares = fragments.shares(arrays.kinds[indices], fragments.cpu_bounds_met(arrays.cpu[indices]))
             self._usable[indices] = fragments.usable_millis(shares, self._counts[indices], self._sums[indices])
-        self._synced_count = space.change_count
+        self._synced_count = capacity.change_count
 
     def fragment_millis(self) -> tuple[float, int]:
         """Return the cluster's fragmented and total idle GPU capacity, both in thousandths of a GPU."""
@@ -257,13 +257,13 @@ class Blend(Gradient):
     def score(self, space: NodeCapacity, ask: Resources) -> float:
         is_cpu_only = not (space.has_gpus or ask.gpu_count or ask.mig_count)
         score = (CPU_ONLY_BONUS if is_cpu_only else self.gain(space, ask)) - FRONT_WEIGHT * space.index
-        if ask.gpu_millis == WHOLE_MILLIS or not self._space.mix.typical:
+        if ask.gpu_millis == WHOLE_MILLIS or not self._capacity.mix.typical:
             score += FIT_WEIGHT * self._fit.score(space, ask)
         return score
 
     def scores(self, ask: Resources, at: Ints) -> Floats:
         scores = self.gains(ask, at) - FRONT_WEIGHT * at
-        if ask.gpu_millis == WHOLE_MILLIS or not self._space.mix.typical:
+        if ask.gpu_millis == WHOLE_MILLIS or not self._capacity.mix.typical:
             scores += FIT_WEIGHT * self._fit.scores(ask, at)
         if not (ask.gpu_count or ask.mig_count):
             scores[~self._arrays.has_gpus[at]] += CPU_ONLY_BONUS

@@ -326,7 +326,7 @@ class State(PersistentState):
         self.allocations.add(attempt, live)
         self._require_full_gang(live, name, attempt.item)
         self.ready_queue.record_admission(live.tenant, live.row.project if self.is_fair else "")
-        self.capacity.take(places, request)
+        self.capacity.allocate(places, request)
         self.capacity.mix.observe(request, len(places))
         held = amounts_on(request, len(places), models) if self.lane_overrides else vertex.held(len(places), models)
         self.tenancy.charge(live.tenant, held)
@@ -352,8 +352,8 @@ class State(PersistentState):
         vertex = live.tasks[e.attempt.task].vertex
         request, count = vertex.spec.resources, len(attempt.places)
         models = self.models_after_move(attempt, rank, e.place, request)
-        self.capacity.give((attempt.places[rank],), request)
-        self.capacity.take((e.place,), request)
+        self.capacity.release((attempt.places[rank],), request)
+        self.capacity.allocate((e.place,), request)
         self.tenancy.discharge(live.tenant, vertex.held(count, attempt.models))
         self.tenancy.charge(live.tenant, vertex.held(count, models))
         attempt.places = (*attempt.places[:rank], e.place, *attempt.places[rank + 1 :])
@@ -402,7 +402,7 @@ class State(PersistentState):
             attempt.outputs = {**attempt.outputs, **e.outputs}
         places = attempt.places
         self.allocations.remove(attempt_id)
-        self.capacity.give(places, vertex.spec.resources)
+        self.capacity.release(places, vertex.spec.resources)
         self.tenancy.discharge(live.tenant, vertex.held(len(places), attempt.models))
         self._release_slot(live, name, attempt_id.item)
         is_success = e.outcome == "succeeded"

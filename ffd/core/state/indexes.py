@@ -288,7 +288,7 @@ class IndexedState(EligibilitySource):
         self.ready_queue.recheck_preemption()
         for attempt_id, attempt, live in self.active_attempts() if changed else ():
             places = tuple(place for place in attempt.places if place.node in changed)
-            self.capacity.take(places, live.dag.tasks[attempt_id.task].resources)
+            self.capacity.allocate(places, live.dag.tasks[attempt_id.task].resources)
 
     def _sync_node_health(self, node: str) -> None:
         """Allow or forbid scheduling on a node, depending on whether it is cordoned or quarantined.

@@ -43,8 +43,8 @@ def node_pages(state: State, after: str = "", limit: int = 1000) -> list[NodePag
     Nodes that have left the inventory are included as long as they are cordoned or quarantined.
     """
     order, marks = state.capacity.order, state.health.marks
-    first = bisect_right(order, after, key=lambda space: space.node.name) if after else 0
-    pages = [_node_page(state, space) for space in order[first : first + limit]]
+    first = bisect_right(order, after, key=lambda node_capacity: node_capacity.node.name) if after else 0
+    pages = [_node_page(state, node_capacity) for node_capacity in order[first : first + limit]]
     lost = [name for name in marks if name > after and name not in state.capacity.nodes and marks[name].is_closed]
     return sorted((*pages, *(_lost_page(state, name) for name in lost)), key=lambda page: page.name)[:limit]
 
@@ -57,8 +57,8 @@ def node_detail(state: State, name: str) -> NodeDetail:
     selection = select(state, (name,), {})
     if isinstance(selection, Refusal):
         raise selection
-    space = state.capacity.nodes.get(name)
-    page = _node_page(state, space) if space is not None else _lost_page(state, name)
+    node_capacity = state.capacity.nodes.get(name)
+    page = _node_page(state, node_capacity) if node_capacity is not None else _lost_page(state, name)
     holds = []
     for attempt, running, live in state.active_attempts():
         places = [place for place in running.places if place.node == name]
@@ -79,27 +79,27 @@ def node_detail(state: State, name: str) -> NodeDetail:
     return NodeDetail(node=page, holds=tuple(sorted(holds, key=lambda hold: hold.since_at_ms)))
 
 
-def _node_page(state: State, space: NodeCapacity) -> NodePage:
-    node, others, mark = space.node, space.node.others, state.health.mark(space.node.name)
-    used_slots = node.slot_count - space.slots
+def _node_page(state: State, node_capacity: NodeCapacity) -> NodePage:
+    node, others, mark = node_capacity.node, node_capacity.node.others, state.health.mark(node_capacity.node.name)
+    used_slots = node.slot_count - node_capacity.slots
     return NodePage(
         name=node.name,
         gpu_type=node.gpu_type,
         gpu_count=node.gpu_count,
-        gpu_used_count=node.gpu_count - space.whole_count,
+        gpu_used_count=node.gpu_count - node_capacity.whole_count,
         cpu_millis=node.cpu_millis,
-        cpu_used_millis=node.cpu_millis - space.cpu_millis,
+        cpu_used_millis=node.cpu_millis - node_capacity.cpu_millis,
         memory_bytes=node.memory_bytes,
-        memory_used_bytes=node.memory_bytes - space.memory_bytes,
+        memory_used_bytes=node.memory_bytes - node_capacity.memory_bytes,
         slot_count=node.slot_count,
         slot_used_count=used_slots,
         labels=node.labels,
         state=_node_state(mark, used_slots > others.slot_count, node),
         why="; ".join(filter(None, (_mark_reason(mark), condition_text(node)))),
         until_at_ms=mark.until_at_ms,
-        gpu_free_millis=tuple(space.gpu_millis),
+        gpu_free_millis=tuple(node_capacity.gpu_millis),
         mig=node.mig,
-        mig_free={profile: space.free_slices_count(profile) for profile in sorted(space.mig)},
+        mig_free={profile: node_capacity.free_slices_count(profile) for profile in sorted(node_capacity.mig)},
         numa=node.numa,
         taints=node.taints,
         others_gpu_count=others.gpu_count,
@@ -138,33 +138,33 @@ def _mark_reason(mark: NodeMark) -> str:
 def gpu_pages(state: State) -> list[GpuPage]:
     """Summarize the usage of each GPU model, sorted by model name. The cost is linear in the number of nodes."""
     by_model: dict[str, list[NodeCapacity]] = {}
-    for space in state.capacity.order:
-        if space.node.gpu_count:
-            by_model.setdefault(space.node.gpu_type, []).append(space)
+    for node_capacity in state.capacity.order:
+        if node_capacity.node.gpu_count:
+            by_model.setdefault(node_capacity.node.gpu_type, []).append(node_capacity)
     return [_gpu_page(state, model, by_model[model]) for model in sorted(by_model)]
 
 
-def _gpu_page(state: State, model: str, spaces: list[NodeCapacity]) -> GpuPage:
+def _gpu_page(state: State, model: str, node_capacities: list[NodeCapacity]) -> GpuPage:
     total = free = fragmented = cordoned = quarantined = 0
     empty: dict[int, list[Node]] = {}  # schedulable nodes whose GPUs are all free, by GPU count
-    for space in spaces:
-        count, whole = space.node.gpu_count, max(space.whole_count, 0)
+    for node_capacity in node_capacities:
+        count, whole = node_capacity.node.gpu_count, max(node_capacity.whole_count, 0)
         total += count
-        mark = state.health.mark(space.node.name)
-        if mark.cordoned or space.node.conditions:
+        mark = state.health.mark(node_capacity.node.name)
+        if mark.cordoned or node_capacity.node.conditions:
             cordoned += whole
         elif mark.is_closed:
             quarantined += whole
         else:
             free += whole
             fragmented += whole if whole < count else 0
-            if whole == count and space.slots > 0:
-                empty.setdefault(count, []).append(space.node)
+            if whole == count and node_capacity.slots > 0:
+                empty.setdefault(count, []).append(node_capacity.node)
     size = max(empty, key=lambda count: (count * len(empty[count]), count), default=0)
     nodes = empty.get(size, [])
     return GpuPage(
         model=model,
-        node_count=len(spaces),
+        node_count=len(node_capacities),
         total_count=total,
         used_count=total - free - cordoned - quarantined,
         free_count=free,
@@ -278,7 +278,7 @@ def drain_page(
             trial.close(name, "drained")
         for victim in evicted:
             freed = tuple(place for place in victim.running.places if place.node not in closed)
-            trial.give(freed, victim.live.dag.tasks[victim.attempt.task].resources)
+            trial.release(freed, victim.live.dag.tasks[victim.attempt.task].resources)
         elsewhere = _new_placements(state, trial, evicted)
     stops = tuple(map(partial(_stop_page, state, grace_ms, now_ms), evicted, elsewhere))
     return DrainPage(
@@ -307,7 +307,7 @@ def _new_placements(state: State, trial: Trial, evicted: list[Victim]) -> list[t
         if places is None:
             unplaceable.add((task.resources, task.gang))
         else:
-            trial.take(places, task.resources)
+            trial.allocate(places, task.resources)
         nodes.append(tuple(dict.fromkeys(place.node for place in places or ())))
     return nodes
 

@@ -62,19 +62,19 @@ def explain(
         Refusal: A `what_if` change is invalid, or changes were given for a target that is not queued.
     """
     live = state.workflows[workflow]
-    sight = Visibility(state, projects, live.row.project)
+    visibility = Visibility(state, projects, live.row.project)
     if not task:
         name = _first_ready(live) if what_if else ""
         if not name:
             _refuse_what_if(what_if, live.row.handle, live.row.state)
-            return _explain_workflow(state, live, sight, now_ms)
+            return _explain_workflow(state, live, visibility, now_ms)
         task = name
     live_task = live.tasks[task]
     if not live_task.items or live_task.lacks_approval or (item < 0 and live_task.row.state == "succeeded"):
         _refuse_what_if(what_if, f"{live.row.handle}/{task}", live_task.row.state)
         return _explain_task(live, task, live_task)
     number = item if item >= 0 else _most_relevant_item(live_task)
-    return _explain_item(state, live, task, number, sight, now_ms, what_if)
+    return _explain_item(state, live, task, number, visibility, now_ms, what_if)
 
 
 def _refuse_what_if(what_if: Sequence[str], subject: str, state: str) -> None:
@@ -91,7 +91,7 @@ def _refuse_what_if(what_if: Sequence[str], subject: str, state: str) -> None:
 # ---------------------------------------------------------------------------------------------------------- workflows
 
 
-def _explain_workflow(state: State, live: LiveWorkflow, sight: Visibility, now_ms: int) -> Explain:
+def _explain_workflow(state: State, live: LiveWorkflow, visibility: Visibility, now_ms: int) -> Explain:
     row = live.row
     if row.state in TERMINAL:
         allowed = [name for name, task in live.tasks.items() if task.outcome == "allowed"]
@@ -104,11 +104,11 @@ def _explain_workflow(state: State, live: LiveWorkflow, sight: Visibility, now_m
             tail=row.cause.tail if row.cause else "",
         )
     counts = {name: task.counts() for name, task in live.tasks.items()}
-    groups = tuple(_groups(state, live, counts, sight, now_ms))
+    groups = tuple(_groups(state, live, counts, visibility, now_ms))
     for item_state in ("unapproved", "ready", "backoff", "running", "launching", "stopping", "waiting"):
         name = next((name for name, by_state in counts.items() if item_state in by_state), "")
         if name:
-            page = explain(state, row.id, name, -1, now_ms, sight.projects)
+            page = explain(state, row.id, name, -1, now_ms, visibility.projects)
             headline = _workflow_headline(row) or _with_task_name(page.subject.removeprefix(f"{row.handle}/"), page)
             return replace(page, headline=headline, subject=row.handle, state=row.state, groups=groups)
     return Explain(subject=row.handle, state=row.state, headline=row.state, groups=groups)
@@ -136,7 +136,7 @@ def _workflow_headline(row: Workflow) -> str:
 
 
 def _groups(
-    state: State, live: LiveWorkflow, counts: dict[str, dict[str, int]], sight: Visibility, now_ms: int
+    state: State, live: LiveWorkflow, counts: dict[str, dict[str, int]], visibility: Visibility, now_ms: int
 ) -> Iterator[WaitPage]:
     """Yield summaries of the workflow's waiting tasks, grouped by the reason for the wait.
 
@@ -152,7 +152,7 @@ def _groups(
             more_tasks, more_items = more_tasks + 1, more_items + by_state["ready"]
             continue
         examined += 1
-        yield from _ready_groups(state, live, name, by_state["ready"], sight, now_ms)
+        yield from _ready_groups(state, live, name, by_state["ready"], visibility, now_ms)
     if more_tasks:
         detail = f"{counted(more_tasks, 'more task')} in the queue"
         yield WaitPage(task="", item_count=more_items, reason="ready", detail=detail)
@@ -175,7 +175,7 @@ def _groups(
 
 
 def _ready_groups(
-    state: State, live: LiveWorkflow, name: str, ready_count: int, sight: Visibility, now_ms: int
+    state: State, live: LiveWorkflow, name: str, ready_count: int, visibility: Visibility, now_ms: int
 ) -> Iterator[WaitPage]:
     """Yield one summary of the task's queued instances, and one of the instances that `max_parallel` holds back.
 
@@ -188,7 +188,7 @@ def _ready_groups(
         if first is None:
             continue
         count = 1 + sum(1 for _ in numbers) if live.is_bounded(name) else ready_count
-        results = examine(state, subject_of(state, live, name, first), sight, now_ms)
+        results = examine(state, subject_of(state, live, name, first), visibility, now_ms)
         check = results.check(results.reason)
         detail = check.detail if check else "about to start"
         yield WaitPage(task=name, item_count=count, reason=results.reason or "ready", detail=detail)
@@ -256,7 +256,13 @@ def _most_relevant_item(task: LiveTask) -> int:
 
 
 def _explain_item(
-    state: State, live: LiveWorkflow, name: str, number: int, sight: Visibility, now_ms: int, what_if: Sequence[str]
+    state: State,
+    live: LiveWorkflow,
+    name: str,
+    number: int,
+    visibility: Visibility,
+    now_ms: int,
+    what_if: Sequence[str],
 ) -> Explain:
     item, subject = live.tasks[name].items[number], label(live, name, number)
     cause = item.cause or (item.live.stop_cause if item.live else None)
@@ -271,12 +277,12 @@ def _explain_item(
         )
     pending = subject_of(state, live, name, number)
     changes = parse_changes(state, pending, what_if) if what_if else None
-    results = examine(state, pending, sight, now_ms)
+    results = examine(state, pending, visibility, now_ms)
     if changes is not None:
-        what_ifs: tuple[WhatIfPage, ...] = (try_changes(state, pending, changes, sight, now_ms),)
+        what_ifs: tuple[WhatIfPage, ...] = (try_changes(state, pending, changes, visibility, now_ms),)
     else:
         what_ifs = suggest_changes(state, pending, results, now_ms)
-    return _waiting_page(state, pending, results, what_ifs, sight, now_ms, cause)
+    return _waiting_page(state, pending, results, what_ifs, visibility, now_ms, cause)
 
 
 def _waiting_page(
@@ -284,7 +290,7 @@ def _waiting_page(
     pending: PendingItem,
     results: CheckResults,
     what_ifs: tuple[WhatIfPage, ...],
-    sight: Visibility,
+    visibility: Visibility,
     now_ms: int,
     cause: Cause | None,
 ) -> Explain:
@@ -298,7 +304,7 @@ def _waiting_page(
         headline=check.detail if check else "nothing is blocking it, so it is about to start",
         checks=results.checks,
         position=results.ahead.position if results.ahead else 0,
-        hints=tuple(_hints(what_ifs, holders, sight, now_ms)),
+        hints=tuple(_hints(what_ifs, holders, visibility, now_ms)),
         cause=cause,
         tail=cause.tail if cause else "",
         reason=results.reason,
@@ -309,7 +315,7 @@ def _waiting_page(
 
 
 def _hints(
-    what_ifs: tuple[WhatIfPage, ...], holders: tuple[HolderPage, ...], sight: Visibility, now_ms: int
+    what_ifs: tuple[WhatIfPage, ...], holders: tuple[HolderPage, ...], visibility: Visibility, now_ms: int
 ) -> Iterator[str]:
     """Yield the hints for `ffd why`: first the effect of each hypothetical change, then the attempts in the way."""
     for page in what_ifs:
@@ -322,7 +328,7 @@ def _hints(
         else:
             yield f"with {' and '.join(page.changes)} the outcome is unknown: {page.detail}"
     for holder in holders:
-        yield _holder_text(holder, sight, now_ms)
+        yield _holder_text(holder, visibility, now_ms)
 
 
 def _where(page: WhatIfPage) -> str:
@@ -331,17 +337,17 @@ def _where(page: WhatIfPage) -> str:
     return f", on {some(nodes)}" if nodes else ""
 
 
-def _holder_text(holder: HolderPage, sight: Visibility, now_ms: int) -> str:
+def _holder_text(holder: HolderPage, visibility: Visibility, now_ms: int) -> str:
     if not holder.workflow:
         count = holder.gang_count
-        gangs = counted(count, "more gang") if sight.is_full else f"{counted(count, 'gang')} from other tenants"
+        gangs = counted(count, "more gang") if visibility.is_full else f"{counted(count, 'gang')} from other tenants"
         return f"{gangs} {'is' if count == 1 else 'are'} using the required resources"
     item = f"[{holder.item}]" if holder.item >= 0 else ""
     ends = "has no estimated end time"
     if holder.ends_at_ms:
         ends = f"should end {time_until_text(holder.ends_at_ms, now_ms)} ({BASIS_TEXTS[holder.basis]})"
     where = f" on {some(list(holder.nodes))}" if holder.nodes else ""
-    project_suffix = sight.project_suffix(holder.project)
+    project_suffix = visibility.project_suffix(holder.project)
     return f"{holder.workflow}/{holder.task}{item}{project_suffix} is using the required resources{where} and {ends}"
 
 

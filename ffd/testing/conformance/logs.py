@@ -36,7 +36,7 @@ Check = Callable[[Writer], Coroutine[Any, Any, None]]
 # ----------------------------------------------------------------------------------------------------------- reading
 
 
-async def reading_goes_on_where_it_stopped(writer: Writer) -> None:
+async def reading_resumes_at_an_offset(writer: Writer) -> None:
     data = bytes(range(256)) * 3
     await writer.write(ONE, 0, data, AT_MS)
     received, chunk = b"", Chunk(0, b"", 0)
@@ -69,7 +69,7 @@ async def an_unknown_log_is_empty(writer: Writer) -> None:
     assert await writer.store.offset_at(ONE, 0, AT_MS) == 0
 
 
-async def replicas_are_told_apart(writer: Writer) -> None:
+async def each_replica_has_its_own_log(writer: Writer) -> None:
     for rank in (10, 0, 2):
         await writer.write(ONE, rank, b"%d" % rank, AT_MS + 1000 * rank)
     assert await writer.store.ranks(ONE) == [0, 2, 10]
@@ -77,7 +77,7 @@ async def replicas_are_told_apart(writer: Writer) -> None:
     assert await writer.store.touched_at_ms(ONE) == AT_MS + 10_000
 
 
-async def a_workflow_is_removed_whole_and_no_other(writer: Writer) -> None:
+async def removing_a_workflow_deletes_only_its_logs(writer: Writer) -> None:
     for attempt in (ONE, OTHER):
         for rank in (0, 1):
             await writer.write(attempt, rank, b"x", AT_MS)
@@ -117,7 +117,7 @@ async def waiting(store: LogStore, offset: int, attempt: AttemptId = ONE) -> Asy
     yield task
 
 
-async def a_wait_ends_with_the_write(writer: Writer) -> None:
+async def a_write_wakes_a_waiting_reader(writer: Writer) -> None:
     async with waiting(writer.store, 0) as first:
         await writer.write(ONE, 0, b"old", AT_MS)
         assert await first is True
@@ -130,7 +130,7 @@ async def a_wait_ends_with_the_write(writer: Writer) -> None:
         assert await far is True
 
 
-async def a_wait_ends_at_once_or_with_its_time(writer: Writer) -> None:
+async def a_wait_returns_on_existing_data_or_timeout(writer: Writer) -> None:
     await writer.write(ONE, 0, b"abc", AT_MS)
     assert await writer.store.wait(ONE, 0, 2, 0) is True
     assert await writer.store.wait(ONE, 0, 3, 1) is False
@@ -146,13 +146,13 @@ async def a_cancelled_waiter_does_not_affect_others(writer: Writer) -> None:
 
 
 CHECKS: tuple[Check, ...] = (
-    reading_goes_on_where_it_stopped,
+    reading_resumes_at_an_offset,
     a_negative_offset_counts_from_the_end,
     an_unknown_log_is_empty,
-    replicas_are_told_apart,
-    a_workflow_is_removed_whole_and_no_other,
+    each_replica_has_its_own_log,
+    removing_a_workflow_deletes_only_its_logs,
     offset_at_never_skips_newer_data,
-    a_wait_ends_with_the_write,
-    a_wait_ends_at_once_or_with_its_time,
+    a_write_wakes_a_waiting_reader,
+    a_wait_returns_on_existing_data_or_timeout,
     a_cancelled_waiter_does_not_affect_others,
 )

@@ -272,7 +272,7 @@ async def stopping_ends_every_rank(world: World) -> None:
         assert await watched.runtime.list() == []
 
 
-async def what_ignores_term_is_killed_after_the_grace(world: World) -> None:
+async def ignoring_sigterm_leads_to_sigkill_after_the_grace_period(world: World) -> None:
     async with opened(world) as watched:
         attempt = attempt_of("a")
         await watched.launch(world.order(attempt, Wish(waits=True, ignores_term=True)))
@@ -296,7 +296,7 @@ async def a_shorter_grace_wins(world: World) -> None:
         assert exited.signal == KILL, exited
 
 
-async def what_never_started_can_be_stopped(world: World) -> None:
+async def an_attempt_that_never_started_can_be_stopped(world: World) -> None:
     async with opened(world) as watched:
         attempt = attempt_of("gang")
         await watched.runtime.stop(attempt, 2, 0, "cancelled")
@@ -307,7 +307,7 @@ async def what_never_started_can_be_stopped(world: World) -> None:
         assert [world.starts(attempt, rank) for rank in (0, 1)] == [0, 0], "a replica started after its stop request"
 
 
-async def what_is_gone_can_be_stopped(world: World) -> None:
+async def an_exited_replica_can_be_stopped(world: World) -> None:
     async with opened(world) as watched:
         attempt = attempt_of("a")
         await watched.launch(world.order(attempt, Wish(exit_code=4)))
@@ -320,7 +320,7 @@ async def what_is_gone_can_be_stopped(world: World) -> None:
 # --------------------------------------------------------------------------------------------------- daemon restart
 
 
-async def another_daemon_adopts_what_lives(world: World) -> None:
+async def running_replicas_are_adopted_after_a_restart(world: World) -> None:
     attempts = [attempt_of("a", item=item) for item in range(3)]
     async with opened(world) as watched:
         for attempt in attempts:
@@ -338,7 +338,7 @@ async def another_daemon_adopts_what_lives(world: World) -> None:
         assert all(world.starts(attempt, 0) == 1 for attempt in attempts)
 
 
-async def another_daemon_learns_what_ended_meanwhile(world: World) -> None:
+async def exits_during_downtime_are_found_after_a_restart(world: World) -> None:
     attempt = attempt_of("a")
     async with opened(world) as watched:
         await watched.launch(world.order(attempt, Wish(waits=True, exit_code=6, outputs=(("x", "1"),))))
@@ -352,7 +352,7 @@ async def another_daemon_learns_what_ended_meanwhile(world: World) -> None:
         assert (exited.exit_code, exited.outputs) == (6, (("x", "1"),)), exited
 
 
-async def exits_are_told_until_they_are_forgotten(world: World) -> None:
+async def exits_are_reported_until_they_are_forgotten(world: World) -> None:
     attempts = [attempt_of("a", item=item) for item in range(3)]
     async with opened(world) as watched:
         for attempt in attempts:
@@ -375,7 +375,7 @@ async def exits_are_told_until_they_are_forgotten(world: World) -> None:
         assert {report.attempt for report in watched.reports if isinstance(report, ReplicaExited)} == {last}
 
 
-async def what_lives_is_not_forgotten(world: World) -> None:
+async def running_replicas_are_not_forgotten(world: World) -> None:
     attempt = attempt_of("gang")
     async with opened(world) as watched:
         await watched.launch(world.order(attempt, Wish(waits=True), 2))
@@ -422,7 +422,7 @@ async def the_inventory_is_sorted(world: World) -> None:
         assert all(node.slot_count > 0 for node in nodes)
 
 
-async def a_changed_inventory_is_told_at_once(world: World) -> None:
+async def inventory_changes_are_reported_immediately(world: World) -> None:
     change = changes_of(world)
     async with opened(world) as watched:
         before = await watched.runtime.inventory()
@@ -463,7 +463,7 @@ async def capabilities_and_placements_are_reported(world: World) -> None:
         assert None not in places or not capabilities.places_itself, places
 
 
-async def demand_may_be_told_at_any_time(world: World) -> None:
+async def demand_is_accepted_at_any_time(world: World) -> None:
     async with opened(world) as watched:
         report_demand = optional.demand_of(watched.runtime)
         if report_demand is None:
@@ -484,17 +484,17 @@ CHECKS: tuple[Check, ...] = (
     a_late_launch_completes_a_gang,
     report_only_launch_reports_unknown_replicas_as_lost,
     stopping_ends_every_rank,
-    what_ignores_term_is_killed_after_the_grace,
+    ignoring_sigterm_leads_to_sigkill_after_the_grace_period,
     a_shorter_grace_wins,
-    what_never_started_can_be_stopped,
-    what_is_gone_can_be_stopped,
-    another_daemon_adopts_what_lives,
-    another_daemon_learns_what_ended_meanwhile,
-    exits_are_told_until_they_are_forgotten,
-    what_lives_is_not_forgotten,
+    an_attempt_that_never_started_can_be_stopped,
+    an_exited_replica_can_be_stopped,
+    running_replicas_are_adopted_after_a_restart,
+    exits_during_downtime_are_found_after_a_restart,
+    exits_are_reported_until_they_are_forgotten,
+    running_replicas_are_not_forgotten,
     report_only_launch_resends_status_after_a_restart,
     the_inventory_is_sorted,
-    a_changed_inventory_is_told_at_once,
+    inventory_changes_are_reported_immediately,
     capabilities_and_placements_are_reported,
-    demand_may_be_told_at_any_time,
+    demand_is_accepted_at_any_time,
 )

@@ -47,7 +47,7 @@ __all__ = ["CHECKS", "Check", "Opener"]
 # -------------------------------------------------------------------------------------------------------- the lease
 
 
-async def empty_store_answers(opener: Opener) -> None:
+async def an_empty_store_can_be_read(opener: Opener) -> None:
     async with leading(opener) as (store, lease):
         head = await store.head()
         assert head.number == 0
@@ -119,7 +119,7 @@ async def an_old_epoch_is_fenced(opener: Opener) -> None:
 # -------------------------------------------------------------------------------------------------------- the commit
 
 
-async def only_the_next_number_is_taken(opener: Opener) -> None:
+async def commits_must_have_consecutive_numbers(opener: Opener) -> None:
     async with opened(opener) as store:
         await raises(Fenced, store.commit(batch(0, 1, inventory("n1"))))  # there is no leader yet
         await raises(Fenced, store.commit(batch(1, 1, inventory("n1"))))
@@ -167,7 +167,7 @@ async def rows_are_replaced_and_only_live_ones_load(opener: Opener) -> None:
         assert (await store.load(lease)).rows.workflows[2] == b"reopened"
 
 
-async def large_batches_are_whole(opener: Opener) -> None:
+async def large_batches_are_stored_completely(opener: Opener) -> None:
     counts = {"one": 1, "odd": 777, "many": 1_300}
     async with leading(opener) as (store, lease):
         parts = [progress(1, task, range(count), task.encode()) for task, count in counts.items()]
@@ -179,7 +179,7 @@ async def large_batches_are_whole(opener: Opener) -> None:
         assert [len(entry.events) for entry in entries] == [2 + 2 * sum(counts.values())]
 
 
-async def what_was_committed_is_there_for_the_next_process(opener: Opener) -> None:
+async def commits_survive_a_restart(opener: Opener) -> None:
     async with leading(opener) as (store, lease):
         head = await commit(store, lease, added("a"), accepted(1), progress(1, "train", (0,)))
         loaded = await store.load(lease)
@@ -230,7 +230,7 @@ async def _ignore_cancellation(awaitable: Awaitable[Head]) -> Head | None:
         return None
 
 
-async def a_closed_store_says_so(opener: Opener) -> None:
+async def a_closed_store_rejects_calls(opener: Opener) -> None:
     store = await opener()
     await store.close()
     await store.close()
@@ -243,7 +243,7 @@ async def a_closed_store_says_so(opener: Opener) -> None:
 # ----------------------------------------------------------------------------------------------------- the event log
 
 
-async def every_event_comes_back_as_it_was(opener: Opener) -> None:
+async def every_event_type_round_trips(opener: Opener) -> None:
     assert {type(event) for event in SAMPLES} == set(get_args(AnyEvent)), "SAMPLES must include every event type"
     async with leading(opener) as (store, lease):
         await commit(store, lease, accepted(7))
@@ -255,7 +255,7 @@ async def every_event_comes_back_as_it_was(opener: Opener) -> None:
         assert (verdict.commits, verdict.events, verdict.faults) == (3, len(events), ())
 
 
-async def entries_are_runs_of_one_workflow(opener: Opener) -> None:
+async def entries_group_consecutive_events_by_workflow(opener: Opener) -> None:
     async with leading(opener) as (store, lease):
         parts = (added("a"), accepted(1), accepted(2), progress(1, "t", (0,)), progress(1, "u", (0,)), inventory("n1"))
         await commit(store, lease, *parts)
@@ -274,7 +274,7 @@ async def entries_are_runs_of_one_workflow(opener: Opener) -> None:
         assert await store.read_story((0, 0), workflow=3) == []
 
 
-async def reading_goes_on_after_any_position(opener: Opener) -> None:
+async def reading_resumes_after_any_position(opener: Opener) -> None:
     async with leading(opener) as (store, lease):
         await commit(store, lease, added("a"), accepted(1), accepted(2))
         await commit(store, lease, progress(1, "t", (0, 1)), progress(2, "t", (0,)), inventory("n1"))
@@ -419,7 +419,7 @@ async def retention_trims_the_oldest_events(opener: Opener) -> None:
         assert (await store.verify()).faults == ()
 
 
-async def updates_of_nodes_are_trimmed_behind_a_whole_inventory(opener: Opener) -> None:
+async def a_full_inventory_lets_retention_trim_node_updates(opener: Opener) -> None:
     async with leading(opener) as (store, lease):
         for part in (updated("n1"), inventory("n1"), updated("n1"), inventory("n2"), updated("n2"), updated("n3")):
             await commit(store, lease, part)
@@ -439,7 +439,7 @@ async def a_removed_row_is_gone(opener: Opener) -> None:
         assert set((await store.load(None)).rows.meta) >= {"inventory/n1", "inventory/n2"}
 
 
-async def what_a_newer_version_wrote_is_refused(opener: Opener) -> None:
+async def a_newer_storage_format_is_rejected(opener: Opener) -> None:
     """Check that the format version is written atomically with a commit, and that a newer format fails to open."""
     async with leading(opener) as (store, lease):
         newer = msgspec.structs.replace(batch(lease.epoch, 1, inventory("n1")), format=FORMAT + 1)
@@ -452,26 +452,26 @@ async def what_a_newer_version_wrote_is_refused(opener: Opener) -> None:
 
 
 CHECKS: tuple[Check, ...] = (
-    empty_store_answers,
+    an_empty_store_can_be_read,
     a_free_lease_is_taken_at_once,
     an_expired_lease_is_taken_over,
     a_commit_renews_the_lease,
     an_old_epoch_is_fenced,
-    only_the_next_number_is_taken,
+    commits_must_have_consecutive_numbers,
     rows_are_replaced_and_only_live_ones_load,
-    large_batches_are_whole,
-    what_was_committed_is_there_for_the_next_process,
+    large_batches_are_stored_completely,
+    commits_survive_a_restart,
     loading_needs_no_lease,
     a_cancelled_caller_leaves_no_half_commit,
-    a_closed_store_says_so,
-    every_event_comes_back_as_it_was,
-    entries_are_runs_of_one_workflow,
-    reading_goes_on_after_any_position,
+    a_closed_store_rejects_calls,
+    every_event_type_round_trips,
+    entries_group_consecutive_events_by_workflow,
+    reading_resumes_after_any_position,
     listings_are_paged_newest_first,
     retention_follows_the_policy,
     retention_removes_all_of_a_workflow_and_nothing_else,
     retention_trims_the_oldest_events,
-    updates_of_nodes_are_trimmed_behind_a_whole_inventory,
+    a_full_inventory_lets_retention_trim_node_updates,
     a_removed_row_is_gone,
-    what_a_newer_version_wrote_is_refused,
+    a_newer_storage_format_is_rejected,
 )

@@ -31,16 +31,16 @@ MAX_PANEL_ROWS = 50  # maximum rows per panel; the dedicated screens show the fu
 NO_ACTIVE_WORKFLOWS = "no active workflows: start one with `ffd submit FILE`"
 
 
-class Pulse(Frame):
+class Overview(Frame):
     """The dashboard's start screen. The GPU map and tenant shares are hidden on narrow terminals."""
 
     DEFAULT_CSS = """
-    Pulse #gpus, Pulse #gpus Lines { height: auto; max-height: 6; }
-    Pulse Horizontal { height: 1fr; }
-    Pulse #shares { height: auto; max-height: 12; }
-    Pulse #shares Lines { height: auto; max-height: 11; }
-    Pulse #right { width: 42%; margin-left: 2; }
-    Pulse.-narrow #right { display: none; }
+    Overview #gpus, Overview #gpus Lines { height: auto; max-height: 6; }
+    Overview Horizontal { height: 1fr; }
+    Overview #shares { height: auto; max-height: 12; }
+    Overview #shares Lines { height: auto; max-height: 11; }
+    Overview #right { width: 42%; margin-left: 2; }
+    Overview.-narrow #right { display: none; }
     """
     HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (140, "-wide")]
     BINDINGS = [Binding("enter", "open", "open"), *action_bindings(WORKFLOW_ACTIONS)]

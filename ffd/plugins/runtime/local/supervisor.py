@@ -442,7 +442,7 @@ class FilePool:
 
     def __init__(self) -> None:
         os.makedirs(POOL_DIR, mode=0o700, exist_ok=True)
-        self.stock: list[str] = []
+        self.available: list[str] = []
         self.used: list[str] = []  # Pool entries that are now linked to their final paths.
         self.demand = Demand(MIN_POOL_SIZE, MAX_POOL_SIZE)
         self.made_count = 0
@@ -450,17 +450,17 @@ class FilePool:
         for name in os.listdir(POOL_DIR):
             file_stat = os.stat(f"{POOL_DIR}/{name}")
             if name.isdecimal() and file_stat.st_nlink == 1 and not file_stat.st_size:
-                self.stock.append(f"{POOL_DIR}/{name}")
+                self.available.append(f"{POOL_DIR}/{name}")
                 self.made_count = max(self.made_count, int(name))
             else:
                 self.used.append(f"{POOL_DIR}/{name}")
         self.unlink_used()
 
     def needs_refill(self) -> bool:
-        return len(self.stock) < self.demand.wanted_count and not self.is_stuck
+        return len(self.available) < self.demand.wanted_count and not self.is_stuck
 
     def is_low(self) -> bool:
-        return len(self.stock) < MIN_POOL_SIZE
+        return len(self.available) < MIN_POOL_SIZE
 
     def make(self) -> None:
         """Add one empty file to the pool."""
@@ -471,7 +471,7 @@ class FilePool:
         except OSError:
             self.is_stuck = True
         else:
-            self.stock.append(path)
+            self.available.append(path)
 
     def link_to(self, path: str) -> bool:
         """Create `path` as a hard link to an empty file from the pool.
@@ -481,13 +481,13 @@ class FilePool:
         """
         self.is_stuck = False
         self.demand.record_request()
-        if not self.stock:
+        if not self.available:
             return False
         try:
-            os.link(self.stock[-1], path)
+            os.link(self.available[-1], path)
         except OSError:
             return False
-        self.used.append(self.stock.pop())
+        self.used.append(self.available.pop())
         return True
 
     def unlink_used(self) -> None:

@@ -71,7 +71,7 @@ class SqliteStore:
     ) -> None:
         self._database = Path(state_dir).absolute() / "ffd.db"
         self._accept_loss = accept_loss
-        self._tidy_ms = tidy_ms
+        self._checkpoint_interval_ms = tidy_ms
         self._writer = Writer(self._database, busy_ms, probe)
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="ffd-store")
         self._jobs_count = 0  # Writer jobs whose result has not reached the event loop yet.
@@ -163,7 +163,9 @@ class SqliteStore:
 
     def _schedule_checkpoint(self) -> None:
         if self._checkpoint_timer is None:
-            self._checkpoint_timer = asyncio.get_running_loop().call_later(self._tidy_ms / 1000, self._checkpoint)
+            self._checkpoint_timer = asyncio.get_running_loop().call_later(
+                self._checkpoint_interval_ms / 1000, self._checkpoint
+            )
 
     def _checkpoint(self) -> None:
         self._checkpoint_timer = None
