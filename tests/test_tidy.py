@@ -149,8 +149,8 @@ def test_there_is_no_dead_code() -> None:
     assert not unused
 
 
-def test_no_file_contains_a_development_machine_path() -> None:
-    prefixes = ["/tmp" + "/x/", "/work" + "/main", "/work" + "/shared"]
+def test_no_file_contains_an_absolute_path_into_this_checkout() -> None:
+    prefixes = [f"{ROOT}/{name}/" for name in (".venv", "bench", "config", "docs", "ffd", "tests")]
     directories = [ROOT / name for name in ("ffd", "tests", "bench", "docs", "config")]
     files = [*ROOT.glob("*"), *(path for directory in directories for path in directory.rglob("*"))]
     violations = [

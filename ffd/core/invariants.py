@@ -161,7 +161,7 @@ def _check_workflow(live: LiveWorkflow) -> Iterator[str]:
     if row.finalizing != (not remaining[False]):
         yield f"L2 {label} has {remaining[False]} main tasks left, but its finalizing flag is {row.finalizing}"
     if row.verdict and row.cause is None:
-        yield f"S10 {label} is ending as {row.verdict} but has no cause"
+        yield f"S10 {label} was aborted ({row.verdict}) but has no cause"
 
 
 def _check_tasks(live: LiveWorkflow, deferred: DeferredWork) -> Iterator[str]:
@@ -211,7 +211,7 @@ def _check_open_task(
         processed = task.items if task_order < order else task.items[:number] if task_order == order else ()
         active = [item.state for item in processed if item.state not in TERMINAL and item.state != "stopping"]
         if active:
-            yield f"S16 {live.row.handle} is ending as {live.row.verdict}, but {label} still has active items: {active}"
+            yield f"S16 {live.row.handle} was aborted ({live.row.verdict}), but {label} has active items: {active}"
 
 
 def _check_waiting_task(
@@ -221,7 +221,7 @@ def _check_waiting_task(
         yield f"S21 {label} is waiting but already has {len(task.items)} items"
     if live.is_aborted(name):
         if deferred.finalize_from is None or task.vertex.order < deferred.finalize_from[0]:
-            yield f"S16 {live.row.handle} is ending as {live.row.verdict}, but {label} is still waiting"
+            yield f"S16 {live.row.handle} was aborted ({live.row.verdict}), but its waiting task {label} was not ended"
     elif name in deferred.evaluations:
         pass
     elif not live.is_finally(name) or live.row.finalizing:
@@ -240,7 +240,7 @@ def _check_unapproved_task(
             f"(unsatisfied dependencies: {task.unmet}, approvers: {task.vertex.spec.approve})"
         )
     if live.is_aborted(name) and (deferred.finalize_from is None or task.vertex.order < deferred.finalize_from[0]):
-        yield f"S16 {live.row.handle} is ending as {live.row.verdict}, but {label} is still waiting for approval"
+        yield f"S16 {live.row.handle} was aborted ({live.row.verdict}), but {label} is still waiting for approval"
     if any(item.state not in TERMINAL for item in task.items):
         yield f"S28 {label} is waiting for approval but has active items"
 
@@ -270,7 +270,7 @@ def _check_item(live: LiveWorkflow, name: str, item: Item, attempt: AttemptId) -
     if (item.outputs is not None) != (item.state == "succeeded"):
         yield f"S20 {label} is {item.state}, but its outputs are {item.outputs}"
     if not item.warnings and any(output not in task.outputs for output in item.outputs or ()):
-        yield f"S20 {label} has undeclared outputs but no warning: {item.outputs}"
+        yield f"S20 {label} has undeclared outputs, but no warning was recorded for them: {item.outputs}"
     if item.user_failures > task.retry.max_count and not (live.row.mended and item.state in TERMINAL):
         yield f"S26 {label} used {item.user_failures} retries, but its limit is {task.retry.max_count}"
     if item.state == "backoff" and item.cause is None:

@@ -1,4 +1,4 @@
-"""Lease-based leader election and failover.
+"""Lease-based leader election and failover, for high availability.
 
 The daemon stays a standby until it acquires the lease, which it must then renew regularly. Each period of leadership (a
 leader term) has an increasing number, its epoch. The store rejects commits with an outdated epoch, so a former leader

@@ -1,6 +1,7 @@
 """Track when the leader lease expires, so that a former leader never launches or stops tasks.
 
-This enforces invariant S13 in docs/invariants.md, using the local monotonic clock.
+Fencing by epoch protects the store, but runtimes do not check epochs. This guard protects them, using the local
+monotonic clock (invariant S13 in docs/invariants.md).
 
 `leader_election` creates and renews the guard, and `launcher` checks it before each launch or stop.
 """

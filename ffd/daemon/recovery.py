@@ -1,7 +1,7 @@
 """Crash recovery: restore the daemon's state whenever it becomes the leader.
 
 Recovery loads the active workflows from the store and asks the runtime which replicas exist.
-`core.handlers.launch.recovered` compares the two and repeats any unfinished actions, such as launches and stops.
+`core.handlers.launch.recovered` reconciles the two and repeats any unfinished actions, such as launches and stops.
 Recovery time depends on the amount of active work, not on the size of the history.
 """
 
@@ -19,7 +19,7 @@ from ffd.plugins.ports import Head, Lease, Runtime
 
 
 async def load(parts: Dependencies, lease: Lease | None) -> tuple[State, Head]:
-    """Load the stored state and return it with the latest commit. Without a lease, the state is for reading only.
+    """Load and return the stored state and the latest commit. Without a lease, the state is for reading only.
 
     Raises Fenced, Unavailable or PluginError from the store, or a msgspec error if a row cannot be decoded.
     """

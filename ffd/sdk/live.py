@@ -198,7 +198,7 @@ class Live:
         return self._deadline_in(0.0 if self._link.away else self.env.deadline_s)
 
     def _store_output_locally(self, name: str, text: str, quiet: bool) -> bool:
-        """Append an output to `$FFD_OUTPUT`. Print a warning and return False if the file cannot store it."""
+        """Append an output to `$FFD_OUTPUT`. Print a warning and return False if that fails, e.g. due to its size."""
         try:
             self._outputs.append(name, text)
         except Refusal as error:

@@ -1,4 +1,5 @@
--- The database of a daemon of format 1: `sqlite3 ffd.db < this`. Ended, running and waiting workflows, a tenant, a closed node.
+-- A database in storage format 1, with finished, running and pending workflows, a tenant and a cordoned node.
+-- Load it with `sqlite3 ffd.db < format-1.sql`.
 BEGIN TRANSACTION;
 CREATE TABLE commits(
         number INTEGER PRIMARY KEY, epoch INTEGER NOT NULL, at_ms INTEGER NOT NULL, entries INTEGER NOT NULL,

@@ -1,5 +1,6 @@
--- The database of a daemon of format 2, killed at work: `sqlite3 ffd.db < this`. Ended, running and waiting workflows, one of
--- them retried in part; a tenant with a weight and a quota; a cordoned node.
+-- A database in storage format 2, from a daemon that was killed while running tasks. It has finished, running and
+-- pending workflows (one partly retried), a tenant with a weight and a quota, and a cordoned node.
+-- Load it with `sqlite3 ffd.db < format-2.sql`.
 BEGIN TRANSACTION;
 CREATE TABLE commits(
         number INTEGER PRIMARY KEY, epoch INTEGER NOT NULL, at_ms INTEGER NOT NULL, entries INTEGER NOT NULL,

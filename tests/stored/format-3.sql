@@ -1,5 +1,6 @@
--- The database of a daemon of format 3, killed at work: `sqlite3 ffd.db < this`. Results of `cache`: two workflows
--- made some, one used them, one that runs has used some.
+-- A database in storage format 3, from a daemon that was killed while running tasks. Two workflows added results to
+-- the cache. One finished workflow and one running workflow had cache hits.
+-- Load it with `sqlite3 ffd.db < format-3.sql`.
 BEGIN TRANSACTION;
 CREATE TABLE commits(
         number INTEGER PRIMARY KEY, epoch INTEGER NOT NULL, at_ms INTEGER NOT NULL, entries INTEGER NOT NULL,

@@ -294,9 +294,9 @@ class _Examination:
         return Check(name="reservation", verdict="pass", detail=detail, facts=facts)
 
     def _is_held(self) -> bool:
-        """Return whether the scheduler has already found that starting a gang like this one would delay a reservation.
+        """Return whether the scheduler is holding this gang back to protect a reservation.
 
-        The finding is ignored if the capacity or the queue has changed since it was made.
+        The scheduler caches that decision for all gangs of the same kind, until the capacity or the queue changes.
         """
         return self.lane.kind.held_at == (self.state.capacity.version, self.state.ready_queue.stamp)
 

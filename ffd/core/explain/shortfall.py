@@ -37,7 +37,7 @@ class Nearest(NamedTuple):
     Attributes:
         detail: A human-readable description of the shortfall.
         facts: The same information in machine-readable form.
-        nodes: The indices of the nodes whose lack of free resources keeps the gang pending.
+        nodes: The indices of those nodes.
     """
 
     detail: str

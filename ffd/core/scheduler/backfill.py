@@ -13,10 +13,10 @@ reserves both nodes for 11:00. Each of these later requests would fit on n1:
 
 Durations come from `workflow.duration_estimates`, and tasks without an estimate are assumed to end last. A reservation
 that depends on such a task has no start time. It takes effect only after `overtakes_count` other gangs have been
-admitted. From then on its nodes drain, so the gang cannot starve (invariant L8).
+admitted. From then on its nodes drain, which prevents starvation (invariant L8).
 
-A reservation with `victims` is a preemption reservation, also called a promise in the code. It protects both the
-capacity and the quota that the victims release, and it allows no backfill into them.
+A reservation with `victims` is a preemption reservation. It protects both the capacity and the quota that the victims
+release, and it allows no backfill into them.
 
 Reservations are not stored. The scheduler recomputes them after a restart.
 """

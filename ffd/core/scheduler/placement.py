@@ -68,7 +68,7 @@ def has_capacity(space: ClusterCapacity, ask: Resources, counts: Mapping[str, in
 
 
 def places_on(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int]) -> tuple[Place, ...]:
-    """Return placements for the given number of replicas on each node. The caller must check that they fit."""
+    """Return placements for `counts[node]` replicas on each node. The caller must check that they fit."""
     shared = fit_index_of(space).scorer.shared
     return tuple(place for name, count in counts.items() for place in assign(space.nodes[name], ask, count, shared))
 

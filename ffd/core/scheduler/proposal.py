@@ -1,4 +1,4 @@
-"""Scheduling proposals and their verification.
+"""Scheduling proposals, which are admissions or preemptions that have been planned but not yet applied.
 
 `scheduler.cycle` creates proposals, and `core.step` verifies each one just before applying it (design rule 10).
 """

@@ -1,7 +1,7 @@
 """Apply events to the core's state. Once the state is loaded, all changes go through `State.apply` (design rule 4).
 
-Each event type has a small method that performs its state transitions and updates the indexes. These methods also run
-when the event log is replayed, so they must not make any decisions.
+This is event sourcing: replaying the event log rebuilds the state. Each event type has a small method that performs its
+state transitions and updates the indexes. These methods also run during a replay, so they must not make any decisions.
 """
 
 from __future__ import annotations
