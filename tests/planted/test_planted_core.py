@@ -7,9 +7,11 @@ from pathlib import Path
 import core_bugs
 import placement_bugs
 import pytest
-from planting import Bug, assert_detected, copy_project, run_tests
+from planting import TIMEOUT_S, Bug, assert_detected, copy_project, run_tests
 
 BUGS = core_bugs.BUGS + placement_bugs.BUGS
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(TIMEOUT_S)]  # .ci/run runs these after the main suite
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name.replace(" ", "-"))

@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 from daemon_bugs import BUGS
-from planting import Bug, assert_detected
+from planting import TIMEOUT_S, Bug, assert_detected
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(TIMEOUT_S)]  # .ci/run runs these after the main suite
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name.replace(" ", "-"))
