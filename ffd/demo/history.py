@@ -1,10 +1,10 @@
 """Simulate the day before the demo starts, so that the cluster is already busy.
 
-    previous day's submissions ──► simulate.World ── decisions ──► store
+    previous day's submissions ──► simulate.World ── events and rows ──► store
                                          └── running attempts ──► virtual cluster
 
-The daemon then recovers from this store and adopts the running attempts, as it would after a restart. Workflows that
-would have finished long ago are skipped, because they would no longer be visible.
+The daemon then loads this store and takes over the running attempts, as it would after a restart. Workflows that would
+have finished long ago are skipped, because they would no longer be visible.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class RunningAttempt(msgspec.Struct, frozen=True):
     began_at_ms: int
 
     def remaining_behavior(self, now_ms: int) -> Behaviour:
-        """Return the attempt's behavior with the duration reduced to the time remaining at `now_ms`."""
+        """Return the attempt's simulated duration and outcome, with the duration cut to the time left at `now_ms`."""
         return replace(self.behaviour, duration_ms=max(1, self.began_at_ms + self.behaviour.duration_ms - now_ms))
 
 

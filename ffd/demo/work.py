@@ -58,7 +58,12 @@ FAULTY_NODE_FAILURE = Fault("gpu-error", "XID 79: a GPU has fallen off the bus",
 
 
 class Submission(NamedTuple):
-    """A generated submission. `tag` holds the task durations in the format that `Workload` uses."""
+    """A generated workflow submission.
+
+    Attributes:
+        at_ms: The submission time, relative to the start of the demo.
+        tag: The task durations: a `Durations` object, or a number of milliseconds for a single task.
+    """
 
     at_ms: int
     command: Submit
@@ -132,7 +137,10 @@ class Work:
         return renamed
 
     def min_duration_ms(self, drawn: Submission) -> int:
-        """Return the workflow's duration if its tasks run in sequence without waiting in the queue."""
+        """Estimate the duration of the submitted workflow `drawn`, ignoring time in the queue.
+
+        The estimate assumes that the tasks run one after another, each for as long as its slowest instance.
+        """
         tag = drawn.tag
         total = tag if isinstance(tag, int) else sum(tag.longest_ms(task) or 0 for task in tag.slots)
         return round(total / self.speed)
@@ -140,14 +148,18 @@ class Work:
     # ---------------------------------------------------------------------------------------------------- task behavior
 
     def behave(self, order: Launch, rank: int) -> Behaviour:
-        """Return the simulated duration and outcome of one replica, for `VirtualCluster`."""
+        """Tell `VirtualCluster` how long the replica `rank` of the launch request `order` runs, and how it ends."""
         behavior = self.behave_as(order, self.tags.get(order.attempt.workflow))
         if rank and behavior.exit_code:  # Only rank 0 fails. The other ranks keep running until they are stopped.
             return replace(NOOP, duration_ms=2 * behavior.duration_ms)
         return behavior
 
     def behave_as(self, order: Launch, tag: int | Durations | None) -> Behaviour:
-        """Return the simulated duration and outcome of a whole gang, given the task durations in `tag`."""
+        """Decide how long the attempt in the launch request `order` runs, and how it ends.
+
+        The result describes the attempt as a whole, not one replica. `tag` holds the workflow's task durations (see
+        `Submission`), or is None if they are unknown.
+        """
         if tag is None:
             behavior = self._workload.behave(order, None)
             return Behaviour(DEFAULT_DURATION_MS / self.speed) if behavior is NOOP else behavior

@@ -154,7 +154,7 @@ class _Frame:
         return TOP + (self.height - TOP - BOTTOM) * (1 - level / self.y_max)
 
     def steps(self, levels: Sequence[float], bin_s: float) -> str:
-        """Return the SVG path of a step function."""
+        """Return the SVG path of a step function that holds each value in `levels` for `bin_s` seconds."""
         if not levels:
             return ""
         parts = [f"M{LEFT:.1f} {self.y(levels[0]):.1f}"]
@@ -201,7 +201,7 @@ def _tick(at_s: float) -> str:
 
 
 def _round_up(level: float) -> float:
-    """Round an axis maximum up to a value whose half is a whole number, so that the middle tick is readable."""
+    """Round an axis maximum up so that the tick halfway up is a round number too, e.g. 47 to 50 or 5 to 6."""
     power = 10.0 ** math.floor(math.log10(level))
     factors = (1, 1.2, 1.6, 2, 3, 4, 5, 6, 8, 10) if power >= 10 else (2, 4, 6, 8, 10)
     return next(power * factor for factor in factors if power * factor >= level)

@@ -145,6 +145,9 @@ class World:
     def feed(self, inputs: Iterable[TimedInput]) -> None:
         """Schedule a stream of commands or reports, given as (timestamp, input, tag) tuples sorted by time.
 
+        A submission's tag is arbitrary data, such as task durations. The `behave` callback receives it whenever one of
+        that workflow's tasks is launched.
+
         An input with a past timestamp is delivered immediately. Inputs with equal timestamps are delivered in the order
         in which their streams were added.
         """

@@ -42,9 +42,10 @@ class Estimates:
         self.unknown: dict[str, None] = {}  # the first few tasks that got the default duration (an ordered set)
 
     def behave(self, order: Launch, now_ms: int) -> Behaviour:
-        """Return the simulated behavior of an attempt, with its duration measured from the attempt's start.
+        """Estimate how long the attempt in the launch request `order` runs, and how it ends.
 
-        The attempt succeeds unless the task's environment configures a failure.
+        The duration counts from the attempt's start, which may be before `now_ms`. The attempt succeeds unless the
+        task's environment variables configure a failure.
         """
         current = self.state.current(order.attempt)
         assert current is not None

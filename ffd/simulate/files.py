@@ -87,10 +87,10 @@ def _open(path: str) -> io.BufferedReader:
 
 
 def read_mapping(path: str, kind: type[T], finish: Callable[[T, Diagnostics, Parsed], Any]) -> Any:
-    """Decode a YAML or JSON file into the struct type `kind`, and return the result of the `finish` callback.
+    """Decode a YAML or JSON file into the struct type `kind`, pass it to `finish`, and return that call's result.
 
-    `finish` receives the struct without its invalid fields, an error collector and the parsed file. If decoding or
-    `finish` reports errors, they are raised together as `InvalidInput`.
+    The call is `finish(struct, errors, parsed_file)`. The struct omits any invalid fields, and `finish` can add its own
+    validation errors to `errors`. All errors are then raised together as `InvalidInput`.
     """
     try:
         data = sys.stdin.buffer.read() if path == STDIN else Path(path).read_bytes()

@@ -27,10 +27,14 @@ _ANONYMOUS = re.compile(r"([0-9a-f]+)-([0-9a-f]+) rw-p 0+ 00:00 0 *(\[heap\])?$"
 
 
 class Heap:
-    """A context manager that tunes memory management for a simulation.
+    """A context manager that speeds up a large simulation by reducing memory management overhead.
 
-    The cyclic garbage collector runs less often, so most temporary objects are freed before it would scan them. Where
-    the system allows it, `follow` moves the heap to huge pages, which reduces TLB misses.
+    It makes two independent optimizations:
+
+    * Inside the `with` block, Python's cyclic garbage collector runs less often. Reference counting then frees most
+      temporary objects before the collector spends time on scanning them.
+    * The `follow` method, which the caller must call periodically, asks Linux to move the process's memory to huge
+      pages. Larger pages cause fewer misses in the CPU's address translation cache (TLB).
     """
 
     def __init__(self) -> None:
@@ -46,7 +50,10 @@ class Heap:
         gc.set_threshold(*self._threshold)
 
     def follow(self) -> None:
-        """Move newly allocated memory to huge pages. Call this periodically; it is cheap unless the heap has grown."""
+        """Ask Linux to move the process's memory to huge pages, if it has grown by at least `GROWN_BYTES`.
+
+        Call this periodically. It is cheap unless memory has grown, and has no effect on a system without huge pages.
+        """
         resident_bytes = _resident_bytes()
         self._resident_bytes = min(self._resident_bytes, resident_bytes)  # freed memory may be allocated again
         if _huge_page_bytes() and resident_bytes - self._resident_bytes >= GROWN_BYTES:

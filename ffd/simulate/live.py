@@ -33,7 +33,10 @@ _LABEL = re.compile(r"([^=]+)=(.+)")
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """A daemon's active state as of commit `number`, with its limits and scheduling policy."""
+    """A copy of a running daemon's active state, limits and scheduling policy, from which a simulation can start.
+
+    `number` identifies the last database commit that the snapshot includes.
+    """
 
     number: int
     at_ms: int

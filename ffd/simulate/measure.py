@@ -65,8 +65,9 @@ def _bin(value: int) -> int:
 class Series:
     """A time series of a value that changes in steps, such as GPUs in use or the number of pending gangs.
 
-    The series tracks its exact integral, in total and in up to `BINS_COUNT` bins of equal width. When it needs more
-    bins, it merges adjacent pairs and doubles the width.
+    To bound its memory use, the series does not store each change. It stores the exact integral (value times
+    milliseconds) of each time interval, called a bin, and of the whole series. All bins have the same width. If more
+    than `BINS_COUNT` bins are needed, adjacent pairs are merged, which doubles the width.
     """
 
     __slots__ = ("_at_ms", "begin_ms", "bins", "integral", "level", "peak", "width_ms")

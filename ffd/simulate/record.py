@@ -37,9 +37,10 @@ class TrackedWorkflow(msgspec.Struct, gc=False):
 
 
 class Gang(msgspec.Struct, gc=False):
-    """The statistics of a task instance (item) that has been allocated resources and has not finished yet.
+    """The statistics of one task instance (item), from its first resource allocation until it finishes.
 
-    `amount` is the number of allocated GPUs times 1,000. If the cluster has no GPUs, replicas are counted instead.
+    `amount` is the size of the allocation in thousandths of a GPU. If the cluster has no GPUs, each replica counts as
+    one GPU.
     """
 
     flow: TrackedWorkflow
@@ -72,9 +73,10 @@ class Bar(msgspec.Struct, frozen=True, gc=False):
 
 
 class Start(msgspec.Struct, frozen=True, gc=False):
-    """The predicted start time of a task instance (item) whose workflow existed when the simulation began.
+    """The predicted start time of a task instance (item), to answer "when will my task start?".
 
-    `in_s` is the number of seconds until the item starts, or -1 if it did not start during the simulation.
+    Predictions cover only the workflows that existed when the simulation began. `in_s` is the number of seconds until
+    the item starts, or -1 if it did not start during the simulation.
     """
 
     name: str

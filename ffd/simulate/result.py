@@ -63,10 +63,10 @@ class Share(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SizeWaits(msgspec.Struct, frozen=True):
-    """Wait time statistics for gangs whose size is between `least` and `most`.
+    """Wait time statistics for one class of gang sizes, from `least` to `most`.
 
-    The size is the total number of GPUs, or of replicas if the cluster has no GPUs. The largest size class has no upper
-    bound, which is written as `most=0` with a nonzero `least`.
+    A gang's size is its total number of GPUs, or of replicas if the cluster has no GPUs. The largest class has no upper
+    bound. It is marked by `most=0` together with a nonzero `least`.
     """
 
     least: int

@@ -210,9 +210,9 @@ def limits_of(limits: Limits) -> Limits:
 
 
 def policy_of(scheduling: Scheduling, preset: Mapping[str, Any], pairs: Iterable[str]) -> Scheduling:
-    """Apply a preset and then `scheduling.KEY=VALUE` overrides to the scheduling settings.
+    """Return a copy of the scheduler settings `scheduling` with the values in `preset` and then `pairs` applied.
 
-    Raises `Refusal` if an override is invalid.
+    `pairs` holds the `--set` options, each of the form `scheduling.KEY=VALUE`. Raise `Refusal` if one is invalid.
     """
     values: dict[str, Any] = {**msgspec.structs.asdict(scheduling), **preset}
     for pair in pairs:

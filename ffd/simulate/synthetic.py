@@ -141,7 +141,10 @@ class _Generator:
         self.workload = Workload(Failures(rate, self._seed))
 
     def make(self, knows: bool) -> Workload:
-        """Generate the jobs. For each job, sample the arrival time, tenant, job type and duration, in that order."""
+        """Generate the jobs. For each job, sample the arrival time, tenant, job type and duration, in that order.
+
+        If `knows` is true, the scheduler knows each task's duration in advance.
+        """
         raw, errors = self._raw, self._errors
         for_ms = self._parse_duration(("for",), raw.for_)
         if raw.arrivals.per_hour * for_ms / 3_600_000 > MAX_ROWS:

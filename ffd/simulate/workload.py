@@ -28,9 +28,9 @@ class Durations(msgspec.Struct, gc=False):
     """The simulated durations and exit codes of one workflow's tasks.
 
     Attributes:
-        slots: Maps each task to the (start index, count) of its entries in `lengths_ms`. If a task has more
-            instances than entries, the remaining instances use its last entry.
-        lengths_ms: One duration per task instance (item), for all tasks in a single array.
+        lengths_ms: The durations of all tasks in a single array, with one entry per task instance (item).
+        slots: Maps each task name to its part of `lengths_ms`, as (start index, count). If a task has more instances
+            than entries, the remaining instances use its last entry.
         exit_codes: The exit code of each task that does not exit with 0.
     """
 
@@ -118,9 +118,10 @@ class Workload:
     def begin_ms(self, *, comes_on_top: bool = False) -> int:
         """Return the workload timestamp at which the simulation starts.
 
-        A trace normally starts at its first job. Set `comes_on_top` when adding the trace to a daemon's snapshot.
-        Relative times then count from the snapshot, so a job at 60 s is submitted after one minute. The flag has no
-        effect on a trace with calendar dates.
+        This is normally the time of a trace's first job, and 0 for a synthetic workload.
+
+        Set `comes_on_top` if the simulation starts from a daemon's snapshot. The result is then 0, so a job at 60 s is
+        submitted one minute after the snapshot. A trace with calendar dates still starts at its first job.
         """
         first_ms = min(self._at_ms, default=0) if self._begins_with_first else 0
         return 0 if comes_on_top and first_ms <= LONGEST_MS else first_ms
@@ -143,7 +144,10 @@ class Workload:
             yield from_ms + at_ms[row], submits[indexes[row]], tags.get(row) if length_ms < 0 else length_ms
 
     def behave(self, order: Launch, tag: Any) -> Behaviour:
-        """Return the simulated behavior of a launched attempt, including any injected failure."""
+        """Return how long the attempt in the launch request `order` runs and how it ends, with injected failures.
+
+        `tag` holds the task durations that were passed to `add` for the attempt's workflow.
+        """
         if type(tag) is int:
             behavior = Behaviour(tag)
         elif tag is None:

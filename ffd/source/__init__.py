@@ -73,7 +73,8 @@ def compile_source(
         filename: The file's path. It also provides the workflow name if the file has no `name`.
         format: "auto", "yaml" or "json".
         given: The submitted parameter values.
-        documents: Sub-workflow files, each keyed by its `use` path joined to the including file's directory.
+        documents: The contents of the sub-workflow files, by path. For example, `use: train.yaml` in `flows/main.yaml`
+            refers to the key `flows/train.yaml`.
     """
     limits = limits or DocumentLimits()
     data, name = as_utf8(data), name_of(filename)
@@ -172,9 +173,10 @@ def name_of(filename: str) -> str:
 
 
 def _compile_json(data: bytes, limits: DocumentLimits, name: str) -> Compiled | None:
-    """Try the fast path, which decodes JSON directly into structs without tracking positions.
+    """Compile a JSON workflow quickly, by decoding it directly into structs without tracking source positions.
 
-    Return None if the file needs the full parser. The only error that this path reports is too many tasks.
+    `name` is the default workflow name. Return None if the file needs the full parser, e.g. to report errors. The only
+    error that this function reports itself is too many tasks.
     """
     if data.count(b",") + data.count(b":") > limits.expanded_nodes_count:
         return None  # The file may have too many values. The full parser counts them exactly.

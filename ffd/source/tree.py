@@ -96,7 +96,11 @@ class Positions:
         return self.at(mark.key if key and mark.key >= 0 else mark.start)
 
     def _find_in_value(self, mark: Mark, text: str, template: int) -> int:
-        """Return the offset of `text` in a value's source, or -1 if escapes or line folding prevent a match."""
+        """Return the file offset of `text` within the value at `mark`, or -1 if it is not found.
+
+        Escapes or line folding in the source can prevent a match. If `template` is N > 0, the search starts at the
+        value's Nth `${{`.
+        """
         start = mark.start
         for _ in range(template):
             start = self._text.find("${{", start, mark.end) + 1
@@ -188,7 +192,8 @@ class Builder:
     def shared(self, value: Any, nodes_count: int, start: int, end: int) -> None:
         """Insert the value that a YAML alias refers to, without copying it.
 
-        Each use of the alias counts in full toward the limit on the number of values in a file.
+        `nodes_count` is the number of values in `value`, including itself. Each use of the alias adds that number to
+        the file's total, which is limited.
         """
         self.count(nodes_count, start)
         self._insert(value, start, end)
@@ -232,7 +237,10 @@ class Builder:
             self._warn_of_folded_script(start)
 
     def _warn_of_folded_script(self, start: int) -> None:
-        """Warn that YAML folds a script into one line, turning later commands into arguments of the first."""
+        """Warn that YAML joins the lines of a `run` script that is written without `|` or `>`.
+
+        The shell would treat the later commands as arguments of the first one.
+        """
         if len(self.warnings) < self.limits.faults_count:
             hint = "write `run: |` to keep the line breaks, or `run: >` if you meant a single line"
             self.warnings.append(

@@ -44,7 +44,7 @@ class Behaviour(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         start_ms: The delay before the replica starts. None simulates a lost start report.
-        refuse: If set, the launch fails with this kind of cause.
+        refuse: If set, the launch fails, and the `LaunchFailed` report gives this value as the type of failure.
         stop_ms: The time that the replica takes to exit after a stop request.
     """
 
@@ -283,7 +283,10 @@ class Cluster:
             del self._timers[timer]
 
     def _settled(self, effect: ef.Settled) -> None:
-        """Ignore the core's request to forget a finished attempt, so that its exit can still be reported again."""
+        """Ignore the core's request to clean up a finished attempt.
+
+        The cluster keeps the attempt's exit reports, so that it can send them again.
+        """
 
     def _request_step(self, effect: ef.Again) -> None:
         self._schedule(self.now_ms, partial(self.send, reports.Poke()))

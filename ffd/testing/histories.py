@@ -138,7 +138,10 @@ def _supervise(world: World, group: Any, name: str) -> Callable[[], None]:
 
 
 async def _inject_failures(world: World) -> None:
-    """Randomly kill or pause daemons, arm failpoints and shift wall clocks until failure injection is turned off."""
+    """Randomly kill or pause daemons, arm failpoints and shift wall clocks until failure injection is turned off.
+
+    A failpoint is a named location in the daemon's code. Here, an armed failpoint kills the daemon that reaches it.
+    """
     crash, pause = world.random["crash"], world.random["pause"]
     while world.injects_failures:
         await asyncio.sleep(crash.uniform(0.2, 4.0))
@@ -252,7 +255,10 @@ async def _send_random_command(world: World, random: Random, workflow: int) -> N
 
 
 def _updated_spec(random: Random) -> Spec | None:
-    """Generate an updated workflow spec for a retry. Some of its tasks may match the original spec by chance."""
+    """Generate a random workflow spec, to simulate a user who edits a workflow file before retrying the workflow.
+
+    Some of its tasks may match the original spec by chance.
+    """
     return compile_document(document(random, random.randrange(4))).spec
 
 

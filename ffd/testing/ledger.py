@@ -38,11 +38,13 @@ class _AttemptCounts:
 
 
 class Ledger:
-    """A model of one database that checks invariants. Call `record` with each committed decision, in order.
+    """An in-memory model of the database, which checks each commit against the invariants.
+
+    Call `record` with the `Decision` (events, rows and effects) of each committed step of the core, in order.
 
     Attributes:
         rows: The rows that the store would contain.
-        live: For each workflow, whether recovery would load it.
+        live: For each workflow, whether a restarted daemon would load it.
         replayed: The state built by replaying the events.
     """
 
@@ -311,7 +313,8 @@ class Ledger:
     def _leave_waiting(self, workflow: int, name: str, transition: str) -> Iterator[str]:
         """Check that a task leaves the `waiting` state only once, unless its workflow is manually retried.
 
-        This ensures that the task's `when` condition is not evaluated twice.
+        This ensures that the task's `when` condition is not evaluated twice. `transition` says how the task is leaving
+        that state: "opened" or "skipped". Yield a message if the check fails.
         """
         key = (workflow, name, self._round[workflow])
         before = self._transitions.setdefault(key, transition)

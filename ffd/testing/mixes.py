@@ -93,7 +93,7 @@ class MixResult:
     """The outcome of a preemption test scenario. The constructor runs the scenario.
 
     Attributes:
-        stopped: The number of preemptions for each pair of victim item and preempting attempt.
+        stopped: How often each task instance was preempted for each attempt, keyed by (victim, preempting attempt).
         lost_ms: The work that the victims lost, in GPU-milliseconds.
         gained_ms: The work that the preempting gangs completed, in GPU-milliseconds.
     """

@@ -155,7 +155,10 @@ class PostgresServer:
             await db.close()
 
     async def new_database(self, name: str) -> str:
-        """Create a database, or drop its ffd schema if it already exists. Return its connection string."""
+        """Create the database `name` and return its connection string.
+
+        If an earlier call created that database, reset it by dropping its `ffd` schema instead.
+        """
         if name in self._databases:
             await self.perform("DROP SCHEMA IF EXISTS ffd CASCADE", name)
         else:

@@ -1,10 +1,13 @@
 """An asyncio event loop for deterministic simulation testing, with virtual time and no sockets or threads.
 
-The clock is paused while any callback is ready, and then jumps to the next timer, so idle time costs nothing. Ready
-tasks run in a seeded random order, and two runs with the same seed are identical. Only tests use this loop.
+The clock is paused while any callback is ready, and then jumps to the next timer, so idle time costs nothing. Only
+tests use this loop.
 
-Only task wake-ups are shuffled, because plain callbacks rely on FIFO order. Also, anyio retries a cancellation in every
-loop iteration, which would stop the clock forever. The clock therefore advances when only such retries are ready.
+Ready asyncio tasks run in a seeded random order, so two runs with the same seed are identical. Plain callbacks are not
+shuffled, because they rely on FIFO order.
+
+While anyio is cancelling a task, it schedules a callback in every loop iteration to retry the cancellation. Those
+callbacks would keep the clock paused forever, so the clock also advances when they are the only ones that are ready.
 """
 
 from __future__ import annotations

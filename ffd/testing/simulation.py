@@ -87,7 +87,10 @@ class World:
         raise Unavailable("no daemon is the leader")
 
     async def call(self, work: Callable[[DaemonEngine], Awaitable[T]]) -> T:
-        """Call the leader, retrying until it responds. Idempotency keys make the retries safe."""
+        """Call `work` with the engine of the leading daemon, retrying until that daemon responds.
+
+        A request may therefore arrive more than once. Idempotency keys make this safe.
+        """
         while True:
             try:
                 with anyio.fail_after(CALL_S):
@@ -229,7 +232,7 @@ class Process:
             self.world.loop.call_later(seconds, self._unpaused.set)
 
     async def crash(self) -> None:
-        """Kill the process and raise `Crash`. Used as a failpoint action."""
+        """Kill the process and raise `Crash`. Failpoints call this to crash the daemon at a chosen point."""
         self.kill()
         raise Crash
 
@@ -369,7 +372,7 @@ def settings() -> Settings:
 
 
 def crash_somewhere(process: Process, random: Random) -> None:
-    """Arm a random failpoint that kills the process when it is reached."""
+    """Make the process crash when it next reaches a randomly chosen failpoint (a named location in its code)."""
     process.failpoints.arm(random.choice(NAMES), process.crash)
 
 

@@ -20,7 +20,10 @@ PATH_CHARS = 1_000  # The records of all artifacts of a pod must fit in 4 KiB.
 
 
 def read_artifacts(name: str, raws: dict[str, RawArtifact], path: Path, texts: TextReader) -> dict[str, Text]:
-    """Validate a task's artifacts and return a map from each FFD_ARTIFACT_<name> variable to its path or URI."""
+    """Validate the artifacts of the task `name`, and return their environment variables.
+
+    For example, `model: {path: out/model.bin}` gives `{"FFD_ARTIFACT_model": "out/model.bin"}`.
+    """
     locations = {}
     for artifact, raw in raws.items():
         artifact_path = (*path, artifact)
@@ -42,7 +45,10 @@ def read_artifacts(name: str, raws: dict[str, RawArtifact], path: Path, texts: T
 
 
 def warn_of_shared_path(places: dict[str, Text], workdir: Text, path: Path, texts: TextReader) -> None:
-    """Warn if all instances of a fan-out task write an artifact to the same path and would overwrite each other."""
+    """Warn if all instances of a fan-out task write an artifact to the same path and would overwrite each other.
+
+    `places` is the result of `read_artifacts`, which maps environment variables to artifact paths and URIs.
+    """
     for variable, location in places.items():
         is_fixed = (
             isinstance(location, str) and "$" not in location.replace("$FFD_RUN_DIR", "") and not SCHEME.match(location)

@@ -39,7 +39,7 @@ _INSTALLED_MODULES = frozenset(
 
 
 def read_cache(name: str, raw: bool | RawCache, path: Path, texts: TextReader) -> Cache | None:
-    """Validate a task's `cache` field and return its settings, or None if caching is disabled."""
+    """Validate the `cache` field of the task `name`, and return its settings, or None if caching is disabled."""
     if not isinstance(raw, RawCache):
         return Cache() if raw else None
     faults = texts.faults
@@ -93,7 +93,7 @@ def has_file_artifacts(task: Task) -> bool:
 
 
 def sources(task: Task) -> Iterator[str]:
-    """Yield the source of each expression that contributes to the task's cache key."""
+    """Yield the text of each expression that contributes to the task's cache key, e.g. `params.lr`."""
     if task.cache is not None and task.cache.key:
         yield from _expressions_in(task.cache.key)
         return
@@ -143,11 +143,11 @@ def names_used(task: Task) -> frozenset[str]:
 
 
 def requires_same_result(need: Need, task: Task, tasks: Mapping[str, Task]) -> bool:
-    """Return whether running the dependency `need` again invalidates the cached result of `task`.
+    """Return whether the cached result of `task` becomes invalid whenever its dependency `need` runs again.
 
-    The answer is False only if the dependency is uncached and `task` reads plain output values from it, such as
-    numbers. The cached result then stays valid while those values are equal. URIs and artifacts are not plain values,
-    because the data that they point to can change.
+    This is normally true. The exception is an uncached dependency from which `task` reads only plain output values,
+    such as numbers. The cached result then stays valid for as long as those values are unchanged. URIs and artifacts
+    are not plain values, because the data that they point to can change.
     """
     parent = tasks[need.task]
     if parent.cache is not None:

@@ -189,7 +189,10 @@ class _Compiler:
     def _subworkflow_reader(
         self, raw: RawDocument, finals: dict[str, RawTask], params: tuple[Param, ...]
     ) -> SubworkflowReader | None:
-        """Return a reader for the workflow's sub-workflows, or None if it has none. Reject `use` under `finally`."""
+        """Return the compiler for the workflow's sub-workflows, or None if no task includes one with `use`.
+
+        Also report an error for each task in `finals`, the `finally` section, that has `use`.
+        """
         for name in [name for name, task in finals.items() if task.use is not UNSET]:
             hint = "copy the sub-workflow's tasks here, or move this task to `tasks`"
             message = "`use` is not allowed under `finally`"
@@ -209,7 +212,10 @@ class _Compiler:
     # --- defaults -----------------------------------------------------------------------------------------------------
 
     def _merged(self) -> Any:
-        """Return the workflow with `defaults` merged into each task. Errors in inherited values point to `defaults`."""
+        """Return the workflow with `defaults` merged into each task.
+
+        A later error in an inherited value is reported at that value's position under `defaults`.
+        """
         mapping = self.mapping
         defaults = mapping.get("defaults")
         if defaults is None and "defaults" not in mapping:

@@ -68,7 +68,8 @@ def _blocked_tasks(tasks: Sequence[Task]) -> dict[str, bool]:
 def _find_cycle(start: str, parents: dict[str, list[str]], seen: set[str]) -> list[str]:
     """Find a dependency cycle by starting at the task `start` and repeatedly following the first dependency.
 
-    Return an empty list on reaching a task in `seen` from an earlier search, so that no cycle is reported twice.
+    `parents` maps each task to its dependencies. `seen` collects the tasks that all searches have visited. If this
+    search reaches a task that an earlier one visited, return an empty list, so that no cycle is reported twice.
     """
     trail: dict[str, int] = {}
     name = start

@@ -114,9 +114,11 @@ class Compiled(msgspec.Struct, frozen=True):
 class Diagnostics:
     """A collector that deduplicates the errors and warnings of one workflow file.
 
-    The first `limit_count` errors are stored, and later ones are only counted. When that count grows to ten times
-    `limit_count`, the collector stops validation by raising `TooManyErrors`. With `is_strict`, it does so at the first
-    error or warning. Warnings are stored separately and do not make the file invalid.
+    The first `limit_count` errors are stored, and later ones are only counted. Warnings are stored separately and do
+    not make the file invalid.
+
+    The collector stops validation by raising `TooManyErrors` once the omitted and duplicate errors exceed ten times
+    `limit_count`. With `is_strict`, it raises that exception at the first error or warning.
     """
 
     def __init__(self, locate: Locate, limit_count: int, *, is_strict: bool = False) -> None:

@@ -31,7 +31,10 @@ def width_count(order: Sequence[str], children: Mapping[str, Sequence[str]]) -> 
 
 
 class _Drawing:
-    """A partially drawn graph. `lanes[i]` is the node that the edge in column i leads to, or "" if there is none."""
+    """A partially drawn graph, which grows from top to bottom.
+
+    Edges run downward in columns. `lanes[i]` is the node that the edge in column i leads to, or "" for a free column.
+    """
 
     def __init__(self) -> None:
         self.lines: list[str] = []

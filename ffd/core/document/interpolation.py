@@ -56,9 +56,10 @@ class TextReader:
         self.sites: list[Site] = []
 
     def text(self, name: str, value: Scalar, path: Path) -> Text:
-        """Parse a value that may contain `${{ }}` expressions.
+        """Parse a field value of the task `name`, and record its `${{ }}` expressions for later type-checking.
 
-        Numbers and booleans become strings with their source formatting, so `1.10` does not become `1.1`.
+        Return a `Template` if the value has expressions, and a string otherwise. Numbers and booleans keep their source
+        formatting, so `1.10` does not become `1.1`.
         """
         self.check(value, path)
         if not isinstance(value, str):
@@ -154,7 +155,7 @@ class TextReader:
         return script.text, script.bindings
 
     def deep(self, name: str, value: dict[str, Any], path: Path) -> dict[str, Any]:
-        """Validate a nested map, such as a task's `with` arguments, and parse the expressions in its strings."""
+        """Validate a nested map of the task `name`, such as its `with` field, and parse the expressions in it."""
         if not self._check_json(value, path):
             return _EMPTY
         self.faults.warn_of_numbers(value, path)

@@ -43,7 +43,11 @@ def check_joins(tasks: Sequence[Task], path: Path, faults: Diagnostics) -> None:
 
 
 def _required_successes(name: str, graph: Mapping[str, Task], budget: Iterator[int]) -> dict[str, None]:
-    """Return the named task and all upstream tasks that must succeed before it can run."""
+    """Return the named task and all upstream tasks that must succeed before it can run.
+
+    The result is a dict that serves as an ordered set. Each dependency that is visited consumes one element of
+    `budget`. The result is incomplete if the budget runs out.
+    """
     required: dict[str, None] = {name: None}
     stack = [name]
     while stack:

@@ -157,7 +157,7 @@ def _pattern(value: Any, kind: ParamType, path: Path, faults: Diagnostics) -> st
 def resolve_params(
     spec: Spec, given: Mapping[str, Any], *, from_text: bool = False, limits: DocumentLimits | None = None
 ) -> dict[str, Any]:
-    """Validate the submitted parameter values, fill in defaults, and return all values in declaration order.
+    """Validate the submitted parameter values in `given`, fill in defaults, and return them in declaration order.
 
     With `from_text`, the values are strings that are parsed according to their declared types. The types json, list and
     map are parsed as JSON.
@@ -235,7 +235,11 @@ def _declared_hint(declared: Mapping[str, Param]) -> str:
 
 
 def value_of(param: Param, given: Mapping[str, Any], from_text: bool, limits: DocumentLimits) -> Any:
-    """Return a parameter's validated value or its default. Raise `InvalidScalar` if it is invalid or missing."""
+    """Look up a parameter in the submitted values `given`, and return its validated value or its default.
+
+    With `from_text`, the value is a string that is parsed according to the declared type. Raise `InvalidScalar` if the
+    value is invalid, or if it is required and missing.
+    """
     if param.name not in given:
         if param.required:
             raise InvalidScalar(f"a value is required (expected {_TYPE_NAMES.get(param.type, 'a JSON value')})")

@@ -107,8 +107,8 @@ class Document(NamedTuple):
 class _Unresolved(Exception):
     """Raised when an expression cannot be evaluated at submit time.
 
-    `is_later` is True if the value will be known at run time. Otherwise a parameter is missing or the expression is
-    invalid.
+    `is_later` is True if the expression needs a run-time value, such as a task's output. It is False if the expression
+    is invalid or a parameter has no value.
     """
 
     def __init__(self, is_later: bool) -> None:
@@ -178,10 +178,11 @@ class SubworkflowReader:
     def read_all(
         self, tasks: tuple[Task, ...], raws: Mapping[str, RawTask], sites: Iterable[Site]
     ) -> tuple[tuple[Task, ...], dict[str, Subworkflow]]:
-        """Compile all sub-workflows and check how other tasks refer to them.
+        """Compile all sub-workflows, and check the dependencies and expressions (`sites`) that refer to them.
 
-        Return `(tasks, subworkflows)`. In `tasks`, each task with `use` has been given the outputs of its sub-workflow.
-        `subworkflows` maps the names of those tasks to their compiled sub-workflows.
+        Returns:
+            A copy of `tasks` in which each task with `use` declares the outputs of its sub-workflow, and a map from the
+            names of those tasks to their compiled sub-workflows.
         """
         subworkflows = {}
         for task in tasks:
@@ -212,7 +213,11 @@ class SubworkflowReader:
         ), subworkflows
 
     def _report_invalid_reference(self, site: Site, parent: str, attribute: str, subworkflow: Subworkflow) -> bool:
-        """Report an invalid reference to a sub-workflow's outputs or attempts. Return whether there was an error."""
+        """Check the variable `tasks.<parent>.<attribute>`, where the task `parent` includes a sub-workflow.
+
+        Report an error and return True if the variable names an unknown or ambiguous output. `attempts` is also an
+        error, because a sub-workflow has no attempts of its own.
+        """
         output = attribute.split(".")[-1 if attribute in ("state", "attempts") else 1]
         declared = [task.name for task in subworkflow.outputs.get(output, ())]
         message, hint = "", ""
@@ -232,7 +237,11 @@ class SubworkflowReader:
         return bool(message)
 
     def check_deferred_params(self, spec: Spec, used: Mapping[str, Subworkflow]) -> None:
-        """Check that each run-time value passed to a sub-workflow has the type of its parameter."""
+        """Type-check the sub-workflow arguments (`with`) whose values are only known at run time.
+
+        Each expression must have the type of its parameter. An int expression for a float parameter is rewritten to
+        convert its result. `used` maps the name of each task with `use` to its sub-workflow.
+        """
         scope = Scope.of_spec(spec)
         for task in spec.tasks:
             children = used[task.name].children if task.name in used else ()
@@ -381,7 +390,10 @@ class SubworkflowReader:
     def _split_arguments(
         self, task: Task, binding: Mapping[str, Any], path: Path
     ) -> tuple[dict[str, Any], dict[str, str]]:
-        """Split a sub-workflow's arguments (`with`) into values known at submit time and run-time expressions."""
+        """Split a sub-workflow's arguments (`with`) into values known at submit time and run-time expressions.
+
+        `binding` holds the `item` and `matrix.<key>` values for this copy of the sub-workflow.
+        """
         known: dict[str, Any] = {}
         deferred: dict[str, str] = {}
         scope = self._scope.for_task(task)
@@ -421,7 +433,8 @@ class SubworkflowReader:
     def _child_params(self, prefix: str, known: Mapping[str, Any], deferred: Iterable[str]) -> Given:
         """Combine a sub-workflow's `with` arguments and the user's overrides into its parameter values.
 
-        For example, `-p train__lr=0.1` overrides the argument `lr` of the task `train`.
+        For example, `-p train__lr=0.1` overrides the argument `lr` of the task `train`, whose `prefix` is `train__`.
+        `known` holds the arguments that are known at submit time, and `deferred` names the others.
         """
         overrides, texts = (
             {name.removeprefix(prefix): value for name, value in values.items() if name.startswith(prefix)}
@@ -445,7 +458,11 @@ class SubworkflowReader:
     def _validate_params(
         self, spec: Spec, known: Mapping[str, Any], deferred: Mapping[str, str], path: Path
     ) -> dict[str, Any]:
-        """Validate and return the sub-workflow's parameter values that are known at submit time."""
+        """Validate a sub-workflow's arguments, and return the parameter values that are known at submit time.
+
+        `known` holds the arguments that already have a value, and `deferred` holds those that get one at run time. A
+        deferred parameter must not have constraints such as `enum` or `min`, because they cannot be checked.
+        """
         values = {}
         for param in spec.params:
             param_path = (*path, "with", param.name)
@@ -515,8 +532,8 @@ def _param_hint(name: str, declared: Iterable[str]) -> str:
 def _output_types(outputs: Mapping[str, list[Task]]) -> dict[str, OutputType]:
     """Return the types of a sub-workflow's outputs, for type-checking expressions in the parent workflow.
 
-    A fan-out task produces a list for each output. Its outputs get the type `json`, because an output cannot be
-    declared as a list.
+    `outputs` maps each output name to the tasks that declare it. An output of a fan-out task is a list, with one value
+    per task instance. Outputs have no list type, so such an output gets the type `json`.
     """
     types: dict[str, OutputType] = {}
     for output, (task, *_) in outputs.items():

@@ -54,7 +54,8 @@ class Subworkflow(NamedTuple):
     """The compiled sub-workflow of a task with `use`.
 
     Attributes:
-        children: One copy per item of the task.
+        children: The copies of the sub-workflow. There is one for each combination of the task's `foreach` and `matrix`
+            values, or a single one if the task has neither.
         outputs: Maps each output name to the sub-workflow tasks that declare it.
     """
 
@@ -107,9 +108,9 @@ def _check_names(spec: Spec, used: Mapping[str, Subworkflow], faults: Diagnostic
 
 
 def _check_caches(inlined: Spec, used: Mapping[str, Subworkflow], faults: Diagnostics) -> None:
-    """Warn if an uncached dependency in another workflow file makes a task's `cache` ineffective.
+    """Warn about a cached task that can never get a cache hit because of an uncached dependency in another file.
 
-    `check_caches` covers dependencies within one file.
+    This check needs the workflow with its sub-workflows `inlined`. `check_caches` covers dependencies within one file.
     """
     tasks = {task.name: task for task in inlined.tasks}
     owners = {
@@ -167,7 +168,11 @@ class _Rewriter:
             raise ExprError(f"the sub-workflows add more than {self._limit} dependencies (limit edges_count)")
 
     def of(self, name: str) -> str:
-        """Return the expression that replaces the variable `name` after inlining."""
+        """Return the expression that replaces the variable `name` after inlining.
+
+        For example, `tasks.train.outputs.loss` becomes `tasks.train__fit.outputs.loss` if the task `fit` in the
+        sub-workflow `train` declares that output. Variables that do not refer to a sub-workflow are unchanged.
+        """
         root, _, rest = name.partition(".")
         task, _, attribute = rest.partition(".")
         if root != "tasks" or task not in self._used:
@@ -205,10 +210,11 @@ class _Rewriter:
 
 
 def _state_expression(task: str, children: Iterable[Child]) -> str:
-    """Build the expression that replaces `tasks.<task>.state` when the task is a sub-workflow.
+    """Build the expression that replaces `tasks.<task>.state` when `task` includes a sub-workflow.
 
-    After inlining, `task` is a placeholder that is merely skipped when a task inside the sub-workflow fails. The
-    expression returns `failed` in that case, unless the failed task has `allow_failure`.
+    After inlining, `task` runs nothing and only waits for the sub-workflow's tasks. If one of them fails, the state of
+    `task` is `skipped`, which would hide the failure. The expression returns `failed` instead, unless the failed task
+    has `allow_failure`.
     """
     states = [
         f"tasks.{child.prefix}{child_task.name}.state"
@@ -276,7 +282,10 @@ def _prefixed_param(param: Param, child: Child) -> Param:
 
 
 def _exit_tasks(tasks: Iterable[Task]) -> list[str]:
-    """Return the names of a sub-workflow's last tasks, on which no task has a `success` or `not-failed` dependency."""
+    """Return the names of the tasks at the end of a sub-workflow.
+
+    These are the tasks that no other task depends on with the condition `success` or `not-failed`.
+    """
     tasks = tuple(tasks)
     needed = {need.task for task in tasks for need in task.needs if need.outcome in ("success", "not-failed")}
     return [task.name for task in tasks if task.name not in needed]
@@ -324,7 +333,10 @@ def _rewrite_expression(source: str, rename: Rename) -> str:
 
 
 def _check_size(expanded: str, original: str) -> str:
-    """Return an expression that inlining has rewritten. Raise `ExprError` if it has grown too large."""
+    """Return `expanded`, an expression that inlining has rewritten, or raise `ExprError` if it is too large.
+
+    The error quotes `original`, the expression before rewriting.
+    """
     if len(expanded) > LIMITS.source_bytes or len(references(expanded)) > LIMITS.references:
         message = (
             f"`{original:.100}` is too large after sub-workflows are expanded: "
@@ -345,9 +357,10 @@ def _parenthesized(source: str) -> str:
 
 
 def as_cel(value: Any, binding: Mapping[str, Any]) -> str:
-    """Convert a sub-workflow argument to a CEL expression.
+    """Convert a value in a sub-workflow's `with` field to one CEL expression, to be evaluated at run time.
 
-    The fan-out variables `item` and `matrix.<key>` are replaced by their values in `binding`.
+    For example, `run-${{ run.id }}` becomes `"run-" + string(run.id)`. The fan-out variables `item` and `matrix.<key>`
+    are replaced by their values in `binding`.
     """
     if isinstance(value, dict) and set(value) == {"$cel"}:
         parts = [

@@ -77,7 +77,11 @@ class Meter(msgspec.Struct):
 
 
 def check_cost(program: Program, data: Mapping[str, Any], limits: ExprLimits) -> int:
-    """Return the worst-case cost in bytes of evaluating `program` on `data`. Raise `ExprError` if it is too high."""
+    """Return the worst-case cost of evaluating `program`, and raise `ExprError` if it is too high.
+
+    The cost is the estimated number of bytes that the evaluation reads and copies. `data` holds the input values, keyed
+    by placeholder variable (see `Input.slot`).
+    """
     load = _InputSize()
     concatenated = not all(loop.direct for loop in program.loops)
     for entry in program.inputs:
@@ -97,9 +101,10 @@ def check_cost(program: Program, data: Mapping[str, Any], limits: ExprLimits) ->
 def _check_loops(program: Program, load: _InputSize, limits: ExprLimits) -> int:
     """Estimate the worst-case cost of an expression's loops in bytes. Raise `ExprError` if it is too high.
 
-    Each iteration costs the size of the current element plus the size of the other values that the loop body reads.
-    That cost is multiplied by a factor that is quadratic in the number of uses of the loop variable, because `x + x +
-    x` copies its operands at every `+`. If there are several loops, their factors are multiplied.
+    An iteration reads the current element and the other values in the loop body. `load` gives their sizes.
+
+    A body such as `x + x + x` also copies its operands at every `+`. The bytes per iteration are therefore multiplied
+    by n * (n + 1) / 2, where n is how often the body uses the loop variable. Each loop contributes one such factor.
     """
     items = load.items + program.source.count(",")  # Commas bound the length of list literals.
     if program.builds_lists and load.items > limits.list_loop_items:
@@ -135,8 +140,8 @@ def _measure(value: Any, name: str, limits: ExprLimits) -> _ValueSize:
 def _measure_into(value: Any, name: str, weight: _ValueSize, depth: int) -> int:
     """Return a JSON value's estimated size in bytes. Record its longest collection and largest element in `weight`.
 
-    Raise `ExprError` if the value contains NUL characters or lone surrogates, or is nested too deeply. The CEL library
-    would truncate such a value or crash.
+    Raise `ExprError` if the value contains NUL characters or lone surrogates, or is nested more than `depth` levels
+    deep. The CEL library would truncate such a value or crash. `name` identifies the value in the error message.
     """
     if isinstance(value, str):
         return _NODE_BYTES + _measure_string(value, name)

@@ -62,7 +62,8 @@ def evaluate(
 def _lookup_element(element: Element, data: Mapping[str, Any]) -> Any:
     """Evaluate a simple list lookup such as `rows[item].path` in Python. Return None if the CEL library is needed.
 
-    This is a fast path. The library would copy the whole list once for every instance of a fan-out task.
+    This is a fast path, because the library would copy the whole list for every instance of a fan-out task. `data`
+    holds the input values, keyed by placeholder variable.
     """
     value = data.get(element.slot)
     index = int(element.index) if element.index.isdecimal() else data.get(element.index)
@@ -150,7 +151,11 @@ class _ResultConverter:
 
 
 def _translate_error(text: str, program: Program, absent: Mapping[str, ExprError]) -> ExprError:
-    """Convert a CEL run-time error to an `ExprError`, restoring the user's variable names and removing status codes."""
+    """Convert the CEL library's run-time error `text` to an `ExprError` that the user can understand.
+
+    Placeholder variables such as `_i0` get their original names back, and status codes are removed. `absent` maps each
+    placeholder that has no value to the reason. If CEL needed one of those values, that reason is returned.
+    """
     missing = _NO_VALUE.search(text)
     if missing and missing.group(1) in absent:
         return absent[missing.group(1)]

@@ -54,7 +54,11 @@ def _range(value: Any, limits: ExprLimits) -> list[int]:
 
 
 def _sum(value: list[Any], empty: float) -> float:
-    """Sum ints exactly and floats with correct rounding, regardless of their order and the Python version."""
+    """Sum a list of numbers, with a result that depends on neither their order nor the Python version.
+
+    Ints are summed exactly, and floats with correct rounding. `empty` is the result for an empty list. Pass 0.0 instead
+    of 0 to get a float even if all elements are ints.
+    """
     if not value:
         return empty
     _check_element_types(value, "sum", allow_strings=False)

@@ -71,8 +71,8 @@ class Loop(msgspec.Struct, frozen=True, gc=False):
     Attributes:
         target_start, target_end: The source offsets of `target`, the list that the loop iterates over.
         uses: How often the loop variable appears in the body.
-        direct: Whether the cost estimate may assume that each iteration sees just one element of an input.
-            This holds if the list comes straight from a variable, an ffd function or another loop.
+        direct: Whether `target` is a variable, a call such as `range(n)`, or another loop. Otherwise, as in `[a, b]`, a
+            single element could contain whole inputs, so the cost estimate must be higher.
     """
 
     macro: str
@@ -86,12 +86,12 @@ class Loop(msgspec.Struct, frozen=True, gc=False):
 
 
 class ScanResult(msgspec.Struct, frozen=True):
-    """The result of scanning an expression.
+    """The workflow variables, function calls and loops found in an expression.
 
     Attributes:
-        references: The variable occurrences outside of `calls`.
-        calls: The outermost calls that ffd computes in Python.
-        loops: The loops outside of `calls`.
+        references: The variable occurrences, except those in the arguments of `calls`.
+        calls: The calls that ffd computes in Python, such as `sum(...)`. Calls nested in them are omitted.
+        loops: The loops, except those in the arguments of `calls`.
         names: The distinct variables in the whole expression, in source order.
         nesting: The maximum loop nesting depth in the whole expression.
     """
@@ -115,7 +115,10 @@ def tokenize(source: str) -> list[Token]:
 
 @lru_cache(maxsize=4096)
 def read(source: str) -> ScanResult:
-    """Scan an expression. Errors are returned in `problems` and never raised."""
+    """Find the workflow variables, function calls and loops in an expression.
+
+    Errors are returned in the result's `problems` and never raised.
+    """
     return _Reader(source).read()
 
 

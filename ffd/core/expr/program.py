@@ -329,8 +329,10 @@ def _environment() -> Any:
 def _library_compile(source: str, slotted: str, reading: ScanResult) -> tuple[Any, str]:
     """Compile an expression with the CEL library, and return the program and its result type.
 
+    `slotted` is `source` with its variables replaced by placeholders such as `_i0`. `reading` is the lexer's result.
+
     `map` and `filter` loops must be rewritten so that they accept only lists (see `_guard_targets`). Rewriting shifts
-    error positions, so the expression is first compiled unchanged to find any errors.
+    error positions, so `slotted` is first compiled unchanged to find any errors.
     """
     try:
         checked = _environment().compile(slotted)

@@ -17,7 +17,10 @@ _CLOCK = re.compile(r"(?:(\d{1,5})-)?(?:(\d{1,5}):)?(\d{1,5}):(\d{1,2}(?:\.\d+)?
 
 
 class CellError(Exception):
-    """An invalid cell in a trace. `column` names its column, either as the trace does or as ffd's CSV format does."""
+    """Raised when a cell in a trace is invalid.
+
+    `column` is the name of the cell's column. It can be the name in the trace or the equivalent in ffd's CSV format.
+    """
 
     def __init__(self, column: str, message: str, hint: str = "") -> None:
         super().__init__(message)

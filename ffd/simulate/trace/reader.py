@@ -202,8 +202,8 @@ class _Reader:
     def _report(self, error: CellError, at: int = -1) -> None:
         """Record an error in the current row of the trace, with its position in the file.
 
-        The position is that of the cell with index `at`, which defaults to the cell in `error.column`. If there is no
-        such cell, the position is the start of the row.
+        `at` is the index of the cell to point to. By default, the error points to the cell in `error.column`, or to the
+        start of the row if the trace has no such column.
         """
         column = error.column if error.column in self._header else self._format.source_of(error.column, self._header)
         if at < 0 and column in self._header:
@@ -214,10 +214,10 @@ class _Reader:
     # -------------------------------------------------------------------------------------------------- templates
 
     def _add_template(self, cells: Row, length_ms: int) -> int:
-        """Compile a trace row to a workflow template, add it to the workload, and return the template's index.
+        """Compile a trace row to a workflow, register it with `Workload.add_template`, and return its index.
 
-        If the row is invalid, report the errors and return -1. The caller caches the result, so the errors of identical
-        rows are reported only once.
+        `length_ms` is the job's duration. If the row is invalid, report the errors and return -1. The caller caches the
+        result, so the errors of identical rows are reported only once.
         """
         before = self.faults.count
         task = task_of(cells, self._cluster, self._report)

@@ -10,7 +10,7 @@
 | `Submit` | The submission time. |
 | `Elapsed`, `ElapsedRaw`, or `Start` and `End` | The run time. For a running job, the time elapsed so far. |
 | `AllocTRES` or `ReqTRES` | The resources, e.g. `gres/gpu=16`. An entry like `gres/gpu:h100=16` names the model. |
-| `Timelimit`, `TimelimitRaw` | The `timeout.run`. If the job ran longer, its run time rounded up to minutes. |
+| `Timelimit`, `TimelimitRaw` | The `timeout.run`. A job that overran it gets its run time, rounded up to minutes. |
 | `JobName`, `Account` | The workflow name and the project. |
 | `State`, `ExitCode` | The exit code. `0:9` becomes 137, a failed job with `0:0` gets 1, and CANCELLED gets 0. |
 """

@@ -60,10 +60,10 @@ class Cluster:
 
 
 def gpus_per_replica(gpus: float, largest: int) -> float:
-    """Return the most GPUs per replica that divide the total `gpus` evenly and fit a node with `largest` GPUs.
+    """Choose the number of GPUs per replica for a job that needs `gpus` GPUs in total.
 
-    For example, on 8-GPU nodes, a job with 12 GPUs gets 6 per replica, and a job with 11 GPUs gets 1 per replica. A
-    fractional GPU is not divided.
+    The result is the largest divisor of `gpus` that fits on a node with `largest` GPUs. For example, on 8-GPU nodes, a
+    job with 12 GPUs gets 6 per replica, and a job with 11 GPUs gets 1 per replica. A fractional GPU is not divided.
     """
     if gpus <= 1:
         return gpus
@@ -76,7 +76,7 @@ class TraceFormat(NamedTuple):
     Attributes:
         columns: The native column for each of the format's columns, or "" if there is no direct equivalent.
         marks: The columns that identify this format in a header.
-        needs: The required columns, as groups of alternatives.
+        needs: The required columns, in groups. The trace must have at least one column from each group.
         cells: Converts a row to the native columns. It may raise `SkipRow` or `CellError`.
         hint: Tells the user how to export a trace in this format.
         header: The column names, for a format that has no header row.
@@ -91,7 +91,10 @@ class TraceFormat(NamedTuple):
     header: tuple[str, ...] = ()
 
     def source_of(self, ours: str, header: Iterable[str]) -> str:
-        """Return the trace column in `header` that corresponds to the column `ours` of ffd's CSV format."""
+        """Translate `ours`, a column name of ffd's CSV format, to the matching column in the trace's `header`.
+
+        For example, `submit_s` becomes `submit` in a Slurm trace. Return `ours` if no column matches.
+        """
         return next((name for name in header if self.columns.get(name) == ours), ours)
 
 

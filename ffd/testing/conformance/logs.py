@@ -109,7 +109,7 @@ async def offset_at_never_skips_newer_data(writer: Writer) -> None:
 
 @asynccontextmanager
 async def waiting(store: LogStore, offset: int, attempt: AttemptId = ONE) -> AsyncIterator[asyncio.Task[bool]]:
-    """Start a task that waits for log data, and yield the task once it is blocked."""
+    """Start an asyncio task that waits for log data after `offset`, and yield the task once it is blocked."""
     task = asyncio.ensure_future(store.wait(attempt, 0, offset, PATIENCE_MS))
     for _ in range(3):
         await asyncio.to_thread(int)

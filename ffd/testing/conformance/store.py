@@ -440,7 +440,10 @@ async def a_removed_row_is_gone(opener: Opener) -> None:
 
 
 async def a_newer_storage_format_is_rejected(opener: Opener) -> None:
-    """Check that the format version is written atomically with a commit, and that a newer format fails to open."""
+    """Check that a database cannot be opened once a commit has marked it with a newer storage format version.
+
+    The version must be written atomically with the commit, so a rejected commit leaves the database usable.
+    """
     async with leading(opener) as (store, lease):
         newer = msgspec.structs.replace(batch(lease.epoch, 1, inventory("n1")), format=FORMAT + 1)
         await raises(Fenced, store.commit(msgspec.structs.replace(newer, epoch=lease.epoch + 1)))

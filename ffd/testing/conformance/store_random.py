@@ -79,7 +79,7 @@ _WEIGHTS = {"commit": 8, "hold": 3, "sweep": 2}
 
 
 def operations() -> st.SearchStrategy[list[Operation]]:
-    """Return a strategy for operation sequences that start by acquiring the lease."""
+    """Return a Hypothesis strategy for sequences of store operations. Each starts by acquiring the leader lease."""
     names = [name for name in _arguments for _ in range(_WEIGHTS.get(name, 1))]
     operation = st.sampled_from(names).flatmap(
         lambda name: st.tuples(st.just(name), st.integers(0, len(HANDLES) - 1), _arguments[name])
@@ -151,10 +151,13 @@ class _StorePair:
     async def _commit(
         self, handle: int, store: Store, parts: tuple[Part, ...], epoch: int, number: int, lead: bool
     ) -> Any:
-        """Commit a batch through one of the two stores, possibly with a deliberately wrong epoch or commit number.
+        """Commit the changes in `parts` through one of the two stores, possibly as a deliberately invalid batch.
 
-        `epoch` and `number` are added to the correct values. `handle` is the index of the store to use. If `lead` is
-        true, the store with the newest lease is used instead.
+        Args:
+            handle: The index of the store to use.
+            epoch: An offset to add to the epoch of that store's lease, or 0 to keep it correct.
+            number: An offset to add to the next commit number, or 0 to keep it correct.
+            lead: Ignore `handle`, and use the store that acquired the lease most recently.
         """
         if lead:
             handle = max(range(len(HANDLES)), key=lambda index: self._leases[index].epoch)

@@ -1,4 +1,7 @@
-"""Fixtures for store tests: open stores, leases, and small batches with consistent events, rows and listings."""
+"""Helpers for store tests that open stores, acquire the leader lease and build small commits.
+
+The events, rows and listings (a workflow's searchable columns) in each commit are consistent with each other.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,7 @@ async def leading(opener: Opener) -> AsyncIterator[tuple[Store, Lease]]:
 
 
 async def lead(store: Store) -> Lease:
-    """Acquire the lease, which must be free."""
+    """Acquire the store's leader lease, which permits writing. Fail if another owner holds it."""
     lease = await store.hold("leader", "here:1", TTL_MS, 0)
     assert isinstance(lease, Lease), lease
     return lease
@@ -85,7 +88,10 @@ class Part(msgspec.Struct):
 
 
 def batch(epoch: int, number: int, *parts: Part) -> Batch:
-    """Combine several changes into one commit batch. If several of them write the same row, the last one wins."""
+    """Combine the changes in `parts` into the batch for commit `number`, written under the lease with `epoch`.
+
+    If several changes write the same row, the last one wins.
+    """
     rows = Rows()
     listings: dict[int, Listing] = {}
     for part in parts:
