@@ -53,9 +53,9 @@ def _has_parameter(call: Callable[..., Any], parameter: str) -> bool:
 
 
 def demand_of(runtime: Runtime) -> TellDemand | None:
-    """Return the runtime's `demand` method, or None if it has none.
+    """Return the runtime's optional `demand` method, or None if it has none.
 
-    The daemon passes the pending tasks to this method, so that the runtime can request more nodes for them.
+    The daemon calls that method with the pending tasks, so that the runtime can request more nodes for them.
     """
     return runtime.demand if _supports(runtime, ports.SupportsDemand) else None
 
@@ -106,12 +106,15 @@ def is_shared(store: Store) -> bool:
 
 
 def is_apart(logs: LogStore) -> bool:
-    """Return whether other head nodes may hold logs that this log store does not have."""
+    """Return whether some logs may be missing from this log store because they are on another daemon's machine."""
     return _supports(logs, ports.DeclaresSeparateLogs) and bool(logs.is_apart)
 
 
 def require_copyable(store: Store, name: str) -> CopiedStore:
-    """Return `store` if it supports copying, or raise Refusal. `name` is the plugin name for the error message."""
+    """Return `store` if it supports `ffd store copy`, and raise Refusal otherwise.
+
+    `name` is the store's plugin name, for the error message.
+    """
     if not _supports(store, CopiedStore):
         raise Refusal(f"the {name} store does not support copying", hint="use the sqlite or postgres store")
     return store

@@ -87,7 +87,8 @@ class Lease(msgspec.Struct, frozen=True):
     """The leader lease, which gives one daemon exclusive permission to write to the store for a limited time.
 
     Attributes:
-        epoch: The fencing token. It increases by one each time the lease is acquired.
+        epoch: A number that increases by one each time the lease is acquired. The store rejects commits that carry an
+            older epoch, so it serves as a fencing token.
         owner: The unique name of the holder.
         ttl_ms: How long the lease lasts. The holder measures this on its own clock, starting just *before* the
             call that returned the lease.
@@ -142,7 +143,7 @@ class Batch(msgspec.Struct, frozen=True):
         number: The commit number, which is one higher than that of the previous commit.
         at_ms: The timestamp of all events in the batch, in Unix milliseconds.
         events: The events to append to the event log, in order. Consecutive events of a workflow form one entry.
-        rows: The encoded rows to insert or update. An empty meta row (`REMOVED`) deletes the stored row.
+        rows: The encoded rows to insert or update. To delete a metadata row, set it to `REMOVED` (empty).
         listings: The searchable columns of each workflow in `rows.workflows`.
         format: The storage format version of the rows and events. The store must record the highest version that
             it has received, in the same transaction as the data.
@@ -178,7 +179,7 @@ class Loaded(msgspec.Struct, frozen=True):
 
     Attributes:
         head: The latest commit.
-        rows: The rows and specs of all live (unfinished) workflows, and all meta rows.
+        rows: The state and specs (definitions) of all unfinished workflows, and all metadata rows, such as counters.
     """
 
     head: Head
@@ -398,9 +399,10 @@ class Found(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True):
 
 
 class Offer(msgspec.Struct, frozen=True):
-    """The parts of an operator-defined task template that say which projects may use it and on which nodes.
+    """The scheduling and access rules of a task template, which is a named set of options that the operator defines.
 
-    The runtime is responsible for applying the rest of the template.
+    These rules say which projects may use the template and on which nodes its tasks may run. The runtime is responsible
+    for applying the template's other options.
 
     Attributes:
         tenants: The projects that may use the template, including their descendants. Empty allows all projects.
@@ -749,7 +751,7 @@ class SupportsObstacles(Protocol):
     """A runtime that can explain why a launched attempt has not started."""
 
     def obstacles(self, workflow: int, /) -> dict[AttemptId, str]:
-        """Return a reason for each blocked attempt of the workflow. `ffd why` shows these reasons."""
+        """Return a reason for each attempt of the workflow that was launched but cannot start. `ffd why` shows them."""
         ...
 
 
@@ -815,5 +817,5 @@ class DeclaresSeparateLogs(Protocol):
 
     @property
     def is_apart(self) -> bool:
-        """True if each head node keeps its own logs, so that a missing log may be on another node. Default: False."""
+        """True if each daemon keeps logs on its own machine, so a missing log may be elsewhere. Default: False."""
         ...

@@ -38,9 +38,10 @@ def find(kind: str, name: str) -> Any:
 
 
 def make(kind: str, name: str, offered: Mapping[str, Any]) -> Any:
-    """Create a plugin instance, passing only the arguments that its constructor declares.
+    """Create the plugin `name` of the type `kind`, e.g. the "sqlite" plugin of the type "store".
 
-    `offered` holds all available arguments by name. Raises WrongSettings if the constructor requires another argument.
+    `offered` holds all available constructor arguments by name. The plugin receives only those that its constructor
+    declares. Raises WrongSettings if the constructor requires an argument that is not offered.
     """
     plugin = find(kind, name)
     parameters = inspect.signature(plugin).parameters.values()

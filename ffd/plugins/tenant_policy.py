@@ -46,9 +46,10 @@ def expand_tenant(rule: str, project: str) -> str:
 
 
 def with_templates(spec: Spec, capabilities: Capabilities) -> Spec:
-    """Add each template's node labels and tolerations to the tasks that use it, so that the scheduler sees them.
+    """Return the workflow definition `spec` with the node requirements of its tasks' templates applied.
 
-    Returns `spec` itself if no task uses a template.
+    A template is a named set of options that the operator defines. Its node labels and tolerations are added to each
+    task that uses it, so that the scheduler sees them. Returns `spec` itself if no task uses a template.
     """
     if not any(task.template for task in spec.tasks + spec.finally_tasks):
         return spec

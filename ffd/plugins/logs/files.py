@@ -6,7 +6,7 @@ Replicas of the local runtime write directly to their log files. Runtimes that c
     <root>/<replica path>.dropped  "START END": the byte range that log truncation removed
     <root>/<replica path>.times    "TIMESTAMP SIZE" lines: the log's size over time, for long-running replicas
 
-The root is either `runs` in the state directory or a directory that several head nodes share (`daemon.logs_dir`). A
+The root is either `runs` in the state directory or a directory that several daemons share (`daemon.logs_dir`). A
 shared directory may be on a network file system that can hang, so it is never accessed from the event loop.
 
 The runtime truncates long logs, and `api.logs` follows several logs at once.
@@ -38,8 +38,8 @@ TIMES = re.compile(rb"^(\d+) (\d+)\n", re.MULTILINE)  # Skips partial lines left
 class FileLogs:
     """A log store that keeps files in `<state_dir>/runs`, or in `logs_dir` if several daemons share a directory.
 
-    A missing log reads as empty. Set `is_apart` if other head nodes keep logs on their own disks. Call `close` when the
-    store is no longer needed.
+    A missing log reads as empty. Set `is_apart` if daemons on other machines keep logs on their own disks, so that a
+    missing log may exist elsewhere. Call `close` when the store is no longer needed.
     """
 
     def __init__(self, state_dir: Path, logs_dir: Path | None = None, is_apart: bool = False) -> None:
@@ -90,10 +90,10 @@ class FileLogs:
         return await self._disk.run(self._ranks, attempt)
 
     def _ranks(self, attempt: AttemptId) -> list[int]:
-        """Return the ranks that have a log file.
+        """Return the ranks of the attempt's replicas that have a log file.
 
-        The log of rank 0 is next to the attempt's directory. That directory holds the other ranks' logs and exists only
-        for gangs.
+        Rank 0 logs to `<attempt path>.log`. The other ranks of a gang log to `<attempt path>/<rank>.log`. That
+        directory may not exist if the attempt has only one replica.
         """
         first = [0] if os.path.exists(f"{self._path(attempt, 0)}.log") else []
         try:
@@ -159,7 +159,11 @@ def read(path: str, offset: int, limit_bytes: int) -> Chunk:
 
 
 def _readable_range(requested: int, limit_bytes: int, dropped: tuple[int, int]) -> tuple[int, int]:
-    """Return the (offset, length) to read from a log, avoiding the byte range that truncation removed."""
+    """Return the (offset, length) to read from a log, avoiding the bytes that truncation removed.
+
+    `requested` is the offset that the caller asked for, and `dropped` is the removed range [start, end). A read that
+    starts inside that range skips to its end. A read that starts before it stops at its start.
+    """
     start, end = dropped
     if start <= requested < end:
         return end, limit_bytes

@@ -120,8 +120,10 @@ def wrap_with_artifacts(
     Args:
         command: The task's program and arguments.
         places: The path or URI of each artifact by name, from `Launch.artifacts`.
-        idle_ms: The task's idle timeout, or 0 if it has none.
-        kept: The directories that persist after the task ends, or None if all directories do.
+        idle_ms: The task's idle timeout, or 0 if it has none. The script prints progress lines during a slow checksum,
+            so that this timeout does not expire.
+        kept: The directories that persist after the task ends, or None if all directories do. An artifact path outside
+            them fails the task.
     """
     if not places:
         return tuple(command)
@@ -138,7 +140,11 @@ def wrap_with_artifacts(
 
 
 def _export_lines(name: str, value: str) -> list[str]:
-    """Return the shell lines that export an artifact's path. Variables are expanded, and all other text is quoted."""
+    """Return the shell lines that export the path of the artifact `name` as `FFD_ARTIFACT_<name>`.
+
+    `value` is the declared path or URI. The shell expands variables in a path, such as `$FFD_RUN_DIR`. All other text
+    is quoted.
+    """
     if SCHEME.match(value):
         return [f"place {name} {shlex.quote(value)}"]
     parts = _VARIABLE.split(value.removeprefix("./").rstrip("/") or value)

@@ -81,7 +81,11 @@ def exit_report(
     tail_bytes: int,
     at_ms: int,
 ) -> ReplicaExited:
-    """Build a replica's exit report with its outputs. Include the last log lines unless the exit code is 0."""
+    """Build the message that tells the daemon about a replica's exit, including the replica's outputs.
+
+    `key` is the replica's (attempt, rank), and `found` is its exit status. `output_bytes` limits the size of the output
+    file. Unless the exit code is 0, the result also includes up to `tail_bytes` from the end of the log.
+    """
     outputs = read_outputs(outputs_path, output_bytes)
     kind, message = ("error", outputs.lacks) if outputs.lacks else (found.kind, found.message)
     return ReplicaExited(

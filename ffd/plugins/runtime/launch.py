@@ -21,9 +21,10 @@ class Unstartable(Exception):
 
 
 def grace_env(order: Launch) -> dict[str, str]:
-    """Return the environment variables that give torchrun workers the task's full grace period.
+    """Return the environment variables that give torchrun workers the task's full grace period to shut down.
 
-    The variables also apply when the task's own script starts torchrun.
+    By default, torchrun kills its workers 30 seconds after SIGTERM, so only a longer grace period needs a variable. The
+    variables also apply when the task's own script starts torchrun.
     """
     if order.grace_ms <= TORCHRUN_GRACE_MS:
         return {}

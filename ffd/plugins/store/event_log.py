@@ -45,10 +45,13 @@ MAX_REPORTED_PROBLEMS = 100  # Maximum number of problems that a Verdict lists. 
 
 
 class SpecStored(Event, frozen=True, gc=False):
-    """A compact form of the `SpecAdded` event, which refers to the stored workflow spec instead of repeating it.
+    """A compact form of the `SpecAdded` event, which refers to a spec (workflow definition) instead of containing it.
 
-    It is used when the same commit writes the spec's row. `digest` is the key of that row, and `row_digest` is a
-    checksum of the row's contents.
+    This form is stored when the same commit also writes the spec to its own row, so that the spec is not stored twice.
+
+    Attributes:
+        digest: The key of the spec's row.
+        row_digest: A checksum of that row's contents.
     """
 
     digest: str
@@ -100,10 +103,10 @@ _decode_spec = msgspec.msgpack.Decoder(Spec).decode
 
 
 def _single_event_prefix(kind: type[Event]) -> bytes:
-    """Return the bytes that start every encoded event log entry consisting of one event of type `kind`.
+    """Return the byte prefix that identifies an encoded event log entry whose only event has the type `kind`.
 
-    Stores use this prefix to find obsolete entries without decoding them. It is computed by encoding an event whose
-    fields are all 0 and removing those fields, which take one byte each.
+    Stores use this prefix to find obsolete entries without decoding them. To compute it, encode an event whose fields
+    are all 0, and cut off those fields. Each of them takes one byte.
     """
     count = len(kind.__struct_fields__)
     return _encode([[kind.__name__, *[0] * count]])[:-count]
@@ -119,7 +122,8 @@ OUTDATED = tuple(
 def _run_key(event: AnyEvent) -> int | str:
     """Return an event's grouping key. Consecutive events with the same key share one event log entry.
 
-    The key is the event's workflow ID, or 0 if it has no workflow. A `SpecAdded` event uses the spec's digest instead.
+    The key is the event's workflow ID, or 0 if it has no workflow. A `SpecAdded` event stores a workflow definition,
+    and its key is the digest of that definition.
     """
     return event.digest if type(event) is SpecAdded else subject_of(event).workflow
 
@@ -130,7 +134,7 @@ def _run_key(event: AnyEvent) -> int | str:
 def entries_of(batch: Batch) -> list[Entry]:
     """Encode a batch's events as event log entries.
 
-    Consecutive events of the same workflow share an entry, and each added spec gets its own entry.
+    Consecutive events of the same workflow share an entry. Each new spec (workflow definition) gets its own entry.
     """
     entries = []
     index = 0
@@ -155,12 +159,20 @@ def commit_of(batch: Batch, entries: Sequence[Entry], previous: bytes) -> Commit
 
 
 def is_already_committed(last: Commit, batch: Batch, entries: Sequence[Entry]) -> bool:
-    """Return whether the batch is already stored as `last`, which happens when a successful commit is retried."""
+    """Return whether the batch is identical to `last`, the store's latest commit.
+
+    This happens when the caller retries a commit that had already succeeded. `entries` holds the batch's encoded
+    events.
+    """
     return (last.number, last.epoch) == (batch.number, batch.epoch) and last.payload == _payload_digest(entries)
 
 
 def previous_digest(last: Commit | None, batch: Batch) -> bytes:
-    """Return the digest of the commit before `batch`. Raise Fenced if the batch does not directly follow `last`."""
+    """Return the digest of the store's latest commit, to which the new commit `batch` will be chained.
+
+    `last` is that commit, or None if the store is empty. Raise Fenced if the batch's number is not the next in
+    sequence.
+    """
     head = last.head if last else GENESIS
     if batch.number != head.number + 1:
         raise Fenced(
@@ -199,7 +211,7 @@ def newer_format(database: str, number: int) -> WrongSettings:
 
 
 def accepted_specs(batch: Batch) -> dict[int, str]:
-    """Map the ID of each newly submitted workflow in a commit batch to the digest of its spec."""
+    """Return the spec (workflow definition) digest of each workflow that is submitted in this batch, by workflow ID."""
     return {event.workflow: event.spec for event in batch.events if isinstance(event, WorkflowAccepted)}
 
 
@@ -233,7 +245,8 @@ def _commit_digest(previous: bytes, epoch: int, number: int, at_ms: int, payload
 def decode_entry(entry: Entry, spec_row: bytes | None, after: tuple[int, int]) -> StoryEntry | None:
     """Decode a stored entry, keeping only the events after position `after`. Return None if no events remain.
 
-    `spec_row` is the encoded spec that the entry adds, if any. Raises msgspec.DecodeError if the entry is corrupt.
+    `after` is a (commit number, event index) pair. If the entry adds a workflow definition, `spec_row` must hold that
+    definition in encoded form. Raises msgspec.DecodeError if the entry is corrupt.
     """
     events = tuple(_restore_spec(event, spec_row) for event in _decode(entry.events))
     index = entry.index
@@ -256,8 +269,8 @@ def _restore_spec(event: AnyEvent | SpecStored, spec_row: bytes | None) -> AnyEv
 class Audit:
     """An integrity checker for the event log.
 
-    Pass it the commits in ascending order, each with its remaining entries. `spec_row` looks up an encoded spec by
-    digest.
+    Call `commit` for each stored commit in ascending order, with the entries that retention has not deleted. Then call
+    `verdict` for the result. The function `spec_row` looks up an encoded workflow definition by its digest.
     """
 
     def __init__(self, spec_row: Callable[[str], bytes | None]) -> None:
@@ -304,10 +317,11 @@ class Audit:
         self._commits += 1
 
     def check_early_entry(self, entry: Entry) -> None:
-        """Check an event log entry that is older than the oldest stored commit.
+        """Check an event log entry whose commit record is gone because it precedes the oldest stored commit.
 
-        The retention policy may keep cluster-wide events after deleting their commit. It never does so for a workflow's
-        events, so an entry that belongs to a workflow is reported as an error.
+        Retention deletes old commit records, but may keep their cluster-wide events, such as the latest node inventory.
+        Such an entry is valid and is checked on its own. A workflow's entries never outlive their commit record, so an
+        entry that belongs to a workflow is reported as a problem.
         """
         if entry.workflow:
             self.report_orphan_entry(entry)

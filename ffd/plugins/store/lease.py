@@ -68,7 +68,10 @@ class Lock(Protocol):
 
 
 class Candidate:
-    """The leader election state of one store instance. Not thread-safe."""
+    """One store instance's state in the leader election: the epoch that it holds and the lease activity it has seen.
+
+    This class is not thread-safe.
+    """
 
     def __init__(self, lock: Lock) -> None:
         self._lock = lock
@@ -99,7 +102,10 @@ class Candidate:
         return LeaseRow(epoch, claim.owner, claim.address, row.renewals + 1, True, locked, row.commit_number)
 
     def _observe(self, row: LeaseRow, now_ms: int) -> int:
-        """Record an observation of the lease row, and return how many milliseconds it has been unchanged."""
+        """Return for how many milliseconds this instance has seen no new epoch, renewal or commit.
+
+        `row` is the lease state that was just read. It is remembered for comparison in the next call.
+        """
         seen = (row.epoch, row.renewals, row.commit_number)
         if self._seen != seen:
             self._seen, self._seen_at_ms = seen, now_ms
@@ -110,7 +116,7 @@ class Candidate:
         self._epoch = row.epoch
 
     def missed(self) -> None:
-        """Release the leader lock after the lease could not be stored, so that another daemon can acquire the lock.
+        """Handle a failure to write the lease: release the leader lock, so that another daemon can acquire it.
 
         If this instance is already the leader and only a renewal failed, it keeps the lock.
         """

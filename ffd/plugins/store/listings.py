@@ -10,10 +10,11 @@ from ffd.plugins.ports import ListQuery
 
 
 def listing_sql(listing: str, query: ListQuery) -> tuple[str, list[Any]]:
-    """Build the SQL and parameters for one page of workflows, using `?` placeholders.
+    """Build the SQL and parameters that list the workflows matching `query`, newest first. Placeholders are `?`.
 
-    `listing` is the base SELECT statement. Each combination of state and project condition gets its own subquery, so
-    that it can scan an index in order and stop at the limit. The outer query keeps the newest results.
+    `listing` is the base SELECT statement. The query can allow several workflow states and several project conditions.
+    Each pair of the two gets its own subquery, which can scan an index in order and stop at the limit. The outer query
+    merges the results and keeps the newest.
     """
     columns = (("name", query.name), ("number", query.number), ("by", query.by))
     filters = {f"{column} = ?": [value] for column, value in columns if value}
@@ -45,7 +46,11 @@ def _scopes(project: str) -> list[dict[str, list[Any]]]:
 
 
 def workflow_rows(workflow: int, rows: list[Any]) -> Rows:
-    """Group one workflow's (kind, name, item, row) query results into a `Rows` object."""
+    """Sort the query results for one workflow into a `Rows` object.
+
+    Each result is a (kind, name, item, row) tuple. `kind` is the type of record: workflow, spec, task or item. `name`
+    is a task name or spec digest, `item` is an item index, and `row` is the encoded record.
+    """
     grouped = Rows()
     for kind, name, item, row in rows:
         if kind == "workflow":

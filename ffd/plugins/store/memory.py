@@ -94,10 +94,10 @@ class MemoryDatabase:
         self._filter_entries(lambda entry: entry.workflow not in deleted and entry.spec not in unused)
 
     def trim(self) -> None:
-        """Delete the history that no remaining workflow needs.
+        """Delete the old history that no remaining workflow needs.
 
-        Only history older than the oldest workflow event is affected. Its commit records are deleted, as are cluster
-        events that a later event has replaced, such as an old node inventory.
+        The cutoff is the oldest stored event that belongs to a workflow. Commit records before the cutoff are deleted.
+        Cluster-wide events before it are deleted only if a later event has replaced them, e.g. an old node inventory.
         """
         last = self.commits[-1].number if self.commits else 0
         floor = next((entry.number for entry in self.entries if entry.workflow), last)

@@ -131,8 +131,8 @@ class FileLock:
 class HighWater:
     """A file outside the database that records the highest commit known to be durable (the high-water mark).
 
-    The file is updated periodically, so it is a lower bound. A database has lost commits if its head is below the mark,
-    or if it has a different digest for the marked commit.
+    The mark reveals data loss. A database has lost commits if its latest commit is below the mark, or if it has a
+    different digest for the marked commit. The file is updated only periodically, so it can lag behind the database.
     """
 
     def __init__(self, path: Path) -> None:

@@ -19,7 +19,10 @@ class ApiGroup(msgspec.Struct, frozen=True):
 
 
 async def served_version(api: Api, group: str, known: tuple[str, ...]) -> str:
-    """Return the first version in `known` that the cluster serves for an API group, or "" if there is none."""
+    """Choose the version of a Kubernetes API group to use, or return "" if the cluster serves no supported version.
+
+    `known` lists the versions that ffd supports, in order of preference.
+    """
     try:
         served = {entry.version for entry in (await api.call("GET", f"/apis/{group}", ApiGroup)).versions}
     except Refused as error:

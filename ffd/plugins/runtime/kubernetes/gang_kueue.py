@@ -116,7 +116,8 @@ class KueueGangs(FfdGangs):
     def prepare(self, pod: Json, order: Launch, rank: int) -> None:
         """Add the Kueue labels, a scheduling gate and a node selector to a pod manifest.
 
-        The selector copies labels from the target node, so that Kueue charges the pod to that node's resource flavor.
+        Kueue tracks quota per class of nodes (resource flavor). The selector copies labels from the node that ffd
+        chose, so that Kueue charges the pod to the class of that node.
         """
         metadata = pod["metadata"]
         metadata["labels"] |= {
@@ -131,11 +132,13 @@ class KueueGangs(FfdGangs):
         pod["spec"]["schedulingGates"] = GATES
 
     def release(self, pod: Pod, node: str) -> Json | None:
-        """Return the patch that removes ffd's scheduling gate from a pod, or None if Kueue has not admitted the pod.
+        """Return the patch that removes ffd's scheduling gate from a pod and pins the pod to `node`.
 
-        The patch also pins the pod to `node`, unless Kueue has chosen a node through topology-aware scheduling. Pods
-        created before the Kueue backend was enabled do not wait for Kueue. The result is also None if ffd's gate was
-        already removed.
+        Return None if Kueue has not admitted the pod yet, or if ffd's gate was already removed. There are two special
+        cases:
+
+        * If Kueue has chosen a node itself, through topology-aware scheduling, the patch does not pin the pod.
+        * A pod that was created before the Kueue backend was enabled does not wait for Kueue.
         """
         if QUEUE not in pod.metadata.labels:
             return super().release(pod, node)
@@ -167,8 +170,9 @@ class KueueGangs(FfdGangs):
     def _selector_conflict(self, pod: Pod, node: str) -> str:
         """Describe a conflict between a pod's node selector and its target node, or return "" if there is none.
 
-        A conflict arises when no Kueue resource flavor matches the node that ffd chose. Kueue then picks a flavor for
-        other nodes and adds that flavor's labels to the pod's selector.
+        Kueue assigns each pod to a class of nodes (resource flavor) and adds that class's labels to the pod's selector.
+        If no class includes the node that ffd chose, Kueue picks another class, and the selector then excludes the
+        node.
         """
         labels = self._labels_of(node)
         missing_labels = [f"{key}={value}" for key, value in pod.spec.node_selector.items() if labels.get(key) != value]
@@ -177,7 +181,10 @@ class KueueGangs(FfdGangs):
         return f"no Kueue resource flavor matches node {node}; Kueue requires a node with {', '.join(missing_labels)}"
 
     async def dissolve(self, attempt: AttemptId, pod: Pod) -> None:
-        """Delete the attempt's Kueue Workload. Otherwise, Kueue would keep the pods of an unsuccessful gang."""
+        """Delete the attempt's Workload, the object through which Kueue tracks the gang.
+
+        Otherwise, Kueue would keep the pods of an unsuccessful gang.
+        """
         if NAME not in pod.metadata.labels:
             return
         name = gang_name(self._settings, attempt)

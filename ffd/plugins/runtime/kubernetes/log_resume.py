@@ -49,7 +49,8 @@ class Position(msgspec.Struct):
 
     Attributes:
         at_ns: The latest timestamp among the stored lines.
-        count: The number of stored lines from the first line with that timestamp onward.
+        count: The number of stored lines from the first line with that timestamp onward. A resumed response repeats
+            these lines, so they must be skipped.
         size_bytes: The size of the stored log at this position.
         is_end: 1 if log collection has finished, otherwise 0.
     """
@@ -108,7 +109,10 @@ class LineReader:
 
     @property
     def may_have_rotated(self) -> bool:
-        """Whether the pod has logged so much, so quickly, that the kubelet may have rotated the log file unnoticed."""
+        """Whether the kubelet may have rotated the log file during this stream, causing it to stall or miss lines.
+
+        This is assumed once a burst of output is large enough to fill a log file (`MIN_ROTATION_BYTES`).
+        """
         return self._burst_bytes >= MIN_ROTATION_BYTES
 
     @property
@@ -121,9 +125,10 @@ class LineReader:
         return self._duplicate_count > 0 and not self._found_resume_line and not self._eof_ns
 
     def tick(self) -> None:
-        """Update the estimate of whether the stream lags behind the pod's output. Call this about once per second.
+        """Reset the rotation warning (`may_have_rotated`) if the stream has caught up. Call this about once per second.
 
-        If little data has arrived since the last call, the kubelet has no backlog to send and the stream is up to date.
+        The stream counts as caught up if little data has arrived since the last call, because the kubelet then has no
+        backlog to send.
         """
         if self._tick_bytes < SLOW_BYTES:
             self._burst_bytes = 0
@@ -170,8 +175,9 @@ class LineReader:
     def _advance(self, match: re.Match[bytes]) -> bytes | None:
         """Advance the resume position past one log line, and decide how to store that line.
 
-        Return None if the line must be skipped, e.g. as a duplicate. Otherwise, return the bytes to insert before the
-        line: a gap marker if earlier lines may be missing, or else empty bytes.
+        `match` holds the line's timestamp. Return None if the line must be skipped, e.g. as a duplicate. Otherwise,
+        return the bytes to insert before the line. These are normally empty, but hold a notice (`GAP`) if earlier lines
+        may be missing.
         """
         at_ns = _second_ns(match[1], match[3]) + int((match[2] or b"").ljust(9, b"0"))
         position, prefix = self.position, b""
@@ -199,10 +205,11 @@ class LineReader:
 
 
 def missing_tail(log: bytes, last: bytes) -> bytes:
-    """Return the bytes to append to a log whose end could not be read.
+    """Return the bytes to append to a pod's stored log when its last lines could not be fetched.
 
-    `last` is the log excerpt that Kubernetes keeps in a failed container's termination message. Any overlap with `log`
-    is removed. If there is no overlap, a gap marker is inserted.
+    `log` is the end of the stored log. `last` holds the final log lines, which Kubernetes keeps in a failed container's
+    termination message. Return the part of `last` that is not yet in `log`. If the two do not overlap, put a notice
+    (`GAP`) in front to say that lines may be missing.
     """
     for size in range(len(last), 0, -1):
         if log.endswith(last[:size]) and (size >= MIN_OVERLAP_BYTES or size in (len(last), len(log))):

@@ -110,7 +110,8 @@ class LogCollector:
     async def finish(self, key: Key, last: str = "", wait_s: float = FINISH_TIMEOUT_S) -> None:
         """Wait until an exited replica's log is complete or has stopped growing for `wait_s` seconds.
 
-        `last` is the log excerpt from the termination message. It is used if the end of the log cannot be read.
+        `last` holds the final log lines that Kubernetes keeps for a failed container. They are appended if the end of
+        the log cannot be fetched.
         """
         if key not in self._active:
             return
@@ -230,7 +231,11 @@ class LogCollector:
         return "over" if is_complete else "at once"  # The log may have been rotated just before the exit.
 
     async def _consume(self, log: LogState, reader: LineReader, chunks: AsyncIterator[bytes]) -> None:
-        """Store a log stream until it ends, or until it stalls after a possible log rotation."""
+        """Write a streamed log response to the log store until the stream ends.
+
+        Stop early if the stream stalls after the kubelet may have rotated the log file, or if the response starts too
+        late to connect with the stored lines. The caller then sends a new request.
+        """
         saved_at_s = 0.0
         while True:
             try:
@@ -286,10 +291,10 @@ def _update_position(log: LogState, reader: LineReader) -> None:
 
 
 def _query(position: Position, is_tail: bool) -> dict[str, str]:
-    """Build the query parameters for resuming a pod's log.
+    """Build the query parameters for resuming a pod's log from `position`.
 
-    The request starts one second early because lines are not always stored in timestamp order. With `is_tail`, the
-    kubelet starts near the end of the file, so it can reach the end before the next rotation.
+    The request starts one second early because lines are not always stored in timestamp order. If `is_tail` is set,
+    request only the last `TAIL_COUNT` lines. The kubelet can then reach the end of the log file before it is rotated.
     """
     query = {"container": CONTAINER, "follow": "true", "timestamps": "true"}
     if position.at_ns:

@@ -68,10 +68,11 @@ def quantity(text: str) -> Decimal:
 
 
 def requests_of(spec: ForeignSpec) -> list[dict[str, str]]:
-    """Return a pod's peak resource requests and its runtime overhead, which the Kubernetes scheduler adds together.
+    """Return the resources that Kubernetes reserves for a pod, as two dicts to add up: peak requests and overhead.
 
-    Init containers run one at a time, alongside any sidecars that started before them. A pod-level request overrides
-    the peak computed from the containers.
+    The peak is the most that the pod's containers request at any one time. Init containers run one at a time, alongside
+    any sidecars that started before them. A pod-level request overrides the peak. The overhead is the pod's
+    `spec.overhead`, the cost of its container runtime.
     """
     sidecars: list[dict[str, str]] = []
     stages = []
@@ -129,7 +130,10 @@ def is_ready(node: KubeNode) -> bool:
 
 
 def node_of(node: KubeNode, others: Use, settings: KubernetesSettings) -> Node:
-    """Convert a Kubernetes node to ffd's node model. `PreferNoSchedule` taints are ignored."""
+    """Convert a Kubernetes node to ffd's node model. `PreferNoSchedule` taints are ignored.
+
+    `others` is the capacity that pods not owned by ffd use on this node.
+    """
     labels = node.metadata.labels
     allocatable = {name: quantity(text) for name, text in node.status.allocatable.items()}
     levels = {level: next((labels[name] for name in names if name in labels), "") for level, names in LEVELS.items()}

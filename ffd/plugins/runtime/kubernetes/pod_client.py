@@ -26,9 +26,10 @@ _log = logging.getLogger(__name__)
 
 
 def collection(root: str, namespace: str, kind: str) -> str:
-    """Return the API path for all objects of a kind.
+    """Return the API path for all Kubernetes objects of one type, e.g. `/api/v1/namespaces/ml/pods`.
 
-    `root` is the API group's path prefix. An empty `namespace` selects all namespaces.
+    `root` is the API group's path prefix, and `kind` is the plural resource name. An empty `namespace` selects all
+    namespaces.
     """
     return f"{root}/namespaces/{namespace}/{kind}" if namespace else f"{root}/{kind}"
 
@@ -71,9 +72,10 @@ class Pods:
             return await self._get_existing(key, path, error)
 
     async def _get_existing(self, key: Key, path: str, error: Refused) -> Pod:
-        """Return the existing pod after a rejected create request, or raise an error if there is no such pod.
+        """Handle a rejected request to create a pod: return the pod if it already exists, and raise an error otherwise.
 
-        Kubernetes checks quotas before name conflicts, so a duplicate pod can be rejected for either reason.
+        The lookup is needed after any rejection. Kubernetes checks quotas before name conflicts, so it may reject a
+        duplicate pod with a quota error.
         """
         try:
             existing = await self._api.call("GET", f"{path}/{name_of(self._settings, key)}", Pod)
@@ -121,9 +123,10 @@ class Pods:
         return self.isolate_error(permission_error(error))
 
     def isolate_error(self, error: PluginError) -> PluginError | Unavailable:
-        """Make a fatal error retryable, so that a problem in one tenant's namespace does not stop the daemon.
+        """Log a fatal error and convert it to the retryable Unavailable, if each tenant has its own namespace.
 
-        If all tenants share one namespace, return the error unchanged.
+        This keeps a problem in one tenant's namespace from stopping the daemon. If all tenants share one namespace,
+        return the error unchanged.
         """
         if self.namespace:
             return error

@@ -66,7 +66,7 @@ SHELLS = ("sh", "bash", "/bin/sh", "/bin/bash")
 PYTHON = re.compile(r"(.*/)?python[\d.]*")
 BASE_ENV = {"PYTHONUNBUFFERED": "1", "HOME": HOME, "LOGNAME": "ffd"}
 
-Key = tuple[AttemptId, int]
+Key = tuple[AttemptId, int]  # Identifies a replica by attempt and rank.
 
 
 def name_of(settings: KubernetesSettings, key: Key) -> str:
@@ -94,7 +94,7 @@ def tombstone_pod(settings: KubernetesSettings, key: Key, why: str) -> dict[str,
 
     The placeholder never runs. It has the replica's pod name, so Kubernetes rejects any later pod for that replica.
 
-    `why` is a key of `pod_status.TOMBSTONE_REASONS`.
+    `why` is the reason to record on the pod: "stopped" or "lost" (see `pod_status.TOMBSTONE_REASONS`).
     """
     pod = _base_manifest(settings, key)
     pod["metadata"]["annotations"][TOMBSTONE] = why
@@ -168,9 +168,10 @@ def pod_of(settings: KubernetesSettings, order: Launch, rank: int, credentials: 
 
 
 def _template(settings: KubernetesSettings, launch: Launch) -> PodTemplate:
-    """Return the task's pod template, after checking that its project may use the template, claims and secrets.
+    """Return the task's pod template, after checking the permissions of the task's project.
 
-    These permissions are checked again because the settings may have changed since submission.
+    Raises Unstartable if the project may not use the template, or one of the task's volume claims or secrets. The same
+    check ran at submission, but the settings may have changed since then.
     """
     offers = {name: template.offer() for name, template in settings.templates.items()}
     try:
@@ -284,9 +285,13 @@ def _persistent_dirs(settings: KubernetesSettings, launch: Launch) -> list[str]:
 
 
 def _setup_script(launch: Launch) -> str:
-    """Return the shell commands to run before the task's program.
+    """Return the shell commands to run in the container before the task's program.
 
-    The commands extend the image's environment variables and write the `call` arguments and the task's `files`.
+    The commands do up to three things:
+
+    * Set the variables that extend a value from the image, such as `PATH=/opt/bin:$PATH`.
+    * Write the function arguments of a `call` task to a file.
+    * Create the files that the task declares under `files`.
     """
     lines = [
         f"export {name}={_shell_value(name, value)}"

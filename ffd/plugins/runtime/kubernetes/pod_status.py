@@ -137,9 +137,10 @@ def classify_pod(pod: Pod, is_asked: bool) -> PodOutcome:
 
 
 def classify_removed_pod(last: PodOutcome, is_asked: bool) -> PodOutcome:
-    """Determine the outcome of a pod that has disappeared from the API server, given its last known state.
+    """Determine the outcome of a pod that has disappeared from the API server.
 
-    If its exit was never observed, the pod was force-deleted. `is_asked` is True if ffd requested the deletion.
+    `last` is the pod's last known state. If the pod was still running in that state, it must have been force-deleted,
+    and its exit status is unknown. `is_asked` is True if ffd requested the deletion.
     """
     if last.stage == "ended":
         return last
@@ -205,7 +206,10 @@ def _was_interrupted(pod: Pod, ended_at_ms: int) -> bool:
 
 
 def _classify_unknown(pod: Pod, terminated: Terminated, deleted_by_ffd: bool) -> PodOutcome:
-    """Classify a pod whose container the kubelet cannot find. The reported exit code is only a placeholder."""
+    """Determine a replica's state when the kubelet cannot find its container.
+
+    The exit code in `terminated` is only a placeholder in this case, so it is ignored.
+    """
     if WAS_RUNNING in terminated.message:
         return PodOutcome(
             "ended",
@@ -262,11 +266,13 @@ def _classify_waiting(pod: Pod, state: ContainerState) -> PodOutcome:
 
 
 def _unschedulable_reason(message: str) -> str:
-    """Extract the reasons that apply to a pod's assigned node from the Kubernetes scheduler's message.
+    """Explain why a pod cannot run on the node that ffd chose, given the Kubernetes scheduler's message.
 
-    A typical message is:
+    The message covers all nodes, so the parts about other nodes are dropped. A typical message is:
 
         0/4 nodes are available: 1 Insufficient cpu, 3 node(s) didn't match Pod's node affinity. preemption: ...
+
+    For this message, the result is "the node does not have enough free cpu".
     """
     _, is_list, details = message.partition(" nodes are available: ")
     if not is_list:

@@ -53,10 +53,16 @@ class EarlierPods(Reflector[Pod]):
 
 
 async def earlier_pods(api: Api, pods: Pods, root: str, query: dict[str, str], tell: PodCallback) -> list[EarlierPods]:
-    """Update the list of previously used namespaces, and return watches for those that still contain ffd's pods.
+    """Return watches for the pods that remain in previously used namespaces, and update the file that lists them.
 
-    The result is empty if the runtime already watches all namespaces. `root` is the log directory, `query` selects
-    ffd's pods, and `tell` receives the watch events.
+    The result is empty if the runtime already watches all namespaces.
+
+    Args:
+        api: The Kubernetes API client.
+        pods: The pod client, which holds the current namespace setting.
+        root: The log directory, which contains the file.
+        query: The query parameters that select ffd's pods.
+        tell: The callback for watch events. It receives a pod and whether that pod still exists.
     """
     path = Path(root, FILE)
     known = await asyncio.to_thread(_read, path)
@@ -73,7 +79,10 @@ def _path(rule: str) -> str:
 
 
 def _matches_rule(pods: Pods, rule: str, namespace: str) -> bool:
-    """Return whether a namespace matches the pattern `rule` and is not already being watched."""
+    """Return whether `namespace` matches an earlier namespace setting (`rule`), such as `ml-{tenant}`.
+
+    The namespace that is currently configured never matches, because the runtime already watches it.
+    """
     prefix, _, suffix = rule.partition(TENANT)
     matches = namespace.startswith(prefix) and namespace.endswith(suffix) if TENANT in rule else namespace == rule
     return matches and namespace != pods.namespace
@@ -85,9 +94,9 @@ def _forward_event(pods: Pods, rule: str, callback: PodCallback, pod: Pod, exist
 
 
 async def _has_pods(api: Api, pods: Pods, rule: str, query: dict[str, str]) -> bool:
-    """Return whether the namespaces that match `rule` may still contain ffd's pods.
+    """Return whether ffd's pods may remain in the namespaces of an earlier setting (`rule`), such as `ml-{tenant}`.
 
-    Assume that they do if ffd lacks permission to list the pods or the list has more than one page.
+    When in doubt, return True: if ffd lacks permission to list the pods, or if the list has more than one page.
     """
     query_string = urlencode({**query, "limit": str(PAGE_SIZE)})
     try:

@@ -189,7 +189,7 @@ class KubernetesRuntime:
             await self._wait_for_sync()
 
     async def _wait_for_sync(self) -> None:
-        """Wait until every watch has completed its initial list. Raise an error if a watch fails or times out."""
+        """Wait until every watch has loaded the existing objects. Raise an error if a watch fails or times out."""
         try:
             async with asyncio.timeout(SYNC_TIMEOUT_S):
                 for reflector in self._reflectors:
@@ -276,9 +276,9 @@ class KubernetesRuntime:
                 self._spawn(_retry_unavailable(lambda: self._release(replica)))
 
     def _on_start_error(self, replica: Replica) -> None:
-        """Fail a pod's launch now if its error is permanent, or after `kubernetes.patience_ms` otherwise.
+        """Handle an error that keeps a pod from starting, because Kubernetes would leave the pod pending forever.
 
-        Kubernetes itself would keep the pod pending forever.
+        A permanent error fails the launch now. Any other error gets `kubernetes.patience_ms` to clear first.
         """
         if replica.outcome.is_final:
             self._fail_if_stuck(replica)
@@ -456,7 +456,10 @@ class KubernetesRuntime:
             raise self._pods.isolate_error(error) from None
 
     async def _release(self, replica: Replica) -> None:
-        """Remove a pod's scheduling gate if the gang backend allows it. Otherwise the next pod update tries again."""
+        """Let Kubernetes schedule a pod, by removing its scheduling gate.
+
+        Do nothing if the gang backend (e.g. Kueue) is still holding the pod. The pod's next update triggers a retry.
+        """
         patch = None if replica.is_ungated else self._gangs.release(replica.pod, replica.node)
         if patch is None:
             return
@@ -574,10 +577,10 @@ class KubernetesRuntime:
         await _gather([self._forget(attempt) for attempt in attempts])
 
     async def _forget(self, attempt: AttemptId) -> None:
-        """Delete an attempt's finished pods and gang objects, and then remove the pods' finalizers.
+        """Clean up a finished attempt: delete its pods and gang objects, and then remove the pods' finalizers.
 
-        The order matters. Removing the finalizer from an undeleted pod would cause a watch event that looks like a new
-        replica. The finalizers also keep the pods visible, so that a restarted daemon can finish the cleanup.
+        A finalizer keeps a deleted pod visible, so a restarted daemon can finish an interrupted cleanup. Finalizers are
+        removed last for a second reason: on an undeleted pod, the resulting watch event would look like a new replica.
         """
         ranks = [replica for replica in self._attempts.get(attempt, {}).values() if replica.final_report is not None]
         if not ranks:

@@ -61,9 +61,10 @@ class DirectoryPool:
         os.makedirs(path, mode=0o700, exist_ok=True)
 
     def fill(self) -> None:
-        """Create more spare directories in a thread once launches pause, or immediately if few spares remain.
+        """Schedule the creation of more spare directories in a background thread.
 
-        Must be called from a running event loop.
+        The work starts when there is a pause in task launches, or immediately if few spares remain. Call this method
+        from a running event loop.
         """
         if len(self._available) < REFILL_THRESHOLD:
             self._start_filling()

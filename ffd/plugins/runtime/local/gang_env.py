@@ -18,10 +18,12 @@ _WAIT_SCRIPT = str(Path(__file__).with_name("wait_for_rank0.py"))
 
 
 def variables(order: Launch, rank: int, folder: str) -> dict[str, str]:
-    """Return the environment variables that let a gang's replicas find each other.
+    """Return the environment variables that let a gang's replicas find each other, such as `MASTER_ADDR`.
 
-    `folder` is the attempt's directory. torchrun reads the `PET_*` variables. `RANK` identifies a process, so it is set
-    only for single-process replicas without a launcher. Otherwise the launcher sets it.
+    The variables that torchrun needs are also set with the prefix `PET_`. `RANK` identifies a single process, so it is
+    set only if the replica has one process and no launcher (torchrun or MPI). Otherwise the launcher sets it.
+
+    `folder` is the attempt's directory, which stores the gang's port number and host file.
     """
     nodes, per_node = len(order.places), order.resources.gpu_count or 1
     common = {
@@ -66,8 +68,9 @@ def _free_port() -> str:
 def mpi_command(command: tuple[str, ...], rank: int, world_size: str, leader_record: str) -> tuple[str, ...]:
     """Return the command for one replica of an MPI gang.
 
-    Rank 0 runs mpirun, which starts all of the gang's processes. The other replicas only hold their allocations until
-    rank 0 exits, and then succeed. `leader_record` is the path of rank 0's record file.
+    Rank 0 runs mpirun, which starts all of the gang's processes. The other replicas run a placeholder that only keeps
+    their resources allocated, and that succeeds when rank 0 exits. The placeholder detects that exit through rank 0's
+    record (status) file, whose path is `leader_record`.
     """
     if rank == 0:
         return ("mpirun", "-np", world_size, "--host", f"{HOST}:{world_size}", *command)

@@ -51,7 +51,10 @@ class Devices(msgspec.Struct, frozen=True):
     fault: str = ""
 
     def visible(self, place: Place, profile: str) -> str:
-        """Return a replica's CUDA_VISIBLE_DEVICES value. `profile` is the MIG profile that the replica requests."""
+        """Return the CUDA_VISIBLE_DEVICES value for the devices that the scheduler assigned to a replica (`place`).
+
+        `profile` is the type of GPU partition (MIG profile) that the replica requests, if any.
+        """
         slices = self.mig.get(profile, ())
         device_ids = [self.gpus[index] if index < len(self.gpus) else str(index) for index in place.gpus]
         device_ids += [slices[index] if index < len(slices) else f"MIG-{profile}-{index}" for index in place.mig]
@@ -104,7 +107,7 @@ def this_machine(root: Path, slot_count: int = 0) -> tuple[Node, Devices]:
 def gpus(shared_bytes: int) -> list[Gpu]:
     """Return this machine's GPUs in driver order.
 
-    `shared_bytes` is used as the memory size of GPUs that share system memory.
+    A GPU that shares system memory reports no memory size of its own, so `shared_bytes` is used as its size.
     """
     detected = []
     for line in _run_nvidia_smi(*SMI):

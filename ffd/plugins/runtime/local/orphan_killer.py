@@ -29,9 +29,10 @@ class OrphanKiller:
         self._task: asyncio.Task[None] | None = None
 
     def kill_marked(self, mark: str, gone: Callable[[], None]) -> None:
-        """Send SIGKILL to all processes of the replica that the environment marker `mark` identifies.
+        """Send SIGKILL to all processes of one replica.
 
-        The callback `gone` runs once in the event loop, after a new scan of all processes confirms that none is left.
+        `mark` is the replica's value of the environment variable `processes.MARK`, which its processes inherit. The
+        callback `gone` runs once in the event loop, after a new scan of all processes confirms that none is left.
         """
         self._targets[mark] = gone
         if self._task is None or self._task.done():
@@ -57,7 +58,9 @@ class OrphanKiller:
     def _complete_exited(self, scanned: dict[str, Callable[[], None]], seen: set[str]) -> bool:
         """Run the completion callbacks of the replicas that have no processes left.
 
-        Return True if more replicas were added during the scan, so that the next scan should start immediately.
+        `scanned` holds the callback of each replica that the last scan searched for, by marker. `seen` holds the
+        markers for which it found processes. Return True if more replicas were added during the scan, so that the next
+        scan should start immediately.
         """
         for mark, callback in scanned.items():
             if mark not in seen and self._targets.get(mark) is callback:

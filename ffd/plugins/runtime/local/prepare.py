@@ -57,7 +57,8 @@ class Prepared(msgspec.Struct, frozen=True):
         program: The absolute path of the executable.
         argv: The command line, including the command name as written in the workflow file.
         log: The path of the file that receives stdout and stderr.
-        adopts: Whether the process becomes a child subreaper, so that all of its orphans can be found when it exits.
+        adopts: Whether the process adopts its orphaned descendants (as a child subreaper), so that all of them can be
+            found when it exits.
     """
 
     program: str
@@ -107,7 +108,15 @@ def inherited() -> dict[str, str]:
 def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], leader_record: str) -> Prepared:
     """Create a replica's directories and files, and return the parameters for starting its process.
 
-    This function is idempotent. `leader_record` is the path of rank 0's record file.
+    This function is idempotent.
+
+    Args:
+        here: The state shared by all replicas on this machine.
+        order: The attempt's launch request.
+        rank: The replica's index in its gang.
+        env: Extra environment variables, which hold the task's credentials.
+        leader_record: The path of rank 0's record (status) file. The other ranks of an MPI gang use it to wait for
+            rank 0 to exit.
     """
     pool = here.folders
     prefix = replica_path(pool.root, order.attempt, rank)
@@ -242,7 +251,7 @@ def _script(launch: Launch, prefix: str) -> tuple[str, ...]:
     """Write the task's script to a file and return the command that runs it.
 
     The script is not passed as an argument, because other users can read process arguments. With the torchrun launcher,
-    the script starts with torchrun's arguments, e.g. `run: train.py --steps 5`.
+    `torchrun` is prepended to the script: `run: train.py --steps 5` runs `torchrun train.py --steps 5`.
     """
     path = f"{prefix}.script"
     script = f"torchrun {launch.script.lstrip()}" if launch.launcher == "torchrun" else launch.script
@@ -251,9 +260,11 @@ def _script(launch: Launch, prefix: str) -> tuple[str, ...]:
 
 
 def link_sdk(root: str) -> None:
-    """Maintain the symlink through which `call` tasks started by ffd 0.1 import the SDK. New tasks use `SdkCopy`.
+    """Create or repair the SDK symlink that Python function (`call`) tasks need if ffd 0.1 started them.
 
-    A working link is left unchanged, because it may point to the environment that those tasks started with."""
+    New tasks use `SdkCopy` instead. A working link is left unchanged, because it may point to the Python environment
+    that those older tasks started with.
+    """
     link = f"{root}/{SDK_FOLDER}/ffd"
     os.makedirs(os.path.dirname(link), mode=0o700, exist_ok=True)
     if not os.path.exists(f"{link}/__init__.py"):
@@ -263,9 +274,9 @@ def link_sdk(root: str) -> None:
 
 
 def _call(launch: Launch, host: HostContext, prefix: str, env: dict[str, str]) -> tuple[str, ...]:
-    """Write a `call` task's arguments to a file and return the command that runs the function.
+    """Return the command that runs a `call` task's Python function, after writing the function's arguments to a file.
 
-    Like a script, the command uses the first python3 on the task's PATH.
+    The command uses the first python3 on the task's PATH, as a script would, or torchrun if that is the launcher.
     """
     env["FFD_WITH_FILE"] = f"{prefix}.with.json"
     env["FFD_OUTPUT_NAMES"] = ",".join(launch.outputs)
@@ -298,8 +309,8 @@ def _find_program(name: str, cwd: str, env: dict[str, str]) -> str:
 def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, rank: int, prefix: str) -> None:
     """Add the replica-specific variables, such as its rank and file paths, to `env`.
 
-    From lowest to highest precedence, variables come from the daemon's environment, the workflow file, the attempt's
-    identity, its credentials, and this function.
+    These variables override all others. The other sources, from lowest to highest precedence, are the daemon's
+    environment, the workflow file, the attempt's IDs (such as `FFD_TASK`) and the task's credentials.
     """
     pool = host.folders
     directory = f"{pool.root}/{launch.attempt.path()}"

@@ -41,9 +41,10 @@ def oom_kill_count() -> int:
 
 
 def signal_marked(marks: Set[str], number: int) -> set[str]:
-    """Signal every process of the given replicas, and return the markers of the replicas that had processes.
+    """Send the signal `number` to every process of the given replicas.
 
-    Each entry of `marks` is a value of the environment variable `MARK`, which identifies one replica's processes.
+    Each entry of `marks` identifies one replica. It is the value of the environment variable `MARK` in that replica's
+    processes. Return the entries for which any process was found.
 
     This function blocks for a few milliseconds, so call it in a thread. Raises OSError if processes cannot be listed.
     """

@@ -93,7 +93,7 @@ class Records:
             os.close(fd)
 
     def read_record(self, key: Key) -> RecordSnapshot | None:
-        """Read a replica's active or archived record. Return None if the replica has no record."""
+        """Read the file that records a replica's status, even if it is archived. Return None if there is none."""
         return _read_snapshot(self.path(key)) or _read_snapshot(self._archive_path(key))
 
     def all_live(self) -> list[tuple[Key, RecordSnapshot]]:
@@ -175,7 +175,11 @@ def key_of(name: str) -> Key | None:
 
 
 def exit_of(facts: RecordContents, boot_id: str) -> Exit:
-    """Determine a replica's exit status from its record. `boot_id` is the machine's current boot ID."""
+    """Determine a replica's exit status from the contents of its record file (`facts`).
+
+    `boot_id` is the machine's current boot ID. If the record has no exit status, a different boot ID shows that a
+    reboot ended the replica.
+    """
     if facts.has_ended:
         return Exit(facts.exit_code, facts.signal)
     if facts.is_barred:

@@ -191,9 +191,9 @@ class LocalRuntime:
         return Replica(key, name_of(key), replica_path(self._root, *key))
 
     def _report_started(self, replica: Replica) -> None:
-        """Report that a replica is running.
+        """Tell the daemon that a replica is running.
 
-        Do nothing while the replica is still starting or already exiting, because a report follows that step.
+        Do nothing if the replica is still starting or already exiting. The daemon is notified when that step completes.
         """
         if not replica.request and not replica.is_over:
             self._report(ReplicaStarted(*replica.key, _now_ms()))
@@ -222,10 +222,10 @@ class LocalRuntime:
         self._truncator.watch(f"{replica.own}.log")
 
     def _retry_start(self, replica: Replica) -> None:
-        """Handle a start request that the process supervisor declined.
+        """Handle a start request that the process supervisor declined or never answered.
 
-        If the replica was already started or stopped, report its current status. Otherwise, its record file was only
-        briefly locked by a reader, so send the request again.
+        If the replica's record file shows that it was already started or stopped, report its current status. Otherwise,
+        send the request again. The supervisor also declines a request while a reader briefly holds the file's lock.
         """
         snapshot = self._records.read_record(replica.key)
         if snapshot is not None and snapshot.facts.is_spent:
@@ -237,8 +237,8 @@ class LocalRuntime:
     def _reconcile(self, keys: Iterable[Key], on_running: Callable[[Replica], None]) -> asyncio.Future[None]:
         """Ask the supervisor which of these previously started replicas are still running.
 
-        Call `on_running` for each running replica, and clean up and report the others. The returned future completes
-        when the supervisor's response has been handled.
+        Call `on_running` for each running replica. For each of the others, kill any leftover processes and report its
+        exit. The returned future completes when the supervisor's response has been handled.
         """
         names = {name_of(key): key for key in keys}
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -302,9 +302,10 @@ class LocalRuntime:
             self._finalize_from_record(replica)
 
     def _finalize_from_record(self, replica: Replica) -> None:
-        """Report a replica's exit from its record file.
+        """Report a replica's exit, using the exit status saved in its record file.
 
-        If the record is still locked or has no final status, kill the replica's leftover processes first.
+        If that file is still locked or has no final status, some of the replica's processes may be alive. In that case,
+        kill them first.
         """
         snapshot = self._records.read_record(replica.key)
         if snapshot is not None and not snapshot.is_held and (snapshot.facts.has_ended or snapshot.facts.is_barred):
@@ -342,10 +343,10 @@ class LocalRuntime:
         )
 
     def _claim_oom_kill(self) -> bool:
-        """Return whether the kernel has counted a new out-of-memory kill that could explain a replica's exit.
+        """Return whether a replica's exit could be due to a new out-of-memory kill, and mark that kill as counted.
 
-        The kernel's counter does not identify the killed process, so each kill is attributed to the first replica for
-        which this method is called.
+        The kernel only counts these kills and does not identify the processes. Each kill is therefore attributed to the
+        first replica for which this method is called.
         """
         has_new_kill = processes.oom_kill_count() > self._oom_kill_count
         self._oom_kill_count += has_new_kill
@@ -439,7 +440,10 @@ class LocalRuntime:
         self._report(InventoryReported((node,)))
 
     async def forget(self, attempts: Sequence[AttemptId]) -> None:
-        """Archive the records of these attempts' exited replicas. Running replicas are still monitored and reported."""
+        """Stop reporting the exits of these attempts' replicas, by archiving their record (status) files.
+
+        Replicas that are still running are not affected.
+        """
         for number, attempt in enumerate(attempts):
             for rank in self._ended.pop(attempt, ()):
                 # The disk may be full, or the workflow may have been deleted. At worst the exit is reported again.

@@ -18,8 +18,8 @@ When `a` exits, its child is reparented to the supervisor. The supervisor kills 
 the GPUs really are free. The kernel reparents an orphan to its nearest ancestor that is a child subreaper. The
 supervisor is a subreaper, and so is every replica that uses GPUs, at a cost of 2 ms per start. An orphan that reaches
 the supervisor therefore belongs either to an exited replica or to a running replica without GPUs, such as `b`. The
-marker in its environment identifies the replica. Orphans without a marker are spared while any replica without GPUs is
-running.
+orphan's environment variable `MARK` identifies its replica. An orphan without that variable is not killed while any
+replica without GPUs is running.
 
 This script may import only the standard library. Its protocol is newline-delimited JSON (see `supervisor_client`). An
 upgraded daemon may connect to an older supervisor, so the file names, JSON keys, `do_*` method names and record format
@@ -183,7 +183,7 @@ class Supervisor:
     def delay_refill(self, few_ms: int) -> None:
         """Postpone creating spare files, so that this work does not slow down task launches.
 
-        The delay is `IDLE_MS`, or `few_ms` if the pool of spare files is nearly empty.
+        The delay is `IDLE_MS`. If few spare files remain, use the shorter delay `few_ms` instead.
         """
         self.refill_at_s = time.monotonic() + (few_ms if self.file_pool.is_low() else IDLE_MS) / 1000
 
@@ -208,11 +208,11 @@ class Supervisor:
     # -------------------------------------------------------------------------------------------------- requests
 
     def do_start(self, connection: Connection, request: dict[str, Any]) -> None:
-        """Start a replica and send one of these responses.
+        """Start a replica, and send the daemon one of these responses.
 
-        * `started` includes the PID.
-        * `failed` includes an errno. No process or record file remains.
-        * `known` means that the replica was already started or stopped, or that its record is locked.
+        * `started`: The process was created. The response includes its PID.
+        * `failed`: The start failed, and no process or record file remains. The response includes an errno.
+        * `known`: Nothing was started, because the replica was started or stopped earlier or its record file is locked.
         """
         name = request["name"]
         path = f"live/{name}"
@@ -250,8 +250,10 @@ class Supervisor:
     def spawn(self, record: int, request: dict[str, Any]) -> int:
         """Start a replica in a new session with posix_spawn, and return its PID.
 
-        The process has no input and appends stdout and stderr to its log. Its only other descriptor is the record file.
-        Ignored signals are reset to their defaults, and exec resets the handled signals automatically.
+        `record` is the descriptor of the replica's locked record (status) file, which the process inherits. The process
+        has no input and appends stdout and stderr to its log. It inherits no other descriptors.
+
+        All signals start with their default actions: this call resets the ignored signals, and exec resets the rest.
         """
         actions = [
             (os.POSIX_SPAWN_DUP2, record, RECORD_FD),
@@ -275,7 +277,8 @@ class Supervisor:
     def fork(self, record: int, request: dict[str, Any], *, adopts: bool) -> int:
         """Start a replica like `spawn`, but with fork and exec.
 
-        If `adopts` is set, the replica becomes a child subreaper, which posix_spawn does not support.
+        If `adopts` is set, the replica becomes a child subreaper: its orphaned descendants become its own children.
+        posix_spawn cannot set this option.
         """
         error_reader, original_writer = os.pipe()
         # Move the write end of the pipe so that it cannot collide with RECORD_FD.
@@ -344,7 +347,7 @@ class Supervisor:
         self.kill_orphans()
 
     def ended(self, ended: os.waitid_result) -> None:
-        """Kill an exited replica's process group, record its exit status, and reap it.
+        """Handle the exit of a replica's main process: kill its process group, record the exit status, and reap it.
 
         Reaping comes last so that the process group ID cannot be reused before the signal is sent.
         """
@@ -360,7 +363,11 @@ class Supervisor:
         self.ending[name] = Ending(word, ended.si_status, is_free)
 
     def kill_orphans(self) -> None:
-        """Kill the leftover processes of exited replicas, and report the exit of each replica that has none left."""
+        """Send SIGKILL to the processes that exited replicas left running, and report the replicas that are fully gone.
+
+        A replica's `ended` message is held back until those processes have exited too, so that its GPUs are really free
+        when the daemon reuses them. This method does not wait. It runs again whenever a child process exits.
+        """
         if not self.ending:
             return
         orphans = {pid for pid in children_of(os.getpid()) if pid not in self.names and self.is_left_behind(pid)}
@@ -379,7 +386,10 @@ class Supervisor:
                     connection.queue_message(name=name, told="ended", is_free=is_free, **{ending.word: ending.status})
 
     def is_left_behind(self, pid: int) -> bool:
-        """Return whether an orphan belongs to an exited replica. Return False if it may belong to a running replica."""
+        """Return whether an orphaned process was left by a replica that has exited, so that it is safe to kill.
+
+        Return False if the process may belong to a replica that is still running.
+        """
         if not self.marks:
             return True
         try:
@@ -413,7 +423,8 @@ class Ending:
 class Demand:
     """An estimate of how many spare files or directories a pool should keep ready.
 
-    The estimate is the largest number requested in one burst so far, clamped between `least_count` and `most_count`.
+    The estimate is the size of the largest burst of requests so far, clamped between `least_count` and `most_count`. A
+    burst ends when there is no request for `IDLE_MS`.
     """
 
     def __init__(self, least_count: int, most_count: int) -> None:
@@ -434,10 +445,11 @@ class Demand:
 
 
 class FilePool:
-    """A pool of empty files for records and logs, created while the supervisor is idle.
+    """A supply of empty files that are created in advance, so that replicas start faster.
 
-    On some file systems, creating a file is as slow as starting a process, while adding a hard link is cheap. Unused
-    files stay on disk for the next supervisor.
+    On some file systems, creating a file is as slow as starting a process, while adding a hard link is cheap. The
+    supervisor therefore creates files while it is idle, and links them into place as replicas' record and log files.
+    Unused files stay on disk for the next supervisor.
     """
 
     def __init__(self) -> None:
@@ -474,10 +486,10 @@ class FilePool:
             self.available.append(path)
 
     def link_to(self, path: str) -> bool:
-        """Create `path` as a hard link to an empty file from the pool.
+        """Create an empty file at `path` quickly, by hard-linking a spare file from the pool.
 
         Return False if the pool is empty, the path exists, its directory is missing, or the file system has no hard
-        links. A missing file is then created when the caller opens it.
+        links. The caller then falls back to creating the file when it opens the path.
         """
         self.is_stuck = False
         self.demand.record_request()
@@ -491,7 +503,11 @@ class FilePool:
         return True
 
     def unlink_used(self) -> None:
-        """Remove used files from the pool's directory. Each file remains available through its new hard link."""
+        """Delete the pool's own names for the files that `link_to` has handed out.
+
+        Such a file has two hard links: one in the pool's directory, and one at its final path, e.g. a replica's log.
+        Only the first link is deleted, so the file itself remains.
+        """
         while self.used:
             with contextlib.suppress(OSError):  # If this fails, the next supervisor removes the link.
                 os.unlink(self.used.pop())

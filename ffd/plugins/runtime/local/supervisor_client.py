@@ -98,15 +98,19 @@ class SupervisorClient(asyncio.Protocol):
     # --------------------------------------------------------------------------------------------------- requests
 
     def start(self, request: bytes) -> None:
-        """Send a request built by `start_request`.
+        """Ask the supervisor to start a replica. `request` is the result of `start_request`.
 
-        The supervisor starts each replica at most once and responds with `started`, `failed` or `known`.
+        The supervisor starts each replica at most once. It responds with `started`, `failed` or `known`. `known` means
+        that the replica was started or stopped earlier, or that its record file is locked.
         """
         if self._transport is not None:  # If the connection was lost, the runtime re-sends after reconnecting.
             self._transport.write(request)
 
     def signal(self, name: str, number: int) -> None:
-        """Send a signal to a replica's process group if its main process is still running."""
+        """Send the signal `number` to a replica's process group if its main process is still running.
+
+        `name` is the file name of the replica's record, by which the supervisor identifies the replica.
+        """
         self._send({"do": "signal", "name": name, "number": number})
 
     def ask(self, names: Sequence[str], answered: QueryCallback) -> None:

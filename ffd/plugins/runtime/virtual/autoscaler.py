@@ -40,9 +40,10 @@ class SpareNodes:
         self._starting: list[Node] = []
 
     def scale_up(self, waiting: tuple[Waiting, ...]) -> None:
-        """Start enough spare nodes for the pending tasks, counting the nodes that are already starting.
+        """Start enough spare nodes for the pending tasks (`waiting`), counting the nodes that are already starting.
 
-        Tasks that are expected to run longer than a spare node's lifetime are ignored.
+        A spare node may leave the cluster after a configured lifetime, so tasks that would not finish by then are
+        ignored.
         """
         starting, life_ms = list(self._starting), self._settings.spare_life_ms
         for group in waiting:

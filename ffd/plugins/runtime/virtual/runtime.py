@@ -112,9 +112,10 @@ class VirtualCluster:
         return False
 
     def _reported_placement(self, node: str) -> Place | None:
-        """Return the placement to report for a replica on `node`.
+        """Return the placement to include when reporting that a replica has started on `node`.
 
-        Return None if the cluster follows the requested placement, because the scheduler already knows that node.
+        A placement is needed only if the cluster chooses nodes itself (`places_itself`). Otherwise return None, because
+        the scheduler chose the node and already knows it.
         """
         return Place(node) if self.places_itself else None
 

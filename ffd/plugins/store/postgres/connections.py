@@ -144,9 +144,10 @@ class Server:
             raise errors.translate(error, self.name, is_in_file) from None
 
     async def inspect_server(self, db: Connection) -> None:
-        """Detect a connection pooler, and raise WrongSettings if the server could lose acknowledged commits.
+        """Detect a connection pooler, and raise WrongSettings if the server's `synchronous_commit` setting is off.
 
-        A pooler is recognized because the PID in its handshake differs from that of the actual server process.
+        With that setting off, the server could lose commits that it has acknowledged. A pooler is recognized by the PID
+        in its handshake, which differs from the PID of the actual server process.
         """
         self._is_pooled = await db.fetchval("SELECT pg_backend_pid()") != db.get_server_pid()
         if await db.fetchval("SELECT current_setting('synchronous_commit')") == "off":

@@ -17,7 +17,11 @@ AT_MS = {name: TABLES[name].columns.index("at_ms") for name in schema.HISTORY}
 
 
 async def pages(db: Connection) -> AsyncIterator[Page]:
-    """Export one snapshot of the database as batches of rows: the format version and the contents of all tables."""
+    """Export all data from one consistent snapshot of the database, for copying to another store.
+
+    Each yielded `Page` is a batch of rows from one table. The first page is special: it holds the storage format
+    version.
+    """
     await db.execute(SET_LONG_IDLE_TIMEOUT)
     yield Page("format", [(await db.fetchval(schema.FORMAT),)])
     for table in TABLES.values():
@@ -29,9 +33,10 @@ async def pages(db: Connection) -> AsyncIterator[Page]:
 
 
 async def fill(db: Connection, given: AsyncIterator[Page], epoch: int) -> None:
-    """Replace all data with the rows exported by another store, and release the leader lease.
+    """Replace all data with another store's exported rows (`given`), and release the leader lease.
 
-    The lease epoch is raised to at least `epoch`, so that epochs never decrease in the copied history.
+    `epoch` is the source store's lease epoch. This store's epoch is raised to at least that value, so that later
+    commits never have a lower epoch than the copied ones.
     """
     await db.execute(SET_LONG_IDLE_TIMEOUT)
     for table in schema.HISTORY:

@@ -61,7 +61,11 @@ async def _check_server(server: Server, link: ManagedConnection) -> Finding:
 
 
 def _commit_timeout_finding(name: str, replicas: str) -> Finding:
-    """Build the finding for a test commit that timed out. `replicas` is the server's `synchronous_standby_names`."""
+    """Build the `ffd doctor` result for a test commit that timed out.
+
+    `replicas` is the server's `synchronous_standby_names` setting. If it is set, the result blames replicas that do not
+    confirm commits. Otherwise it suggests checking the server's disk.
+    """
     if not replicas:
         return Finding(
             "database", "fail", f"{name} did not finish a commit in {COMMIT_S:g} s", "check the database server's disk"

@@ -34,10 +34,10 @@ def is_connection_usable(error: Exception) -> bool:
 
 
 def translate(error: Exception, where: str, is_in_file: bool = False) -> Exception:
-    """Return the ffd error for a driver error. Errors that indicate a bug in ffd are returned unchanged.
+    """Convert a database driver error to an ffd error. Errors that indicate a bug in ffd are returned unchanged.
 
-    `where` describes the database. `is_in_file` means that the password comes from a file, so the daemon can wait for a
-    wrong password to be corrected.
+    `where` names the database in the message. Set `is_in_file` if the password is read from a file. A wrong password
+    then gets the error code `wrong_password`, so that the daemon can wait for the file to be corrected.
     """
     detail = str(error) or type(error).__name__
     if isinstance(error, FfdError):

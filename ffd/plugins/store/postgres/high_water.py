@@ -1,7 +1,10 @@
-"""Track the highest commit that this daemon has seen, as the leader or as a standby.
+"""Remember the highest commit that this daemon has seen, in order to detect data loss in Postgres.
 
-The value is updated in memory immediately and saved to a file within a second. Each daemon can therefore detect that
-the shared database has lost its latest commits.
+Postgres can lose its latest commits, for example when it fails over to a lagging replica. Every daemon, whether leader
+or standby, therefore keeps the number and digest of the highest commit that it has seen (the high-water mark). If the
+mark is commit 100 and the database ends at commit 97, three commits were lost.
+
+The mark is updated in memory immediately. It is saved to a file within a second, so that it survives a restart.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ FLUSH_DELAY_S = 1.0  # Delay between seeing a commit and saving it to the file.
 
 
 class HighWaterTracker:
-    """The highest commit seen so far, saved in the file `mark` so that it survives restarts."""
+    """The highest commit that this daemon has seen. It is saved to a file (`mark`) so that it survives restarts."""
 
     def __init__(self, mark: HighWater) -> None:
         self._mark = mark

@@ -5,7 +5,8 @@
 3. `remove_slice` and `trim_slice` delete the rest row by row.
 
 `drop_weeks` opens its own transactions, and the other functions run in the caller's transaction. Each transaction first
-locks the `fence` row, so it cannot race with a commit that reopens a workflow.
+locks the `fence` row, which every commit also locks. Deletion therefore cannot race with a commit that reopens a
+finished workflow for a retry.
 """
 
 from __future__ import annotations
@@ -46,7 +47,10 @@ async def unlist(db: Connection, policy: Policy) -> list[int]:
 
 
 async def remove_slice(db: Connection) -> bool:
-    """Delete one batch of rows of the workflows marked for deletion. Return False if there was nothing to delete."""
+    """Delete a limited number of the rows that belong to expired workflows, which `unlist` marked for deletion.
+
+    Return False if there was nothing to delete.
+    """
     await db.execute(schema.FENCE)
     budget = SLICE_ROW_COUNT
     while budget > 0:
@@ -66,10 +70,11 @@ async def remove_slice(db: Connection) -> bool:
 
 
 async def trim_slice(db: Connection) -> bool:
-    """Delete one batch of the history that no remaining workflow needs. Return False if there was nothing to delete.
+    """Delete one batch of the old history that no workflow needs. Return False if there was nothing to delete.
 
-    Only history older than the oldest workflow event is affected. Its commit records are deleted, as are cluster events
-    that a later event has replaced, such as an old node inventory. The latest commit is always kept.
+    The cutoff is the oldest stored event that belongs to a workflow. Commit records before the cutoff are deleted,
+    except for the latest commit. Cluster-wide events before it are deleted only if a later event has replaced them,
+    e.g. an old node inventory.
     """
     await db.execute(schema.FENCE)
     floor = await db.fetchval(schema.FLOOR)
@@ -80,7 +85,10 @@ async def trim_slice(db: Connection) -> bool:
 
 
 async def drop_weeks(db: Connection) -> None:
-    """Drop the weekly partitions that no workflow needs. Keep the newest week, which holds the latest commit."""
+    """Drop the partitions of the event log and commit tables that no workflow needs. Each partition holds one week.
+
+    The newest week is always kept, because it holds the latest commit.
+    """
     try:
         for week in [week for (week,) in await db.fetch(schema.WEEKS, "ffd.story")][:-1]:
             if not await db.fetchval(schema.WEEK_IS_NEEDED, week):

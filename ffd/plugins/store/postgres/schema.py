@@ -2,7 +2,8 @@
 
 The tables are in a schema named `ffd` and match those in `sqlite.schema`, with two differences:
 
-* Each commit locks the `fence` row. It is separate from `lease` so that a renewal never waits for a commit.
+* The `fence` table has one row, which holds the leader's epoch. Each commit locks that row and checks the epoch. The
+  row is separate from `lease` so that a lease renewal never waits for a commit.
 * `commits` and `story` (the event log) are partitioned by week, so that retention can drop a whole week at once.
 """
 
@@ -116,9 +117,10 @@ _PUTS = {
 
 @cache
 def commit_sql(is_first: bool, parts: Sequence[str]) -> str:
-    """Build a single statement that writes an entire commit.
+    """Build a single SQL statement that writes an entire commit.
 
-    `parts` lists the keys of `_PUTS` to include. Their columns are passed as array parameters, starting at $10.
+    Set `is_first` for the first commit in an empty database. `parts` names the writes to include, such as "tasks" or
+    "items" (the keys of `_PUTS`). The statement takes one array parameter per column of each part, starting at $10.
     """
     steps, parameter_count = [_FENCE, _FIRST_GATE if is_first else _GATE], _FIXED_COUNT
     for name in parts:

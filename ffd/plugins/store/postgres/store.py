@@ -188,8 +188,9 @@ class PostgresStore:
     async def _hold(self, claim: Claim) -> Lease | LeaseInfo:
         """Acquire or renew the leader lease, and check that the database has not lost commits.
 
-        Commits can be lost when Postgres fails over to a lagging replica. If this leader's commits are missing, a
-        renewal raises Fenced. A newly started standby runs the same check as `load`.
+        Commits can be lost when Postgres fails over to a lagging replica. A renewal raises Fenced if any of this
+        leader's commits are missing. A newly started standby also checks for lost commits, as `load` does, so that the
+        operator learns of the loss before a failover.
         """
         async with self._lease_connection.use(_renewal_timeout_s(claim.ttl_ms)) as db:
             if claim.epoch:
@@ -311,7 +312,10 @@ class PostgresStore:
         return True
 
     async def _ensure_partitions(self, db: Connection, week: int) -> None:
-        """Create the history partitions for `week` if they do not exist."""
+        """Create the partitions of the event log and commit tables for `week`, unless they exist.
+
+        Weeks are counted from the Unix epoch.
+        """
         if week in self._weeks:
             return
         async with db.transaction():
@@ -462,7 +466,11 @@ class PostgresStore:
 
 
 def _columns(batch: Batch, entries: list[Entry], known_format: int) -> dict[str, list[Any]]:
-    """Convert a batch to column arrays, keyed by the part names that `schema.commit_sql` accepts."""
+    """Convert a commit batch to the array parameters of the statement that `schema.commit_sql` builds.
+
+    The result maps each part of that statement, such as "tasks", to one array per column. `known_format` is the
+    database's storage format version, which is updated only if the batch's version is higher.
+    """
     rows, specs = batch.rows, event_log.accepted_specs(batch)
     listings = {listing.workflow: listing for listing in batch.listings}
     return {

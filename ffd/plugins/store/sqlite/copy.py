@@ -17,9 +17,10 @@ from ffd.plugins.store.sqlite import schema
 
 
 async def pages(database: str) -> AsyncIterator[Page]:
-    """Export one snapshot of the database as batches of rows: the format version and the contents of all tables.
+    """Export all data from one consistent snapshot of the database, for copying to another store.
 
-    `database` is a SQLite URI.
+    Each yielded `Page` is a batch of rows from one table. The first page is special: it holds the storage format
+    version. `database` is a SQLite URI.
     """
     async with aiosqlite.connect(database, uri=True, isolation_level=None) as db:
         await db.execute("BEGIN")
@@ -34,9 +35,10 @@ async def pages(database: str) -> AsyncIterator[Page]:
 
 
 async def fill(database: Path, given: AsyncIterator[Page], lease: Lease, epoch: int) -> None:
-    """Replace all data with the rows exported by another store, and release the leader lease.
+    """Replace all data with another store's exported rows (`given`), and release the leader lease.
 
-    The lease epoch is raised to at least `epoch`, so that epochs never decrease in the copied history.
+    `epoch` is the source store's lease epoch. This store's epoch is raised to at least that value, so that later
+    commits never have a lower epoch than the copied ones. Raises Fenced if `lease` is no longer current.
     """
     async with aiosqlite.connect(database, isolation_level=None) as db:
         for pragma in ("synchronous = FULL", "fullfsync = ON"):

@@ -50,7 +50,10 @@ def _find_expired(db: sqlite3.Connection, policy: Policy) -> list[tuple[int, int
 
 
 def remove_slice(writer: Writer) -> bool:
-    """Delete one batch of rows of the workflows marked for deletion. Return False if there was nothing to delete."""
+    """Delete a limited number of the rows that belong to expired workflows, which `unlist` marked for deletion.
+
+    Return False if there was nothing to delete.
+    """
     with writer.transaction() as db:
         budget = SLICE_ROW_COUNT
         while budget > 0:
@@ -74,10 +77,11 @@ def _remove_spec(db: sqlite3.Connection, spec: str) -> None:
 
 
 def trim_slice(writer: Writer) -> bool:
-    """Delete one batch of the history that no remaining workflow needs. Return False if there was nothing to delete.
+    """Delete one batch of the old history that no workflow needs. Return False if there was nothing to delete.
 
-    Only history older than the oldest workflow event is affected. Its commit records are deleted, as are cluster events
-    that a later event has replaced, such as an old node inventory. The latest commit is always kept.
+    The cutoff is the oldest stored event that belongs to a workflow. Commit records before the cutoff are deleted,
+    except for the latest commit. Cluster-wide events before it are deleted only if a later event has replaced them,
+    e.g. an old node inventory.
     """
     with writer.transaction() as db:
         (floor,) = db.execute(schema.FLOOR).fetchone()

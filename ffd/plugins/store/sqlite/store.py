@@ -135,10 +135,10 @@ class SqliteStore:
         return await self._submit(job, *args)
 
     def _submit(self, job: Callable[..., T], *args: Any) -> asyncio.Future[T]:
-        """Queue a job for the writer thread. The job runs even if the caller is cancelled.
+        """Queue a job for the writer thread, and return a future for its result.
 
-        The result arrives in one event loop iteration, whereas asyncio's own helpers need three. This reduces the
-        latency of every commit.
+        The job runs even if the caller is cancelled. This method avoids asyncio's own helpers to reduce commit latency:
+        they take three event loop iterations to deliver a result, and this method takes one.
         """
         loop = asyncio.get_running_loop()
         waiter: asyncio.Future[T] = loop.create_future()

@@ -233,7 +233,8 @@ class Writer:
     def _check_lost_commits(self, db: sqlite3.Connection, head: Head, accept_loss: bool) -> None:
         """Raise WrongSettings if the database lacks commits that it once had.
 
-        If `accept_loss` is set, skip the check and record `head` as the highest known commit.
+        `head` is the database's latest commit. If `accept_loss` is set, skip the check and save `head` as the highest
+        known commit, which later checks compare against.
         """
         if accept_loss:
             self.mark.write(head)
@@ -357,7 +358,10 @@ def head_of(db: sqlite3.Connection) -> Head:
 
 
 def lost_commits(db: sqlite3.Connection, mark: HighWater) -> str:
-    """Return an error message if the high-water mark shows that the database has lost commits, or "" otherwise."""
+    """Return an error message if the database has lost commits, or "" otherwise.
+
+    `mark` is a file outside the database that records the highest commit known to have been stored.
+    """
     known, head = mark.read(), head_of(db)
     if known is None:
         return ""
