@@ -103,11 +103,12 @@ def default_address(environ: Mapping[str, str] = os.environ) -> str:
 
 
 def found_address(environ: Mapping[str, str] = os.environ) -> str:
-    """Find the address of the user's daemon.
+    """Return the address of the user's daemon, looking for its socket in each standard location.
 
-    FFD_ADDRESS is used if it is set. Otherwise, the standard socket locations are searched, and the default address is
-    returned if no socket exists. The search is needed because the location depends on XDG_RUNTIME_DIR, which is often
-    unset under cron, su and `docker exec`.
+    FFD_ADDRESS takes precedence if it is set. If no socket exists, return `default_address`.
+
+    The search is needed because the socket's location depends on XDG_RUNTIME_DIR. That variable is often unset under
+    cron, su and `docker exec`, so the client's default can differ from the daemon's.
     """
     default = default_address(environ)
     if environ.get("FFD_ADDRESS"):
@@ -128,7 +129,10 @@ def state_address(state_dir: str) -> str:
 
 
 def add_authority(tls: ssl.SSLContext) -> None:
-    """Make `tls` also trust the CA certificates in FFD_CA, which the daemon passes to its tasks."""
+    """Make `tls` also trust the certificate authorities in the environment variable FFD_CA, if it is set.
+
+    FFD_CA holds the certificates themselves, not a path. The daemon sets it for its tasks.
+    """
     if os.environ.get("FFD_CA"):
         tls.load_verify_locations(cadata=os.environ["FFD_CA"])
 

@@ -55,7 +55,10 @@ class Refusal(FfdError):
 
 
 class Fenced(FfdError):
-    """The store rejected a commit because a newer leader exists, so this daemon must step down."""
+    """The store (database) rejected a write because another daemon has become the leader.
+
+    This daemon must step down.
+    """
 
     code = "fenced"
 
@@ -89,9 +92,9 @@ class WrongSettings(PluginError):
     """The daemon cannot run with its current settings and stored state.
 
     Specific codes:
-        lost_commits: The store has lost its latest commits.
-        wrong_password: The store rejected a password that is read from a file on each connection. A starting daemon
-            retries for a few minutes in case the file is being updated.
+        lost_commits: The store (database) lacks the latest changes that were written to it.
+        wrong_password: The store rejected the password from the password file. That file is read on each connection,
+            so a starting daemon retries for a few minutes in case the file is being updated.
     """
 
 

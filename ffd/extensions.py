@@ -15,7 +15,10 @@ DISTRIBUTION = "flowforge-daemon"
 
 
 def places(group: str) -> dict[str, str]:
-    """Return the entry points of `group` as {name: "module:attribute"}. Installed packages take precedence."""
+    """Return the package entry points in `group`, e.g. `ffd.settings`, as {name: "module:attribute"}.
+
+    If both an installed package and the source tree's pyproject.toml define a name, the installed package wins.
+    """
     return {**_source_tree_entry_points(group), **{point.name: point.value for point in entry_points(group=group)}}
 
 

@@ -8,7 +8,9 @@ PAGE_COUNT = 1_000  # maximum entries per list request; the response may still b
 
 
 class Limits(CoreLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The `[limits]` table, which extends the core's limits with those that the daemon and the API enforce.
+    """The `[limits]` table of the daemon's settings file.
+
+    It inherits the limits that `ffd.core` enforces, and adds those that the daemon and the API enforce.
 
     The limits on a workflow file's structure are not configurable, so that `ffd lint` and every daemon accept the same
     files.

@@ -60,7 +60,7 @@ class DaemonSettings(Group, frozen=True, kw_only=True):
 
 
 class Scheduling(Policy, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The `[scheduling]` table. It subclasses the core's `Policy`, so it can be passed to the core directly."""
+    """The `[scheduling]` table. It subclasses `Policy`, so the scheduler in `ffd.core` can use it directly."""
 
 
 class Retention(Group, frozen=True, kw_only=True):
@@ -161,7 +161,8 @@ def load(text: str, filename: str) -> Settings:
 def build(tables: dict[str, Any], origin: str) -> Settings:
     """Build settings from parsed TOML tables, using defaults for omitted values.
 
-    Raises Refusal (invalid) with one line for each invalid setting. Each line starts with `origin`.
+    Raises Refusal (invalid) with one line for each invalid setting. Each line starts with `origin`, which says where
+    the tables came from, e.g. a file name.
     """
     errors: list[str] = []
     declared = {
@@ -239,9 +240,10 @@ def _build_table(group: str, kind: type[Any], values: dict[str, Any], errors: li
 
 
 def _subtable_type(hint: Any, value: Any) -> type[Any] | None:
-    """Return the struct type of a setting that consists of named subtables, written as [group.setting.NAME].
+    """Return the struct type for the entries of a setting that is a map of named TOML subtables.
 
-    Return None unless `hint` is a dict of structs and `value` is a dict of tables.
+    For example, `[kubernetes.templates.NAME]` has the type annotation (`hint`) `dict[str, PodTemplate]`, so the result
+    is `PodTemplate`. Return None unless `hint` is a dict of structs and `value` is a dict of tables.
     """
     kind = get_args(hint)[1] if get_origin(hint) is dict else None
     if not isinstance(kind, type) or not issubclass(kind, msgspec.Struct) or not isinstance(value, dict):

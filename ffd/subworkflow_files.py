@@ -20,10 +20,12 @@ _USE = re.compile(rb"""\buse["']?\s*:\s*(?:"([^"\n]+)"|'([^'\n]+)'|([^\s"'#,{}\[
 
 
 def used_files(text: bytes, filename: str) -> dict[str, bytes]:
-    """Return the contents of all sub-workflow files that `text` references, directly or indirectly.
+    """Read all sub-workflow files that a workflow file includes with `use:`, directly or indirectly.
 
-    The keys are paths relative to the same directory that `filename` is relative to. Raises Refusal (limit) if the
-    files are too numerous or too large.
+    `text` is the content of the workflow file, and `filename` is its path. The result maps paths to contents. For
+    example, `use: ./eval.yaml` in `flows/main.yaml` gives the key `flows/eval.yaml`.
+
+    Raises Refusal (limit) if the files are too numerous or too large.
     """
     files: dict[str, bytes] = {}
     remaining_bytes = FILES_BYTES

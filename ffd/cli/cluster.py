@@ -275,7 +275,10 @@ def gpus(session: Session, form: str) -> None:
 
 
 def _largest_gang(page: GpuPage) -> str:
-    """Describe the largest multi-node task that could start now on this GPU model, e.g. `5 nodes x 8 GPUs`."""
+    """Describe the largest multi-node task that could start now on one GPU model, e.g. `5 nodes x 8 GPUs`.
+
+    `page` is the daemon's summary of that GPU model. Return "none" if no such task could start.
+    """
     if not page.gang_replicas:
         return "none"
     return f"{counted(page.gang_replicas, 'node')} x {page.gang_gpus_count} GPUs"
@@ -304,7 +307,10 @@ def queue(session: Session, form: str) -> None:
 
 
 def _expected_start(page: QueuePage) -> str:
-    """Format the estimated time until the first task in a queue row starts. Return "" if there is no estimate."""
+    """Format the estimated time until a queue row's first task starts. Return "" if there is no estimate.
+
+    `page` is one row of `ffd queue`: a group of pending tasks with the same project and resource request.
+    """
     if not page.expected_at_ms:
         return ""
     return f"in {terminal.duration(max(page.expected_at_ms - terminal.now_ms(), 0))}"

@@ -198,7 +198,10 @@ def wait(session: Session, targets: tuple[refs.Target, ...], timeout_ms: int, wa
 
 
 def _report_wait_result(page: WorkflowPage, wanted: str) -> int:
-    """Print a workflow's summary after waiting for it, and return the exit code for its state."""
+    """Print a workflow's summary at the end of `ffd wait`, and return the exit code.
+
+    `page` is the workflow's status. `wanted` is the state that the user waited for, or "ended" for any final state.
+    """
     terminal.say(formatting.summary(page))
     if wanted == "ended":
         return exit_codes.BY_STATE[page.state]
@@ -211,8 +214,10 @@ def _report_wait_result(page: WorkflowPage, wanted: str) -> int:
 async def wait_for_state(client: Client, page: WorkflowPage, wanted: str) -> WorkflowPage:
     """Wait until the workflow reaches the state `wanted` or ends, then return its current status.
 
-    Pass "ended" as `wanted` to accept any terminal state. `page` is a previously fetched status of the workflow. This
-    function watches all events since that status was fetched, so it cannot miss a state change.
+    Args:
+        page: A previously fetched status of the workflow. All events since that status are watched, so no state change
+            is missed.
+        wanted: A state name, or "ended" to wait for any final state.
     """
     while page.state != wanted and page.state not in ENDED:
         # Watch internal events, because older daemons do not support the stable (public) event format.

@@ -97,9 +97,10 @@ def run(
 
 
 def settings_of(session: Session, config: str | None, given: dict[str, Any]) -> Settings:
-    """Load the settings file `config` and apply the command-line overrides in `given`.
+    """Load the daemon's settings from the file `config`, and apply the command-line flags.
 
-    If the state directory or listen address is unset, fill in its default.
+    `given` maps names of `[daemon]` settings to the flag values that override them. If the state directory or listen
+    address is still unset, fill in its default.
     """
     import msgspec
 

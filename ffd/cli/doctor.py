@@ -94,9 +94,10 @@ def doctor(session: Session, config: str | None, form: str) -> int:
 
 
 def _config_for_daemon(config: Config, settings: Settings) -> Config:
-    """Return a client configuration that uses the state directory and Unix socket from the daemon's settings.
+    """Return a copy of the client configuration `config` that points at the daemon described by `settings`.
 
-    An address that the user configured explicitly takes precedence over the socket.
+    The copy uses that daemon's state directory and Unix socket. If the user configured an address explicitly, or the
+    daemon has no Unix socket, the address is left unchanged.
     """
     socket_address = next((address for address in settings.daemon.listen if address.startswith("unix:")), "")
     address = config.address if config.chosen or not socket_address else Value(socket_address)
@@ -140,7 +141,11 @@ def _check_paths(settings: Settings) -> list[Finding]:
 
 
 def _check_store(settings: Settings) -> list[Finding]:
-    """Check that the configured store is compatible with the other settings."""
+    """Check that the configured store (the daemon's database) is compatible with the other settings.
+
+    Warn if Postgres is configured but SQLite is in use. Fail if a single-machine runtime is combined with a store that
+    several machines share, unless `local.allow_shared_store` is set.
+    """
     from ffd.daemon.bootstrap import check_shared_store
     from ffd.plugins import optional, registry
 
@@ -300,9 +305,10 @@ def _check_disk_space(config: Config) -> Finding:
 
 
 def _check_clock(config: Config) -> Finding:
-    """Compare the system clock with a new file's timestamp, to detect clock skew against a file server.
+    """Check whether this machine's clock agrees with the clock of the file server that holds the state directory.
 
-    Skew is only a warning, because ffd does not use wall-clock time to order events.
+    The check creates a file and compares its timestamp with the system clock. A difference is only a warning, because
+    ffd does not use wall-clock time to order events.
     """
     try:
         with _temporary_file(Path(config.state.text)) as path:

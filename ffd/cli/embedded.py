@@ -50,7 +50,14 @@ def has_state(config: Config) -> bool:
 
 
 def settings_of(config: Config, address: str = "", pretend: str = "") -> Settings:
-    """Build the settings for an embedded daemon, which uses the configured state directory and logs only errors."""
+    """Build the settings for an embedded (in-process) daemon. It uses the state directory in `config`.
+
+    The daemon logs only errors.
+
+    Args:
+        address: The address to listen on, or "" for the address in `config`.
+        pretend: The GPU nodes to simulate, e.g. `16x8:H100`, or "" for none.
+    """
     from ffd.settings import DaemonSettings, Settings, Telemetry
 
     listen = (address or config.address.text,)
@@ -62,7 +69,10 @@ def settings_of(config: Config, address: str = "", pretend: str = "") -> Setting
 
 @asynccontextmanager
 async def daemon(config: Config, pretend: str) -> AsyncIterator[None]:
-    """Run an embedded daemon for the duration of the `async with` block, and print a notice to stderr."""
+    """Run a daemon in this process for the duration of the `async with` block, and print a notice to stderr.
+
+    `pretend` describes the GPU nodes to simulate, e.g. `16x8:H100`, or is "" for none.
+    """
     from ffd.daemon.bootstrap import running
 
     async with running(settings_of(config, pretend=pretend)):
@@ -72,7 +82,10 @@ async def daemon(config: Config, pretend: str) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def serve_saved_state(config: Config) -> AsyncIterator[Config]:
-    """Serve the saved state read-only on a private socket, and yield a client configuration for that socket."""
+    """Start a temporary read-only API server for the data that a stopped daemon left in the state directory.
+
+    The server listens on a private socket. Yield a copy of `config` that points at that socket.
+    """
     from ffd.daemon.bootstrap import reading
 
     with tempfile.TemporaryDirectory(prefix="ffd-") as directory:

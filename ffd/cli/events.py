@@ -109,7 +109,10 @@ def _project_filter(session: Session, ref: str) -> str:
 
 
 def _read_mark(path: Path | None) -> str:
-    """Read the event log position from a --mark file. Return "" if no position has been saved."""
+    """Read the event log position that an earlier `ffd events --mark FILE` saved, so that this call can resume there.
+
+    Return "" if no position has been saved.
+    """
     if path is None:
         return ""
     try:
@@ -125,7 +128,7 @@ def _read_mark(path: Path | None) -> str:
 
 
 def _write_mark(path: Path, token: str) -> None:
-    """Atomically save the event log position to a --mark file.
+    """Atomically save the event log position `token`, so that the next `ffd events --mark FILE` resumes there.
 
     Call this after printing the events, so that a crash can repeat events but never skip them.
     """

@@ -48,10 +48,10 @@ def _fits(task: Task, capacity: ClusterCapacity) -> bool:
 
 
 def _build_capacity(nodes: Sequence[NodePage], is_empty: bool) -> ClusterCapacity:
-    """Convert a node list from the API to the scheduler's index of free resources.
+    """Convert a node list from the API to the free-resource index that the scheduler's placement algorithm needs.
 
-    If `is_empty` is true, treat every node as idle and schedulable, even if it was cordoned outside ffd. The caller
-    uses this mode to check whether a task could ever fit.
+    Set `is_empty` to check whether a task could ever fit. Every node is then treated as idle and schedulable, even if
+    it was cordoned (closed to new tasks) outside ffd.
     """
     capacity = ClusterCapacity()
     capacity.replace(

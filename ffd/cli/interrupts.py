@@ -38,9 +38,11 @@ class Interrupts:
         self.pressed = False
 
     async def listen(self, client: Client, follower: Follower, scope: anyio.CancelScope) -> None:
-        """Handle SIGINT and SIGTERM while the command follows a workflow.
+        """Handle SIGINT and SIGTERM while `follower` displays a workflow's progress.
 
-        If the user detaches or sends a second signal, stop following the workflow by cancelling `scope`.
+        The first signal prompts the user if it is SIGINT and prompts are allowed. Otherwise it cancels the workflow. If
+        the user chooses to detach (leave the workflow running) or sends a second signal, cancel `scope` to end the
+        display.
         """
         async with anyio.create_task_group() as group:
             with anyio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:

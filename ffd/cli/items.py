@@ -30,7 +30,10 @@ SORTED_BY: dict[str, Callable[[ItemPage], Any]] = {
 
 
 def outputs_and_metrics(page: ItemPage) -> dict[str, Any]:
-    """Return one dict with a task instance's outputs and latest progress metrics. Outputs win if names clash."""
+    """Merge a task instance's outputs and its latest progress metrics into one dict.
+
+    If an output and a metric have the same name, the output is kept.
+    """
     return {**page.progress, **page.outputs}
 
 
@@ -82,7 +85,7 @@ def _value_column(name: str, get_values: Callable[[ItemPage], dict[str, Any]]) -
 
 
 def _checksum_column(name: str) -> Column:
-    """Return a column that shows an artifact's SHA-256 checksum with `-o wide`."""
+    """Return a table column for the SHA-256 checksum of the artifact (output file) `name`. Only `-o wide` shows it."""
     return Column(f"{name}.sha256", lambda page: _sha256(page, name), wide=True)
 
 

@@ -151,9 +151,9 @@ def logs(
 
 
 async def _cache_origin(client: Client, tasks: Mapping[str, TaskPage], target: refs.Target) -> str:
-    """Return the name of the earlier task that produced the target's cached result, e.g. `etl.3/merge`.
+    """Return the earlier task whose cached result `target` reused instead of running, e.g. `etl.3/merge`.
 
-    Return "" if the target did not use a cached result.
+    `target` is a task or one of its instances. Return "" if it did not use a cached result.
     """
     page = tasks.get(target.task)
     if page is None or target.item < 0 or not page.reused_from:
@@ -228,9 +228,9 @@ async def _print_tail(query: Query, count: int, printer: Printer) -> str:
 
 
 class Tail:
-    """A buffer for the last `count` lines of a log that is read from the byte offset `start`.
+    """A buffer that keeps the last `count` lines of a log, for `ffd logs --tail`.
 
-    Unless `start` is 0, the first line read may be incomplete.
+    `start` is the byte offset in the log at which reading began. Unless it is 0, the first line may be incomplete.
     """
 
     def __init__(self, start: int, count: int) -> None:
@@ -312,10 +312,11 @@ class Printer:
         sys.stdout.flush()
 
     def _print_progress_bar(self, stream: Stream, line: bytes) -> bytes:
-        """Print a progress bar found in a task's log, and return the bytes that must stay buffered.
+        """Print the latest state of a progress bar in a task's log, and return the bytes that must stay buffered.
 
-        A progress bar redraws itself with carriage returns and writes no newline until it finishes. Normal line
-        buffering would therefore hide it. This method prints the bar's latest state instead, at a limited rate.
+        `line` is an unfinished log line. A progress bar redraws such a line with carriage returns and writes no newline
+        until it finishes, so normal line buffering would hide the bar. Each log's bar is printed at most once per
+        `BAR_SECONDS`.
         """
         states, end, rest = line.rpartition(b"\r")
         state = states.rpartition(b"\r")[2]

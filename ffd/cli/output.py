@@ -51,9 +51,13 @@ def write(text: str) -> None:
 def emit_list(
     pages: Iterable[Any], columns: Sequence[Column], form: str, name: Callable[[Any], str], empty: str = ""
 ) -> None:
-    """Print a list of objects in the output format `form`.
+    """Print a list of API objects (`pages`) to stdout.
 
-    If a table would have no rows, print the message `empty` to stderr instead.
+    Args:
+        columns: The columns for the table formats.
+        form: The output format selected by `-o`, e.g. `table` or `json`.
+        name: Returns the text to print for one object with `-o name`.
+        empty: The message to print to stderr instead of a table that has no rows.
     """
     if form == "jsonl":
         for page in pages:
@@ -74,10 +78,13 @@ def emit_list(
 
 
 def emit_object(page: Any, form: str, text: Callable[[], str], name: str) -> None:
-    """Print one object in the output format `form`.
+    """Print one API object (`page`) to stdout.
 
-    For human-readable output, this function prints the result of `text()` unchanged. That callback must therefore
-    escape any terminal control characters.
+    Args:
+        form: The output format selected by `-o`, e.g. `text` or `json`.
+        text: Returns the human-readable output. It is printed unchanged, so the callback must escape any terminal
+            control characters.
+        name: The text to print with `-o name`.
     """
     if form == "text":
         write(text())
@@ -95,7 +102,8 @@ def emit_object(page: Any, form: str, text: Callable[[], str], name: str) -> Non
 def table(rows: Sequence[Any], columns: Sequence[Column], indent: str = "", is_whole: bool = False) -> str:
     """Format a table with a header row.
 
-    On a terminal, states are colored, and lines are truncated to the terminal width unless `is_whole` is true.
+    On a terminal, state names such as `failed` are colored, and lines are truncated to the terminal width. Set
+    `is_whole` to turn off the truncation.
     """
     limit = 0 if is_whole else terminal.columns(sys.stdout)
     use_color = terminal.use_color(sys.stdout)
@@ -112,7 +120,10 @@ def table(rows: Sequence[Any], columns: Sequence[Column], indent: str = "", is_w
 def _format_row(
     cells: Sequence[str], columns: Sequence[Column], widths: Sequence[int], indent: str, limit: int, use_color: bool
 ) -> str:
-    """Format one table row. Cells are truncated before they are colored, so escape sequences stay intact."""
+    """Format one table row, truncated to `limit` terminal columns. A `limit` of 0 means no truncation.
+
+    Cells are truncated before they are colored, so that no color escape sequence is cut in half.
+    """
     parts, used = [], len(indent)
     for index, (text, column, size) in enumerate(zip(cells, columns, widths, strict=True)):
         if limit and used >= limit:

@@ -41,10 +41,11 @@ progress_option = click.option(
 class View(Protocol):
     """The interface for displaying a workflow's progress.
 
-    `begin` receives a tracker (`board`) that holds the current state of each task. For each event, the caller first
-    updates the tracker and then calls the view's `told` method.
+    The caller first passes `begin` a `WorkflowTracker`, which holds the current state of each task. For each event, the
+    caller updates that tracker and then calls `told` with the event and the resulting changes.
 
-    A view that sets `is_raw` receives events in the daemon's internal format, and its tracker is not updated.
+    A view that sets `is_raw` receives events in the daemon's internal format instead of the stable public format. The
+    tracker is not updated for such a view.
     """
 
     is_raw: bool
@@ -157,12 +158,16 @@ class Follower:
 
     If `follow` raises `Unavailable`, call it again with a new client to resume without repeating any output.
 
+    The final summary suggests commands such as `ffd retry`. `document`, `pretend` and `state` are used only to build
+    those commands.
+
     Args:
-        document: The path of the workflow file, for the suggested retry command.
+        document: The path of the workflow file.
         logs: Whether to print task logs. None prints them only if the workflow has a single task and no fan-out.
-        known: Hide events up to and including this commit number. `ffd retry` uses this to show only new events.
-        pretend: The value of --pretend, for the suggested retry command.
-        state: The value of --state, which the suggested commands need in order to find the workflow.
+        known: A position in the event log (a commit number). Events up to and including this position are hidden.
+            `ffd retry` uses this to show only new events.
+        pretend: The value of --pretend, which describes simulated GPU nodes.
+        state: The value of --state, which names the state directory that holds the workflow.
     """
 
     def __init__(

@@ -49,9 +49,10 @@ async def steps(client: Client, board: WorkflowTracker) -> dict[str, str]:
 
 
 async def sweeps(client: Client, board: WorkflowTracker) -> dict[str, list[str]]:
-    """Fetch one-line summaries of the instances of running fan-out tasks, e.g. `lr=0.001  loss 0.161`.
+    """Fetch a one-line summary of some instances of each running fan-out (`foreach` or `matrix`) task.
 
-    Only the first few tasks are queried. The result maps each task name to its summaries, with running instances first.
+    A summary looks like `lr=0.001  loss 0.161`. The result maps each task name to its summaries, with running instances
+    first. Only the first few tasks are queried.
     """
     by_task = {}
     for row in [row for row in board.in_state("running") if row.fanout][:SWEEPS_COUNT]:

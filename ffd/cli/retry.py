@@ -99,7 +99,7 @@ def retry(
         return session.call(work)
 
     def follow(ref: str) -> int:
-        """Retry a workflow on an embedded daemon, follow it until it ends, and return the exit code."""
+        """Retry a workflow on a temporary in-process daemon, show its progress, and return the final exit code."""
 
         async def begin(client: Client) -> Follower | int:
             page = None

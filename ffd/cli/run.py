@@ -116,8 +116,13 @@ def pretend_usage_error(config: Config) -> click.UsageError:
 class Run:
     """A runner that starts one workflow and follows its progress.
 
-    If no daemon is running, the runner starts a temporary daemon in this process. It also does so if it was using
-    another command's temporary daemon and that command exits. Set `must_stay` to require an existing daemon instead.
+    If no daemon is running, the runner starts a temporary daemon in this process. The runner may also find the
+    temporary daemon of another `ffd run`. If that daemon exits early, the runner starts its own.
+
+    Args:
+        begin: Submits or retries the workflow. Returns a `Follower`, or an exit code if there is nothing to follow.
+        pretend: The GPU nodes that a temporary daemon simulates, e.g. `16x8:H100`, or "" for none.
+        must_stay: Require an existing daemon instead of starting a temporary one, as --detach does.
     """
 
     def __init__(self, session: Session, begin: Begin, pretend: str = "", must_stay: bool = False) -> None:
@@ -187,9 +192,8 @@ class Run:
     def _report_outage(self, error: FfdError, left_s: float) -> None:
         """Tell the user that the daemon is unreachable, at most once per `OUTAGE_S` seconds.
 
-        The rate limit avoids duplicate messages, because the event stream and the log stream each detect the outage.
-        Only these streams retry forever, so only they pass an infinite remaining timeout (`left_s`). Other calls are
-        ignored.
+        `left_s` is how much longer the failed call will retry. Only calls that retry forever are reported, which are
+        the event stream and the log stream. Both detect the same outage, so the rate limit avoids duplicate messages.
         """
         now_s = time.monotonic()
         if left_s == math.inf and now_s >= self.next_outage_report_s:

@@ -29,8 +29,11 @@ async def lines(
     """Build the summary of a finished workflow as lines of text that are safe to print on a terminal.
 
     Args:
-        again: Options for the suggested `ffd retry` command. Options with an empty value are omitted.
-        is_printed: Whether the task logs have already been printed.
+        board: The tracked states of the workflow's tasks.
+        page: The workflow's final status.
+        again: Options for the suggested `ffd retry` command, e.g. `{"--with": "train.yaml"}`. Options with an empty
+            value are omitted.
+        is_printed: Whether the task logs have already been printed. If so, the summary does not quote them.
         state: The state directory to include in the suggested commands, or "" to omit it.
     """
     summary = [terminal.cell(formatting.summary(page))]
@@ -73,7 +76,11 @@ async def _describe_failure(client: Client, page: WorkflowPage, row: Row | None)
 
 
 async def _result_lines(client: Client, board: WorkflowTracker, page: WorkflowPage, is_printed: bool) -> list[str]:
-    """Format the outputs of the workflow's final task, or its last log line if it has no outputs."""
+    """Format the result of a successful workflow: the outputs of the last successful task that no task depends on.
+
+    Cleanup (`finally`) tasks are ignored. If the task has no outputs and is not a fan-out, show its last log line
+    instead, unless the logs have already been printed (`is_printed`).
+    """
     dependencies = {need for row in board.rows.values() for need in row.page.needs}
     final_tasks = [row for row in board.in_state("succeeded") if row.name not in dependencies and not row.page.finally_]
     if not final_tasks:

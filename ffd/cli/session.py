@@ -103,7 +103,7 @@ class Session:
         return run_async(lambda: self._with_fallback(body, read_saved_state))
 
     async def _with_fallback(self, body: Callable[[], Awaitable[T]], fallback: Callable[[], Awaitable[T]]) -> T:
-        """Run `body`, and call `fallback` if it fails because no daemon is running or configured."""
+        """Run `body`. If it raises `Unavailable` and there is no daemon (see `has_no_daemon`), run `fallback`."""
         has_no_daemon = self.has_no_daemon()
         try:
             return await body()

@@ -126,7 +126,11 @@ def ls(
         return pages, await fetch_pending_reasons(client, pages) if form in ("table", "wide") else {}
 
     def name_of(page: WorkflowPage) -> str:
-        """Return a reference that uniquely identifies the workflow from within the current project."""
+        """Return the name to print for a workflow with `-o name`, which other commands accept as a REF argument.
+
+        A handle such as `train.3` is unique only within a project. If the workflow is outside the current project, use
+        its numeric ID. If no project is set, use the reference that the daemon supplies, or else the handle.
+        """
         current_project = session.config.project.text
         if page.project == current_project:
             return page.handle

@@ -161,7 +161,11 @@ def simulate(session: Session, /, html: str | None, form: str, **options: Any) -
 
 
 def _scenarios(session: Session, args: SimulateOptions) -> Labelled:
-    """Build the (label, scenario) pairs to simulate, in order."""
+    """Build the simulations to run, as (label, scenario) pairs in order.
+
+    Normally there is one for --policy and one for each baseline policy to compare it with. With --live, a change such
+    as --add-nodes and no baseline, there are two: the cluster without the change and with it.
+    """
     from ffd.simulate import scenario
     from ffd.simulate.estimate import ASSUMED_MS
     from ffd.simulate.inventory import read_nodes
@@ -244,9 +248,14 @@ def _submit_command(path: str, pairs: tuple[str, ...], session: Session) -> Subm
 
 
 def run_scenarios(scenarios: Labelled, form: str, html: str | None, *, with_starts: bool) -> int:
-    """Run the scenarios in order, print their results and return the exit code.
+    """Run the simulations in order, print their results and return the exit code.
 
     If the user presses ctrl+c, print the partial results.
+
+    Args:
+        form: The output format selected by `-o`.
+        html: The path of an HTML report to write as well, or None.
+        with_starts: Whether to print the start times of the tasks that existed when the simulation began.
     """
     from ffd.cli.simulate_tables import show
     from ffd.simulate.heap import Heap

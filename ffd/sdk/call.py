@@ -123,7 +123,9 @@ def check_arguments(function: Callable[..., Any], target: str, arguments: dict[s
 
 
 def publish(result: Any, target: str) -> None:
-    """Store the function's return value as task outputs. Undeclared and invalid outputs are skipped with a warning.
+    """Store a `call:` function's return value (`result`) as task outputs.
+
+    Undeclared and invalid outputs are skipped with a warning. `target` names the function in these warnings.
 
     The outputs are normally written to the file `$FFD_OUTPUT` as one JSON object. If that file already has content or
     cannot hold them, each output is passed to `set_output` instead.

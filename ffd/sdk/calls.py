@@ -141,10 +141,10 @@ class Calls:
         return error
 
     def _handle_connection_error(self, raised: BaseException) -> Unavailable:
-        """Reset the client after a connection error, and return an exception for the caller to raise.
+        """Reset the client after the connection error `raised`, and return an `Unavailable` for the caller to raise.
 
-        This closes all connections and forgets any redirect to a leader, so the next request uses the configured
-        address.
+        This closes all connections. If a standby daemon had redirected the client to the leader, the next request goes
+        to the configured address again.
         """
         self.cut()
         address, self._target.address = self._target.address, self._target.home

@@ -21,7 +21,7 @@ class Superseded(Refusal):
 
 
 class NotYet(Exception):
-    """Raised internally when a barrier request ends before all replicas have arrived.
+    """Raised internally when one request to wait at a barrier times out before all replicas have arrived.
 
     The SDK repeats the request and does not treat this exception as a daemon outage.
     """

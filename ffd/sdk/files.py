@@ -124,10 +124,11 @@ class OutputFile:
 
 
 class PendingCheckpoint:
-    """Storage for the newest checkpoint that the daemon has not yet acknowledged.
+    """Local storage for the newest checkpoint that the daemon has not yet acknowledged.
 
-    The checkpoint is kept in memory if the spool directory is not configured or cannot be written. Disk errors produce
-    only a single warning, because a full disk must not end a training run.
+    The checkpoint is written to a file in `directory` (`$FFD_SPOOL_DIR`), with one file per replica `rank`. It is kept
+    in memory if the directory is not configured or cannot be written. Disk errors produce only a single warning,
+    because a full disk must not end a training run.
     """
 
     def __init__(self, directory: str, rank: int) -> None:

@@ -75,11 +75,12 @@ class Wire(Protocol):
 class Link:
     """A task's connection to the daemon, with automatic retries.
 
-    Both attributes may be read from any thread.
+    The two attributes below may be read from any thread.
 
     Attributes:
-        superseded: Whether the daemon has reported that this attempt is no longer the current attempt.
-        away: Whether the daemon is considered down. Set when a call exhausts its deadline, and cleared on success.
+        superseded: Whether the daemon has reported that this attempt (execution of the task) is no longer current.
+        away: Whether the daemon is considered down. It becomes true when a call has retried until its deadline, and
+            false when any call succeeds.
     """
 
     def __init__(self, env: TaskEnv, clock: Clock, stop: StopNotice, try_timeout_s: float) -> None:

@@ -198,7 +198,11 @@ class Live:
         return self._deadline_in(0.0 if self._link.away else self.env.deadline_s)
 
     def _store_output_locally(self, name: str, text: str, quiet: bool) -> bool:
-        """Append an output to `$FFD_OUTPUT`. Print a warning and return False if that fails, e.g. due to its size."""
+        """Append an output to `$FFD_OUTPUT` because the daemon is unavailable, and return whether that succeeded.
+
+        `text` is the value as JSON. A failure, e.g. due to the value's size, always prints a warning. A success prints
+        a notice unless `quiet` is true.
+        """
         try:
             self._outputs.append(name, text)
         except Refusal as error:
@@ -278,7 +282,10 @@ class Live:
         await wire.barrier(self._passed_barrier, try_s)
 
     async def _send_progress(self, wire: Wire, try_s: float) -> None:
-        """Send the latest progress report. Each retry picks up the newest report instead of resending a stale one."""
+        """Send the latest progress report over the connection `wire`, with a timeout of `try_s` seconds.
+
+        The report is read on every call, so a retry sends the newest report instead of a stale one.
+        """
         report = self._progress
         if report is None:
             return

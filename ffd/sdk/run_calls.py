@@ -36,7 +36,10 @@ class RunFailed(FfdError):
 
 
 class Outputs(dict[str, Any]):
-    """A dict of task outputs whose `KeyError` includes the task's state and the available output names."""
+    """A dict of task outputs with a helpful error for missing keys.
+
+    The `KeyError` message includes the task's state and the available output names.
+    """
 
     def __init__(self, task: str, state: str, outputs: Mapping[str, Any]) -> None:
         super().__init__(outputs)

@@ -125,10 +125,14 @@ def _create_session(env: TaskEnv) -> Session:
 def _register_hooks() -> None:
     """Register the exit and fork handlers, once per process.
 
-    Call this function only after `logging` has been imported, which importing asyncio does. Otherwise a fork could
-    stall. Before a fork, the SDK's handler waits for background imports to finish, and the `logging` handler takes a
-    lock that those imports need. The SDK's handler must therefore run first, and Python runs the most recently
-    registered handler first.
+    Call this function only after `logging` has been imported. Importing asyncio is enough. The order matters because
+    both the SDK and `logging` register a handler that runs before a fork:
+
+    - The SDK's handler waits for imports in the background thread to finish.
+    - The `logging` handler takes a lock that those imports need.
+
+    The fork could therefore stall unless the SDK's handler runs first. Python runs the most recently registered handler
+    first, so the SDK must register last.
     """
     global _hooks_registered
     if not _hooks_registered:

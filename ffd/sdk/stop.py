@@ -18,9 +18,11 @@ MAX_REASON_BYTES = 200
 
 
 class StopNotice:
-    """A record of whether this attempt has been asked to stop, and why.
+    """A record of whether this task attempt has been asked to stop, and why.
 
-    The first reason received is final, except that a specific reason replaces the generic `terminated` from SIGTERM.
+    `path` is the file in which the runtime writes the reason (`$FFD_STOP_FILE`). The first reason from that file or
+    from the daemon is final. SIGTERM gives the generic reason `terminated`, which applies only until a specific reason
+    arrives.
     """
 
     def __init__(self, path: str) -> None:

@@ -16,11 +16,11 @@ _SCHEMES = ("unix:", "grpc://", "grpcs://")
 
 
 class Target:
-    """The daemon address to use for the next request.
+    """The daemon address to use for the next request. It changes when a standby daemon redirects to the leader.
 
     Attributes:
         home: The configured address.
-        address: The last known address of the leader, initially `home`.
+        address: The last known address of the leader (the active daemon), initially `home`.
     """
 
     def __init__(self, home: str) -> None:
@@ -28,17 +28,18 @@ class Target:
         self.address = home
 
     def left(self, why: str, code: str = "") -> Unavailable:
-        """Handle a connection error or timeout, and return the exception to raise.
+        """Return to the configured address after a connection error or timeout, and return the exception to raise.
 
-        Any redirect to a leader is forgotten, so the next request goes to the configured address.
+        `why` completes the message "the daemon at ADDRESS ...", e.g. with `did not answer in time`.
         """
         address, self.address = self.address, self.home
         return Unavailable(f"the daemon at {address} {why}", code=code)
 
     def fault(self, is_final: bool, code: str, message: str, hint: str, field: str) -> FfdError:
-        """Convert an error response into an exception, and follow the leader redirect if the response has one.
+        """Convert an error response from the daemon into an exception for the caller to raise.
 
-        `is_final` is true if the HTTP or gRPC status indicates that retrying would not help.
+        `is_final` is true if the HTTP or gRPC status indicates that retrying would not help. For the code
+        `unavailable`, `hint` may hold the leader's address. The next request then goes to that address.
         """
         if code == "superseded":
             return Superseded(message)

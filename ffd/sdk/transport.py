@@ -180,8 +180,8 @@ class Transport:
     async def _call_once(self, call: Callable[[TasksStub], Coroutine[Any, Any, T]]) -> T:
         """Make a gRPC call once, and translate failures into `ffd.errors` exceptions.
 
-        grpclib interrupts a call by cancelling its asyncio task, and never undoes the cancellation request. `within`
-        runs the call in a separate task, so that the caller's task is not affected.
+        The call runs in a separate asyncio task, which `within` creates. This protects the caller's asyncio task:
+        grpclib interrupts a call by cancelling the task that it runs in, and never clears that cancellation request.
         """
         try:
             return await within(None, call(TasksStub(self._connection())))

@@ -30,7 +30,10 @@ class Progress(NamedTuple):
 
 
 def encode(value: object, what: str) -> str:
-    """Encode an output or checkpoint with `to_json`. Raise `Refusal` if the result exceeds MAX_VALUE_BYTES."""
+    """Encode an output or checkpoint as JSON. Raise `Refusal` if that fails or the result exceeds MAX_VALUE_BYTES.
+
+    `what` names the value in error messages. See `to_json` for the accepted values.
+    """
     text = to_json(value, what)
     size_bytes = len(text.encode())
     if size_bytes > MAX_VALUE_BYTES:
@@ -64,9 +67,11 @@ def to_json(value: object, what: str) -> str:
 
 
 def encode_output(value: Any, what: str) -> str:
-    """Encode an output as JSON, converting a top-level NaN or infinity to a string with a warning.
+    """Encode an output as JSON. `what` names the output in messages.
 
-    JSON cannot represent these numbers, but they should not cause an exception that ends a training run.
+    If the value itself is NaN or infinite, encode it as a string such as `"nan"` and print a warning. JSON cannot
+    represent these numbers, but they should not cause an exception that ends a training run. Such a number inside a
+    list or dict still raises `Refusal`.
     """
     number = _unwrap_scalar(value) if getattr(value, "ndim", None) == 0 else value
     if isinstance(number, float) and not math.isfinite(number):
@@ -83,9 +88,10 @@ def encode_object(value: object, what: str) -> str:
 
 
 def check_name(name: object, what: str) -> str:
-    """Return `name` if it is an ASCII identifier, and raise `Refusal` otherwise.
+    """Return `name` if it is an ASCII identifier, and raise `Refusal` otherwise. `what` labels the name in the error.
 
-    Workflow files have the same rule for output names. Other names would be ambiguous in a `name=value` line.
+    Workflow files have the same rule for output names. Other names would be ambiguous in the `name=value` lines of the
+    output file, `$FFD_OUTPUT`.
     """
     if not isinstance(name, str) or not (name.isascii() and name.isidentifier()):
         raise Refusal(f"{what} must be an identifier such as `loss` or `row_count`, got {name!r:.80}", field=what)

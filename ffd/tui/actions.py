@@ -209,10 +209,10 @@ class Remedy(NamedTuple):
 
 
 def remedies(page: Explain) -> dict[int, Remedy]:
-    """Return the fixes suggested by `ffd why` that the dashboard can apply.
+    """Return the fixes suggested by `ffd why` that the dashboard can apply, keyed by hint number (starting at 1).
 
-    Each fix is keyed by the number of the hint that describes it, starting at 1. The numbers match because `page.hints`
-    begins with one hint for each suggested change in `page.what_ifs`.
+    `page` is the daemon's explanation. It lists the suggested changes in `what_ifs`, and the advice shown to the user
+    in `hints`. The first hints describe those changes in the same order, so change N belongs to hint N.
     """
     by_number = {}
     for number, what_if in enumerate(page.what_ifs, start=1):
@@ -243,10 +243,13 @@ async def _apply_uncordon(client: Client, ref: str, key: str, value: str) -> Non
 
 
 async def _apply_quota(client: Client, ref: str, key: str, value: str) -> None:
-    """Raise the quotas that apply to a workflow by the amount that `ffd why` suggested.
+    """Raise the quotas that apply to the workflow `ref` by the amount that `ffd why` suggested.
 
-    For the project `research/llm`, this raises the nominal quotas of the tenants `/`, `research` and `research/llm`.
-    Tenants that have no nominal quota for the resource are skipped.
+    `key` names the resource, e.g. `quota.gpus`, and `value` is the increase, e.g. `+8`.
+
+    This raises the nominal quota (the amount usable without borrowing) at every level of the project's path. For the
+    project `research/llm`, these levels are the tenants `/`, `research` and `research/llm`. Tenants that have no
+    nominal quota for the resource are skipped.
     """
     resource = key.removeprefix("quota.")
     increase = int(value[1:-2]) * MIB if value.endswith("Mi") else int(value[1:])

@@ -121,9 +121,10 @@ class Dashboard(App[None], inherit_bindings=False):
     # --------------------------------------------------------------------------------------------------------- keys
 
     async def on_event(self, event: events.Event) -> None:
-        """Finish handling each key before dispatching the next one.
+        """Run each key's action to completion before the next key is handled.
 
-        Otherwise, if the user types `:nodes` quickly, the `s` could trigger the suspend action before the prompt opens.
+        Otherwise, fast typing could trigger shortcuts by accident. For example, `:` opens the command prompt and `s`
+        suspends a workflow. If the user types `:nodes`, the `s` must not be handled before the prompt has opened.
         """
         if isinstance(event, events.Key) and not event.is_forwarded and not isinstance(self.focused, Input):
             bound = self.screen.active_bindings.get(event.key)

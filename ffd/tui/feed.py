@@ -87,7 +87,13 @@ class Feed:
         self._connected.clear()
 
     async def live(self, kind: type[Any], *where: str, **query: Any) -> AsyncGenerator[LivePage[Any], None]:
-        """Stream updates from `Client.live`, resubscribing after an outage. Other errors propagate."""
+        """Yield the rows of a list, such as the workflows or nodes, each time they change.
+
+        `kind` is the row type, e.g. `NodePage`. For a list of tasks or items, `where` names their workflow and task.
+        `query` holds filters. See `Client.live` for details.
+
+        The stream resubscribes after a daemon outage. Other errors propagate.
+        """
         while True:
             await self._connected.wait()
             try:

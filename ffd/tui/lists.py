@@ -18,14 +18,14 @@ BAR_COLUMNS = 20
 
 
 class Listing(NamedTuple):
-    """The definition of a live table.
+    """The definition of a table that the dashboard keeps up to date, such as the list of workflows or nodes.
 
     Attributes:
-        kind: The API response type of each row.
+        kind: The API response type of each row, e.g. `WorkflowPage`. It selects the list to fetch.
         key: The name of the field that identifies a row.
         columns: The columns, in display order.
         empty: The message to show when there are no rows.
-        twin: The equivalent CLI command.
+        twin: The CLI command that prints the same list, e.g. `ffd ls`.
     """
 
     kind: type[Any]
@@ -73,7 +73,13 @@ def _node_reason(page: NodePage, now_ms: int) -> str:
 
 
 def workflows(reasons: Mapping[int, str], title: str, empty: str) -> Listing:
-    """Define the workflow table. `reasons` maps workflow IDs to their last known reason for waiting."""
+    """Define the workflow table.
+
+    Args:
+        reasons: Maps workflow IDs to their last known reason for waiting.
+        title: The header of the first column, which holds the workflow's name.
+        empty: The message to show when there are no rows.
+    """
 
     def why(page: WorkflowPage, now_ms: int) -> str:
         if page.cause:

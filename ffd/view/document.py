@@ -12,9 +12,9 @@ SWITCHES = ("cache", "checkpoint")  # shown as `true` when they have no options
 
 
 def readable(value: Any) -> Any:
-    """Convert a serialized `Spec` back to the notation of a workflow file.
+    """Convert a compiled workflow, given as plain dicts and lists, back to the notation of a workflow file.
 
-    Restores `${{ }}` templates, and drops empty maps and internal fields.
+    This restores `${{ }}` templates, and drops empty maps and internal fields.
     """
     if isinstance(value, list | tuple):
         return [readable(entry) for entry in value]
@@ -31,7 +31,10 @@ def readable(value: Any) -> Any:
 
 
 def _with_artifacts(task: dict[str, Any]) -> dict[str, Any]:
-    """Restore a task's `artifacts` section, which the compiler merges into `env` and `outputs`."""
+    """Return a compiled task with its `artifacts` section (its output files) restored for display.
+
+    The compiler merges that section into the task's `env` and `outputs`. This function moves the entries back.
+    """
     from ffd.core.spec import ARTIFACT, SCHEME
 
     locations = {
@@ -56,7 +59,7 @@ def to_yaml(value: Any) -> str:
     import yaml
 
     class Dumper(yaml.SafeDumper):
-        """A subclass that keeps our string representer from affecting other users of `yaml.SafeDumper`."""
+        """A private copy of `yaml.SafeDumper`, so that our string formatting does not affect other YAML output."""
 
     def represent_string(dumper: yaml.SafeDumper, value: str) -> yaml.ScalarNode:
         return dumper.represent_scalar("tag:yaml.org,2002:str", value, style="|" if "\n" in value else None)

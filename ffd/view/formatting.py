@@ -44,7 +44,7 @@ def state_label(state: str) -> str:
 
 
 def counts(of: Mapping[str, int]) -> str:
-    """Format counts by state, e.g. `2 running, 1 failed, 3 succeeded`.
+    """Format a map of state names to counts, e.g. `2 running, 1 failed, 3 succeeded`.
 
     Zero counts are omitted. States appear in a fixed order, with unknown states last.
     """
@@ -53,19 +53,20 @@ def counts(of: Mapping[str, int]) -> str:
 
 
 def succeeded(of: Mapping[str, int]) -> str:
-    """Format the number of successful task instances out of the total, e.g. `3/5`."""
+    """Format the number of successful task instances out of the total, e.g. `3/5`. `of` maps states to counts."""
     return f"{of.get('succeeded', 0)}/{sum(of.values())}"
 
 
 def finished_ratio(of: Mapping[str, int]) -> str:
-    """Format the number of finished task instances out of the total, e.g. `3/5`."""
+    """Format the number of finished task instances out of the total, e.g. `3/5`. `of` maps states to counts."""
     return f"{sum(of.get(name, 0) for name in TERMINAL)}/{sum(of.values())}"
 
 
 def node_results(marked: NodesMarked, word: str) -> list[str]:
     """Return one result line per node after a cordon, uncordon or drain, e.g. `n1 open`.
 
-    If a node remains unavailable for another reason, its line says so, e.g. `n1 still cordoned in Kubernetes`.
+    `marked` is the daemon's response, and `word` is the new state to print, e.g. `open`. If a node remains unavailable
+    for another reason, its line says so instead, e.g. `n1 still cordoned in Kubernetes`.
     """
     closed = marked.closed
     return [f"{name} still {closed[name]}" if name in closed else f"{name} {word}" for name in marked.nodes]
@@ -109,8 +110,8 @@ def cause_line(cause: Cause, task: TaskPage | None = None, own: bool = False) ->
     """Describe in one line where and how a failure occurred, e.g. `train[3] rank 1 on n1: exit code 2`.
 
     Args:
-        task: The task's status, if known. It is used to omit the index for a task with no fan-out, and the rank for a
-            task with one replica.
+        task: The task's status, if known. If the task has no fan-out, the item index (`[3]`) is omitted. If it has
+            only one replica, the rank is omitted.
         own: Whether to omit the name of `task`, because the caller already displays it.
     """
     name = cause.task or (task.name if task else "")
@@ -146,7 +147,11 @@ def tail(cause: Cause) -> list[str]:
 def log_ref(subject: refs.Target, cause: Cause, task: TaskPage | None = None) -> str:
     """Return the `ffd logs` argument that selects the failed replica's log, or "" if nothing ran.
 
-    The attempt and rank are included only if there is more than one to choose from.
+    The attempt number and the replica's rank are included only if there is more than one to choose from.
+
+    Args:
+        subject: The workflow or task that the user asked about.
+        task: The status of the failed task, if known.
     """
     name = cause.task or subject.task
     if not name or not has_log(cause):
@@ -198,7 +203,10 @@ def state(word: str, verdict: str) -> str:
 
 
 def workflow(page: WorkflowPage) -> str:
-    """Return the state to display for a workflow. A running workflow is `waiting` if no task holds resources."""
+    """Return the state to display for a workflow.
+
+    A running workflow is displayed as `waiting` if none of its tasks holds cluster resources, e.g. all are queued.
+    """
     label = state(page.state, page.verdict)
     return "waiting" if label == "running" and page.counts and not any(map(page.counts.get, ACTIVE)) else label
 
@@ -213,10 +221,11 @@ def may_wait(page: WorkflowPage) -> bool:
 
 
 def short_reason(page: WorkflowPage, headline: str) -> str:
-    """Extract the reason for a workflow's delay from the summary sentence of `ffd why`.
+    """Shorten the summary sentence of `ffd why` (`headline`) to a reason that fits in a workflow list.
 
-    If the workflow is waiting, the reason is the text before the first semicolon. If its tasks are being launched, the
-    reason is the text after that semicolon.
+    If the workflow is waiting, return the text before the first semicolon. Otherwise its tasks are being launched, so
+    return the text after that semicolon, or "" if there is none. For example, `train is launching on n1; train cannot
+    start yet: REASON` becomes `train cannot start yet: REASON`.
     """
     first, _, rest = headline.partition("; ")
     return first if workflow(page) == "waiting" else rest
@@ -248,7 +257,10 @@ def approved(page: TaskPage) -> str:
 
 
 def result_notes(page: TaskPage | ItemPage) -> str:
-    """Return notes about a successful task or item: the source of its cached result, and any warning."""
+    """Format the notes to show next to a successful task or item, e.g. `cached from etl.3/merge`.
+
+    The notes say where a cached result came from, and include any warning. Return "" if there are none.
+    """
     return "; ".join(filter(None, (f"cached from {reused(page)}" if page.reused_from else "", page.warning)))
 
 
@@ -258,10 +270,10 @@ def why_task(page: TaskPage) -> str:
 
 
 def subworkflow_hint(name: str, names: Iterable[str]) -> str:
-    """Return a hint for a user who named a sub-workflow where a task was expected.
+    """Return a hint for a user who named a sub-workflow (an included workflow file) where a task was expected.
 
-    The hint suggests the sub-workflow's first task in `names`, the list of all task names. Return "" if `name` is not a
-    sub-workflow.
+    `name` is what the user typed, and `names` lists all tasks of the workflow. The hint suggests the first task that
+    belongs to the sub-workflow. Return "" if `name` is not a sub-workflow.
     """
     first = (
         next(filter(re.compile(rf"{re.escape(name)}(_\d+)?{SUBWORKFLOW_SEPARATOR}").match, names), "") if name else ""
@@ -294,7 +306,11 @@ def assigned(values: Mapping[str, Any]) -> str:
 
 
 def item(page: ItemPage) -> str:
-    """Summarize a task instance as its fan-out variables and its outputs or progress, e.g. `lr=0.001  loss 0.161`."""
+    """Summarize a task instance in one line, e.g. `lr=0.001  loss 0.161`.
+
+    The line starts with the instance's `matrix` and `foreach` variables, or its index if it has none. Its outputs
+    follow, or its latest progress if it has no outputs.
+    """
     result = " ".join(f"{name} {_short_value(value)}" for name, value in outputs(page).items()) or progress(
         page.progress
     )
@@ -352,9 +368,13 @@ def gpus(node: NodePage) -> str:
 
 
 def free_gpus(free_millis: Sequence[int]) -> str:
-    """Describe which of a node's GPUs are free.
+    """List a node's idle GPUs by index, followed by the free fraction of each partly used GPU.
 
-    For example, `0-3,6, 0.5 of 4` means that GPUs 0 to 3 and GPU 6 are idle, and that half of GPU 4 is free.
+    `free_millis[i]` is the free part of GPU `i` in thousandths, so 1000 means idle. Examples:
+
+        [1000, 1000, 1000, 0]  ->  "0-2"             GPUs 0 to 2 are idle
+        [1000, 0, 0, 500]      ->  "0, 0.5 of 3"     GPU 0 is idle, and half of GPU 3 is free
+        [0, 0, 0, 0]           ->  "none"
     """
     whole = ranges([index for index, millis in enumerate(free_millis) if millis == 1000])
     shared = [f"{millis / 1000:g} of {index}" for index, millis in enumerate(free_millis) if 0 < millis < 1000]

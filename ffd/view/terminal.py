@@ -120,7 +120,7 @@ def use_color(stream: TextIO) -> bool:
 
 
 def paint(text: str, state: str, on: bool) -> str:
-    """Apply the color for `state` to `text` if `on` is true.
+    """Color `text` with the color of a task or workflow state, e.g. red for `failed`. Do nothing unless `on` is true.
 
     The text must remain understandable without the color.
     """

@@ -40,8 +40,8 @@ PROGRESS_STEPS = 10  # number of steps in which a fan-out's progress is reported
 class Row:
     """The tracked state of one task and its instances (items).
 
-    To keep large fan-outs cheap, an item is only counted until it first leaves the `ready` state. After that, its state
-    is stored individually.
+    `counts` holds the number of items in each state, and `items` maps item indexes to states. To keep large fan-outs
+    cheap, an item is added to `items` only when it first leaves the `ready` (queued) state.
     """
 
     def __init__(self, page: TaskPage) -> None:
@@ -108,7 +108,8 @@ class Change(NamedTuple):
     """A state change to report as one line of progress output.
 
     Attributes:
-        word: The new state or a short phrase. The value `step` means that a fan-out made progress.
+        word: The new state, e.g. `running`, or a short phrase such as `has a warning:`. The special value `step` means
+            that another 10% of a fan-out's items have finished.
         row: The task, or None if the change applies to the workflow.
         item: The item index, or -1 if the change applies to the whole task.
     """
@@ -267,7 +268,8 @@ class WorkflowTracker:
     def _index_by_state(self, row: Row, at_ms: int = 0, state: str = "") -> None:
         """Set a task's state, and move the task to the matching group in `by_state`.
 
-        If `state` is omitted, use the first state in `STATE_PRECEDENCE` that any instance of the task is in.
+        If `state` is omitted, derive it from the states of the task's instances. The state that comes first in
+        `STATE_PRECEDENCE` wins, so a task with both running and failed instances is `running`.
         """
         state = state or next((candidate for candidate in STATE_PRECEDENCE if candidate in row.counts), "waiting")
         if state != row.word or row.name not in self.by_state.get(state, {}):

@@ -49,8 +49,8 @@ class Describe(Report):
     async def find(self, client: Client) -> tuple[WorkflowPage | TaskPage | ItemPage, list[ItemPage]]:
         """Fetch the workflow, task or task instance (item) to describe, and return a `(status, items)` pair.
 
-        If the screen describes a single task instance, `items` holds that instance with its attempt history. For a
-        workflow or a whole fan-out task, `items` is empty.
+        `items` supplies the attempt history. It holds the selected instance, or the only instance of a task that has no
+        fan-out. For a workflow or a whole fan-out task, `items` is empty.
         """
         ref, name, item, *_ = self.subject
         if not name:

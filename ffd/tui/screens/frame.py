@@ -106,7 +106,10 @@ class Frame(Screen[None], inherit_bindings=False):
         yield self._prompt
 
     async def live(self, kind: type[Any], *where: str, **query: Any) -> AsyncGenerator[LivePage[Any], None]:
-        """Stream updates from `Feed.live`, unsubscribing while another screen covers this one."""
+        """Yield the rows of a list each time they change. See `Feed.live` for the arguments.
+
+        The stream unsubscribes from the daemon while another screen covers this one.
+        """
         while True:
             await self._is_on_top.wait()
             async with aclosing(self.feed.live(kind, *where, **query)) as pages:
@@ -196,9 +199,9 @@ class Frame(Screen[None], inherit_bindings=False):
         return None
 
     def subject_of(self, one: Action) -> Any | None:
-        """Return the workflow, task or node that the given action would apply to.
+        """Return the workflow, task or node that the action `one`, such as cancel or drain, would apply to.
 
-        By default, all actions on a screen apply to the same object. Override this method to choose one per action.
+        By default, every action applies to `acted_on()`. Override this method to choose an object per action.
         """
         return self.acted_on()
 
@@ -237,7 +240,10 @@ class Frame(Screen[None], inherit_bindings=False):
         call: Callable[[Client], Awaitable[str]],
         preview: Callable[[Client], Awaitable[Sequence[Text]]] | None = None,
     ) -> None:
-        """Ask for confirmation, run `call` and show its result. An empty `question` skips the confirmation."""
+        """Ask the user to confirm `question`, then run `call` and show the message that it returns.
+
+        An empty `question` skips the confirmation. `preview` fetches extra lines to show with the question.
+        """
         self.run_worker(self._act(question, call, preview))
 
     async def _act(
@@ -256,7 +262,10 @@ class Frame(Screen[None], inherit_bindings=False):
     # ------------------------------------------------------------------------------------------------------- prompt
 
     def type(self, label: str, value: str, typed: Callable[[str], None]) -> None:
-        """Prompt for a line of text and pass it to the callback `typed`. Escape cancels the prompt."""
+        """Prompt for a line of text and pass it to the callback `typed`. Escape cancels the prompt.
+
+        `label` is the placeholder of the input field, and `value` is its initial text.
+        """
         self._prompt_callback, self._focus_before_prompt = typed, self.focused
         self._keys.display, self._prompt.display = False, True
         self._prompt.placeholder, self._prompt.value = label, value

@@ -33,7 +33,12 @@ PAGE_SIZE = 500  # number of rows in one live subscription
 class Rows(Vertical):
     """A table with column headers that subscribes to live updates from the daemon.
 
-    `where` and `query` are passed to `Client.live`. `drawn` is the table class that renders the rows.
+    Args:
+        listing: The table's row type and columns.
+        where: For a list of tasks, their workflow. For a list of task instances (items), their workflow and task.
+        limit: The number of rows per page.
+        drawn: The table class that renders the rows.
+        query: Filters for `Client.live`, e.g. `states=("failed",)`.
     """
 
     DEFAULT_CSS = "Rows { height: 1fr; }"
@@ -137,7 +142,10 @@ class Rows(Vertical):
 
 
 class LiveList(Frame):
-    """A screen with a filterable live table, which subclasses define through `listing`."""
+    """A screen with one filterable table that updates in real time.
+
+    Subclasses set `listing` to choose the table's row type and columns.
+    """
 
     BINDINGS = [
         Binding("enter", "open", "open"),

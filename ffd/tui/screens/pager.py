@@ -55,7 +55,7 @@ class Pager(Frame):
         self.type("search", self.log_lines.words, self.search)
 
     def search(self, words: str, is_only_found: bool = False) -> None:
-        """Highlight the search text and scroll back to the previous match.
+        """Highlight the search text `words`, and scroll up to the previous match.
 
         If `is_only_found` is true, hide the lines that do not match instead of scrolling.
         """

@@ -74,7 +74,11 @@ class Why(Report):
 
 
 def explanation_lines(page: Explain, now_ms: int, remedies: dict[int, Remedy]) -> Iterator[Text]:
-    """Render an explanation: its headline, expected start time, scheduling checks, failure cause and hints."""
+    """Render the daemon's answer to `ffd why` (`page`) as lines of text.
+
+    The lines show the summary sentence, expected start time, scheduling checks, failure cause and hints. A hint that
+    the dashboard can apply (see `remedies`) is prefixed with the number key that applies it.
+    """
     before, state, after = formatting.headline(page)
     yield state_styles.line((before, state_styles.BOLD), (state, state_styles.style(state)), after)
     if page.start_at_ms:

@@ -31,9 +31,9 @@ class Part(NamedTuple):
 
 
 def fitting(parts: Sequence[Part], width: int, between: str) -> list[Part]:
-    """Fit status bar segments into `width` columns by truncating or dropping those with the lowest priority.
+    """Fit status bar segments (`parts`) into `width` columns, allowing for the separator `between`.
 
-    The remaining segments keep their order.
+    The segments with the lowest priority are truncated or dropped first. The remaining segments keep their order.
     """
     kept = [part for part in parts if part.text]
     while (overflow := sum(part.size + len(between) for part in kept) - len(between) - width) > 0 and len(kept) > 1:

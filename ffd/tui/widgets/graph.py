@@ -98,7 +98,10 @@ NODE = "●"
 
 
 def edges(pages: Sequence[TaskPage]) -> Iterator[tuple[str, str]]:
-    """Yield the edge characters and task name for each line of the graph. The name is "" if a line has no task."""
+    """Draw the dependency graph of the tasks in `pages`, and yield (drawing, task name) for each line.
+
+    The drawing is the line's graph characters, e.g. `├─╮`. The name is "" if the line has no task.
+    """
     from ffd.core.document import graph_layout  # imported lazily to keep dashboard startup fast
 
     order, children = sorted_by_needs(pages)

@@ -78,7 +78,10 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         return 0
 
     def source(self, y: int) -> Any:
-        """Return the object that line `y` displays. The rendered line is cached until this object is replaced."""
+        """Return the data object that line `y` displays, such as a table row.
+
+        The object acts as a cache key. The line is rendered again when this method returns a different object.
+        """
         return None
 
     def draw(self, y: int) -> Strip:

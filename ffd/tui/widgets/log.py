@@ -36,10 +36,12 @@ class LineAssembler:
         self._styles: dict[str, Style] = {}
 
     def take(self, head: str, lines: LogLines, is_end: bool) -> list[Entry]:
-        """Add a chunk of one replica's log, and return the lines that are now complete. `head` is their prefix.
+        """Add a chunk of one replica's log (`lines`), and return the lines that are now complete.
 
-        Set `is_end` when reading only the end of a log. Reading may then start in the middle of a line, so the first
-        line is dropped unless it is at the very start of the log.
+        Args:
+            head: The prefix to show before each line, which also identifies the replica.
+            is_end: Whether only the tail of the log is being read. The replica's first chunk may then start in the
+                middle of a line, so its first line is dropped unless it is at the very start of the log.
         """
         if head not in self._styles:
             self._styles[head] = PREFIX_STYLES[len(self._styles) % len(PREFIX_STYLES)]

@@ -53,10 +53,11 @@ def arrange(
 ) -> list[tuple[Column, int]]:
     """Choose the columns that fit in `width` and return each with its assigned width.
 
-    `needed` maps column titles to their content widths, where known. The last column gets the remaining space unless it
-    is right-aligned.
+    Low-priority columns are dropped first. `needed` maps column titles to their content widths, where known. The last
+    column gets the remaining space unless it is right-aligned.
 
-    For example, with the columns NAME (8 to 20 wide), STATE (11) and WHY (20, lowest priority):
+    For example, take three columns: NAME is 8 to 20 wide, STATE is at least 11, and WHY is at least 20. If WHY has the
+    lowest priority, the results are:
 
         width 90:  NAME 20, STATE 11, WHY 55
         width 47:  NAME 10, STATE 11, WHY 22
@@ -87,8 +88,8 @@ class Table(Lines):
 
     The `key` function returns a unique identifier for a row.
 
-    Until the user first moves the cursor, the table favors showing new rows. If they push the selected row out of view,
-    the cursor returns to the top.
+    There is one exception, which keeps new rows visible. If new rows push the selected row out of view and the user has
+    not moved the cursor yet, the cursor returns to the top.
     """
 
     BINDINGS = [
@@ -121,7 +122,10 @@ class Table(Lines):
         return self.page_of(self._lines[self.cursor]) if self.cursor < len(self._lines) else None
 
     def page_of(self, line: Any) -> Any | None:
-        """Return the data row for a display line, or None if the line has no row."""
+        """Return the data row that a line from `arrange_rows` displays.
+
+        Return None for a line that has no row, such as a line of a graph that holds only edges.
+        """
         return line
 
     def choose(self, key: object) -> None:
@@ -142,7 +146,10 @@ class Table(Lines):
         return self.size.width
 
     def arrange_rows(self, rows: Sequence[Any]) -> Sequence[Any]:
-        """Convert data rows to display lines. By default, each row is one line."""
+        """Return the lines to display for `rows`. By default, each row is one line.
+
+        A subclass can override this method to add lines, such as the edges of a graph.
+        """
         return rows
 
     def show(self, rows: Sequence[Any]) -> None:
