@@ -35,10 +35,12 @@ class ClusterCapacity:
 
     Attributes:
         nodes: Each node's free resources by node name, in inventory order.
-        version: A counter that increases whenever resources may have become free.
-        closed: The reason why each closed node accepts no new work. May include nodes that are not in the inventory.
+        version: A counter that increases whenever resources may have become free. The scheduler uses it to decide when
+            to retry a request that did not fit.
+        closed: The nodes that accept no new work (are closed), as a map from node name to reason. May include nodes
+            that are not in the inventory.
         expiring: The nodes that have an expiry time.
-        unhealthy: The nodes that report `Node.conditions`.
+        unhealthy: The nodes that report a health problem in `Node.conditions`.
         memo: The cache that `scheduler.fit_index` keeps between placement searches.
         mix: The distribution of recent GPU requests.
         feasibility_cache: For each request, the reason why it would not fit on the empty cluster, or "" if it would.
@@ -103,7 +105,7 @@ class ClusterCapacity:
         self.version += 1
 
     def close(self, name: str, why: str) -> None:
-        """Mark a node as unschedulable. Its existing allocations are not affected."""
+        """Mark a node as unschedulable, with `why` as the reason. Its existing allocations are not affected."""
         self._save_closed()
         self.closed[name] = why
         self._sync_closed([name])
@@ -119,7 +121,9 @@ class ClusterCapacity:
         """Replace the node inventory, and return the names of the new or changed nodes.
 
         Unchanged nodes keep their allocations. The returned nodes start out empty, so the caller must reapply their
-        allocations. Use the result only for membership tests. This method must not be called during a dry run.
+        allocations. Do not call this method during a dry run.
+
+        Use the returned set only for membership tests, because its order is not deterministic.
         """
         assert not self._trials, "the node inventory must not change during a dry run"
         before = self.nodes
@@ -151,8 +155,11 @@ class ClusterCapacity:
     def update(self, nodes: tuple[Node, ...], removed: tuple[str, ...]) -> frozenset[str]:
         """Add or update `nodes`, and delete the nodes named in `removed`.
 
-        Like `replace`, this returns the names of the nodes whose allocations the caller must reapply. Usually only the
-        usage by external workloads has changed, and then the nodes are updated in place without rebuilding the index.
+        Return the names of the nodes that were reset to empty. As with `replace`, the caller must reapply their
+        allocations.
+
+        Usually only the usage by workloads outside ffd has changed. The nodes are then updated in place without
+        rebuilding the index, and the result is empty.
         """
         assert not self._trials, "the node inventory must not change during a dry run"
         current = self.nodes
@@ -227,7 +234,7 @@ class ClusterCapacity:
         self._changes += indices
 
     def _sync_closed(self, names: Iterable[str]) -> None:
-        """Update the `is_closed` flag of these nodes, and log them as changed."""
+        """Copy each named node's status from `closed` to its `is_closed` flag, and log the node as changed."""
         for name in names:
             node_capacity = self.nodes.get(name)
             if node_capacity is not None:
@@ -242,7 +249,7 @@ class ClusterCapacity:
 
     @property
     def unschedulable_count(self) -> int:
-        """The number of nodes that accept no new work because they are closed or unhealthy."""
+        """The number of nodes that accept no new work because they are closed (e.g. cordoned) or unhealthy."""
         return len({*self.closed, *(node_capacity.node.name for node_capacity in self.unhealthy)})
 
     @property
@@ -251,9 +258,10 @@ class ClusterCapacity:
         return self._dropped_count + len(self._changes)
 
     def changed_since(self, count: int) -> list[int] | None:
-        """Return the indices of the nodes modified since `change_count` was `count`, possibly with duplicates.
+        """Return the indices of the nodes that were modified since an earlier point, possibly with duplicates.
 
-        Return None if the change log no longer goes back that far. The caller must then assume that every node changed.
+        `count` is the value that `change_count` had at that point. Return None if the change log no longer goes back
+        that far. The caller must then assume that every node changed.
         """
         offset = count - self._dropped_count
         return self._changes[offset:] if offset >= 0 else None
@@ -303,7 +311,8 @@ def _name_of(node_capacity: NodeCapacity) -> str:
 class Trial:
     """A dry run that undoes all changes to the cluster's free capacity on exit. Dry runs can be nested.
 
-    Each node's state is saved before its first change, and so is the set of unschedulable nodes.
+    The dry run saves a node's state just before it first changes that node. It saves the set of unschedulable nodes in
+    the same way.
     """
 
     __slots__ = ("_capacity", "_closed", "_saved", "_versions", "allocate", "close", "open", "release")

@@ -17,14 +17,20 @@ ChooseShared = Callable[[NodeCapacity, Sequence[int], Resources], int]
 
 
 def tightest_shared(space: NodeCapacity, free_millis: Sequence[int], ask: Resources) -> int:
-    """Return the index of the fullest GPU that fits a fractional request. The lowest index wins a tie."""
+    """Choose the GPU for a request that needs only part of one: the fullest GPU on which the request fits.
+
+    `free_millis` holds each GPU's free capacity in thousandths. Return the GPU's index. The lowest index wins a tie.
+    """
     return min((free, index) for index, free in enumerate(free_millis) if free >= ask.gpu_millis)[1]
 
 
 def assign(
     space: NodeCapacity, ask: Resources, replicas: int, shared: ChooseShared = tightest_shared
 ) -> Sequence[Place]:
-    """Choose GPUs or MIG slices for each replica on a node. The caller must check that the replicas fit."""
+    """Choose GPUs or MIG slices for each replica on the node `space`. The caller must check that the replicas fit.
+
+    `shared` is the function that picks the GPU if a replica requests only part of one.
+    """
     name = space.node.name
     if ask.gpu_count:
         if ask.gpu_millis < WHOLE_MILLIS:
@@ -46,9 +52,10 @@ def assign(
 def place_on(space: NodeCapacity | None, told: Place, ask: Resources) -> Place:
     """Determine which GPUs a replica uses when the runtime, not the scheduler, chose its node.
 
-    `told` is the placement that the runtime reported. Its GPUs or MIG slices are kept if their number matches the
-    request. Otherwise the replica is assumed to use the node's least used devices. This succeeds even on a full or
-    unknown node, because the replica is already there.
+    `told` is the placement that the runtime reported. If it lists as many GPUs or MIG slices as the replica requests,
+    return those. Otherwise assume that the replica uses the node's least used devices.
+
+    This succeeds even if the node is full or unknown (`space` is None), because the replica is already there.
     """
     gpus, mig = told.gpus, told.mig
     if ask.gpu_count and len(set(gpus)) != ask.gpu_count:

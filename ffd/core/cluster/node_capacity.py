@@ -1,8 +1,8 @@
 """Track the free resources on one node, and check whether a node can host a request.
 
-Resources used by external workloads (`Node.others`) are subtracted from the node's capacity. ffd knows how many GPUs
-and MIG slices those workloads use, but not which ones. External usage therefore limits the number of devices that ffd
-can assign without excluding any index.
+Resources used by workloads outside ffd (`Node.others`) are subtracted from the node's capacity. ffd knows how many GPUs
+and MIG slices those workloads use, but not which ones. ffd therefore assigns that many fewer devices, but it may choose
+any device that it has not allocated itself.
 
 For example, a node has 8 GPUs, external workloads use 2, and ffd has allocated GPUs 0 and 1. ffd can then assign any 4
 of the indices 2 to 7.
@@ -26,7 +26,7 @@ class NodeCapacity:
 
     Attributes:
         index: The node's position in the inventory.
-        kind: A key shared by nodes that have the same static properties, ignoring labels.
+        kind: The node's hardware type: its GPU model, total resources, RDMA support and taints. Labels are ignored.
         is_closed: Whether the node rejects new work. Existing allocations are not affected.
         slots: The number of additional replicas that the node may run.
         gpu_slots: The number of slots occupied by replicas that use GPUs or MIG slices.
@@ -278,7 +278,10 @@ def without_others(node: Node) -> Node:
 
 
 def condition_text(node: Node, tolerate: Collection[str] = ()) -> str:
-    """Describe the node's health conditions that are not listed in `tolerate`. Return "" if there are none."""
+    """Describe the node's health problems (`Node.conditions`), or return "" if there are none.
+
+    Each problem has a taint. Problems whose taint is in `tolerate` are left out.
+    """
     return "; ".join([description for taint, description in node.conditions.items() if taint not in tolerate])
 
 

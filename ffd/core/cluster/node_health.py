@@ -69,8 +69,9 @@ class Health:
     def set(self, node: str, mark: NodeMark) -> tuple[str, ...]:
         """Store a node's health record, and return the names of the nodes whose records changed.
 
-        Cloud nodes keep appearing under new names, so records would otherwise accumulate forever. Above
-        `MAX_HEALTH_RECORDS`, this deletes the record of the schedulable node whose last failure is the oldest.
+        The number of records is limited, because cloud nodes keep appearing under new names. Above
+        `MAX_HEALTH_RECORDS`, one record is deleted, and its node is included in the result. Among the nodes that are
+        neither cordoned nor quarantined, the one whose last failure is the oldest loses its record.
         """
         if mark == UNMARKED:
             self.marks.pop(node, None)
@@ -127,7 +128,8 @@ def proven(mark: NodeMark) -> NodeMark:
 def blamed_node(health: Health, attempt: Attempt, cause: Cause) -> str:
     """Return the name of the node that is responsible for an attempt's failure, or "" if no node is.
 
-    The loss of a node counts as one failure, regardless of how many attempts were running on it.
+    The loss of a node counts as one failure, however many attempts were running on it. Once the loss has been recorded,
+    the result is therefore "" for the node's other attempts.
     """
     if cause.kind not in NODE_CAUSES or not cause.node:
         return ""
@@ -137,7 +139,10 @@ def blamed_node(health: Health, attempt: Attempt, cause: Cause) -> str:
 
 
 def proven_nodes(health: Health, attempt: Attempt) -> list[str]:
-    """Return the recently quarantined nodes that this successful attempt has shown to be healthy again."""
+    """Return the nodes of a successful attempt that are on probation, and that have thus proved healthy again.
+
+    A node is on probation from the end of its quarantine until an attempt succeeds there or it is quarantined again.
+    """
     nodes = dict.fromkeys(place.node for place in attempt.places)
     return [node for node in nodes if health.mark(node).quarantine == "probation"]
 
@@ -193,7 +198,8 @@ def failures_text(mark: NodeMark) -> str:
 def quarantine_timer(node: str) -> Timer:
     """Return the timer that ends a node's quarantine.
 
-    All node timers use the placeholder workflow ID 0. Their item index must be 0 instead of -1, because -1 is a
-    wildcard that would match the timers of every node.
+    Timers are identified by an attempt ID, but this one has no attempt. It uses a placeholder with workflow ID 0 and
+    the node's name as the task name. The item index must be 0, because -1 is a wildcard that would match the timers of
+    every node.
     """
     return Timer("quarantine", AttemptId(0, node, 0, 0))

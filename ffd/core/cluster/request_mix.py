@@ -1,8 +1,8 @@
 """Track the distribution of recent GPU requests, which `scheduler.fragmentation` uses to score nodes.
 
-The distribution is learned from admissions and uses bounded memory. All counts are halved whenever their total reaches
-a threshold, so old requests lose weight without a clock. The counts are not stored. After a restart, they are learned
-again, starting with the active work.
+The distribution is learned from the gangs that the scheduler starts, and it uses bounded memory. All counts are halved
+whenever their total reaches a threshold, so old requests lose weight without the use of a clock. The counts are not
+stored. After a restart, they are learned again, starting with the active work.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ class Mix:
     """The distribution of recent GPU requests.
 
     Attributes:
-        typical: The common request shapes and their frequencies, most frequent first. The frequencies sum to 1.
+        typical: The frequency of each common request, most frequent first. The frequencies sum to 1. A request is
+            identified by its CPU amount, GPU count, GPU fraction and GPU models (a `Shape`).
         stamp: A counter that increases whenever `typical` changes.
     """
 

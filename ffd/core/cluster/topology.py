@@ -17,10 +17,12 @@ SAME_NODE = "same-node"
 
 
 def domain_of(node: Node, word: str, levels: Mapping[str, str]) -> str:
-    """Return the name of the node's domain at the topology level `word`, such as its rack for `same-rack`.
+    """Return the name of the group of nodes (domain) that contains `node` at one topology level.
 
-    `levels` maps the level names used in workflow files to node labels. An unlisted name is used as the label itself. A
-    node without the label forms its own domain.
+    `word` is the level's name in workflow files. For example, the result for `same-rack` is the node's rack.
+
+    `levels` maps each level name to the node label that holds the domain name. If `word` is not in `levels`, it is used
+    as the label. A node without the label forms its own domain.
     """
     if word == SAME_NODE:
         return node.name
@@ -28,7 +30,7 @@ def domain_of(node: Node, word: str, levels: Mapping[str, str]) -> str:
 
 
 class Level:
-    """One topology level, such as racks, with its domains numbered in name order.
+    """One way to divide the nodes into groups (domains), such as by rack. Domains are numbered in name order.
 
     Attributes:
         word: The level's name in workflow files.
@@ -68,7 +70,7 @@ class Level:
 
 
 class Topology:
-    """The topology levels of a node inventory, each built on first use."""
+    """The ways to group the cluster's nodes, such as by rack or by zone. Each `Level` is built on first use."""
 
     __slots__ = ("_labels", "_levels", "_nodes", "_useful")
 

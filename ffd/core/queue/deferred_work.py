@@ -1,6 +1,6 @@
 """Process large workflows incrementally, so that one workflow cannot stall the others.
 
-Each step handles a limited batch of items and records the remainder here:
+Each step of the state machine handles a limited batch of task instances (items) and records the remainder here:
 
     Operation   Done in the first step                                Remainder
     submit      Enqueue the first items of a large fan-out.           `DeferredWork.queue`
@@ -50,11 +50,11 @@ class DeferredWork:
         )
 
     def is_queued(self, name: str, number: int) -> bool:
-        """Return whether a ready item has already been added to the ready queue."""
+        """Return whether the ready instance (item) `number` of the task `name` is in the ready queue yet."""
         return not any(name == task and number in numbers for task, numbers in (*self.queue, *self.cache_lookups))
 
     def awaiting_cache_lookup(self, name: str) -> frozenset[int]:
-        """Return the indices of the task's items that still need a cache lookup."""
+        """Return the indices of the instances (items) of the task `name` that still need a cache lookup."""
         return frozenset(number for task, numbers in self.cache_lookups if task == name for number in numbers)
 
 

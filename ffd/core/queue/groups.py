@@ -67,23 +67,27 @@ class EligibilitySource(ABC):
 
     @abstractmethod
     def runs_from(self, workflow: int) -> int:
-        """Return the index of the workflow's first task that may still be scheduled, or `NOWHERE` if there is none."""
+        """Return the index of the workflow's first task that may still be scheduled, or `NOWHERE` if there is none.
+
+        Queue entries with a lower task index can be dropped without checking each one.
+        """
 
 
 def item_key(entry: Entry) -> tuple[int, int, int]:
-    """Return the workflow ID, task index and item index that identify the entry's item."""
+    """Return the (workflow ID, task index, item index) that identify the task instance in a queue entry."""
     return entry[ENTRY_WORKFLOW], entry[ENTRY_TASK], entry[ENTRY_ITEM]
 
 
 class AgingBonus:
-    """The priority points that pending items gain by waiting (priority aging).
+    """The priority points that pending gangs gain by waiting (priority aging).
 
-    Waiting is measured in gangs started (admissions), so that the clock cannot reorder the queue (invariant S18).
+    Waiting is measured by how many other gangs of the project have started, not by time. The clock therefore cannot
+    reorder the queue (invariant S18).
 
     Attributes:
-        so_far_count: The project's current admission count.
-        every_count: The number of admissions in the project that earn a pending item one point.
-        most: The maximum bonus.
+        so_far_count: A running count of the project's gangs that have started.
+        every_count: A pending gang gains one point each time this many gangs start.
+        most: The maximum number of points.
     """
 
     __slots__ = ("every_count", "most", "so_far_count")
@@ -119,7 +123,10 @@ class UndoLog:
             self.undo.append(partial(setattr, marked, field, getattr(marked, field)))
 
     def reopen_on_undo(self, branch: Branch) -> None:
-        """Ensure that a part of the queue (`branch`) that is skipped during a dry run is considered again afterward."""
+        """Arrange for the scheduler to visit `branch`, a tenant's part of the queue, again after the dry run.
+
+        Call this when marking the branch as one to skip. Outside a dry run, the call does nothing.
+        """
         if self.is_open:
             self.undo.append(branch.reopen)
 
@@ -127,9 +134,11 @@ class UndoLog:
 class Shape:
     """A group of pending task instances (items) with the same resource request and gang settings.
 
-    The shape caches scheduling results that apply to all of its items. Results of searches for preemption victims are
-    keyed by (tenant path, priority). They are validated against a version tuple of (GPU allocations, inventory, tenant
-    settings).
+    The shape caches scheduling results that apply to all of its items, such as "does not fit". A result is stored with
+    the values of some change counters (versions), and it is valid until one of those counters changes.
+
+    The outcome of a search for preemption victims also depends on who is searching. `failed_searches` and
+    `deferred_searches` are therefore keyed by (tenant path, priority).
 
     Attributes:
         ask: The resources that one replica requests.
@@ -139,9 +148,10 @@ class Shape:
         resources: The resource names in `asked`.
         blocked_at: The `ClusterCapacity.version` at which the shape did not fit.
         infeasible_at: The `ClusterCapacity.inventory_version` at which the shape did not fit even the empty cluster.
-        failed_searches: For each failed victim search, the version of all allocations at that time. `ANY_STAMP` means
-            that allocations without GPUs cannot affect the result.
-        failed_search_versions: The version tuple for which `failed_searches` is valid.
+        failed_searches: The `Allocations.version` at the time of each failed victim search. The value is `ANY_STAMP` if
+            allocations without GPUs cannot affect the result.
+        failed_search_versions: The versions of the GPU allocations, the node inventory and the tenant settings for
+            which `failed_searches` is valid.
         deferred_searches: (deadline, inventory version, tenant settings version) for each victim search that was
             deferred because the gang is expected to start soon.
     """
@@ -176,17 +186,25 @@ class Shape:
         self.failed_search_versions = (NEVER, NEVER, NEVER)
 
     def has_search_failed(self, who: tuple[str, int], now: tuple[int, int, int], stamp: int) -> bool:
-        """Return whether a search for preemption victims has already failed and would fail again.
+        """Return whether a search for preemption victims has already failed, and nothing relevant has changed since.
+
+        Such a search would fail again, so the caller can skip it. Changes are detected by comparing counters with the
+        values that were saved when the search failed.
 
         Args:
-            who: The tenant path and priority of the pending gang.
-            now: The current versions of the GPU allocations, the inventory and the tenant settings.
-            stamp: The current version of all allocations.
+            who: The (tenant path, priority) of the pending gang that wants to preempt.
+            now: Three change counters, not a time. They count the changes to GPU allocations, to the node inventory and
+                to tenant settings.
+            stamp: The change counter for all allocations, with or without GPUs. It is ignored if the failure did not
+                depend on allocations without GPUs.
         """
         return self.failed_search_versions == now and self.failed_searches.get(who) in (ANY_STAMP, stamp)
 
     def is_search_deferred(self, who: tuple[str, int], now: tuple[int, int, int], now_ms: int) -> bool:
-        """Return whether the search for preemption victims is still deferred for `who`, a (tenant, priority) pair."""
+        """Return whether a search for preemption victims that `defer_search` postponed should still be skipped.
+
+        `who` and `now` have the same meaning as in `has_search_failed`. `now_ms` is the current time.
+        """
         until_ms, *versions = self.deferred_searches.get(who, (0, NEVER, NEVER))
         return now_ms < until_ms and tuple(versions) == now[1:]
 
@@ -196,9 +214,10 @@ class Shape:
         self.failed_searches[who] = stamp
 
     def defer_search(self, who: tuple[str, int], until_ms: int, now: tuple[int, int, int]) -> None:
-        """Defer the search for preemption victims for `who`, a (tenant, priority) pair, until `until_ms`.
+        """Postpone a pending gang's search for preemption victims until `until_ms`.
 
-        A change to the nodes or tenant settings ends the wait early, but a change in allocations does not.
+        A change to the nodes or tenant settings ends the wait early, but a change in allocations does not. `who` and
+        `now` have the same meaning as in `has_search_failed`.
         """
         self.deferred_searches[who] = (until_ms, *now[1:])
 
@@ -213,9 +232,9 @@ class Lane:
 
     Attributes:
         levels: A heap of entries for each priority level.
-        blocked_at: The `ClusterCapacity.version` at which the items did not fit on the nodes that this lane may use.
-            GPU model quotas and node expiry can restrict those nodes.
-        blocked_in_cycle: The number of the cycle that last set `blocked_at`.
+        blocked_at: The `ClusterCapacity.version` (a change counter) at which the items did not fit on the nodes that
+            this lane may use. GPU model quotas and node expiry can restrict those nodes.
+        blocked_in_cycle: The number of the scheduling cycle that last set `blocked_at`.
         emptied: The ready queue's cleanup list, to which the lane adds itself when it becomes empty.
     """
 
@@ -246,8 +265,8 @@ class Lane:
     def push(self, entries: list[Entry], truth: EligibilitySource) -> None:
         """Add entries that all have the same priority to this queue.
 
-        Whenever the queue doubles in size, entries that are no longer valid are removed. Otherwise they could pile up
-        behind a gang that cannot start.
+        Whenever the queue doubles in size, the entries that `truth` reports as no longer valid are removed. Otherwise
+        they could pile up behind a gang that cannot start.
         """
         heap = self.levels.setdefault(entries[0][ENTRY_RANK], [])
         if len(entries) * 8 < len(heap):
@@ -308,8 +327,9 @@ class Lane:
     def head(self, truth: EligibilitySource, bonus: AgingBonus | None) -> tuple[int, Entry] | None:
         """Return (sort rank, entry) for the entry to schedule next, or None if this queue has no valid entry.
 
-        The rank includes the priority that the entry has gained by waiting. Invalid entries at the front of the queue,
-        such as those of cancelled tasks, are removed.
+        A lower rank goes first. The rank includes the priority that the entry has gained by waiting (`bonus`).
+
+        Entries at the front of the queue are removed if `truth` reports them as invalid, e.g. for a cancelled task.
         """
         best: tuple[int, Entry] | None = None
         levels = self.levels
@@ -375,19 +395,20 @@ KEY_SHARE: Final = 1
 class Branch:
     """One tenant's part of the ready queue, for one group of similar pending gangs (a `Kind`).
 
-    Branches form a tree that mirrors the tenant tree. Each branch orders its children by fair share.
+    Branches form a tree that mirrors the tenant tree. Each branch orders its children by fair share. A child's sort key
+    is computed only when the scheduler visits the parent, because most changes to a tenant are irrelevant to most
+    groups.
 
-    Sort keys are computed lazily, when the scheduler visits the parent, because most tenant changes are irrelevant to
-    most kinds.
+    A branch is "closed" when a quota blocks its gangs. The scheduler skips it until it is opened again.
 
     Attributes:
-        lane: The tenant's own pending items, if it has any.
-        heap: (key, child) for each child with pending items. An entry is outdated if its key differs from `child.key`.
-        fresh: The children whose keys must be computed before the heap is used.
-        is_stale: Whether the branch is in its parent's heap with a key that must be recomputed.
-        is_known: Whether a key or a quota result has been cached since the tenant last changed.
-        is_closed: Whether a quota blocks this kind in the whole subtree.
-        is_own_closed: Whether a quota blocks the tenant's own lane.
+        lane: The queue of the tenant's own pending gangs, if it has any.
+        heap: (sort key, child) for each child with pending gangs. A pair is outdated if its key is not `child.key`.
+        fresh: The children whose sort keys must be computed before the heap is used.
+        is_stale: Whether the branch is in its parent's heap with a sort key that must be recomputed.
+        is_known: Whether a sort key or a quota result has been cached since the tenant last changed.
+        is_closed: Whether a quota blocks the gangs of this branch and of all its descendants.
+        is_own_closed: Whether a quota blocks the gangs in `lane`.
         closed_pool: A resource that the children cannot borrow any more of, or "" if none is known.
         refused: The descendants that this tenant's quota has blocked. They are reopened when the tenant changes.
     """
@@ -428,9 +449,10 @@ class Branch:
         self.refused: list[Branch] = []
 
     def offer(self) -> None:
-        """Ensure that the scheduler reaches this tenant's pending gangs when it searches the tree from the root.
+        """Make this tenant's pending gangs visible to the scheduler, which searches the tree from the root.
 
-        Each branch on the path to the root is added to the children that its parent will visit.
+        The scheduler stops visiting a branch that has nothing to schedule. This method puts the branch, and each of its
+        ancestors, back among the children that its parent visits.
         """
         branch = self
         while branch.parent is not None:
@@ -465,9 +487,9 @@ class Branch:
                 child.offer()
 
     def forget(self) -> None:
-        """Reset a branch that is being removed, which invalidates its entries in the parent's heap.
+        """Clear the state of a branch that is being removed from the tree, so that its parent's heap ignores it.
 
-        Clearing the lists breaks reference cycles, so their contents are freed without the garbage collector.
+        Clearing the lists also breaks reference cycles, so their contents are freed without the garbage collector.
         """
         self.is_queued = self.is_stale = False
         self.key = None
@@ -486,9 +508,10 @@ class Kind:
 
     Attributes:
         duration_ms: The expected duration of the first item, which represents the group. 0 means unknown.
-        held_at: The (`ClusterCapacity.version`, `ReadyQueue.stamp`) at which the items fit but would have delayed a
-            reservation.
-        root: The root of the tree that arranges the group's lanes by tenant.
+        held_at: Records when the items were last held back, i.e. they fit but would have delayed a reservation. The
+            value is the pair of change counters (`ClusterCapacity.version`, `ReadyQueue.stamp`). The scheduler skips
+            the group until either counter changes.
+        root: The root of the tree that arranges the group's per-project queues (lanes) by tenant.
     """
 
     __slots__ = ("duration_ms", "held_at", "key", "lanes", "root", "shape")

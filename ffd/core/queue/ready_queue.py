@@ -32,16 +32,18 @@ class ReadyQueue:
     """The pending task instances (items), in one queue (lane) per resource request, expected duration and project.
 
     Attributes:
-        branches: The branches by tenant path and then by kind key.
-        admitted: The admission count of each project, used for priority aging.
-        admitted_count: The total number of admissions since the state was loaded.
-        stamp: A counter that increases when an item is admitted or removed, or when reservations change.
+        branches: Each tenant's parts of the queue (see `Branch`), by tenant path and then by `Kind.key`.
+        admitted: How many gangs each project has started, used for priority aging.
+        admitted_count: How many gangs have started in total since the state was loaded.
+        stamp: A counter that increases when an item is admitted or removed, or when reservations change. An increase
+            makes the scheduler reconsider the items that reservations held back.
         small: The `item_key` of each elastic gang that has waited long enough to accept fewer replicas.
         is_dirty: Whether a change other than released capacity requires a new scheduling cycle.
         seen_version: The `ClusterCapacity.version` that the last cycle saw.
         preemption_checks: Lanes that may have become entitled to preempt since the last completed cycle.
         preemption_deferred: Lanes that are expected to start soon, with the time at which to reconsider preemption.
-        preemption_failed: Quota-blocked lanes whose victim search failed, with the capacity version at that time.
+        preemption_failed: Lanes that a quota blocks and that found nothing to preempt. Each value is the
+            `ClusterCapacity.version` at the time of the search.
         blocked_lanes: Lanes that the scheduler skips because they did not fit on the nodes that they may use.
     """
 
@@ -67,7 +69,10 @@ class ReadyQueue:
         self.blocked_lanes: dict[Lane, None] = {}
 
     def lane(self, ask: Resources, gang: Gang, follows: int, is_small: bool, duration_ms: int, project: str) -> Lane:
-        """Return the queue (lane) for gangs with this resource request, duration and project, creating it if needed."""
+        """Return the queue (lane) for gangs with this resource request, duration and project, creating it if needed.
+
+        See `Shape` for the meaning of `ask`, `follows` and `is_small`.
+        """
         shape_key = (ask, gang, follows, is_small)
         key = (shape_key, duration_class(duration_ms))
         lane = self.lanes.get((key, project))
@@ -114,9 +119,9 @@ class ReadyQueue:
 
     @contextmanager
     def trial(self) -> Iterator[None]:
-        """Start a dry run whose changes to the queue are undone on exit.
+        """Start a dry run whose changes to the queue are undone on exit, so that they affect no later decision.
 
-        The changes therefore do not affect later scheduling decisions. Dry runs of the queue cannot be nested.
+        Dry runs of the queue cannot be nested.
         """
         assert not self.journal.is_open
         journal, counts, flags = self.journal, dict(self.admitted), (self.admitted_count, self.is_dirty)
@@ -133,9 +138,10 @@ class ReadyQueue:
             self.drop_empty()
 
     def block(self, marked: Shape | Lane, version: int) -> None:
-        """Record that a group of pending gangs does not fit, so that it is skipped until capacity is released.
+        """Record that the pending gangs in the group `marked` do not fit, so that the scheduler skips them.
 
-        `version` is the current `ClusterCapacity.version`.
+        `version` is the current `ClusterCapacity.version`. The gangs are skipped until this counter changes, which
+        happens when capacity is released.
         """
         self.journal.save_attribute(marked, "blocked_at")
         marked.blocked_at = version
@@ -146,11 +152,16 @@ class ReadyQueue:
     def begin_cycle(self, reserved: Container[Shape], version: int, now_ms: int) -> None:
         """Prepare the queue for a new scheduling cycle.
 
-        Request a new search for preemption victims wherever a deferral has ended, or capacity was released since a
-        search failed.
+        Request another search for preemption victims for the gangs whose search was deferred until now. Do the same for
+        the gangs whose search failed, if capacity has been released since then.
 
-        Also make the cycle visit blocked gangs that hold a reservation. The cycle enforces a reservation only after it
-        has reached the reservation's gang in the queue.
+        Also make the cycle visit the gangs that are known not to fit but hold a reservation. This is needed because the
+        cycle enforces a reservation only after it has reached that gang in the queue.
+
+        Args:
+            reserved: The resource requests (shapes) that have a reservation.
+            version: The current `ClusterCapacity.version`, which increases when capacity is released.
+            now_ms: The current time.
         """
         self.cycle_count += 1
         overdue = [lane for lane, until_ms in self.preemption_deferred.items() if until_ms <= now_ms]
@@ -167,7 +178,10 @@ class ReadyQueue:
                 lane.branch.offer()
 
     def retry_blocked(self, version: int) -> None:
-        """Make the scheduler reconsider the gangs that did not fit, if capacity has been released since then."""
+        """Make the scheduler reconsider the gangs that did not fit, if capacity was released since they were tried.
+
+        `version` is the current `ClusterCapacity.version`, which increases when capacity is released.
+        """
         for lane in [lane for lane in self.blocked_lanes if lane.blocked_at != version]:
             if not self.journal.is_open:
                 del self.blocked_lanes[lane]
@@ -186,9 +200,10 @@ class ReadyQueue:
                 self.is_dirty = True
 
     def unblock_followers(self, workflow: int, tasks: Sequence[Task]) -> None:
-        """Make the scheduler reconsider `tasks`, which must run near a task that has just been allocated nodes.
+        """Make the scheduler reconsider `tasks`, which must run near another task that is about to start.
 
-        Those nodes may be in a new topology domain, such as another rack, which `tasks` can now use too.
+        For example, `tasks` must share a rack with that task and did not fit so far. If the task now gets nodes in
+        another rack, `tasks` can use that rack too.
         """
         keys = [(task.resources, task.gang, workflow, is_small) for task in tasks for is_small in (False, True)]
         shapes = [self.shapes[key] for key in keys if key in self.shapes]
@@ -211,9 +226,9 @@ class ReadyQueue:
         shape.infeasible_at = inventory_version
 
     def mark_dirty(self) -> None:
-        """Request a new scheduling cycle that also reconsiders the items held back by reservations.
+        """Request a new scheduling cycle, which also reconsiders the gangs that would have delayed a reservation.
 
-        Call this when an item leaves the queue or gains new placement options.
+        Call this when a gang leaves the queue or gains new placement options.
         """
         self.is_dirty = True
         self.stamp += 1
@@ -289,7 +304,8 @@ class ReadyQueue:
         """Record that the scheduler has allocated resources to one of the tenant's gangs.
 
         The resulting counters measure how long other gangs have waited (priority aging) and break ties between tenants.
-        `line` is the gang's project, or "" if the queue policy puts all projects in one queue.
+        `line` names the queue in which the gang waited. It is the gang's project, or "" if the queue policy puts all
+        projects in one queue.
         """
         self.admitted[line] = self.admitted.get(line, 0) + 1
         self.admitted_count += 1
@@ -300,5 +316,8 @@ class ReadyQueue:
             level.served_at_count = self.admitted_count
 
     def bonus(self, lane: Lane, every_count: int, most: int) -> AgingBonus:
-        """Return an object that computes how many priority points the entries in `lane` have gained by waiting."""
+        """Return an object that computes how many priority points the entries in `lane` have gained by waiting.
+
+        An entry gains one point for every `every_count` gangs that its project starts, up to `most` points.
+        """
         return AgingBonus(self.admitted.get(lane.project, 0), every_count, most)

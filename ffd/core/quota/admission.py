@@ -31,10 +31,10 @@ class QuotaBlock(msgspec.Struct, frozen=True):
         tenant: The path of the tenant that has the quota, or "" for the root.
         resource: The resource that the quota limits.
         used: The tenant's current usage.
-        nominal: The tenant's nominal quota.
+        nominal: The amount that the tenant may use without borrowing.
         bound: The tenant's limit, including borrowing.
         ask: The requested amount.
-        kept: The idle quota that the tenant's descendants do not lend.
+        kept: The idle quota that the request cannot use, because the tenant's descendants do not lend it.
         is_pool: True if the requester is within its own limit and is blocked by an ancestor's quota.
     """
 
@@ -68,9 +68,9 @@ class QuotaBlock(msgspec.Struct, frozen=True):
 
 
 def is_within_nominal_quota(level: Tenant, asked: Amounts) -> bool:
-    """Return whether the tenant would stay within its nominal quotas after this request.
+    """Return whether the tenant `level` could allocate `asked` from its own (nominal) quotas, without borrowing.
 
-    Return False if none of the requested resources has a quota in this tenant.
+    Return False if the tenant has no quota for any of the requested resources.
     """
     quotas = level.row.quotas
     limited = {resource: ask for resource, ask in asked.items() if resource in quotas}
@@ -165,9 +165,9 @@ def _exceeded_limit(tenant: Tenant, resource: str, requested: int) -> QuotaBlock
 
 
 def disabled_by(tenant: Tenant) -> Tenant | None:
-    """Return the tenant if it is disabled, or else its nearest disabled ancestor.
+    """Return the tenant that keeps `tenant` from running work: itself if disabled, or its nearest disabled ancestor.
 
-    None means that the tenant may submit workflows and start tasks (invariant S17).
+    Return None if there is none. The tenant may then submit workflows and start tasks (invariant S17).
     """
     if tenant.is_open:
         return None

@@ -40,14 +40,16 @@ class Tenant:
         usage: The resources allocated to this tenant and its descendants. Zero amounts are omitted.
         reserve: The idle quota that the children do not lend to other tenants.
         lent: The children's usage above their nominal quotas. Covers only resources for which some tenant has a quota.
-        allowed_overage: Usage that already exceeded a quota limit when the limit was set. It can only decrease.
-        served_at_count: The cluster-wide admission count at this tenant's latest admission.
+        allowed_overage: The total usage of each resource that was already over its quota limit when the limit was set.
+            This much usage is tolerated. The amount falls with the usage and does not rise again.
+        served_at_count: How many gangs had started cluster-wide when this tenant last started one. Breaks ties in the
+            fair-share order.
         is_open: Whether this tenant and all of its ancestors are enabled.
         has_quota: Whether this tenant or an ancestor has a quota.
         quota_resources: The resources for which this tenant or an ancestor has a quota.
         is_marked: Whether the next `TenantTree.take_changed` call will return this tenant.
         decayed_usage: The moving average of `usage` as of `decay_tick`. Empty if usage decay is off.
-        known_share: The share cached by `scheduler.queue_order`, or `UNKNOWN`.
+        known_share: The tenant's weighted share of the cluster as cached by `scheduler.queue_order`, or `UNKNOWN`.
     """
 
     __slots__ = (
@@ -126,7 +128,10 @@ class Tenant:
         return max(reserve, quota.unlent - self.usage.get(resource, 0))
 
     def has_unused_quota(self, resource: str) -> bool:
-        """Return whether the tenant has nominal quota left, or has descendants that refuse to lend idle quota."""
+        """Return whether the tenant has idle quota of its own, so that it may not have to borrow the resource.
+
+        This is the case if it uses less than its nominal quota, or if a descendant refuses to lend its idle quota.
+        """
         quota = self.row.quotas.get(resource)
         return self.withheld(resource) > 0 or (quota is not None and self.usage.get(resource, 0) < quota.nominal)
 
@@ -278,9 +283,9 @@ class TenantTree:
                 )
 
     def _propagate_flags(self, top: Tenant) -> list[Tenant]:
-        """Recompute whether each tenant in a subtree is enabled and subject to a quota, which depends on its ancestors.
+        """Recompute whether each tenant in the subtree of `top` is enabled, and which resources have quotas for it.
 
-        Return the subtree's tenants, with parents before their children.
+        A tenant inherits both from its ancestors. Return the subtree's tenants, with parents before their children.
         """
         order = self._parents_first(top)
         for node in order:
@@ -375,8 +380,8 @@ class TenantTree:
     def trial(self) -> Iterator[None]:
         """Start a dry run that undoes its changes to usage and settings on exit.
 
-        The changes are made in place, and dry runs can be nested. The list of changed tenants is restored too, unless
-        `take_changed` was called during the dry run.
+        The changes are made in place, and dry runs can be nested. Tenants that changed only in the dry run are not
+        reported by a later `take_changed`, unless that method was also called during the dry run.
         """
         outer, self._undo_log = self._undo_log, []
         changed, count = self._changed, len(self._changed)
@@ -396,9 +401,9 @@ class TenantTree:
                 del changed[count:]
 
     def override_row(self, tenant: Tenant, row: TenantRow) -> None:
-        """Replace a tenant's settings for the rest of the active dry run.
+        """Replace a tenant's settings with `row` for the rest of the active dry run.
 
-        The tenant keeps its parent. The new row must have quotas for the same resources as the old row.
+        The tenant keeps its parent. The new settings must have quotas for the same resources as the old settings.
         """
         assert self._undo_log is not None and row.quotas.keys() == tenant.row.quotas.keys()
         self._undo_log.append(partial(self._set_row, tenant, tenant.row))
@@ -431,7 +436,7 @@ class TenantTree:
                 change, ancestor = ancestor.withheld(resource) - withheld, ancestor.parent
 
     def override_nodes(self, nodes: tuple[Node, ...]) -> None:
-        """Replace the cluster's nodes for the rest of the active dry run."""
+        """Compute the total capacity and the GPU models from `nodes` instead, for the rest of the active dry run."""
         assert self._undo_log is not None
         before = self.capacity, self.models
 
@@ -448,8 +453,8 @@ class TenantTree:
     def advance(self, now_ms: int) -> None:
         """Advance the clock for the moving averages of tenant usage to `now_ms`. The clock never moves backward.
 
-        The averages affect the fair-share order, so each new clock tick marks all tenants with current or past usage as
-        changed.
+        The clock ticks 64 times per half-life. Each tick can change the averages, and with them the fair-share order.
+        It therefore marks every tenant with current or past usage as changed.
         """
         tick = tick_of(now_ms, self.half_life_ms) if self.half_life_ms else 0
         if tick > self.tick:
@@ -508,7 +513,8 @@ class TenantTree:
     def touch(self, path: str) -> None:
         """Mark a tenant and its ancestors as changed, so that the scheduler rechecks their quotas.
 
-        Call this when the quota available to other tenants changes even though no usage counter does.
+        Call this when quota becomes available without a change in usage, e.g. when a preempting gang gives up the quota
+        that was reserved for it.
         """
         for level in self.tenant(path).chain():
             self._mark(level)
@@ -516,8 +522,8 @@ class TenantTree:
     def take_changed(self) -> list[Tenant]:
         """Return the tenants whose usage or settings may have changed since the previous call, without duplicates.
 
-        The scheduler uses the result to update its queue order. A change to the cluster marks every tenant, and so can
-        a change to tenant settings.
+        The scheduler uses the result to update its queue order. After a change to the cluster's nodes, the result
+        contains every tenant. It can also do so after a change to tenant settings.
         """
         changed, self._changed = self._changed, []
         for node in changed:

@@ -25,7 +25,10 @@ def tick_of(now_ms: int, half_life_ms: int) -> int:
 
 
 def decay_usage(past: Mapping[str, int], usage: Mapping[str, int], ticks: int) -> dict[str, int]:
-    """Return the moving average `past` after another `ticks` ticks of constant `usage`. Zero amounts are omitted."""
+    """Return the new moving average of each resource's usage, after the usage stayed at `usage` for a while.
+
+    `past` is the previous average, and `ticks` is the elapsed time in 64ths of a half-life. Zero amounts are omitted.
+    """
     averages = {}
     for resource in {**past, **usage}:
         used = usage.get(resource, 0)

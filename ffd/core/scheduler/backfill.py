@@ -48,12 +48,13 @@ class Reservation(NamedTuple):
         ask: The resources that one replica requests.
         start_at_ms: The expected start time, or `FOREVER_MS` if it is unknown.
         places: The planned placement of each replica.
-        counts_on: The attempts that must end first. For backfill, these are all on the reserved nodes.
+        counts_on: The attempts that must end before the gang can start. Unless the reservation comes from a preemption,
+            they all run on the reserved nodes.
         made_at_count: How many gangs the scheduler had admitted when the reservation was created.
         victims: The attempts in `counts_on` that are being preempted for this gang.
-        lane: The gang's lane in the ready queue. Set only for a preemption reservation.
+        lane: The per-project queue in which the gang waits. Set only for a preemption reservation.
         late_nodes: The nodes on which tasks overran their estimates and postponed the start.
-        also_kept: The (places, counts_on) from before each postponement. These placements stay reserved.
+        also_kept: The earlier placements of a postponed reservation, as (places, counts_on). They stay reserved too.
     """
 
     entry: Entry
@@ -83,8 +84,8 @@ def reserve(
 ) -> Reservation | None:
     """Compute the earliest reservation for a gang that does not fit now.
 
-    The search simulates running attempts ending in their expected order until the gang fits. Return None if the gang
-    would not fit even after all of them have ended.
+    The search simulates the end of running attempts, in their expected order, until the gang fits. Return None if the
+    gang would not fit even after all of them have ended. `domains` and `models` restrict the nodes as in `find_places`.
     """
     candidates, size = ReleaseCandidates(state, shape.ask), shape.sizes()[-1]
     ends = sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only)
@@ -130,9 +131,12 @@ def is_overtaken(state: State, reservation: Reservation) -> bool:
 def forbids_backfill(state: State, reservation: Reservation) -> bool:
     """Return whether even a short gang must stay off the reserved capacity.
 
-    Normally, a gang may use (backfill) the capacity if it will end before the reservation starts. This is forbidden if
-    the capacity was freed by preemption, or if the start time is unknown. It is also forbidden once a postponed
-    reservation has been overtaken by `overtakes_count` gangs.
+    Normally, a gang may use (backfill) the capacity if it will end before the reservation starts. This is forbidden in
+    three cases:
+
+    * The capacity was freed by preemption.
+    * The reservation's start time is unknown.
+    * The reservation was postponed, and at least `overtakes_count` other gangs have started since it was created.
     """
     if reservation.victims or reservation.start_at_ms == FOREVER_MS:
         return True
@@ -160,7 +164,10 @@ def is_usable_by(reservation: Reservation, lane: Lane) -> bool:
 
 
 def fulfil(state: State, lane: Lane, places: tuple[Place, ...]) -> None:
-    """Remove the reservation, if any, that a gang from `lane` uses up by starting at `places`."""
+    """Remove a reservation that is no longer needed because a gang from the queue `lane` starts at `places`.
+
+    Do nothing if the gang's resource request has no reservation, or if the gang does not use it up (see `is_used_up`).
+    """
     reservation = state.reservations.get(lane.kind.shape)
     if reservation is not None and is_used_up(state, reservation, lane, places):
         del state.reservations[lane.kind.shape]
@@ -174,10 +181,14 @@ def register_preemption(state: State, found: Reservation) -> None:
 
 
 def is_used_up(state: State, reservation: Reservation, lane: Lane, places: tuple[Place, ...]) -> bool:
-    """Return whether a gang that starts at `places` uses up the reservation made for its resource request.
+    """Return whether a reservation has served its purpose once a gang from the queue `lane` starts at `places`.
 
-    A reservation created by preemption is used up only if the gang takes the reserved capacity or quota. Otherwise it
-    passes to the next gang in the same queue (`lane`), so that the victims were not stopped for nothing (invariant L7).
+    The gang must have the resource request for which the reservation was made. Any such gang uses up an ordinary
+    reservation.
+
+    A reservation created by preemption is used up only by a gang of the same project that takes the reserved capacity
+    or quota. If the gang starts without them, the reservation passes to the next gang in the queue, so that the victims
+    were not stopped for nothing (invariant L7).
     """
     if not is_usable_by(reservation, lane) or not reservation.victims:
         return is_usable_by(reservation, lane)
@@ -192,13 +203,13 @@ def is_used_up(state: State, reservation: Reservation, lane: Lane, places: tuple
 def conflicts(
     state: State, reservations: Sequence[Reservation], places: tuple[Place, ...], ask: Resources
 ) -> list[Reservation]:
-    """Return the reservations that a gang at `places` would delay if it ran past their start times.
+    """Return the reservations that a new gang at `places` would delay if it ran past their start times.
 
-    For each reservation, a dry run releases the attempts that it waits for, allocates the gang, and checks whether the
-    reserved gang still fits.
+    Each reservation is checked in a dry run. The dry run ends the attempts that the reservation waits for, allocates
+    the new gang, and checks whether the reserved gang still fits.
 
-    Preemption reservations are guarantees, so they are also checked together. Backfill reservations are only forecasts
-    and may overlap each other.
+    Reservations created by preemption are guarantees, so they must also all fit at the same time. Other reservations
+    are only forecasts and may overlap each other.
     """
     nodes = {place.node for place in places}  # membership tests only
     enforced = (
@@ -227,9 +238,11 @@ def conflicts(
 def _alone_and_together(reservations: Sequence[Reservation]) -> Iterator[Sequence[Reservation]]:
     """Yield the groups of reservations against which a new gang must be checked for conflicts.
 
-    Each reservation is first yielded alone, because its gang may start before the victims of other preemptions have
-    released their resources. If there are several preemption reservations, they follow as one group, because their
-    gangs must also fit together.
+    First yield each reservation alone. Its gang may start while the victims of other preemptions still hold their
+    resources, so it must fit without those resources.
+
+    Then, if several reservations were created by preemption, yield them as one group. Their gangs must also fit
+    together.
     """
     for reservation in reservations:
         yield (reservation,)
@@ -241,9 +254,10 @@ def _alone_and_together(reservations: Sequence[Reservation]) -> Iterator[Sequenc
 def reserved_quota_block(
     state: State, reservations: Sequence[Reservation], tenant: Tenant, asked: Amounts
 ) -> QuotaBlock | None:
-    """Return the quota that would block a request once the preemptions in progress are complete, or None.
+    """Return the quota that would block a request if the gangs that are preempting others had already started, or None.
 
-    Reservations on lost nodes are ignored, because their gangs will be placed elsewhere.
+    This keeps other requests from taking the quota that a preemption frees. Reservations on lost nodes are ignored,
+    because their gangs will be placed elsewhere.
     """
     nodes = state.capacity.nodes
     preemptions = [
@@ -307,10 +321,10 @@ def find_unreserved_places(
 
 
 def affinity_domains(state: State, live: LiveWorkflow, task: Task) -> frozenset[str]:
-    """Return the topology domains occupied by the tasks that this task must run near (`with`).
+    """Return where `task` may run if it must be near other tasks (`with`), e.g. the racks that those tasks occupy.
 
-    An empty set means that none of those tasks is running, so any domain is allowed. Use the result only for membership
-    tests.
+    An empty set means no restriction, because the task has no `with` or none of those tasks is running. Use the set
+    only for membership tests, because its order is not deterministic.
     """
     if not task.gang.topology_with:
         return ANY_DOMAIN

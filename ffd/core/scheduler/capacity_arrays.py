@@ -108,7 +108,7 @@ class CapacityArrays:
                 self.mig[profile][node_capacity.index] = node_capacity.free_slices_count(profile)
 
     def fit_counts(self, ask: Resources, at: Ints | slice) -> Ints:
-        """Return how many more replicas fit on each node selected by `at`, ignoring constraints such as labels."""
+        """Return how many more replicas fit on the nodes with the indices `at`, ignoring constraints such as labels."""
         counts = self._fit_counts_ignoring_gpus(ask, self.slots[at].copy(), at)
         if ask.gpu_count and ask.gpu_millis == WHOLE_MILLIS:
             np.minimum(counts, self.whole[at] // ask.gpu_count, out=counts)

@@ -71,11 +71,11 @@ ALLOCATIONS_PER_UNIT: Final = 16  # A reservation or victim search costs one wor
 
 
 class BackfillPlacement:
-    """The placements available to a gang now, depending on how long it runs.
+    """The placements available to a gang that fits now. Which one the gang may use depends on how long it runs.
 
     Attributes:
-        places: The best placement, which may use reserved nodes.
-        until_ms: The time by which a gang must end in order to use `places`.
+        places: The best placement, which may use nodes that are reserved for another gang.
+        until_ms: The gang may use `places` only if it will end by this time, so that it delays no reservation.
         unreserved: A placement that delays no reservation however long the gang runs, or None.
     """
 
@@ -88,12 +88,16 @@ class BackfillPlacement:
 
 
 class Cycle:
-    """One scheduling pass over the ready queue.
+    """One pass of the scheduler over the pending gangs, which proposes gangs to start or to preempt for.
+
+    Call `next` until it returns None, and apply each proposal before the next call. The pass stops early after a fixed
+    amount of computation (`limits.cycle_work_count`), so that ffd can handle other inputs.
 
     Attributes:
-        is_done: False if the work budget ran out before the pass was complete.
-        needs_rerun: Whether a gang that was held back by a reservation might start in another cycle, because the queue
-            order or the reservations have changed.
+        is_done: False if the pass stopped early. The caller must then run another cycle to continue.
+        needs_rerun: Whether the caller should run another cycle even if this one was complete. For example, a gang was
+            skipped because it would have delayed a reservation, and the queue order or the reservations have changed
+            since.
     """
 
     def __init__(self, state: State, now_ms: int) -> None:
@@ -121,11 +125,17 @@ class Cycle:
         self._heads = Heads(state, [kind for kind in state.ready_queue.kinds.values() if self._should_visit(kind)])
 
     def _expire_reservations(self) -> dict[Shape, Reservation]:
-        """Remove or postpone outdated reservations, and return the preemption reservations whose victims have ended.
+        """Remove or postpone outdated reservations.
 
-        A reservation is outdated if no gang needs it anymore. A backfill reservation is also outdated if one of its
-        nodes is unavailable, its start time has passed, or its unknown start time can now be estimated. The cycle
-        creates a replacement if one is needed.
+        Any reservation is outdated if no gang needs it anymore. One that was not created by preemption is also outdated
+        in these cases, and the cycle replaces it if necessary:
+
+        * One of its nodes is unavailable.
+        * Its start time has passed.
+        * It has no start time, but one can now be estimated.
+
+        A reservation created by preemption is removed once its victims have ended. Return these reservations if their
+        gangs are still pending, so that the cycle can start those gangs first.
         """
         state, capacity = self._state, self._state.capacity
         completed = {}
@@ -160,10 +170,11 @@ class Cycle:
         return reservation.lane is not None and head_of(self._state, reservation.lane) is not None
 
     def _should_visit(self, kind: Kind) -> bool:
-        """Return whether this cycle needs to consider a group of similar pending gangs.
+        """Return whether this cycle needs to consider a group of similar pending gangs (`kind`).
 
-        Gangs that are known not to fit are normally skipped. They are still considered if they affect the gangs behind
-        them, either through a reservation that they have or could get, or by blocking the queue when backfill is off.
+        Skip the group if it would have delayed a reservation and nothing has changed since. Also skip it if it is known
+        not to fit, unless it affects the gangs behind it. It does so if it has or could get a reservation, or if
+        backfill is off and no gang may overtake it.
         """
         state, shape = self._state, kind.shape
         if kind.held_at == (state.capacity.version, state.ready_queue.stamp):
@@ -215,8 +226,10 @@ class Cycle:
     def _before_admission(self, proposal: Proposal) -> None:
         """Update the scheduler's bookkeeping for a gang that is about to start.
 
-        Stop enforcing the reservation that the gang uses up, and unblock the tasks that must run near the gang. Also
-        request another cycle if a pending gang, which found nothing to preempt earlier, could preempt the new gang.
+        Stop enforcing the reservation that the gang uses up, and unblock the tasks that must run near the gang.
+
+        The new gang may also be a preemption victim for a pending gang that found none earlier. In that case, request
+        another cycle.
         """
         state, lane = self._state, proposal.lane
         reservation = self._enforced.get(lane.kind.shape)
@@ -230,10 +243,10 @@ class Cycle:
             state.ready_queue.unblock_followers(workflow.row.id, followers)
 
     def _preempt_for_changed_lanes(self) -> Proposal | None:
-        """Try preemption for blocked gangs that may have gained the right to preempt since the last cycle.
+        """Try preemption for gangs that cannot start, but may have gained the right to preempt since the last cycle.
 
-        The main loop skips a new gang if identical requests are already blocked. However, the new gang's priority or
-        quota may entitle it to preempt when the others could not.
+        The main loop can miss these gangs. It skips a newly queued gang if an identical request is already known to be
+        blocked. However, the new gang may have a higher priority or more quota, which entitles it to preempt.
         """
         state = self._state
         while self._preemption_checks and self._search_budget.left_count:
@@ -316,8 +329,8 @@ class Cycle:
     def _without_expiring_nodes(self, candidate: Candidate) -> Iterator[None]:
         """Temporarily exclude the nodes that would expire before this gang finishes.
 
-        A placement result found during the exclusion must not be reused for all gangs with the same resource request,
-        because a shorter gang could still use the excluded nodes.
+        While nodes are excluded, a placement result holds only for this gang's duration. Do not cache it for all gangs
+        with the same resource request, because a shorter gang could still use the excluded nodes.
         """
         state = self._state
         workflow, name = self._task_of(candidate)
@@ -370,9 +383,9 @@ class Cycle:
     def _try_other_models(
         self, candidate: Candidate, size: int, models: tuple[str, ...] | None, block: QuotaBlock
     ) -> tuple[tuple[Place, ...] | None, QuotaBlock | None]:
-        """Try to place the gang on a GPU model other than its first choice.
+        """Try to place the gang on another GPU model, because the quota `block` rules out its first choice.
 
-        This is needed when the remaining quota for the first choice is reserved for a gang that is preempting others.
+        This happens when the remaining quota for that model is reserved for a gang that is preempting others.
 
         Return (placement, None) on success, and (None, `block`) otherwise.
         """
@@ -462,6 +475,9 @@ class Cycle:
     ) -> tuple[Proposal | None, bool]:
         """Record why a gang cannot start, and then try to preempt or reserve nodes for it.
 
+        `block` is the quota that blocks the gang, if any. If there is none and `lacks_capacity` is False, the gang fits
+        but would delay a reservation.
+
         Return the preemption proposal, if any, and whether the cycle should continue.
         """
         state, shape = self._state, candidate.lane.kind.shape
@@ -513,9 +529,9 @@ class Cycle:
         return reservation
 
     def _ensure_reservation_slot(self) -> bool:
-        """Return whether a new reservation fits within `max_reservations`.
+        """Make room for a new reservation if possible, and return whether there is room.
 
-        If that limit has been reached, first try to remove the reservation of a gang that is further back in the queue.
+        If `max_reservations` already exist, remove one whose gang is further back in the queue, if there is one.
         """
         reservations, limit = self._state.reservations, self._state.max_reservations
         later = [shape for shape in reservations if shape not in self._enforced]

@@ -1,8 +1,10 @@
 """Keep running attempts sorted by their expected end time, for backfill and preemption.
 
-The sorted lists are kept in the allocation index between cycles, so an update costs time only for the attempts that
-changed. Entries are deleted lazily. A list can therefore contain attempts that have ended, and a second entry for an
-attempt that has begun to stop.
+There are two sorted lists: one of all attempts, and one of the attempts with GPUs. `State.allocations` keeps them
+between scheduling cycles, so an update costs time only for the attempts that changed.
+
+Entries are deleted lazily. A list can therefore contain attempts that have ended, and a second entry for an attempt
+that has begun to stop.
 """
 
 from __future__ import annotations

@@ -161,7 +161,10 @@ class FitVectors:
                 self._best = None
 
     def best(self) -> int:
-        """Return the index of the first node with the highest score. A replica must fit on at least one node."""
+        """Return the index of the highest-scoring node, or the first one in a tie.
+
+        Call this only if a replica fits on at least one node.
+        """
         if self._best is None:
             index = int(self.score.argmax())
             self._best = index, float(self.score[index])
@@ -181,7 +184,7 @@ class FitVectors:
 
 
 def _hosts(capacity: ClusterCapacity, arrays: CapacityArrays, request: Resources, models: Models) -> NDArray[np.bool_]:
-    """Return a mask of the nodes that could host a replica when empty."""
+    """Return a mask of the nodes that could host a replica when empty, using only the GPU models in `models`."""
     without_labels, labels = (
         (request, ()) if not request.node_labels else (_without_labels(request), request.node_labels)
     )

@@ -34,13 +34,16 @@ Floats = NDArray[np.float64]
 
 
 class Fragments:
-    """Immutable lookup tables for computing GPU fragmentation, for one request mix and node inventory.
+    """Immutable lookup tables for computing GPU fragmentation, i.e. the idle GPU capacity that requests cannot use.
+
+    The tables are built for one distribution of requests (`typical`). `kind_nodes` holds one example node for each
+    hardware type in the cluster.
 
     The methods share these arguments:
-        free: The free milli-GPUs of each GPU, with one row per node where a method handles several nodes.
-        kinds: Each node's index into `kind_nodes`.
+        free: The free capacity of each GPU in thousandths. Methods that handle several nodes take one row per node.
+        kinds: Each node's hardware type, as an index into `kind_nodes`.
         cpu: Each node's free millicores.
-        met: How many of the distinct CPU requests (`cpu_bounds`) fit on the node.
+        met: How many of the common CPU request sizes fit in the node's free CPU (see `cpu_bounds_met`).
         met_after: The value of `met` after the placement.
         counts, sums: The results of `usable_gpus`.
     """
@@ -80,16 +83,19 @@ class Fragments:
         return fractions
 
     def usable_gpus(self, free: Ints) -> tuple[Ints, Ints]:
-        """Measure the GPUs that have enough free capacity for each commonly requested GPU fraction, such as 0.5.
+        """Count each node's GPUs that have room for a commonly requested GPU fraction, and sum their free capacity.
 
-        Return two arrays: the number of those GPUs, and their total free capacity. Both arrays have one row per node
-        and one column per fraction.
+        Return (counts, sums). Both arrays have one row per node and one column per fraction. For example, a node's GPUs
+        have 1000, 600 and 200 thousandths free. For the fraction 0.5, the count is 2 and the sum is 1600.
         """
         enough = free[:, :, None] >= self._millis
         return enough.sum(axis=1), (free[:, :, None] * enough).sum(axis=1)
 
     def usable_millis(self, shares: Floats, counts: Ints, sums: Ints) -> Floats:
-        """Return the idle milli-GPUs on each node that an average request could use."""
+        """Return how much idle GPU capacity an average request could use on each node, in thousandths of a GPU.
+
+        `shares` is the result of the method `shares`. `counts` and `sums` are the results of `usable_gpus`.
+        """
         can_run = counts[:, self._group_millis] >= self._group_counts
         usable: Floats = (shares * can_run * sums[:, self._group_millis]).sum(axis=1)
         return usable
@@ -118,7 +124,10 @@ class Fragments:
         return float((after - before)[0]) + taken
 
     def gpu_gains(self, kind: int, met: int, met_after: int, free: Ints, ask: Resources) -> Floats:
-        """Return how much a fractional request would reduce fragmentation on each GPU, or -inf where it cannot fit."""
+        """Return, for each GPU of one node, how much placing a fractional request there would reduce fragmentation.
+
+        The value is -inf for a GPU on which the request does not fit.
+        """
         counts, sums = self.usable_gpus(free[None, :])
         before = self.usable_millis(self._shares[kind, met], counts, sums)
         after = self.after_shared(counts, sums, free, ask.gpu_millis)

@@ -64,7 +64,11 @@ def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Res
 def _delay_on_same_nodes(
     state: State, reservation: Reservation, counts: Counter[str], now_ms: int
 ) -> Reservation | None:
-    """Return the reservation with a new start time on the same nodes, or None if no task there is overdue."""
+    """Return the reservation with a later start time on the same nodes, because a task there is running late.
+
+    `counts` maps each reserved node to the gang's number of replicas there. Return None if none of the tasks that must
+    end first is overdue, or if the gang would not fit even after they have ended.
+    """
     candidates, is_late = ReleaseCandidates(state, reservation.ask), False
     ended: dict[AttemptId, None] = {}
     with state.capacity.trial() as trial:
@@ -84,7 +88,7 @@ def _delay_on_same_nodes(
 def _reserve_elsewhere(
     state: State, shape: Shape, reservation: Reservation, late_nodes: tuple[str, ...], now_ms: int
 ) -> Reservation | None:
-    """Compute the gang's earliest reservation that avoids `late_nodes`, or return None."""
+    """Compute the gang's earliest reservation that avoids the nodes where tasks ran late, or return None."""
     live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
     if live is None:
         return None

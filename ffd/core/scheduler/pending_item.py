@@ -63,7 +63,7 @@ def subject_of(state: State, live: LiveWorkflow, name: str, number: int) -> Pend
 
 
 def entry_of(state: State, it: PendingItem, lane: Lane) -> Entry:
-    """Build the queue entry that a task instance would get if it became ready now, with no bonus for waiting."""
+    """Build the queue entry that the task instance `it` would get if it became ready now, with no bonus for waiting."""
     live, task_index = it.live, it.live.dag.vertices[it.name].order
     ready_since = state.ready_queue.admitted.get(lane.project, 0)
     attempt = live.tasks[it.name].items[it.number].number
@@ -83,7 +83,8 @@ class Visibility:
 
     Attributes:
         projects: The visible projects, or None for all. Their ancestor tenants are visible too.
-        home: The project being queried. Gangs of other projects are shown with their project, since names can clash.
+        home: The project that the user is asking about. A gang of any other project is shown with its project's name,
+            because gang names are not unique across projects.
     """
 
     def __init__(self, state: State, projects: frozenset[str] | None, home: str) -> None:

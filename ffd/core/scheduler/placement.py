@@ -128,7 +128,10 @@ def _in_rank_order(vectors: FitVectors, counts: Counts) -> Counts:
 def _one_node(
     vectors: FitVectors, members: Ints | None, replicas: int, names: frozenset[str] = frozenset()
 ) -> Counts | None:
-    """Place all replicas on the highest-scoring node that fits them, or return None. The lowest index wins a tie."""
+    """Place all replicas on the highest-scoring node that fits them, or return None. The lowest index wins a tie.
+
+    To restrict the choice, pass either node indices in `members` or node names in `names`.
+    """
     fit_counts, score = vectors.fit_counts, vectors.score
     if members is None and replicas == 1 and not names:  # Full nodes score -inf, so no filter is needed.
         return [(vectors.best(), 1)] if vectors.total else None
@@ -146,9 +149,10 @@ def _one_node(
 
 
 def _compact(vectors: FitVectors, replicas: int) -> Counts | None:
-    """Fill empty nodes completely, largest first, and put the remaining replicas on the node with the tightest fit.
+    """Place a `compact` gang, which fills whole nodes except for at most one. Return None if that is impossible.
 
-    This finds a compact placement whenever one exists, because the largest nodes leave the smallest remainder.
+    Fill empty nodes completely, largest first, and put the remaining replicas on the node with the tightest fit. This
+    finds a placement whenever one exists, because the largest nodes leave the smallest remainder.
     """
     fit_counts = vectors.fit_counts
     empty = np.flatnonzero((fit_counts > 0) & (fit_counts == vectors.capacity))
@@ -194,7 +198,10 @@ def _on_fewest_nodes(vectors: FitVectors, members: Ints | None, replicas: int) -
 
 
 def _tightest_domains(vectors: FitVectors, level: Level, members: Ints | None, replicas: int) -> list[int]:
-    """Return up to `MAX_DOMAINS_TRIED` topology domains that fit the gang, with the tightest fit first."""
+    """Return the topology domains at `level` (e.g. racks) that fit the gang, those with the least room to spare first.
+
+    Only the nodes in `members` count, or all nodes if it is None. Return at most `MAX_DOMAINS_TRIED` domains.
+    """
     if members is None:
         available = vectors.domain_fit_counts(level)
     else:
@@ -229,9 +236,14 @@ def _greedy_fill(histogram: list[int], replicas: int) -> tuple[int, int, int, in
 
     `histogram[n]` counts the nodes on which exactly n replicas fit. The gang must be too large for any single node.
 
-    Return (cutoff, nodes filled above the cutoff, nodes filled at the cutoff, replicas left for one more node), or None
-    if the gang does not fit. The cutoff is the capacity of the smallest node needed. For example, 9 replicas on nodes
-    that fit 4, 3, 3 and 1 are split as 4 + 3 + 2, so the result is (3, 1, 1, 2).
+    Return None if the gang does not fit. Otherwise return four numbers:
+
+    1. The cutoff, which is how many replicas fit on the smallest node that is needed.
+    2. The number of filled nodes that fit more replicas than the cutoff.
+    3. The number of filled nodes that fit exactly the cutoff.
+    4. The replicas left over for one more, partly filled node.
+
+    For example, 9 replicas on nodes that fit 4, 3, 3 and 1 are split as 4 + 3 + 2, so the result is (3, 1, 1, 2).
     """
     counts = histogram[:replicas]
     remaining, above = replicas, 0
@@ -270,9 +282,10 @@ def _place_remainder(vectors: FitVectors, members: Ints, free: Ints, remainder: 
 
 
 def _break_tie(vectors: FitVectors, tied: Ints, count: int) -> Ints:
-    """Choose `count` nodes from candidates with equal free capacity, using few topology domains.
+    """Choose `count` of the `tied` nodes, which have equal free capacity, from as few racks or zones as possible.
 
-    Domains with more candidates are used first. Remaining ties are broken by score and then by inventory order.
+    The topology domains (racks, zones and so on) that contain the most tied nodes are used first. Remaining ties are
+    broken by score and then by inventory order.
     """
     if count == 0 or count >= tied.size:
         return tied[:count]

@@ -72,6 +72,9 @@ def choose_victims(
 ) -> Reservation | None:
     """Choose preemption victims for a gang, and return a reservation with the victims and the gang's placement.
 
+    `live` is the gang's workflow. `block` is the quota that blocks the gang, or None if it lacks capacity. A nonempty
+    `domains` restricts the gang to those topology domains, such as racks.
+
     Return None if preemption is unnecessary, is not allowed, or would not let the gang start.
     """
     shape = candidate.lane.kind.shape
@@ -151,15 +154,19 @@ def defer_preemption_until_ms(
 
 
 def _release_candidates(state: State, shape: Shape, block: QuotaBlock | None) -> ReleaseCandidates:
-    """Return a filter for the attempts that could unblock a gang by ending.
+    """Return a filter for the running attempts whose end could help a pending gang start.
 
-    If the gang is blocked by a quota on a resource other than GPUs, every attempt qualifies.
+    `block` is the quota that blocks the gang, if any. If it limits a resource other than GPUs, every attempt qualifies.
     """
     return ReleaseCandidates(state, shape.ask, is_any=block is not None and not block.resource.startswith("gpus"))
 
 
 def may_preempt(state: State, shape: Shape, live: LiveWorkflow) -> bool:
-    """Check cheaply whether a gang could reclaim quota or preempt lower-priority work in its project."""
+    """Check cheaply whether a gang of the workflow `live` may be entitled to preempt, before searching for victims.
+
+    It may be if its tenant can take back lent quota, or if the policy lets it preempt lower-priority work that is
+    running in its project.
+    """
     if live.tenant.has_quota and reclaiming_tenants(shape, live.tenant):
         return True
     return state.policy.preempt == "all" and state.allocations.has_lower_priority(live.row.priority, live.tenant.path)
@@ -197,7 +204,10 @@ def _candidate_victims(
 
 
 def _order_by_node_cost(state: State, shape: Shape, victims: list[Victim]) -> list[Victim]:
-    """Sort the preemption candidates by node, starting with the node that can be emptied with the least lost work.
+    """Order the preemption candidates so that a gang that needs whole nodes can free them with the least lost work.
+
+    Candidates on the same node are listed together, starting with the node that is cheapest to empty. Candidates that
+    are borrowing quota still come before those that only have a lower priority.
 
     Only candidates on nodes whose GPUs can all be freed are included. Return an empty list if there is no such node, or
     if the gang does not need whole nodes.
@@ -228,7 +238,7 @@ def _order_by_node_cost(state: State, shape: Shape, victims: list[Victim]) -> li
 def _reclaim_victims(
     state: State, shape: Shape, workflow: LiveWorkflow, candidates: ReleaseCandidates, now_ms: int
 ) -> Iterator[Victim]:
-    """Yield candidate victims from the tenants that are borrowing quota that this gang may reclaim."""
+    """Yield the attempts that the gang could preempt to take back quota that other tenants have borrowed."""
     borrower_paths = borrowing_siblings(reclaiming_tenants(shape, workflow.tenant), amounts(shape.ask, 1))
     for path in state.allocations.tenants() if borrower_paths else ():
         tenant = state.tenancy.tenant(path)
@@ -239,9 +249,9 @@ def _reclaim_victims(
 def _project_victims(state: State, reason: int, allocations: Iterable[AllocationEntry], now_ms: int) -> list[Victim]:
     """Return one project's launching and running attempts as preemption candidates, each with a cost.
 
-    The cost is the work that the attempt would lose, adjusted so that a higher-priority attempt is never cheaper than a
-    lower-priority one. Without the adjustment, a high-priority attempt could be preempted first. It would then preempt
-    a low-priority attempt in order to restart, and both would lose their work.
+    The cost is the work that the attempt would lose. It is raised where necessary, so that an attempt is never cheaper
+    than one with a lower priority. Otherwise a high-priority attempt could be preempted first. It would then preempt a
+    low-priority attempt in order to restart, and both would lose their work.
     """
     victims: list[Victim] = []
     for sequence, attempt, workflow in allocations:
@@ -275,8 +285,10 @@ def work_lost(live: LiveWorkflow, attempt: AttemptId, running: Attempt, now_ms: 
 def reclaiming_tenants(shape: Shape, tenant: Tenant) -> tuple[Tenant, ...]:
     """Return the tenants that could take back lent quota so that a pending gang can start.
 
-    Only the gang's `tenant` and its ancestors are considered. A tenant qualifies if the gang fits within its nominal
-    quota and a sibling tenant is borrowing a resource that the gang requests.
+    Only the gang's `tenant` and its ancestors are considered. One of them qualifies if both conditions hold:
+
+    * The gang fits within that tenant's own (nominal) quota.
+    * A sibling of that tenant is borrowing a resource that the gang requests.
     """
     requested = shape.asked
     return tuple(
@@ -294,9 +306,10 @@ def lends(level: Tenant, asked: Amounts) -> bool:
 
 
 def borrowing_siblings(due: tuple[Tenant, ...], asked: Amounts) -> frozenset[str]:
-    """Return the paths of the tenants from which the lending tenants in `due` may take back quota.
+    """Return the paths of the tenants from which quota may be taken back.
 
-    These are the lenders' siblings that exceed their own nominal quota for a requested resource.
+    `due` holds the tenants that want their lent quota back (see `reclaiming_tenants`). The result contains their
+    siblings that use more than their own nominal quota of a resource in `asked`.
 
     Use the set only for membership tests, because its order is not deterministic.
     """
@@ -309,9 +322,11 @@ def borrowing_siblings(due: tuple[Tenant, ...], asked: Amounts) -> frozenset[str
 
 
 def is_reclaimable(due: tuple[Tenant, ...], shape: Shape, tenant: Tenant) -> bool:
-    """Return whether work of `tenant` may be preempted to return quota to one of the lending tenants in `due`.
+    """Return whether work of `tenant` may be preempted because it runs on borrowed quota.
 
-    This requires `tenant`, or one of its ancestors, to be a lender's sibling and to borrow a requested resource.
+    `due` holds the tenants that want their lent quota back (see `reclaiming_tenants`). The result is True if a sibling
+    of one of them is borrowing a resource that the pending gang requests, and `tenant` is that sibling or its
+    descendant.
     """
     requested = amounts(shape.ask, 1)
     for level in tenant.chain():
@@ -324,8 +339,8 @@ def is_reclaimable(due: tuple[Tenant, ...], shape: Shape, tenant: Tenant) -> boo
 def safe_size(state: State, tenant: Tenant, shape: Shape, promised: int) -> int:
     """Return how many replicas an elastic (variable-size) gang may start after it has preempted other gangs.
 
-    The gang may always start the `promised` replicas for which it preempted. It may start more only if the extra usage
-    would not entitle another tenant's pending gang to preempt it in turn.
+    `promised` is the number of replicas for which the gang preempted, and it may always start that many. It may start
+    more only if the extra usage would not entitle another tenant's pending gang to preempt it in turn.
     """
     larger_sizes = range(promised + 1, shape.gang.replicas + 1)
     return promised + bisect_left(
@@ -360,13 +375,14 @@ def _has_pending_reclaim(state: State, lender: Tenant, borrower: Tenant) -> bool
 
 
 def _borrows_from(borrower: Tenant, lender: Tenant, requested: Amounts) -> bool:
-    """Return whether `borrower` is using quota that `lender` may take back for this request.
+    """Return whether `borrower` is using quota that `lender` may take back for a gang that needs `requested`.
 
     This is the case if `lender` has a quota for a requested resource and `borrower` exceeds its own nominal quota for
     that resource. A missing quota counts as zero.
 
-    As an exception, return False if the request includes a resource for which only `borrower` has a quota. Without the
-    exception, two tenants with quotas on different resources could preempt each other forever (invariant L7).
+    As an exception, return False if the request includes a resource for which only `borrower` has a quota. For example,
+    one tenant has only a GPU quota and the other has only a CPU quota. Each would count as borrowing from the other,
+    and they could preempt each other forever (invariant L7).
     """
     quotas = borrower.row.quotas
     if any(quotas[r].nominal for r in requested if r in quotas and r not in lender.row.quotas):
@@ -456,10 +472,10 @@ class SimulatedEviction:
             yield
 
     def eligible_victims(self, victims: list[Victim]) -> list[AttemptId]:
-        """Filter the preemption candidates so that reclaiming quota stops once a tenant is no longer borrowing.
+        """Return the preemption candidates, without those that would take back more quota than a tenant has borrowed.
 
-        The candidates are evicted in order in a dry run. When a borrowing tenant is back within its nominal quota, its
-        remaining candidates are left out.
+        The candidates are evicted in order in a dry run. Once a borrowing tenant is back within its nominal quota, its
+        remaining candidates are left out. Candidates that were chosen for their lower priority are always kept.
         """
         state, eligible = self._state, list[AttemptId]()
         lenders = reclaiming_tenants(self._shape, self._tenant)

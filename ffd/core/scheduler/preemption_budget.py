@@ -4,8 +4,8 @@ A search is expensive and usually fails. A cycle therefore runs only a few searc
 combination of tenant, resource request and priority. It skips searches that are known to fail.
 
 For example, if six different gangs could preempt, the first four get a search and the other two wait for the next
-cycle. A failed search for a GPU gang is cached until allocations, nodes or quotas change, so it does not use up that
-cycle's budget too.
+cycle. If a search for a GPU gang fails, the failure is cached until allocations, nodes or quotas change. That gang then
+needs no search in the next cycle, which leaves the budget to the other two.
 """
 
 from __future__ import annotations
@@ -40,7 +40,10 @@ class VictimSearchBudget:
         self._postponed: dict[Lane, None] = {}  # lanes skipped because the budget ran out
 
     def begin(self, lane: Lane, live: LiveWorkflow, now_ms: int) -> bool:
-        """Return whether to search for victims for this gang now. If so, deduct one search from the budget."""
+        """Return whether to search for preemption victims now, for a gang of the workflow `live` in the queue `lane`.
+
+        If so, deduct one search from the budget.
+        """
         state, shape, search_key = self._state, lane.kind.shape, (live.tenant, lane.kind.shape, live.row.priority)
         cache_key, versions = (live.tenant.path, live.row.priority), self._versions()
         if state.policy.preempt == "off":
@@ -73,10 +76,10 @@ class VictimSearchBudget:
             self._state.ready_queue.preemption_failed[lane] = self._state.capacity.version
 
     def postponed_lanes(self, news: Iterable[Lane]) -> dict[Lane, None]:
-        """Return the groups of pending gangs (lanes) that still need a search for preemption victims.
+        """Return the groups of pending gangs (lanes) that got no search for preemption victims for lack of budget.
 
-        The result is empty unless the cycle used up its search budget. Call this at the end of the cycle, with `news`
-        set to the lanes that the cycle did not reach.
+        Call this at the end of the cycle. `news` holds the lanes that were due for a preemption check but that the
+        cycle did not reach. The result is empty if the budget did not run out.
         """
         is_exhausted = not self.left_count and self._state.policy.preempt != "off"
         return {lane: None for lane in (*self._postponed, *news) if is_exhausted and lane.branch.lane is lane}
@@ -90,7 +93,10 @@ class VictimSearchBudget:
         return state.allocations.gpu_version, state.capacity.inventory_version, state.tenancy.rules_count
 
     def _cache_failure(self, shape: Shape, live: LiveWorkflow, *, is_without_room: bool) -> None:
-        """Record that a gang has no preemption victims. For a GPU gang, cache this result for later cycles too."""
+        """Record that a gang has no preemption victims. For a GPU gang, cache this result for later cycles too.
+
+        `is_without_room` is True if a search ran and failed, and False if the gang was not entitled to preempt at all.
+        """
         state = self._state
         self.failed.add(live.tenant, shape, live.row.priority)
         if shape.ask.has_gpus and self._uses_cache:
@@ -119,7 +125,7 @@ class FailedVictimSearches:
                 self._reclaimable.setdefault(level.parent, {}).update(dict.fromkeys(limited))
 
     def may_stop(self, live: LiveWorkflow, ask: Resources, replicas: int) -> bool:
-        """Return whether a gang that is about to start could be preempted by a gang that found no victims earlier.
+        """Return whether a new gang of the workflow `live` could be preempted by a gang that found no victims earlier.
 
         This is possible if the new gang has a lower priority in the same project, or if it borrows quota that a sibling
         tenant could reclaim.
@@ -143,8 +149,11 @@ def depends_on_non_gpu_allocations(state: State, shape: Shape, tenant: Tenant, *
 
     If they cannot, a failed search need not be repeated whenever one of those tasks starts or ends.
 
-    The tasks matter if they count against a quota that the gang needs. If the gang did not fit (`is_without_room`),
-    they also matter when a node is short of a resource such as memory, or when the gang must run near another task.
+    Tasks without GPUs always matter if they count against a quota that the gang needs. They matter in two more cases if
+    a search ran and could not make room for the gang (`is_without_room`):
+
+    * A node is short of another resource, such as memory.
+    * The gang must run near another task.
     """
     if any(not resource.startswith("gpus") for resource in shape.resources & tenant.quota_resources):
         return True

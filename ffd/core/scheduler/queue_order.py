@@ -12,11 +12,11 @@ share wins, and then the least recently served tenant. For example, without quot
 
 `research/vision` has the lowest share, but `teaching` goes first because only siblings are compared.
 
-Within a project, gangs are ordered by priority including aging, then by submission order, and then by the longest
-remaining path through the workflow.
+Within a project, gangs are ordered by priority, including any priority gained by waiting. Ties go to the earlier
+submission, and then to the longest remaining path through the workflow.
 
-Each kind of pending item has its own tree of heaps (see `queue.groups`). `peek` finds the first gang of one kind, and
-`Heads` merges all kinds.
+Pending gangs with the same resource request and a similar duration form a group, called a kind (see `queue.groups`).
+`peek` finds the first gang of one group, and `Heads` finds the first gang across all groups.
 """
 
 from __future__ import annotations
@@ -61,7 +61,8 @@ class Candidate:
 def peek(state: State, kind: Kind, order: int) -> Candidate | None:
     """Return the next gang to schedule from a group of similar pending gangs (`kind`), or None.
 
-    Queue entries that are no longer valid are removed along the way.
+    `order` is the group's index among all groups, which serves as the last tie-breaker. Queue entries that are no
+    longer valid are removed along the way.
     """
     if _is_single_project(state):
         for lane in kind.lanes.values():
@@ -88,7 +89,7 @@ def _is_single_project(state: State) -> bool:
 def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], order: int) -> Candidate | None:
     """Return the next gang to schedule from the tenant of `branch` or its descendants, or None.
 
-    `path` holds the sort key of each tenant from the root down to `branch`.
+    `path` holds the fair-share sort key of each tenant from the root down to `branch`. See `peek` for `order`.
     """
     if branch.is_closed:
         return None
@@ -176,15 +177,18 @@ def _key(branch: Branch, share: int) -> Key:
 
 
 def _own_key(state: State, tenant: Tenant) -> Key:
-    """Return the sort key with which a tenant's own pending items compete against its child tenants."""
+    """Return the fair-share sort key for gangs that were submitted to `tenant` itself and not to a child tenant.
+
+    These gangs compete with the child tenants as if they belonged to one more child, which is always borrowing.
+    """
     return True, own_share_billionths(state.tenancy, tenant), tenant.served_at_count, ""
 
 
 def borrows(tenant: Tenant, asked: frozenset[str]) -> bool:
     """Return whether the queue order should treat the tenant as borrowing quota for the resources in `asked`.
 
-    A tenant is borrowing if it has used up its nominal quota for one of the resources, or if none of them has a quota.
-    Borrowing tenants are scheduled last, because their new gangs could be preempted immediately.
+    A tenant is borrowing if it has used up its nominal quota for one of the resources, or if it has no quota for any of
+    them. Borrowing tenants are scheduled last, because their new gangs could be preempted immediately.
 
     The size of the request is deliberately ignored. Otherwise a tenant with large gangs would be scheduled last even
     while below its nominal quota (decision 12).
@@ -210,10 +214,15 @@ def refresh(state: State) -> None:
 
 
 def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
-    """Record that a quota blocked a gang in `lane`, so that the scheduler skips similar gangs under the same quota.
+    """Make the scheduler skip the pending gangs that a quota is known to block, instead of checking each one.
 
-    The gangs are skipped until the usage or settings of the quota's tenant change. Return False if they cannot be
-    skipped by tenant, because the queue policy (`fifo` or `sjf`) puts all projects in one queue.
+    The quota `block` has just blocked a gang in `lane`, one project's queue of similar gangs. The same quota can block
+    that request in other projects too. For example, if `research` has used up its GPU quota, similar gangs in both
+    `research/llm` and `research/vision` are skipped. They are considered again when the usage or settings of `research`
+    change.
+
+    Return True if the gangs will be skipped. Return False if the queue has no separate part for the quota's tenant,
+    because the queue policy (`fifo` or `sjf`) puts all projects in one queue.
     """
     subtree: Branch | None = None
     branch: Branch | None = lane.branch
@@ -264,7 +273,10 @@ def in_order(state: State) -> Iterator[list[Lane]]:
 
 
 def _children(state: State, branches: list[Branch]) -> dict[Key, list[Branch]]:
-    """Collect the children of `branches`, which all belong to one tenant, and group them by fair-share sort key."""
+    """Return the child branches of one tenant, grouped by fair-share sort key.
+
+    `branches` holds the tenant's parts of the ready queue, one for each group of similar gangs.
+    """
     by_tenant: dict[str, list[Branch]] = {}
     for branch in branches:
         for path, child in branch.children.items():
@@ -292,8 +304,9 @@ def path_of(state: State, branch: Branch) -> tuple[Key, ...]:
 class Heads:
     """A heap that finds the next gang to schedule, by comparing the first gang of each group of similar gangs.
 
-    Only the sort key of the top gang is recomputed. This is enough because tenant usage only grows during a cycle, so
-    updating the other keys could only move those gangs further back.
+    Starting a gang can make the sort keys in the heap outdated, but only the key at the top is recomputed. This is
+    enough because tenant usage only grows during a cycle. Recomputing another key could only move its gang further
+    back.
     """
 
     def __init__(self, state: State, kinds: list[Kind]) -> None:

@@ -35,11 +35,11 @@ class TenantAhead(NamedTuple):
 
     Attributes:
         tenant: The tenant that is ahead.
-        own: The sibling of `tenant` to which the pending gang belongs.
+        own: The tenant that `tenant` is compared with. It is a sibling of `tenant` and contains the pending gang.
         has_lower_share: Whether `tenant` has a lower share than `own`.
         is_within: Whether `tenant` has nominal quota left while `own` would have to borrow.
-        share: The share of `tenant`, in billionths.
-        own_share: The share of `own`, in billionths.
+        share: The weighted share of the cluster that `tenant` uses, in billionths.
+        own_share: The same for `own`.
     """
 
     tenant: str
@@ -84,7 +84,10 @@ class QueuePosition(NamedTuple):
 
 
 def ahead_of(state: State, lane: Lane, it: PendingItem, sight: Visibility) -> QueuePosition:
-    """Return the tenants and gangs that are ahead of a pending task instance in the current fair-share order."""
+    """Return the tenants and gangs that are ahead of the pending task instance `it` in the fair-share order.
+
+    `lane` is the queue in which the instance waits. Tenants that `sight` hides from the user are only counted.
+    """
     tenants, hidden, has_all_tenants = _tenants_ahead(state, lane, sight)
     urgent, older, aged, has_all_gangs = _gangs_ahead(state, lane, it)
     return QueuePosition(tuple(tenants), hidden, urgent, older, aged, has_all_gangs and has_all_tenants)
@@ -153,8 +156,8 @@ def _gangs_ahead(state: State, lane: Lane, item: PendingItem) -> tuple[int, int,
 def _find_entry(lane: Lane, entry: Entry, key: tuple[int, int, int]) -> Entry | None:
     """Find the queue entry of the task instance identified by `key`, examining at most `MAX_GANGS_EXAMINED` entries.
 
-    Return None if the instance is further back in the queue. If it has not been queued yet, return the placeholder
-    `entry`.
+    `entry` is the entry that the instance would get if it were queued now. Return it if the instance has not been
+    queued yet. Return None if the search reaches its limit, because the instance is far back in the queue.
     """
     upper_bound = (entry[ENTRY_RANK], (*entry[:ENTRY_READY_SINCE], 1 << 62, 0))
     count = 0

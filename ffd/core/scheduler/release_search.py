@@ -76,10 +76,10 @@ def shortest_sufficient_prefix(
     trial: Callable[[], AbstractContextManager[object]],
     fits: Callable[[], T | None],
 ) -> tuple[list[AttemptId], T] | None:
-    """Find the shortest prefix of a sequence of attempts that must end before a gang fits.
+    """Find how many attempts, taken from the start of a sequence, must end before a gang fits.
 
-    The search builds on its earlier steps through nested dry runs, so it does not release the whole prefix again for
-    each probe.
+    The search tries prefixes of different lengths. Each try runs in a nested dry run, so it can build on an earlier try
+    instead of releasing the whole prefix again.
 
     Args:
         row: The attempts in the order in which they would end. Only as many as needed are read.
@@ -89,7 +89,7 @@ def shortest_sufficient_prefix(
             attempts end.
 
     Returns:
-        The prefix and the result of `fits`, or None if ending all attempts is not enough.
+        The attempts that must end and the result of `fits`, or None if ending all attempts is not enough.
     """
     attempts: list[AttemptId] = []
 
@@ -107,8 +107,14 @@ def shortest_sufficient_prefix(
     def halve(low: int, high: int, result: T) -> tuple[int, T]:
         """Binary-search for the smallest number of attempts that must end before the gang fits.
 
-        Ending the first `low` attempts is not enough, and their resources must already have been released. Ending the
-        first `high` attempts is enough and gives `result`.
+        Args:
+            low: A number of attempts that is known to be too small. The caller must already have called `end` for the
+                first `low` attempts.
+            high: A number of attempts that is known to be enough.
+            result: What `fits` returned after the first `high` attempts had ended.
+
+        Returns:
+            The smallest number that is enough, and what `fits` returned for it.
         """
         while high - low > 1:
             middle = (low + high) // 2

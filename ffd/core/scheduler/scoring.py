@@ -42,7 +42,10 @@ FRONT_WEIGHT: Final = 0.1  # penalty per position in the inventory, in milli-GPU
 
 
 class Scorer(Protocol):
-    """A node scoring policy. `stamp` changes whenever all scores must be recomputed."""
+    """A policy that ranks the nodes on which a replica fits. The node with the highest score is preferred.
+
+    `stamp` is a counter. When it changes, all cached scores are outdated, even those of unchanged nodes.
+    """
 
     @property
     def stamp(self) -> int: ...
@@ -96,8 +99,8 @@ class BestFit:
 class Gradient:
     """A scorer that prefers the placement that reduces GPU fragmentation most (fragmentation gradient descent).
 
-    The arrays for vectorized scoring are updated from the capacity index's change log. Results for single nodes are
-    cached by the node's free resources, because nodes keep returning to the same few states.
+    It scores many nodes at once with NumPy arrays, in which only the changed nodes are updated. When it scores a single
+    node, it caches the result by the node's free resources, because nodes keep returning to the same few states.
     """
 
     def __init__(self, space: ClusterCapacity, mirror: CapacityArrays) -> None:
@@ -157,8 +160,8 @@ class Gradient:
     def _state(self, node_capacity: NodeCapacity, request: Resources) -> tuple[int, int, int]:
         """Return the properties of a node, other than its free GPUs, that determine its fragmentation.
 
-        The first value identifies the node's hardware type. The other two count the common CPU request sizes that fit
-        on the node, before and after placing `request`.
+        The result is (hardware type, CPU sizes before, CPU sizes after). The last two count how many of the commonly
+        requested CPU amounts fit in the node's free CPU, before and after placing `request`.
         """
         if self._stamp != self._capacity.mix.stamp:
             self._rebuild()
