@@ -58,14 +58,22 @@ Control = TypeVar("Control", Cancel, Suspend, Resume, Retry, SetPriority, Approv
 
 
 class Change(msgspec.Struct, frozen=True):
-    """An updated workflow definition and the parameters supplied with it, for retrying an existing workflow."""
+    """The changes that a user supplies when retrying a workflow.
+
+    Attributes:
+        spec: The compiled form of the updated workflow file, or None to keep the original definition.
+        params: The parameter values supplied with the updated file.
+    """
 
     spec: Spec | None = None
     params: dict[str, Any] = {}
 
 
 class Access(msgspec.Struct, frozen=True):
-    """A per-request wrapper around the engine that restricts operations to the caller's projects."""
+    """The caller's view of the daemon for one request. It limits the `Engine` operations to the caller's projects.
+
+    In its methods, `ref` is a workflow reference such as `train.3`, and `project` narrows the search for that workflow.
+    """
 
     engine: Engine
     principal: Principal
@@ -79,9 +87,10 @@ class Access(msgspec.Struct, frozen=True):
 
     @property
     def team(self) -> str:
-        """The name of the caller's team, which is used to share the server's limit on open streams fairly.
+        """The name of the caller's team. A team is the group of callers that have access to the same projects.
 
-        Callers with access to the same projects form one team. A caller with access to all projects is a team of one.
+        The server divides its limit on open streams fairly between teams. A caller with access to all projects is a
+        team of one.
         """
         return self.principal.name if self.sees_all else " ".join(self.scopes)
 
@@ -137,8 +146,11 @@ class Access(msgspec.Struct, frozen=True):
     async def locate(self, ref: str, project: str = "", *, to_change: bool = False) -> int:
         """Resolve a workflow reference to an ID, searching only the projects that the caller can access.
 
-        `project` narrows the search, unless `ref` is a numeric ID. Set `to_change` if the workflow will be modified. A
-        name that exists in several projects is then rejected instead of selecting the newest match.
+        Args:
+            ref: The reference, such as `train.3`, `train` or a numeric ID.
+            project: If given, search only this project. Ignored if `ref` is a numeric ID.
+            to_change: Whether the caller intends to modify the workflow. If so, a name that exists in several projects
+                is rejected. Otherwise, the newest match is returned.
 
         Raises:
             Refusal: If no workflow matches (`not_found`) or the reference is ambiguous (`conflict`).
@@ -160,8 +172,8 @@ class Access(msgspec.Struct, frozen=True):
     async def workflows(self, query: ListQuery) -> list[WorkflowPage]:
         """List the matching workflows that the caller can access, newest first.
 
-        Each result's `ref` identifies the workflow uniquely. It is normally the name and run number, such as `train.3`.
-        If another project also has a `train.3`, it is the numeric ID.
+        Each result's `ref` field identifies the workflow uniquely. The field normally holds the name and run number,
+        such as `train.3`. If the caller can access a `train.3` in another project too, the field holds the numeric ID.
         """
         pages = await self._list_visible(query)
         shared = await self.engine.shared_handles(pages, *(() if self.sees_all else self.scopes))
@@ -179,7 +191,10 @@ class Access(msgspec.Struct, frozen=True):
         return sorted(pages, key=lambda page: -page.id)[: query.limit]
 
     async def live_workflows(self, query: ListQuery, order: str, skip: int) -> list[WorkflowPage]:
-        """List unfinished workflows, sorted by one of the `ORDERS` in `core.views.workflows`."""
+        """List unfinished workflows, omitting the first `skip`.
+
+        `order` is the sort order, such as "priority". `core.views.workflows.ORDERS` lists the choices.
+        """
         query = self._validate_query(query)
         if order not in workflows.ORDERS:
             hint = f"use one of {', '.join(workflows.ORDERS)}"
@@ -223,9 +238,12 @@ class Access(msgspec.Struct, frozen=True):
         return await self.engine.why(workflow, check_name(task, "task", self.limits), max(item, -1), projects, what_if)
 
     async def control(self, kind: type[Control], ref: str, project: str, key: str, **arguments: Any) -> Done:
-        """Run a command such as `Cancel` or `Suspend` on a workflow.
+        """Send a command to the workflow `ref`, and return the result once it is stored.
 
-        `key` is an idempotency key, scoped to the workflow's project.
+        Args:
+            kind: The command class, such as `Cancel` or `Suspend`.
+            key: An idempotency key, scoped to the workflow's project.
+            arguments: The fields that are specific to the command.
         """
         check_name(key, "key", self.limits)
         page = await self.engine.workflow(await self.locate(ref, project, to_change=True))
@@ -243,9 +261,12 @@ class Access(msgspec.Struct, frozen=True):
         return answer
 
     async def retry(self, ref: str, project: str, key: str, change: Change | None, may_lose: bool = False) -> Done:
-        """Rerun a workflow's unsuccessful tasks and their downstream tasks, optionally with an updated definition.
+        """Rerun a workflow's unsuccessful tasks and the tasks downstream of them.
 
-        `key` is an idempotency key.
+        Args:
+            key: An idempotency key.
+            change: An updated definition and parameters, or None to keep the original ones.
+            may_lose: Whether `change` may discard the results of tasks that already succeeded.
         """
         if change is None:
             return await self.control(Retry, ref, project, key)
@@ -296,8 +317,14 @@ class Access(msgspec.Struct, frozen=True):
     ) -> AsyncIterator[WatchPage | EventBatch]:
         """Subscribe to events, and return an iterator that the caller must close.
 
-        If `ref` is empty, the subscription covers the project `scope`, or all accessible projects if `scope` is also
-        empty. A trailing slash in `scope` includes subprojects.
+        Args:
+            ref: The workflow to watch, or "" to watch the projects that `scope` selects.
+            project: The project in which to look up `ref`.
+            token: The event log position to start after, or "" for new events only.
+            version: 1 for the stable public event format, or 0 for the internal format.
+            scope: The project to watch if `ref` is empty. A trailing slash includes subprojects, and "" selects all
+                projects that the caller can access.
+            follow: If false, stop after the existing events.
         """
         check_name(token, "token", self.limits)
         _check_version(version)
@@ -307,7 +334,10 @@ class Access(msgspec.Struct, frozen=True):
         return watch(0, token, projects=self._scopes_of(scope), follow=follow)
 
     def _scopes_of(self, scope: str) -> tuple[str, ...]:
-        """Return the project filter to pass to the engine, where an empty tuple means all projects.
+        """Convert the requested project, `scope`, to a project filter for the engine.
+
+        An empty `scope` selects all of the caller's projects. An empty result means that no filter is needed, because
+        the caller can access every project.
 
         Raises `Refusal` (`forbidden`) if the caller cannot access `scope` or has no projects.
         """
@@ -323,9 +353,10 @@ class Access(msgspec.Struct, frozen=True):
     async def read_event_log(
         self, ref: str, project: str, token: str, limit: int, *, version: int = 0
     ) -> WatchPage | EventBatch:
-        """Read one page of a workflow's event log.
+        """Read up to about `limit` events from a workflow's event log, starting after the position `token`.
 
         If `ref` is empty, read the events of all workflows and the cluster. This requires access to all projects.
+        `version` is 1 for the stable public event format, or 0 for the internal format.
         """
         check_name(token, "token", self.limits)
         _check_version(version)
@@ -366,7 +397,10 @@ class Access(msgspec.Struct, frozen=True):
     # --------------------------------------------------------------------------------------------------------- nodes
 
     async def nodes(self, after: str = "") -> list[NodePage]:
-        """List one page of nodes in name order, starting after `after`. A page that is not full is the last one."""
+        """List up to `limits.page_count` nodes in name order, starting after the node named `after`.
+
+        A shorter list means that there are no more nodes.
+        """
         return await self.engine.nodes(check_name(after, "after", self.limits), self.limits.page_count)
 
     async def node(self, name: str) -> NodeDetail:
@@ -390,7 +424,10 @@ class Access(msgspec.Struct, frozen=True):
     async def mark_nodes(
         self, kind: type[NodeCommand], nodes: Sequence[str], labels: Mapping[str, str], key: str, **arguments: Any
     ) -> NodesMarked:
-        """Cordon, uncordon or drain the selected nodes. `key` is an idempotency key."""
+        """Cordon, uncordon or drain the nodes that are named in `nodes` or have all of the `labels`.
+
+        `kind` is the command class: `Cordon`, `Uncordon` or `Drain`. `key` is an idempotency key.
+        """
         check_name(key, "key", self.limits)
         self._check_selection(nodes, labels)
         _validate_grace(arguments.get("grace_ms"))

@@ -242,9 +242,12 @@ def _bad_token(reason: str) -> Refusal:
 
 
 class Authenticator:
-    """An authenticator that identifies callers by task token, user token or peer credentials.
+    """An authenticator that identifies a caller by its task token, its user token or its local user ID.
 
-    The optional `identify` function maps a token issued by the runtime to its attempt.
+    Args:
+        auth: The auth plugin, which identifies users.
+        tokens: Verifies the task tokens that the daemon issued.
+        identify: Returns the attempt that a task token belongs to, for tokens that the runtime issued.
     """
 
     def __init__(
@@ -257,8 +260,12 @@ class Authenticator:
     async def principal(self, authorization: str, peer: str) -> Principal:
         """Authenticate a request and return its caller.
 
-        `authorization` is the value of the Authorization header, or "" if the header is missing. Raises `Refusal`
-        (`unauthenticated`) if the caller cannot be identified.
+        Args:
+            authorization: The value of the Authorization header, or "" if the header is missing.
+            peer: Identifies the other end of the connection, e.g. `unix:uid=1000` (see `ffd.api.peers`).
+
+        Raises:
+            Refusal: If the caller cannot be identified (`unauthenticated`).
         """
         token = ""
         if authorization:

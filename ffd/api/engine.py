@@ -1,9 +1,11 @@
 """The interface through which the API accesses the daemon.
 
-`ffd.daemon` implements it, and `ffd.testing` provides an in-memory version. Responses reflect only durable state.
+`ffd.daemon` implements it, and `ffd.testing` provides an in-memory version. Responses reflect only durable state. A
+commit is one numbered write of state changes to the daemon's database.
 
-Methods raise only two errors. `Refusal` means that the request was rejected. `Unavailable` means that this daemon is
-not currently the leader, and its `hint` contains the leader's address.
+Methods raise two errors. `Refusal` means that the request was rejected. `Unavailable` means that this daemon cannot
+serve the request now, e.g. because it is overloaded or is not the leader. On a standby, the error's `hint` contains the
+leader's address.
 """
 
 from __future__ import annotations
@@ -36,7 +38,10 @@ from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, TaskInpu
 
 
 class Changes(Protocol):
-    """A lightweight subscription that signals new commits without delivering their events."""
+    """A subscription that signals when the daemon has committed a state change, without delivering the events.
+
+    Live views use it to learn when to refresh.
+    """
 
     number: int  # the number of the latest commit that this subscription has seen
 
@@ -56,12 +61,13 @@ class Engine(Protocol):
     logs: LogStore
 
     async def ask(self, command: AnyCommand) -> Answer:
-        """Queue a command and return its result once it has been committed."""
+        """Execute a command, such as `Submit` or `Cancel`, and return its result once the result is stored durably."""
         ...
 
     async def identify(self, token: str) -> AttemptId:
-        """Return the attempt that a task token belongs to, for tokens that the runtime issued instead of the daemon.
+        """Return the attempt that a task token belongs to.
 
+        This method is only for tokens that the runtime issued. `authz.TokenMinter` verifies the daemon's own tokens.
         Raises `Refusal` (`unauthenticated`) if the token is not valid.
         """
         ...
@@ -74,16 +80,17 @@ class Engine(Protocol):
         ...
 
     async def file_digests(self, folder: str, paths: Sequence[str]) -> dict[str, str]:
-        """Hash files and directories on the daemon's machine, and return the digests keyed by path.
+        """Hash the files and directories that tasks list in `cache.files`, and return the digests keyed by path.
 
-        Raises `Refusal` if a path does not exist or the files are too large.
+        `paths` are relative to `folder`, which is on the daemon's machine. Raises `Refusal` if a path does not exist or
+        the files are too large.
         """
         ...
 
     async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
-        """Find the artifacts in these tasks' cached results that were deleted or modified.
+        """Find the output files (artifacts) that were deleted or modified after these tasks' results were cached.
 
-        See `ffd.daemon.stale_artifacts` for the format of the result.
+        Such results must not be reused. See `ffd.daemon.stale_artifacts.lost_artifacts` for the format of the result.
         """
         ...
 
@@ -91,7 +98,7 @@ class Engine(Protocol):
         """Resolve a workflow reference to a workflow ID.
 
         Args:
-            text: `name.N`, `name`, `name@latest`, `@latest`, a numeric ID, or a unique prefix of a handle.
+            text: `name.N`, `name`, `name@latest`, `@latest`, a numeric ID, or a name prefix that matches one workflow.
             projects: The projects to search, or none to search all. A trailing slash includes subprojects.
             to_change: Whether the caller intends to modify the workflow. If so, a name that matches in several projects
                 is rejected. Otherwise, the newest match is returned.
@@ -103,9 +110,10 @@ class Engine(Protocol):
         ...
 
     async def shared_handles(self, pages: Sequence[WorkflowPage], *projects: str) -> frozenset[int]:
-        """Return the IDs of the workflows in `pages` whose handle, such as `train.3`, also exists in another project.
+        """Return the IDs of the listed workflows (`pages`) whose handle is ambiguous.
 
-        Only `projects` are searched, or all projects if none are given.
+        A handle, such as `train.3`, is ambiguous if more than one project has used it. Only `projects` are searched, or
+        all projects if none are given.
         """
         ...
 
@@ -122,10 +130,12 @@ class Engine(Protocol):
     async def live_workflows(
         self, query: ListQuery, projects: tuple[str, ...], order: str, skip: int
     ) -> list[WorkflowPage]:
-        """List unfinished workflows in the given order, omitting the first `skip`.
+        """List the unfinished workflows that match `query`. `query.before` is ignored.
 
-        `order` is one of the `ORDERS` in `core.views.workflows`. `projects` works as in `watch`, and `query.before` is
-        ignored.
+        Args:
+            projects: The projects to include, or () for all. A trailing slash includes subprojects.
+            order: The sort order, such as "priority". `core.views.workflows.ORDERS` lists the choices.
+            skip: The number of workflows to omit from the start of the list.
         """
         ...
 
@@ -136,7 +146,10 @@ class Engine(Protocol):
     async def items(
         self, workflow: int, task: str, after: int = -1, limit: int = 1000, *, history: bool = False
     ) -> list[ItemPage]:
-        """List a task's instances (items). If `history` is true, include their attempts from the event log."""
+        """List a task's instances (items), starting after the index `after`.
+
+        If `history` is true, each item includes all of its attempts, which are read from the event log.
+        """
         ...
 
     async def spec(self, workflow: int) -> dict[str, Any]:
@@ -153,7 +166,11 @@ class Engine(Protocol):
     ) -> Explain:
         """Explain why a workflow, task or item is in its current state.
 
-        The explanation names other workflows only if they are in `projects`. None allows all projects.
+        Args:
+            task: The task to explain, or "" for the whole workflow.
+            item: The index of the task instance to explain, or -1 for the whole task.
+            projects: The projects whose workflows the explanation may name, or None for all projects.
+            what_if: Hypothetical changes whose effect to predict, such as `quota.gpus=+64`.
         """
 
     async def attempts(self, workflow: int, task: str, item: int) -> list[AttemptId]:
@@ -169,14 +186,23 @@ class Engine(Protocol):
     async def gpus(self) -> list[GpuPage]: ...
 
     async def preview_retry(self, workflow: int, mended: Spec | None, given: Mapping[str, Any]) -> RetryPage:
-        """Report which tasks a retry would rerun.
+        """Report which tasks would run again if the user retried the workflow, without changing anything.
 
-        `mended` is an optional updated workflow definition, and `given` contains the parameters supplied with it.
+        A user can retry with an edited workflow file. The preview then also lists the successful tasks whose results
+        the edit would discard.
+
+        Args:
+            workflow: The workflow's ID.
+            mended: The compiled form of the edited file, or None to keep the original definition.
+            given: The parameter values that the user supplied with the edited file.
         """
         ...
 
     async def preview_drain(self, nodes: Sequence[str], labels: Mapping[str, str], grace_ms: int | None) -> DrainPage:
-        """Report what draining these nodes would do, without changing anything. Raise the same errors as a drain."""
+        """Report which running tasks a drain of these nodes would stop, without changing anything.
+
+        An invalid request raises the same errors as a real drain.
+        """
         ...
 
     async def queue(self, project: str = "") -> list[QueuePage]: ...
@@ -190,11 +216,14 @@ class Engine(Protocol):
     async def shares(self) -> list[SharePage]: ...
 
     async def snapshot(self) -> tuple[SnapshotHead, Rows]:
-        """Return a consistent snapshot of the live state, taken at a single commit."""
+        """Return a header and the stored records (rows) of the cluster and its unfinished workflows.
+
+        All rows reflect the same commit, so they are consistent with each other.
+        """
         ...
 
     def changes(self, workflow: int = 0) -> Changes:
-        """Subscribe to commit notifications for one workflow, or for all commits if `workflow` is 0.
+        """Subscribe to a signal that the workflow's state has changed. If `workflow` is 0, every change counts.
 
         The caller must close the subscription.
         """
@@ -221,14 +250,15 @@ class Engine(Protocol):
         ...
 
     async def story(self, workflow: int, token: str = "", limit: int = 1000) -> WatchPage:
-        """Read one page of the event log. An empty page means that there are no more events yet.
+        """Read up to about `limit` events from the event log, starting after the position `token`.
 
-        If `workflow` is 0, include the events of all workflows and the cluster.
+        The events are in the daemon's internal format. If `workflow` is 0, include the events of all workflows and the
+        cluster. A result without events means that there are no more events yet.
         """
         ...
 
     async def past_events(self, workflow: int, token: str = "", limit: int = 1000) -> EventBatch:
-        """Read one page of the event log in the stable public format. The arguments are the same as for `story`."""
+        """Read past events like `story`, but return them in the stable public format."""
         ...
 
     async def status(self) -> DaemonPage: ...
@@ -242,10 +272,11 @@ class Engine(Protocol):
     async def inputs(self, attempt: AttemptId) -> TaskInputs: ...
 
     async def checkpoint(self, attempt: AttemptId, restart: int = 0) -> dict[str, Any] | None:
-        """Return the latest checkpoint saved by this attempt or an earlier one.
+        """Return the latest checkpoint saved by this attempt or an earlier one, or None if there is none.
 
-        `restart` counts how often the training processes have restarted within the attempt. After a restart, all
-        processes must resume from the same point, so calls with the same positive `restart` return the same checkpoint.
+        A task's training processes can restart without ending the attempt, and `restart` counts these restarts. All
+        processes must then resume from the same point, so calls with the same positive `restart` return the same
+        checkpoint.
         """
         ...
 
@@ -258,7 +289,10 @@ class Engine(Protocol):
         ...
 
     async def barrier(self, attempt: AttemptId, rank: int, name: str) -> BarrierState:
-        """Wait until all replicas have reached the named barrier. Repeated calls from one rank count only once."""
+        """Record that the replica `rank` has reached the barrier `name`, and wait for the attempt's other replicas.
+
+        Repeated calls from one replica count only once.
+        """
         ...
 
     def metrics(self) -> str:

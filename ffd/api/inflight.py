@@ -25,7 +25,11 @@ T = TypeVar("T")
 
 
 class _Stream(msgspec.Struct, eq=False):
-    """An open response stream. If the server closes it to accept another, `refusal` is the error for its client."""
+    """An open response stream.
+
+    At its stream limit, the server may close this stream to accept another. `refusal` is then the error that this
+    stream's client receives.
+    """
 
     team: str
     scope: anyio.CancelScope
@@ -60,9 +64,12 @@ class RequestTracker:
     def stream(self, team: str) -> Iterator[None]:
         """Count a stream against `limits.watchers_count` for the duration of the block. Nest this inside `call()`.
 
+        `team` names the group of callers that have the same projects. Teams share the limit fairly.
+
         Raises:
             Unavailable: As soon as the server starts to shut down.
-            Refusal: If too many streams are open, or this stream is later closed in favor of another team's (`limit`).
+            Refusal: If too many streams are open, or if this stream is later closed so that another team can open one.
+                The code is `limit`.
         """
         if len(self._streams) >= self._limits.watchers_count:
             self._evict_stream_for(team)

@@ -63,10 +63,10 @@ def check_metrics(values: dict[str, Any], limits: ApiLimits) -> dict[str, Any]:
 
 
 def page_size(asked: int, limits: ApiLimits) -> int:
-    """Return the page size to use when a client requests `asked` entries, where 0 means the maximum.
+    """Return how many list entries to send to a client that requested `asked` entries. 0 requests the maximum.
 
-    The result is capped at `limits.page_count`. A larger request is rejected only if it also exceeds the default limit,
-    `PAGE_COUNT`, so that lowering the setting does not break clients.
+    The result is capped at the setting `limits.page_count`. A request raises `Refusal` if it exceeds both that setting
+    and its default, `PAGE_COUNT`. An operator can therefore lower the setting without breaking clients.
     """
     if asked < 0:
         raise Refusal(f"limit must not be negative, got {asked}", field="limit")
@@ -76,5 +76,8 @@ def page_size(asked: int, limits: ApiLimits) -> int:
 
 
 def is_truncated(asked: int, count: int, limits: ApiLimits) -> bool:
-    """Return whether a response has fewer entries (`count`) than requested (`asked`) due to `limits.page_count`."""
+    """Return whether `limits.page_count` cut a list short.
+
+    `asked` is the number of entries that the client requested, and `count` is the number in the response.
+    """
     return asked > count == limits.page_count

@@ -1,8 +1,8 @@
-"""Serve live views: pages of a list that refresh automatically, under a rate limit, and are shared by subscribers.
+"""Serve live views, which are lists that update automatically, such as a dashboard's list of workflows.
 
-Suppose that ten dashboards show the newest 50 workflows. They share one `LivePage`. After a commit, one subscriber
-refreshes the page and compares each row with its previous value, while the others wait. All ten then send the same
-update:
+Suppose that ten dashboards show the newest 50 workflows. Their ten subscribers share one `LivePage`, which holds these
+50 rows. After a state change, one subscriber refreshes the page and compares each row with its previous value, while
+the others wait. All ten then send the same update. The page's version number increases with each change:
 
     version   update   contents                           sent to
     1         full     rows 42, 41, 40, ...               new subscribers
@@ -130,10 +130,13 @@ class LivePage:
         self._refresh_lock = anyio.Lock()
 
     async def next(self, seen: int) -> tuple[int, LivePageUpdate]:
-        """Wait until the list is newer than version `seen`, and return the new version number and the update to send.
+        """Wait for a change to the list, and return the list's new version number and the update to send.
 
-        There is no background task. One of the waiting calls rereads the list on behalf of all subscribers, and another
-        call takes over if that subscriber disconnects.
+        The version number increases with each change. `seen` is the last version that the subscriber received, or 0 for
+        a new subscriber.
+
+        No background task refreshes the list. Instead, one of the waiting calls rereads it for all subscribers. Another
+        call takes over if that call's subscriber disconnects.
         """
         if self.version == seen:
             async with self._refresh_lock:
@@ -156,7 +159,7 @@ class LivePage:
         self._due_s = anyio.current_time() + 1 / MAX_REFRESHES_PER_S
 
     async def refresh(self) -> None:
-        """Read the rows again, and publish a new version if they have changed."""
+        """Reread the list's rows. If they have changed, increment `version` and build the updates for subscribers."""
         number = self.changes.number  # read this first, so that any later commit triggers another refresh
         rows: dict[str, bytes] = {}
         remaining_bytes = self._access.limits.reply_bytes
@@ -214,7 +217,8 @@ class RefreshThrottle:
 class Metered(Generator[Any, Any, None]):
     """An awaitable wrapper that measures a coroutine's CPU time.
 
-    After each step of the coroutine, `spend` receives the seconds used. Time spent in other tasks is not counted.
+    Each time the coroutine suspends or finishes, the `spend` callback receives the CPU seconds used since it resumed.
+    Time spent in other asyncio tasks is not counted.
     """
 
     def __init__(self, running: Coroutine[Any, Any, None], spend: Callable[[float], None]) -> None:

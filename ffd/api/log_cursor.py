@@ -1,6 +1,7 @@
 """Encode a reader's position in many replicas' logs as a single cursor string, for resuming a log stream.
 
-A cursor records each item's last fully delivered attempt, and byte offsets for partly delivered attempts. For example:
+For each task instance (item), a cursor records the last attempt whose logs were fully delivered. It also records byte
+offsets for partly delivered attempts. For example:
 
     roll/1=0-57,60;train/0/2/5@81920
 
@@ -26,9 +27,9 @@ _SPAN = re.compile(r"(\d{1,9})(?:-(\d{1,9}))?")
 
 
 class Cursor:
-    """A record of how much of each replica's log has been sent to one client.
+    """A record of how much of each replica's log has been sent to one client, so that the stream can be resumed.
 
-    For each task instance, call `finish` on its attempts from oldest to newest.
+    A task instance (item) that was retried has several attempts. Call `finish` on these from oldest to newest.
     """
 
     def __init__(self) -> None:

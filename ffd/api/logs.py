@@ -1,8 +1,8 @@
 """Read and stream task logs across replicas, attempts, items and tasks, without gaps or duplicates.
 
-A follower watches the workflow's event log to learn when attempts start and end, and reads their output from the
-`LogStore`. It sends the existing output first and then waits for more. Each replica's bytes arrive in order, and so do
-each item's attempts. Different items are interleaved.
+Each stream has a follower, which watches the workflow's event log to learn when attempts start and end. The follower
+sends their existing output from the `LogStore` and then waits for more. Each replica's bytes arrive in order, and so do
+the attempts of each task instance (item). Different items are interleaved.
 
 A slow client applies backpressure to its follower, but never to the task that writes the log.
 """
@@ -68,9 +68,9 @@ class LogQuery(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def ends_with(self, event: EventPage) -> bool:
-        """Return whether `event` marks the end of the task, task instance or attempt whose logs this query selects.
+        """Return whether `event` ends the selected task, task instance or attempt, so that no more output will follow.
 
-        The end counts even though a user might retry the workflow later.
+        A user could still retry the workflow later, but a log stream does not wait for that.
         """
         if event.kind == "TaskEnded":
             return bool(self.task) and event.task == self.task
@@ -190,9 +190,9 @@ class _AttemptProgress:
 
 
 class _Follower:
-    """A log follower that discovers attempts and reads their logs, oldest first.
+    """The producer of one log stream. It finds the attempts that match a query and reads their logs, oldest first.
 
-    It runs at most `limits.log_streams_count` readers concurrently.
+    It reads at most `limits.log_streams_count` logs concurrently.
     """
 
     def __init__(
@@ -327,9 +327,10 @@ class _Follower:
         reading.delivered.set()
 
     async def _send_replica_log(self, reading: _AttemptProgress, rank: int) -> None:
-        """Send one replica's log until it ends.
+        """Send one replica's log to the client until the attempt ends.
 
-        A partial line is held back until it is complete, it fills a chunk, the program pauses, or the attempt ends.
+        Output is normally sent in complete lines. A partial line is sent only if it fills a whole chunk, the program
+        stops writing for `limits.log_partial_ms`, or the attempt ends.
         """
         logs, attempt, chunk_bytes = self._engine.logs, reading.attempt, self._limits.log_chunk_bytes
         resume_offset = self._cursor.offset(attempt, rank)

@@ -45,9 +45,10 @@ class ServerContext:
         self._peers: WeakKeyDictionary[asyncio.BaseTransport, str] = WeakKeyDictionary()
 
     async def access(self, verb: str, authorization: str, transport: asyncio.BaseTransport | None) -> Access:
-        """Authenticate the caller, check that it may perform the operation `verb`, and return its `Access`.
+        """Authenticate the caller, and check that it may perform the operation `verb`, such as "submit".
 
-        Raises `Refusal` (`unauthenticated` or `forbidden`) if a check fails.
+        `authorization` is the value of the Authorization header. Returns an `Access`, through which the handler can
+        reach only the caller's projects. Raises `Refusal` (`unauthenticated` or `forbidden`) if a check fails.
         """
         principal = ANONYMOUS
         if REQUIRED_PERMISSIONS[verb] != "public":

@@ -1,7 +1,7 @@
 """Handle submissions: compile the workflow file, resolve its parameters and send a `Submit` command to the engine.
 
-Compiled workflows are kept in an LRU cache. An entry is reused with different parameters, unless a field that is
-evaluated at submission depends on them.
+Compiled workflows are kept in an LRU cache. Submitting the same file with different parameters reuses the entry,
+unless the file uses a parameter in a field that is evaluated at compile time.
 
 To keep the event loop responsive, large files are compiled in a thread and very large files in a subprocess. Callers
 with the same projects compile one file at a time, so one team's backlog cannot block other teams. The compiler itself
@@ -57,9 +57,10 @@ class _Compiled(msgspec.Struct, frozen=True):
 
 
 class Submitter:
-    """A server's submission handler, which owns the cache of compiled workflows.
+    """The handler for a server's workflow submissions. It compiles workflow files and caches the results.
 
-    Threads and subprocesses have separate concurrency limits, so an ordinary file never waits for a very large one.
+    Very large files are compiled in subprocesses, which have their own concurrency limit. An ordinary file therefore
+    never waits for a very large one.
     """
 
     def __init__(self, limits: ApiLimits, capabilities: Capabilities) -> None:
@@ -83,9 +84,10 @@ class Submitter:
         return result if command is None else await self.ask(access, command, result)
 
     async def prepare(self, access: Access, submission: Submission) -> tuple[SubmitResult, Submit | None]:
-        """Validate and compile a submission without starting it.
+        """Validate and compile a submission without starting the workflow.
 
-        Returns a provisional result and the command to send. The command is None for a dry run.
+        Returns `(result, command)`. `result` has the project and the warnings, but no workflow ID or handle yet.
+        `command` is the `Submit` command that starts the workflow, or None for a dry run.
         """
         self._check(submission)
         compiled = await self._compile(submission, access.principal.projects)
@@ -125,11 +127,13 @@ class Submitter:
         return result, command
 
     async def compile_update(self, access: Access, submission: Submission, ref: str, project: str) -> Change:
-        """Compile an updated workflow file for retrying an existing workflow.
+        """Compile an updated workflow file (`submission`) for retrying the existing workflow `ref`.
 
-        Some fields need parameter values at compile time. The compiler uses the existing workflow's values, overridden
-        by any values in `submission`. The result contains only the newly submitted parameters, which the core later
-        merges with the existing ones.
+        Some fields of a workflow file need parameter values at compile time. The compiler takes these values from
+        `submission`, or else from the existing workflow.
+
+        Returns the compiled definition and only the newly submitted parameters. The core later merges these parameters
+        with the existing ones.
         """
         self._check(submission)
         existing = await access.non_default_params(ref, project)
@@ -266,9 +270,10 @@ class Submitter:
 
 
 def _cache_key(submission: Submission, source_digest: str, by_params: bool) -> tuple[str, ...]:
-    """Return a submission's key in the compile cache.
+    """Return a submission's key in the cache of compiled workflows.
 
-    The key includes the file name because it can determine the workflow's name.
+    The key includes the file name because it can determine the workflow's name. If `by_params` is true, the key also
+    includes the parameter values. Use that for a file whose compiled form depends on its parameters.
     """
     key = (source_digest, submission.format, submission.filename)
     if not by_params:
@@ -315,11 +320,12 @@ def _compile(
     worker_output: bytes | None = None,
     keeps_row: bool = False,
 ) -> _Compiled:
-    """Compile a submission and build its entry for the compile cache.
+    """Compile a submission and build its entry for the cache of compiled workflows.
 
     Args:
         worker_output: The result from a compiler subprocess. If given, it is decoded instead of compiling again.
-        keeps_row: Whether to keep the encoded spec, so that it can be stored without encoding it again.
+        keeps_row: Whether the entry also keeps the workflow definition in encoded form. The daemon can then store the
+            definition without encoding it again.
     """
     if worker_output is None:
         compiled = compile_source(

@@ -79,8 +79,12 @@ async def set_quota(
 ) -> TenantSet:
     """Change a tenant's quotas.
 
-    `changes` uses human-readable units, e.g. `{"gpus": 64, "memory": {"nominal": "2Ti", "lend_max": None}}`. A value of
-    None removes the quota or bound.
+    Args:
+        key: An idempotency key.
+        changes: The new quota for each resource, in human-readable units. For example:
+            `{"gpus": 64, "memory": {"nominal": "2Ti", "lend_max": None}}`. None removes a resource's quota, or a single
+            bound such as `lend_max`.
+        replace: If true, remove the quotas of all resources that are not in `changes`.
     """
     fields = {resource: _quota_fields(resource, change) for resource, change in changes.items()}
     return await _send_command(access, SetQuota, path_of(access, tenant), key, changes=fields, replace=replace)

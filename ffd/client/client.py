@@ -70,8 +70,9 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
     are safe because every request that changes state carries an idempotency key. The client generates this key unless
     you pass your own as `key`.
 
-    A `ref` argument identifies a workflow. It can be a handle such as `train.3`, a unique prefix of a handle, a name
-    (for its latest run), `@latest` or a numeric ID. If the client has a project, names are looked up in that project.
+    A `ref` argument identifies a workflow. It can be a handle such as `train.3`, a name (for its latest run), a name
+    prefix that matches only one workflow, `@latest` or a numeric ID. If the client has a project, names are looked up
+    in that project.
 
     If you stop reading from an async iterator early, close it, for example with `contextlib.aclosing`.
     """
@@ -112,7 +113,7 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         await self._connection.aclose()
 
     def set_reconnect_timeout(self, away_ms: int) -> None:
-        """Limit how long the client tries to reconnect to an unreachable daemon, in milliseconds.
+        """Limit how long the client tries to reconnect to an unreachable daemon to `away_ms` milliseconds.
 
         This does not change the timeout for a daemon that is reachable but slow.
         """
@@ -548,10 +549,11 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
                 yield kind(token="", gap=True)
 
     async def story(self, ref: str, *, token: str = "", limit: int = PAGE_COUNT) -> WatchPage:
-        """Read one page of the event log, starting after `token`, in the daemon's internal format.
+        """Read up to about `limit` past events of the workflow `ref`, in the daemon's internal format.
 
-        An empty page means that there are no more events yet. If `ref` is "", the page covers all workflows and the
-        cluster, which requires access to all projects.
+        To continue reading, pass the result's `token` as `token`. A result without events means that there are no more
+        events yet. If `ref` is "", read the events of all workflows and the cluster. This requires access to all
+        projects.
         """
         request = pb.StoryRequest(ref=ref, project=self._project, token=token, limit=limit)
         return from_proto(WatchPage, await self._call_workflows("Story", request))

@@ -44,10 +44,10 @@ class ClusterCalls:
         return from_proto(NodeDetail, await self._connection.call(ClusterStub, "Node", pb.NodeRequest(name=name)))
 
     async def snapshot(self) -> tuple[SnapshotHead, Rows]:
-        """Download a consistent snapshot of the daemon's live state. Requires the `admin` permission.
+        """Download the state of the cluster and its unfinished workflows. Requires the `admin` permission.
 
         Returns:
-            The snapshot's header and its rows, which all reflect the same commit.
+            A header and the stored records (rows). All rows reflect the same commit, so they are consistent.
         """
         head, rows = None, Rows()
         async with self._connection.subscribe(

@@ -103,7 +103,8 @@ class Connection:
     ) -> AsyncIterator[AsyncIterator[Any]]:
         """Open a server-streaming call, without a deadline or retries.
 
-        Errors are translated as in `call`, including errors that occur during iteration.
+        `patience` is the caller's retry timeout, which does not count down while the stream is open. Transport errors
+        become `ffd.errors` exceptions, including errors that occur during iteration.
         """
         with self._translate_errors():
             rpc = getattr(self._stub(stub), method)
@@ -117,8 +118,8 @@ class Connection:
     def retry_budget(self, *, lasts: bool = False) -> RetryBudget:
         """Create the object that tracks the retry deadline and backoff for one call or stream.
 
-        Pass `lasts=True` for a long-lived stream. If `waits_out_outages` is also set, the stream is retried
-        indefinitely as long as the daemon is reachable.
+        Pass `lasts=True` for a long-lived stream. After `Client.retry_during_outages` has been called, such a stream is
+        retried indefinitely as long as the daemon is reachable.
         """
         return RetryBudget(self, math.inf if lasts and self.waits_out_outages else self._timeout_s)
 
@@ -147,12 +148,12 @@ class Connection:
             self._address = address
 
     def _follow_redirect(self, hint: str, *, is_long: bool = False) -> bool:
-        """Switch to the leader's address, which a standby daemon sent as `hint`. Return whether it was accepted.
+        """Switch to the leader's address if an error's `hint` contains one. Return whether the address was accepted.
 
-        A redirect from TLS to an unencrypted address is never accepted.
+        A standby daemon sends such a hint. A redirect from TLS to an unencrypted address is never accepted.
 
-        `is_long` means that the outage has lasted a while. In that case, a hint without an address makes the client
-        return to its original address, because the current daemon may be cut off from the others.
+        `is_long` means that the retry backoff has reached its maximum. If the hint then has no address, the client
+        returns to its original address, because the current daemon may be cut off from the others.
         """
         try:
             leader = parse_address(hint)
@@ -193,11 +194,10 @@ class Connection:
 
     @staticmethod
     def _uncancel(task: asyncio.Task[Any] | None, cancels_count: int) -> None:
-        """Undo the cancellation requests that grpclib leaves on an asyncio task.
+        """Lower an asyncio task's cancellation count back to `cancels_count`, its value before the gRPC call.
 
         grpclib interrupts a call by cancelling its task, sometimes more than once, and swallows the `CancelledError`.
-        If the task's cancellation count stayed raised, an enclosing timeout would mistake its own cancellation for an
-        external one.
+        If the count stayed raised, an enclosing timeout would mistake its own cancellation for an external one.
         """
         while task and task.cancelling() > cancels_count:
             task.uncancel()
@@ -255,7 +255,10 @@ class RetryBudget:
         return max(0.001, self._deadline - anyio.current_time())
 
     async def wait(self, error: FfdError) -> None:
-        """Sleep until the next retry, or raise `error` if the daemon was never reached or the time has run out."""
+        """Sleep until the next retry, switching to the leader's address if `error` is a redirect.
+
+        Raises `error` instead if the retry timeout has run out or the client has never reached the daemon.
+        """
         now = anyio.current_time()
         self._reconnect_deadline = (
             min(self._reconnect_deadline, now + self._connection.reconnect_timeout_s)

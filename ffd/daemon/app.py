@@ -109,7 +109,7 @@ class Daemon:
             raise self.failure
 
     def _running_tasks_notice(self) -> dict[str, Any]:
-        """Return log fields that warn the user if tasks will keep running, and holding GPUs, after shutdown."""
+        """Return log fields that warn that running tasks continue after shutdown, or {} if none are running."""
         term = self.engine.term
         count = term.state.allocation_count if term is not None else 0
         note = "running tasks continue; to stop them, restart the daemon with `ffd daemon run` and use `ffd cancel`"

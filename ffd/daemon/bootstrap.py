@@ -212,9 +212,10 @@ async def check(settings: Settings) -> list[str]:
 
 
 async def copy(settings: Settings, source: str, target: str, replace: bool) -> Head:
-    """Copy one configured store to another for `ffd store copy`.
+    """Copy all data from one store to another for `ffd store copy`, and return the latest commit.
 
-    Raises Refusal (conflict) if a daemon holds the lease of either store.
+    `source` and `target` name store plugins. `replace` allows overwriting unrelated data in the target. Raises Refusal
+    (conflict) if a daemon holds the leader lease of either store.
     """
     async with AsyncExitStack() as stack:
         stores = [await _open_exclusively(stack, settings, name, "copy") for name in (source, target)]
@@ -309,7 +310,10 @@ async def _enter_plugin(stack: AsyncExitStack, plugin: Any) -> Any:
 
 
 def _common_plugin_args(settings: Settings) -> dict[str, Any]:
-    """Return the keyword arguments available to plugin constructors, including all [local] and [limits] settings."""
+    """Return the keyword arguments that are available to the constructors of all plugins.
+
+    They include every setting in the `[local]` and `[limits]` sections of the configuration file.
+    """
     daemon = settings.daemon
     return {
         **msgspec.structs.asdict(settings.limits),
@@ -326,8 +330,8 @@ def _common_plugin_args(settings: Settings) -> dict[str, Any]:
 def _plugin_args(settings: Settings, plugin: str) -> dict[str, Any]:
     """Return the keyword arguments available to one plugin's constructor.
 
-    In addition to the arguments that all plugins share, `settings` holds the plugin's section of the configuration
-    file. It is None if the plugin declares no settings.
+    These are the arguments that all plugins share, plus one named `settings`. That argument holds the plugin's own
+    section of the configuration file, or None if the plugin declares no settings.
     """
     return {**_common_plugin_args(settings), "settings": settings.of_plugin(plugin)}
 
@@ -387,11 +391,11 @@ def _make_state_dir(path: Path) -> None:
 
 
 def _loss_marker(state_dir: Path, is_accepted_now: bool) -> Path:
-    """Return the path of the file that records the use of `--accept-loss`, creating the file if the flag was given.
+    """Return the path of the marker file for `--accept-loss`, creating the file if `is_accepted_now` is true.
 
-    That flag starts a daemon on a store that has lost recent commits. The next leader must not reuse the IDs of the
-    lost workflows, or a new workflow could receive a lost workflow's task results. The file preserves this requirement
-    if the daemon stops before it becomes the leader.
+    The `--accept-loss` flag starts a daemon on a store that has lost recent commits. The next leader must then skip the
+    IDs of the lost workflows. Otherwise, a new workflow could receive a lost workflow's task results. The file ensures
+    that the IDs are skipped even if this daemon stops before it becomes the leader.
     """
     path = state_dir / "accepted-loss"
     if is_accepted_now:

@@ -21,6 +21,8 @@ T = TypeVar("T")
 class Commits:
     """A tracker of how far the store lags behind the leader's in-memory state.
 
+    A commit is one numbered batch of state changes. It is applied in memory first and written to the store afterward.
+
     Attributes:
         stepped: The number of the latest commit that was applied to the in-memory state.
         durable: The number of the latest commit that the store has confirmed.
@@ -78,7 +80,7 @@ class Commits:
         self._wake_all()
 
     def close(self, reason: FfdError) -> None:
-        """Fail waiting readers with `reason` when the leader term ends."""
+        """Make blocked `wait_durable` calls raise `reason`, because this daemon is no longer the leader."""
         self._closed = reason
         self._wake_all()
 

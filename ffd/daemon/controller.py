@@ -45,10 +45,10 @@ CLOSE_COMMIT_S = 10.0  # grace period for an in-flight commit when the leader te
 
 
 def _is_large_retry(entry: Entry) -> bool:
-    """Return whether the input retries a finished workflow that is so large that it needs a worker thread.
+    """Return whether `entry` is a command to retry a finished workflow with over `MAX_INLINE_RETRY_TASKS` tasks.
 
-    Size is measured in tasks. A task with many instances counts only once, because its instances are processed
-    gradually and do not block the event loop.
+    Such a retry runs in a worker thread so that it does not block the event loop. A task with many instances counts
+    only once, because its instances are processed gradually.
     """
     loaded = entry.given.rows if isinstance(entry.given, Retry) else None
     return isinstance(loaded, State) and any(
@@ -59,8 +59,12 @@ def _is_large_retry(entry: Entry) -> bool:
 class Prepared(msgspec.Struct, frozen=True):
     """The result of processing a batch of inputs, waiting to be committed to the store.
 
-    `batch` holds the data to write, or None if nothing changed. Even then, the effects and responses are held back
-    until earlier commits are durable, because they may depend on those commits.
+    Attributes:
+        entries: The commands and reports that were processed.
+        decision: The core's output, including the actions to execute (effects) and the responses to clients.
+        batch: The data to write, or None if nothing changed. Even without a write, the effects and responses wait until
+            earlier commits are durable, because they may depend on those commits.
+        step_ms: How long the core took to process the inputs.
     """
 
     entries: list[Entry]
@@ -70,7 +74,10 @@ class Prepared(msgspec.Struct, frozen=True):
 
 
 class BatchSizer:
-    """An estimator of how many inputs the controller can process in one batch within about `STEP_MS`."""
+    """An estimator of how many commands and reports the controller can process in about `STEP_MS`.
+
+    Processing a batch blocks the event loop, so limiting the batch size keeps the daemon responsive.
+    """
 
     def __init__(self, limit_count: int) -> None:
         self._limit_count = limit_count
@@ -92,13 +99,14 @@ class BatchSizer:
 
 
 class Controller:
-    """The pipeline that processes inputs and commits the results during one leader term.
+    """The pipeline that passes commands and reports to the core and writes the core's decisions to the store.
 
-    `release` is called with each decision, in order, once the decision is durable.
+    The `release` callback executes a decision, e.g. by launching tasks. It is called with each decision, in order, once
+    the decision is durable.
 
     Attributes:
         degraded: The reason why commands are being rejected, or "" during normal operation.
-        suspects: The inputs of the current step. If the step raises, one of them triggered a bug.
+        suspects: The inputs that the core is processing. If the core raises, one of them triggered a bug.
     """
 
     def __init__(
@@ -138,13 +146,19 @@ class Controller:
         self._commits.close(reason)
 
     def set_commit_deadline(self) -> None:
-        """Give the commit in progress `CLOSE_COMMIT_S` to finish, so that a slow store cannot block stepping down."""
+        """Allow the store write in progress at most `CLOSE_COMMIT_S` more seconds to finish.
+
+        Call this when the daemon steps down as the leader, so that a slow store cannot block it.
+        """
         self._committing.deadline = anyio.current_time() + CLOSE_COMMIT_S
 
     # ------------------------------------------------------------------------------------------------------ stepping
 
     async def step_all(self) -> None:
-        """Process batches of inputs from the inbox until cancelled or until a step raises."""
+        """Pass batches of queued commands and reports to the core, and queue the results for `commit_all` to store.
+
+        Runs until cancelled or until the core raises an exception.
+        """
         while True:
             entries = await self._inbox.take(
                 self._batch_sizer.max_inputs, self._batch_sizer.min_inputs_while_busy, self._is_store_idle
@@ -160,15 +174,15 @@ class Controller:
                 await anyio.lowlevel.checkpoint()
 
     def _is_store_idle(self) -> bool:
-        """Return whether no commit is in flight or queued.
+        """Return whether no write to the store is in progress or queued.
 
-        While the store is busy, a small batch waits for more inputs. Processing it immediately would create an extra
-        commit that delays all later inputs.
+        While the store is busy, the controller lets a few more inputs accumulate. Processing each input immediately
+        would create extra commits that delay all later inputs.
         """
         return not self._unacknowledged
 
     async def hand_over(self, prepared: Prepared) -> None:
-        """Pass a batch's result to the commit loop, and wait until the loop picks it up.
+        """Queue the result of processing a batch for `commit_all` to store, and wait until `commit_all` picks it up.
 
         Waiting prevents uncommitted results from piling up when the store is slow.
         """
@@ -179,12 +193,12 @@ class Controller:
             await self._slot_freed.wait()
 
     def prepare(self, entries: list[Entry]) -> Prepared | None:
-        """Apply a batch of inputs to the in-memory state, and return the result to commit.
+        """Apply a batch of commands and reports to the in-memory state, and return the result to write to the store.
 
-        Returns None if the inputs produce no events, effects or responses.
+        Returns None if there is nothing to store, execute or send to clients.
 
-        An exception indicates a bug in ffd. The in-memory state is then unusable, and `suspects` holds the inputs of
-        the failed step.
+        An exception indicates a bug in ffd. The in-memory state is then unusable, and `self.suspects` holds the batch
+        so that the input that triggered the bug can be found.
         """
         clock = self._deps.clock
         started_ms = clock.monotonic_ms()

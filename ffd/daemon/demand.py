@@ -27,7 +27,7 @@ class Demand:
         self._stepped.set()  # always send the initial demand
 
     def stepped(self) -> None:
-        """Signal that workflow or cluster state has changed, so the demand for resources is recomputed."""
+        """Signal that workflow or cluster state has changed, so that `run` recomputes what pending tasks need."""
         self._stepped.set()
 
     async def run(self) -> None:

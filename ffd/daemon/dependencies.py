@@ -29,8 +29,8 @@ class Dependencies(msgspec.Struct, frozen=True):
         owner: This daemon's name in the lease. It must be unique, even among daemons in the same process.
         log: A structlog logger.
         authority: The CA certificate that tasks use to verify the daemon.
-        accepted_loss: A marker file that `--accept-loss` creates. It is deleted once a leader has skipped the IDs of
-            the lost workflows.
+        accepted_loss: The marker file that `--accept-loss` creates when the operator starts a daemon on a store that
+            has lost commits. It is deleted once a leader has skipped the IDs of the lost workflows.
     """
 
     settings: Settings

@@ -327,9 +327,9 @@ class DaemonEngine:
         )
 
     def _with_start_blocker(self, page: Explain, workflow: int, task: str, item: int) -> Explain:
-        """Extend an `ffd why` explanation if a task was launched but the runtime cannot start it yet.
+        """Add a reason to an `ffd why` explanation (`page`) if the runtime cannot start a launched task yet.
 
-        The reason that the runtime gives is appended to the explanation's headline.
+        The runtime supplies the reason, which is appended to the explanation's headline.
         """
         for attempt, reason in self.require_leader().obstacles(workflow).items():
             if task in ("", attempt.task) and item in (-1, attempt.item):
@@ -410,10 +410,10 @@ class DaemonEngine:
     async def _watch(
         self, kind: type[P], term: LeaderTerm, scope: Scope, after: Position | None, follow: bool
     ) -> AsyncGenerator[P, None]:
-        """Stream pages of events that follow the position `after`.
+        """Stream batches of the events in `scope`, starting after the event log position `after`.
 
-        Callers parse the resume token outside this generator so that an invalid token is rejected before the stream
-        starts.
+        `kind` is the batch type, which determines the event format. Callers parse the client's resume token into
+        `after` outside this generator, so that an invalid token is rejected before the stream starts.
         """
         workflow = scope.workflow
         if workflow:

@@ -50,8 +50,8 @@ class Barrier:
     def end(self, rank: int, exit_code: int) -> None:
         """Handle a replica's exit, aborting the barrier if the replica failed before reaching it.
 
-        A successful exit counts as reaching the barrier. Arrivals are kept only in memory, so the replica may have
-        passed the barrier before a daemon restart erased that record.
+        A successful exit counts as reaching the barrier, even if no arrival is on record. The replica may have passed
+        the barrier before a daemon restart, which erases all recorded arrivals.
         """
         if exit_code == 0:
             self.arrive(rank)
@@ -85,7 +85,7 @@ class AttemptLiveness:
 
 
 class Ephemeral:
-    """The in-memory state of all running attempts in one leader term.
+    """The heartbeats, progress metrics and barriers of all running attempts, kept only in the leader's memory.
 
     `barriers_count` is the maximum number of barriers kept per attempt (`limits.barriers_count`).
     """
@@ -141,10 +141,13 @@ class Ephemeral:
     def arrive(
         self, attempt: AttemptId, rank: int, name: str, replicas: int, exited: Mapping[int, int] = NO_EXITS
     ) -> tuple[Barrier, bool]:
-        """Record that `rank` has reached the barrier `name`. Repeating the call is safe.
+        """Record that the replica `rank` has reached the barrier `name`. Repeating the call is safe.
 
-        `exited` maps the ranks that have already exited to their exit codes. Returns the barrier and whether this is
-        the rank's first arrival. Raises Refusal (limit) if the attempt has too many incomplete barriers.
+        `replicas` is the number of replicas that must arrive. `exited` maps the ranks that have already exited to their
+        exit codes.
+
+        Returns the barrier and whether this is the replica's first arrival. Raises Refusal (limit) if the attempt has
+        too many incomplete barriers.
         """
         liveness = self._get_or_create(attempt)
         barriers = liveness.barriers
@@ -172,8 +175,8 @@ class Ephemeral:
 
         `restart` counts these restarts, and `saved` is the latest saved checkpoint.
 
-        The first caller's `saved` value is returned to all later callers. Otherwise a fast process could save a new
-        checkpoint before a slow one asks, and they would resume from different points.
+        All processes get the checkpoint that was the latest when the first process asked after this restart. Otherwise,
+        a fast process could save a new checkpoint before a slow one asks, and they would resume from different points.
         """
         liveness = self._get_or_create(attempt)
         latest, checkpoint = liveness.resumed

@@ -24,7 +24,8 @@ MAX_PROBLEMS = 100  # the replay stops after this many problems
 async def check(store: Store, limits: Limits | None = None) -> list[str]:
     """Check the store and return a description of each problem found.
 
-    The store first verifies its own hash chain. If that succeeds, the retained event log is replayed.
+    The store first verifies the hash chain of its event log, which reveals missing or damaged events. If that succeeds,
+    the state is rebuilt from the retained events and compared with the stored state.
     """
     problems = list((await store.verify()).faults)
     return problems or await Replay(store, limits or Limits()).run()
@@ -99,7 +100,10 @@ class Replay:
             self._problems.append(f"workflow {workflow}: the stored rows do not match the event log")
 
     async def _matches_store(self, workflow: int, rows: Rows) -> bool:
-        """Return whether `rows` are equivalent to the workflow's stored rows, ignoring rows with default values."""
+        """Return whether the workflow's stored records equal `rows`, which were rebuilt from the event log.
+
+        Records that hold only default values are ignored, and so are the known differences of older ffd versions.
+        """
         stored = await self._store.read_workflow(workflow)
         if workflow not in stored.workflows:
             return False
@@ -123,10 +127,11 @@ class Replay:
 
 
 def _to_legacy_rows(rows: Rows, stored: Rows) -> Rows:
-    """Convert rows rebuilt from the event log to the form that an older ffd stored, to avoid false mismatches.
+    """Adjust records rebuilt from the event log (`rows`) to what an older ffd stored, to avoid false mismatches.
 
-    Upgrades do not migrate the rows of finished work. Older versions did not store `Workflow.summary` or `Item.ran_ms`,
-    and they did not update `Task.opened_at_ms` when a task was retried.
+    Upgrades do not migrate the records of finished work. Older versions did not store `Workflow.summary` or
+    `Item.ran_ms`, and they did not update `Task.opened_at_ms` when a task was retried. A field is adjusted only if its
+    counterpart in `stored` shows one of these differences.
     """
     workflows, tasks, items = dict(rows.workflows), dict(rows.tasks), dict(rows.items)
     for number in rows.workflows.keys() & stored.workflows.keys():
@@ -145,10 +150,10 @@ def _to_legacy_rows(rows: Rows, stored: Rows) -> Rows:
 
 
 def meta_of(state: State, is_whole: bool) -> dict[str, object]:
-    """Return the state that outlives individual workflows, keyed by a human-readable label.
+    """Return the state that outlives individual workflows, keyed by a label for use in error messages.
 
-    Nodes and tenants are always included. If `is_whole` is true, meaning that the event log is complete, the result
-    also includes data derived from workflows, such as run numbers and cached results.
+    Nodes and tenants are always included. `is_whole` means that no events have been deleted from the event log. The
+    result then also includes data derived from workflows, such as run numbers and cached results.
     """
     tenants = state.tenancy.nodes.values()
     cluster_data = {

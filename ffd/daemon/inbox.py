@@ -25,7 +25,7 @@ Waiter = asyncio.Future[Answer | None]
 
 
 class Entry(NamedTuple):
-    """A queued input.
+    """A client command or status report that is queued for the controller.
 
     Attributes:
         given: The command or report.
@@ -106,7 +106,7 @@ class Inbox:
             start += free_slots
 
     def poke(self) -> None:
-        """Queue an empty input, so that the controller runs again even if no other input arrives.
+        """Queue an empty input, so that the core continues its postponed work even if no other input arrives.
 
         The empty input is accepted even if the queue is full. Does nothing if one is already queued.
         """
@@ -128,13 +128,14 @@ class Inbox:
     # --------------------------------------------------------------------------------------------- consumer
 
     async def take(self, most: int, gather: int = 1, is_free: Callable[[], bool] = lambda: True) -> list[Entry]:
-        """Wait for inputs, then remove and return a batch of them, oldest first.
+        """Wait for commands or reports, then remove and return a batch of them.
 
-        If both commands and reports have a backlog, each type gets half of the batch.
+        The batch lists commands before reports, each oldest first. If both queues have a backlog, each gets half of the
+        batch.
 
         Args:
             most: The maximum batch size.
-            gather: The minimum batch size while the store is busy. Otherwise, one input is enough.
+            gather: The number of inputs to wait for while the store is busy. If the store is idle, one is enough.
             is_free: Returns whether the store is idle. Call `wake` when its result may have changed.
         """
         while not len(self) or (len(self) < gather and not is_free()):
@@ -150,7 +151,7 @@ class Inbox:
         return taken
 
     def wake(self) -> None:
-        """Make a waiting `take` call check its `is_free` condition again."""
+        """Wake a blocked `take` call so that it checks again whether the store has become idle."""
         self._filled.set()
 
     def refuse_commands(self, reason: FfdError | None) -> None:

@@ -83,7 +83,10 @@ class Launcher:
         return len(self._ready)
 
     def tasks(self) -> list[Callable[[], Awaitable[None]]]:
-        """Return the launcher's loops. The caller must run each in its own asyncio task until the leader term ends."""
+        """Return the launcher's background loops: the workers, and one loop that cleans up finished attempts.
+
+        The caller must run each loop in its own asyncio task for as long as this daemon is the leader.
+        """
         return [*[self._run_worker] * self._deps.settings.limits.launches_count, self._forget]
 
     def close(self) -> None:
@@ -156,8 +159,10 @@ class Launcher:
         """Handle an error from a request to launch or stop an attempt.
 
         PluginError and Fenced are re-raised because they affect the whole daemon. Other errors must not disturb other
-        attempts (invariant R6 in docs/invariants.md). If a launch raises an unexpected exception, it is replaced by a
-        stop request, which cleans up any replicas that did start.
+        attempts (invariant R6 in docs/invariants.md), so the failed request is normally retried later. However:
+
+        * A launch that raised an unexpected exception is replaced by a stop, to clean up any replicas that did start.
+        * If the runtime was unavailable and the attempt has a newer request, the failed request is dropped.
 
         Returns:
             True if the attempt's next request can be sent now, or False if the failed request will be retried later.

@@ -114,9 +114,10 @@ class LeaderElection:
             await self._deps.clock.sleep_ms(min(self._ttl_ms / 4, STANDBY_MS))
 
     async def _request_lease(self, requested_at_ms: float, epoch: int) -> tuple[Lease | LeaseInfo | None, str]:
-        """Ask the store to grant or renew the lease.
+        """Ask the store to grant or renew the leader lease.
 
-        Returns `(response, "")`, or `(None, reason)` if the store is unavailable or full.
+        Returns `(response, "")`. The response is a `Lease` if the request was granted, or a `LeaseInfo` that describes
+        the current holder. Returns `(None, reason)` if the store is unavailable or full.
         """
         try:
             store, owner = self._deps.store, self._deps.owner
@@ -129,12 +130,12 @@ class LeaderElection:
             return None, "storage full"
 
     async def _renew(self, guard: LeaseGuard, scope: anyio.CancelScope) -> None:
-        """Renew the leader lease three times per TTL, and more often after a failed renewal.
+        """Renew the leader lease three times per lease duration (TTL), and more often after a failed renewal.
 
-        Step down by cancelling `scope` if another daemon holds the lease or the lease has expired by the local clock.
+        If another daemon holds the lease, or the lease has expired by the local clock, step down by cancelling `scope`.
 
-        If renewal fails because the store's disk is full, this daemon stays the leader, because no other daemon can
-        acquire the lease either. It does not launch or stop tasks while the lease is expired.
+        The exception is a renewal that fails because the store's disk is full. No other daemon can acquire the lease
+        either, so this daemon stays the leader. It does not launch or stop tasks while the lease is expired.
         """
         interval_ms = self._ttl_ms / 3
         while True:

@@ -46,8 +46,11 @@ MIN_PROGRESS_COMMITS = 2  # a term has made progress once it has completed this 
 class LeaderTerm:
     """The state and components that exist only while this daemon is the leader.
 
-    Attributes such as `state` and `inbox` are unavailable until `run` has loaded the stored state. `run` calls the
-    `entered` callback once they are ready, and the `left` callback when this daemon stops being the leader.
+    Attributes such as `state` and `inbox` are unavailable until `run` has loaded the stored state.
+
+    Args:
+        entered: Called once these attributes are ready.
+        left: Called when this daemon stops being the leader.
     """
 
     state: State
@@ -91,7 +94,10 @@ class LeaderTerm:
         return self.controller.degraded or self.launcher.degraded
 
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
-        """Return the workflow's launched attempts that cannot start yet, each with the runtime's explanation."""
+        """Return why the runtime cannot start the workflow's launched attempts yet, keyed by attempt.
+
+        Attempts for which the runtime reports no obstacle are omitted.
+        """
         return optional.obstacles_of(self._runtime, workflow) if self._runtime is not None else {}
 
     async def identify(self, token: str) -> AttemptId:
@@ -181,10 +187,10 @@ class LeaderTerm:
                 self.controller.set_commit_deadline()
 
     async def _control(self) -> None:
-        """Finish crash recovery, and then process new inputs until cancelled.
+        """Finish crash recovery, and then process new commands and reports (inputs) until cancelled.
 
-        Recovery first processes the runtime's list of nodes and replicas. If a batch of inputs crashed the previous
-        leader term, those inputs are then processed one at a time to find the input that caused the crash.
+        Recovery first passes the runtime's list of nodes and replicas to the core. If a batch of inputs made the core
+        raise an exception in the previous leader term, recovery then retries them one at a time to find the faulty one.
         """
         await self._process(self._recovery_inputs)
         if self._loss_marker is not None and await self.commits.wait_durable():
@@ -264,5 +270,5 @@ class LeaderTerm:
         self.timers.forget(effect.workflow)
 
     async def _last_activity_ms(self, attempt: AttemptId) -> int:
-        """Return the time of the attempt's latest SDK activity or log output."""
+        """Return when the attempt last wrote log output or showed activity through the SDK, such as a heartbeat."""
         return max(self.ephemeral.active_at_ms(attempt), await self._deps.logs.touched_at_ms(attempt))

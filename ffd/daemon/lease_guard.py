@@ -1,9 +1,10 @@
 """Track when the leader lease expires, so that a former leader never launches or stops tasks.
 
-Fencing by epoch protects the store, but runtimes do not check epochs. This guard protects them, using the local
-monotonic clock (invariant S13 in docs/invariants.md).
+The store rejects a former leader's writes, because they carry an outdated lease number (epoch). Runtimes make no such
+check. The daemon therefore checks the lease's expiry itself, using the local monotonic clock (invariant S13 in
+docs/invariants.md).
 
-`leader_election` creates and renews the guard, and `launcher` checks it before each launch or stop.
+`leader_election` creates and renews the `LeaseGuard`, and `launcher` checks it before each launch or stop.
 """
 
 from __future__ import annotations

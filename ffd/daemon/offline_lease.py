@@ -46,10 +46,11 @@ class OfflineLease:
 
 @asynccontextmanager
 async def hold_offline_lease(store: Store, owner: str, ttl_ms: int, clock: Clock) -> AsyncIterator[OfflineLease]:
-    """Hold the store's lease for the duration of the block. Raises Refusal (conflict) if a daemon holds it.
+    """Hold the store's leader lease for the duration of the block, so that no daemon can write to the store.
 
-    On a store shared between machines, a killed daemon appears to be the leader until its lease expires. In that case,
-    wait slightly longer than one TTL before giving up.
+    Raises Refusal (conflict) if a daemon holds the lease. On a store shared between machines, a killed daemon still
+    holds the lease until it expires. For such a store, wait slightly longer than the lease duration, `ttl_ms`, before
+    raising.
     """
     started_ms = now_ms = clock.monotonic_ms()
     while isinstance(response := await store.hold(owner, "", ttl_ms, int(now_ms)), LeaseInfo):

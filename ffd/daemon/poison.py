@@ -1,10 +1,12 @@
 """Find and drop an input that crashes the core (a poison message), so that other work can continue.
 
-This implements invariant R6 in docs/invariants.md.
+An input is a client command or a status report, and the core (`ffd.core`) processes inputs in batches. This module
+implements invariant R6 in docs/invariants.md.
 
-Suppose that a step over the inputs A, B and C raises an exception. The state may be corrupt, so the leader term ends.
-The next term reloads the state and processes A, B and C one at a time. If B raises again, it is dropped and its caller
-gets an internal error. If B is a report, it is also filtered out whenever the runtime re-sends it.
+Suppose that the core raises an exception on a batch with the inputs A, B and C. The in-memory state may be corrupt, so
+the daemon steps down as the leader. When it becomes the leader again, it reloads the state and processes A, B and C one
+at a time. If B raises again, B is dropped and its caller gets an internal error. If B is a report, it is also filtered
+out whenever the runtime re-sends it.
 """
 
 from __future__ import annotations
@@ -25,10 +27,14 @@ INTERNAL = FfdError(
 
 
 class Poison:
-    """A record of the commands and reports that made the core raise an unexpected exception.
+    """A tracker that isolates the command or status report that triggers a bug, so that the daemon can drop it.
 
-    The record survives the state reload that follows such a crash. `suspects` holds the inputs of the failed batch,
-    which are then processed one at a time to find the cause.
+    If `ffd.core` raises an exception on a batch of such inputs, the daemon reloads its state from the store. It then
+    retries the inputs one at a time to find the faulty one. This object is kept across the reload. It also remembers
+    the dropped reports, because the runtime may send them again.
+
+    Attributes:
+        suspects: The inputs of the failed batch that have not been retried yet.
     """
 
     def __init__(self) -> None:
@@ -36,10 +42,10 @@ class Poison:
         self._dropped: dict[Hashable, None] = {}
 
     def step_failed(self, entries: list[Entry]) -> bool:
-        """Record that a batch of inputs crashed the core, and return whether the responsible input is now known.
+        """Record that the core raised an exception on a batch of inputs, and return whether the faulty one is known.
 
-        If the batch has only one input, that input is responsible and is dropped. Otherwise, the inputs are added to
-        `suspects`, to be processed again one at a time.
+        If the batch has only one input, that input is faulty. It is dropped, and its caller gets an internal error.
+        Otherwise, the inputs are added to `suspects`, to be retried one at a time.
         """
         if len(entries) > 1:
             self.suspects = [*entries, *self.suspects]
@@ -60,7 +66,7 @@ class Poison:
         return [report for report in reports if _report_key(report) not in self._dropped]
 
     def close(self, reason: FfdError) -> None:
-        """Send the error `reason` to the callers whose inputs are still in `suspects` when the daemon shuts down."""
+        """Fail the requests that are still waiting to be retried with the error `reason`. Call this at shutdown."""
         while self.suspects:
             resolve_waiter(self.suspects.pop().waiter, reason)
 

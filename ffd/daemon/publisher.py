@@ -80,10 +80,10 @@ class Commit(NamedTuple):
 
 
 class Subscription:
-    """A bounded buffer of commits for one subscriber.
+    """A bounded buffer of the events that still have to be sent to one subscriber, grouped by commit.
 
-    `since` is the last commit published before the subscription began. Later commits are buffered here, and they are
-    dropped if the buffer overflows.
+    The buffer receives the commits after number `since`, which was the latest one when the subscription began. If the
+    buffer overflows, its contents are dropped.
     """
 
     def __init__(self, scope: Scope, since: int, limit_count: int, clock: Clock) -> None:
@@ -248,17 +248,17 @@ class Publisher:
     async def watch(
         self, kind: type[P], scope: Scope, after: Position | None, has_ended: HasEnded, *, follow: bool = True
     ) -> AsyncGenerator[P, None]:
-        """Yield pages of events, first from the event log and then as they are committed.
+        """Yield batches (pages) of events: first past events from the event log, then new ones as they are committed.
 
         A stream for one workflow ends once the workflow has finished and all its events have been delivered.
 
         Args:
-            kind: The page type to yield.
+            kind: The class of the batches, which determines the event format: `WatchPage` or `EventBatch`.
             scope: The events to include.
-            after: The position to resume after, or None to receive only new events.
+            after: The event log position to resume after, or None to receive only new events.
             has_ended: Returns whether the workflow's end has already been published. It is called once, after
                 subscribing, so the end cannot be missed.
-            follow: If false, stop after the existing events, with an empty page that carries the resume token.
+            follow: If false, stop after the existing events, with an empty batch that carries the resume token.
         """
         subscription = self._subscribe(scope)
         position, is_behind = after or (subscription.since, LAST), after is not None
@@ -298,9 +298,10 @@ class Publisher:
             self.unsubscribe(subscription)
 
     async def read_event_log(self, kind: type[P], scope: Scope, after: Position, limit: int) -> P:
-        """Read one page of events that follow the position `after` from the event log.
+        """Read a batch of about `limit` events from the event log, starting after the position `after`.
 
-        Commits are never split, so the page can contain more than `limit` events.
+        `kind` is the class of the result, which determines the event format. Events that were committed together are
+        never split, so the batch can contain more than `limit` events.
         """
         events: list[Any] = []
         async for commit in self._replay(scope, after, self.number):
@@ -387,7 +388,10 @@ class Publisher:
 
 
 async def _group_into_pages(commits: AsyncIterator[Commit]) -> AsyncIterator[list[Commit]]:
-    """Group consecutive commits into lists that each fit in one page."""
+    """Group consecutive commits into lists of at most `PAGE_EVENTS_COUNT` events, one list per message to a client.
+
+    A commit with more events than that gets its own list.
+    """
     group: list[Commit] = []
     remaining = PAGE_EVENTS_COUNT
     async for commit in commits:
@@ -407,9 +411,8 @@ def _numbered(entry: StoryEntry) -> list[Numbered]:
 def ended_after(commit: Commit, workflow: int, is_over: bool) -> bool:
     """Return whether the workflow is finished after the events in `commit`.
 
-    `is_over` says whether the workflow was finished before the commit.
-
-    A manual retry can reopen a finished workflow.
+    `is_over` says whether the workflow was finished before the commit. The result can change in either direction,
+    because a manual retry reopens a finished workflow.
     """
     if workflow:
         for _, event in commit.events:
@@ -429,9 +432,10 @@ def token_of(position: Position) -> str:
 
 
 def position_of(token: str) -> Position | None:
-    """Parse a resume token of the form "COMMIT.INDEX". Return None if the token is empty.
+    """Parse a client's resume token into an event log position. Return None if the token is empty.
 
-    A commit number without an index refers to the end of that commit. Raises Refusal (invalid) for a malformed token.
+    The token "12.3" means the event at index 3 of commit 12, and "12" means the end of commit 12. Raises Refusal
+    (invalid) for a malformed token.
     """
     if not token:
         return None

@@ -78,7 +78,8 @@ class Reads:
     async def cluster(self, view: Callable[[State], T]) -> T:
         """Query the whole cluster by calling `view` with the daemon's in-memory state.
 
-        While the storage is full, the result may include changes that are not committed yet.
+        The result is returned once the changes that it shows are committed. If the storage is full, the result is
+        returned without waiting, so it may include uncommitted changes.
         """
         await self._commits.wait_readable()
         page = view(self._state)
@@ -86,7 +87,10 @@ class Reads:
         return page
 
     async def pages(self, listings: Sequence[Listing]) -> list[WorkflowPage]:
-        """Return a status summary for each workflow in `listings`, in order, skipping deleted workflows."""
+        """Return a status summary for each workflow in `listings`, which are the store's workflow index entries.
+
+        The order is preserved, and deleted workflows are skipped.
+        """
         await self._load_summaries([listing.workflow for listing in listings if not listing.live])
         pages = []
         for listing in listings:
@@ -133,7 +137,7 @@ class Reads:
         return workflow_page(state, workflow, self._commits.stepped if state is self._state else self._commits.durable)
 
     async def _load_stored(self, workflow: int) -> State:
-        """Read one workflow from the store, and return it in a new `State` object.
+        """Return a `State` that contains only this workflow, from the cache or else from the store.
 
         A finished workflow can be cached, because it changes only if a user retries it. A retry removes the cache entry
         and prevents a concurrent read from caching the outdated data.

@@ -19,9 +19,10 @@ from ffd.plugins.ports import Head, Lease, Runtime
 
 
 async def load(parts: Dependencies, lease: Lease | None) -> tuple[State, Head]:
-    """Load and return the stored state and the latest commit. Without a lease, the state is for reading only.
+    """Load the daemon's state from the store, and return it with the latest commit.
 
-    Raises Fenced, Unavailable or PluginError from the store, or a msgspec error if a row cannot be decoded.
+    `lease` is the leader lease. Pass None to load the state for reading only. Raises Fenced, Unavailable or PluginError
+    from the store, or a msgspec error if a stored record cannot be decoded.
     """
     await parts.failpoints.reach("recovery.load")
     started_ms = parts.clock.monotonic_ms()
@@ -43,7 +44,8 @@ async def load(parts: Dependencies, lease: Lease | None) -> tuple[State, Head]:
 def exempt_from_gc() -> Iterator[None]:
     """Disable garbage collection in the block, then exclude all existing objects from future collections.
 
-    Rows have no reference cycles, and repeatedly scanning millions of them would stall the event loop.
+    Use this while loading the stored state. Its records have no reference cycles, and repeatedly scanning millions of
+    them would stall the event loop.
     """
     was_enabled = gc.isenabled()
     gc.disable()
@@ -57,6 +59,8 @@ def exempt_from_gc() -> Iterator[None]:
 
 async def initial_reports(runtime: Runtime, is_after_loss: bool) -> list[Entry]:
     """Ask the runtime which nodes and replicas exist, and return the reports that a new leader must process first.
+
+    `is_after_loss` tells the core that the store may have lost workflows that the runtime still knows about.
 
     As a side effect, the runtime starts monitoring these replicas, so `runtime.watch` will report their exits.
     """

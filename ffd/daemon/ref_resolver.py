@@ -2,8 +2,8 @@
 
 A reference is `name.N`, `name`, `name@latest`, `@latest`, a numeric ID or a unique name prefix.
 
-For a read, `etl` means the newest workflow of that name in any project. A change needs an unambiguous reference. If two
-projects have an `etl`, cancelling `etl` is rejected with a list of IDs to choose from.
+In a query, `etl` means the newest workflow of that name in any project. A command that modifies a workflow needs an
+unambiguous reference. If two projects have an `etl`, cancelling `etl` is rejected with a list of IDs to choose from.
 
 Active workflows are looked up in an index that is updated after each commit, and finished workflows in the store. The
 latest run number of every name is always in memory. Spelling suggestions come only from the requested projects, and
@@ -180,7 +180,11 @@ class RefResolver:
         return listings[0] if listings and listings[0].workflow == workflow else None
 
     async def _latest(self, name: str, text: str, projects: tuple[str, ...], to_change: bool) -> int:
-        """Return the ID of the newest workflow with this name, or with any name if `name` is empty."""
+        """Return the ID of the newest workflow with this name, or with any name if `name` is empty.
+
+        `text` is the reference as the user typed it, for error messages. If `to_change` is true, matches in several
+        projects raise Refusal (conflict).
+        """
         listings: list[Listing] = []
         for project in projects or ("",):
             listings += await self._store.list_workflows(ListQuery(project=project, name=name, limit=1))
@@ -208,8 +212,8 @@ class RefResolver:
     async def _by_handle(self, name: str, number: int, projects: tuple[str, ...]) -> dict[str, int]:
         """Return the IDs of the workflows called `name.number` (such as `train.3`), keyed by project.
 
-        If many projects match, the result may be incomplete, because the error for an ambiguous reference lists only a
-        few matches.
+        If many projects match, some may be omitted. The reference is ambiguous in that case, and the error message
+        lists only a few matches anyway.
         """
         with_name = [project for project in self._projects_of.get(name, ()) if _is_in_scope(project, projects)]
         with_handle = [project for project in with_name if self._state.numbers.get(f"{project}/{name}", 0) >= number]

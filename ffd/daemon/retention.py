@@ -1,8 +1,8 @@
 """Garbage collection: delete finished workflows and their logs when their retention period expires.
 
-Only the leader sweeps. The first sweep runs shortly after startup. Later sweeps run hourly, or more often if a
-retention period is shorter than ten hours. `Store.sweep` selects the expired workflows and deletes them in small
-batches.
+Only the leader runs this cleanup, which is called a sweep. The first sweep runs shortly after startup. Later sweeps run
+hourly, or more often if a retention period is shorter than ten hours. `Store.sweep` selects the expired workflows and
+deletes them in small batches.
 """
 
 from __future__ import annotations

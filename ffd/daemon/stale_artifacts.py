@@ -18,6 +18,8 @@ MAX_STALE_PATHS = 1_000  # maximum number of stale paths recorded per workflow
 def lost_artifacts(rows: Iterable[bytes], tasks: Collection[str]) -> dict[str, str]:
     """Find the output files (artifacts) that were deleted or modified after these tasks' results were cached.
 
+    `rows` holds the encoded entries of the result cache.
+
     Returns a dict that maps each such path to its change time in milliseconds, or to "" if the path was deleted.
 
     If more than `MAX_STALE_PATHS` paths are affected, the dict has only the key `WILDCARD_PATH`. Its value is a cutoff

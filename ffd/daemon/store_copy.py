@@ -44,8 +44,12 @@ async def copy(
 ) -> Head:
     """Copy `source` to `target`, verify the copy, and return the latest commit, which both stores now share.
 
-    `held` and `held_target` are the leases of the two stores. If an earlier run already wrote all the data, the target
-    is only verified, unless `replace` is true.
+    If an earlier run already wrote all the data, the target is only verified.
+
+    Args:
+        held: The source's leader lease, which keeps daemons from writing to it.
+        held_target: The target's leader lease.
+        replace: If true, always rewrite the target, even if it has data that is not in the source.
     """
     head, target_head = await source.head(), await target.head()
     if not head.number:

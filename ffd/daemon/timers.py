@@ -47,8 +47,8 @@ class ScheduledTimer(msgspec.Struct, eq=False):
 class Timers:
     """The leader's pending timers, such as task timeouts.
 
-    The `last_sign` callback returns when an attempt was last active, as wall-clock time. It is used to detect attempts
-    that have exceeded their idle timeout.
+    An idle timeout applies to an attempt that has shown no activity for too long. For these timers, the `last_sign`
+    callback returns when an attempt was last active, as wall-clock time.
     """
 
     def __init__(self, clock: Clock, inbox: Inbox, last_sign: LastActivity) -> None:
@@ -69,7 +69,7 @@ class Timers:
     # ------------------------------------------------------------------------------------------------------ effects
 
     def set(self, effect: SetTimer) -> None:
-        """Set a timer, replacing any existing timer of the same kind for the same attempt."""
+        """Set a timer, replacing the attempt's existing timer of the same kind (such as "idle"), if it has one."""
         timer, wall_ms, now_ms = effect.timer, self._clock.wall_ms(), self._clock.monotonic_ms()
         kinds = self._active.setdefault(timer.attempt.workflow, {}).setdefault(timer.attempt, {})
         self._deactivate(kinds.pop(timer.kind, None))
@@ -154,10 +154,11 @@ class Timers:
         self._deactivate(scheduled)
 
     async def fire_idle(self) -> None:
-        """Tell the controller when an attempt was last active each time its idle timeout is due. Runs until cancelled.
+        """Report expired idle timers to the controller until cancelled.
 
-        Looking up the last activity involves the task's log and can be slow. This separate loop keeps the lookup from
-        delaying other timers.
+        Each report says when the attempt was last active, so that the core can tell whether the attempt has been idle
+        for too long. That lookup involves the task's log and can be slow. This separate loop keeps it from delaying
+        other timers.
         """
         while True:
             while not self._idle:

@@ -146,7 +146,7 @@ def encode_json(value: Any) -> bytes:
 def decode_object(data: bytes, field: str) -> dict[str, Any]:
     """Decode a JSON object, treating empty bytes as {}.
 
-    Raises `Refusal` (`invalid`) for `field` if the data is not a JSON object.
+    Raises `Refusal` (`invalid`) if the data is not a JSON object. `field` names the request field in that error.
     """
     if not data:
         return {}
@@ -176,7 +176,11 @@ def _plan(kind: type[msgspec.Struct]) -> tuple[_Field, ...]:
 
 @cache
 def _encoding_plan(kind: type[msgspec.Struct]) -> tuple[tuple[str, ...], tuple[tuple[str, Convert], ...]]:
-    """Return the protobuf field names in struct order, and the encoders of the fields that need conversion."""
+    """Return the information that `to_proto` needs to convert the struct class `kind`.
+
+    The result is a pair. Its first element lists the protobuf field names, in the order of the struct's fields. The
+    second has a `(name, encoder)` pair for each field whose value needs conversion.
+    """
     plan = _plan(kind)
     return tuple(field.proto_name for field in plan), tuple((f.proto_name, f.encode) for f in plan if f.encode)
 

@@ -160,7 +160,10 @@ def from_detail(detail: errors_pb2.ErrorDetail) -> FfdError:
 
 
 def _diagnostics_within(faults: Iterable[Fault], limit_bytes: int) -> list[errors_pb2.Fault]:
-    """Convert validation errors to protobuf messages up to `limit_bytes`, and append a count of any omitted errors."""
+    """Convert as many validation errors to protobuf messages as fit in `limit_bytes`.
+
+    If any errors are omitted, a final message gives their number, e.g. "and 12 more errors".
+    """
     included: list[errors_pb2.Fault] = []
     size = 0
     messages = [_diagnostic_to_proto(fault) for fault in faults]

@@ -155,7 +155,7 @@ class LogBatch(msgspec.Struct, frozen=True):
 
 
 class WatchPage(msgspec.Struct, frozen=True):
-    """A page of events in the daemon's internal format, covering one or more complete commits.
+    """A batch (page) of events in the daemon's internal format. Events committed together are in the same page.
 
     Attributes:
         token: The position for resuming after this page.
@@ -170,7 +170,7 @@ class WatchPage(msgspec.Struct, frozen=True):
 
 
 class EventBatch(msgspec.Struct, frozen=True):
-    """A batch of events in the stable public format, covering one or more complete commits.
+    """A batch of events in the stable public format. Events committed together are in the same batch.
 
     Attributes:
         token: The position for resuming after this batch.

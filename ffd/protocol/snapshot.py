@@ -19,7 +19,10 @@ ROW_BYTES = 64  # approximate overhead per row, in addition to its value
 
 
 def pieces(rows: Rows, most_bytes: int) -> Iterator[bytes]:
-    """Encode the rows in chunks of up to roughly `most_bytes`. An oversized row gets its own chunk."""
+    """Encode a snapshot's stored records (`rows`) in chunks of up to roughly `most_bytes`, for streaming.
+
+    A record larger than that gets its own chunk.
+    """
     part, size = Rows(), 0
     for group in Rows.__struct_fields__:
         for key, blob in getattr(rows, group).items():

@@ -14,7 +14,8 @@ from ffd.proto.ffd.v1 import live_grpc, live_pb2
 class Live(live_grpc.LiveBase):
     """The gRPC service that streams automatically updating lists to dashboards.
 
-    The `pages` registry is shared across connections, so a list that many clients watch is computed only once.
+    `pages` holds the lists that clients are watching. All connections share it, so a list that many clients watch is
+    computed only once.
     """
 
     def __init__(self, serving: ServerContext, pages: LivePages) -> None:

@@ -147,7 +147,7 @@ def _transport(stream: Stream) -> asyncio.BaseTransport | None:
 
 
 def _scheme(transport: asyncio.BaseTransport | None) -> str:
-    """Return the scheme of the address that the client connected to."""
+    """Return the scheme of the address that the client connected to: "unix", "grpc" or "grpcs"."""
     if transport is None or transport.get_extra_info("sslcontext"):
         return "grpcs"
     return "unix" if isinstance(transport.get_extra_info("sockname"), str) else "grpc"

@@ -34,10 +34,10 @@ class Call(NamedTuple):
     last_event_id: str
 
     def truncate(self, pages: list[P], size: int) -> tuple[list[P], bool]:
-        """Truncate a list of results to fit in `limits.reply_bytes`, always keeping the first entry.
+        """Truncate a list of results (`pages`) to fit in `limits.reply_bytes`, always keeping the first entry.
 
-        Returns `(entries, has_more)`. `has_more` is true if entries were cut off or if the list reached the requested
-        page size, `size`.
+        Returns `(entries, has_more)`. `has_more` tells the client to request more results. It is true if entries were
+        cut off, or if the list has exactly `size` entries, the number that was requested.
         """
         remaining_bytes = self.access.limits.reply_bytes
         for index, page in enumerate(pages):
@@ -78,13 +78,13 @@ class Route(NamedTuple):
     """The definition of one HTTP endpoint.
 
     Attributes:
-        verb: The operation name, which determines the required permission.
+        verb: The operation name, such as "submit", which determines the required permission.
         handler: The handler for ordinary requests, or None if the route only streams.
         reply: The type of the response body.
         document: Whether the request body is a workflow file, either raw or in a JSON envelope.
         stream: The handler that produces Server-Sent Events.
         event: The type of each Server-Sent Event's data.
-        newer: The type that replaces `reply` and `event` when the client requests `version=1`.
+        newer: The type that replaces `reply` and `event` if the client requests the public event format (`version=1`).
         waits: Whether the handler may block indefinitely. If so, it has no timeout and is interrupted at shutdown.
     """
 

@@ -46,10 +46,10 @@ async def submit(call: Call) -> Reply:
 
 
 def _submission(call: Call) -> Submission:
-    """Build a submission from an HTTP request.
+    """Build a workflow submission from an HTTP request, which can have two forms.
 
-    A JSON body with a `source` field is an envelope that includes the options. Any other body is the workflow file
-    itself, and the options come from the query string.
+    * The body is JSON with a `source` field. That field holds the workflow file, and the other fields are the options.
+    * The body is the workflow file itself. The options then come from the query string.
     """
     if call.content_type == JSON_TYPE and _is_envelope(call.body):
         try:
@@ -194,9 +194,10 @@ def _event_list(page: WatchPage | EventBatch) -> shapes.EventList | shapes.Publi
 
 
 async def stream_events(call: Call, sink: EventSink) -> None:
-    """Stream workflow events, with one or more complete commits in each Server-Sent Event.
+    """Stream workflow events as Server-Sent Events (SSE).
 
-    A `gap` event means that events were dropped because the client read too slowly.
+    Workflow events that were committed together are never split across SSE messages. A message of type `gap` means that
+    events were dropped because the client read too slowly.
     """
     query, token = call.query, call.last_event_id or call.query.token
     subscription = await call.access.watch(

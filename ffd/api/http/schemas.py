@@ -71,8 +71,8 @@ class OfItem(Scope):
 class OfRestart(Query):
     """The query parameters for reading a checkpoint.
 
-    `restart` counts how often the training processes have restarted within the attempt. All requests with the same
-    positive value get the same checkpoint.
+    A task's training processes can restart without ending the attempt, and `restart` counts these restarts. Requests
+    with the same positive `restart` get the same checkpoint, so that all processes resume from the same point.
     """
 
     restart: Int = 0
