@@ -30,8 +30,9 @@ class Submit(Command, frozen=True, kw_only=True):
         params: The parameter values, already resolved and converted to their declared types.
         draft: The precomputed data for a large workflow (see `core.workflow.prebuilt`).
         no_cache: Whether to run every task even if a cached result exists.
-        file_digests: The digests of the accessible files in `cache.files`, and the change times of stale artifacts. See
-            `Workflow.file_digests`.
+        file_digests: File information for deciding whether cached results are still valid. It holds the digest of each
+            accessible file in `cache.files`. It also holds the change time of each cached artifact that is out of date.
+            See `Workflow.file_digests`.
     """
 
     spec: Spec
@@ -48,8 +49,8 @@ class Submit(Command, frozen=True, kw_only=True):
 class Cancel(Command, frozen=True, kw_only=True):
     """A request to cancel a workflow. After the response, only its `finally` (cleanup) tasks can still start.
 
-    With `now`, the `finally` tasks are skipped too. Cancelling a cancelled workflow succeeds. Cancelling a workflow
-    that has succeeded or failed is a conflict.
+    If the `now` flag is set (`ffd cancel --now`), the `finally` tasks are skipped too. Cancelling a cancelled workflow
+    succeeds. Cancelling a workflow that has succeeded or failed is a conflict.
     """
 
     workflow: int
@@ -156,7 +157,8 @@ class SetTenant(Command, frozen=True, kw_only=True):
 
     Attributes:
         enabled: If False, the tenant and its descendants cannot submit or start work. Running work continues.
-        parent: The tenant that is charged for the usage of this tenant and its descendants.
+        parent: The tenant's new parent in the tenant tree. The usage of this tenant and its descendants then counts
+            toward that parent.
     """
 
     tenant: str

@@ -14,9 +14,11 @@ from ffd.errors import FfdError
 class Decision(msgspec.Struct):
     """The changes to commit after one step of the state machine, and the actions to take after the commit.
 
-    The daemon writes `events`, `rows` and `listings` in one commit. It then executes `effects` in order and sends
-    `answers` to the clients. Each answer is a pair (input index, result). The result is a response or an error, or None
-    if the input was an SDK call that succeeded.
+    The daemon writes three things in one commit: `events`, the changed `rows`, and `listings` (the workflow fields used
+    for searching). It then executes `effects` in order and sends `answers` to the clients.
+
+    Each answer is a pair (input index, result). The result is a response or an error, or None if the input was an SDK
+    call that succeeded.
 
     A step without events has nothing to commit, but it can still have effects and answers. For example, a rejected
     command produces only an answer.

@@ -24,8 +24,9 @@ class Launch(Effect, frozen=True, gc=False):
     The runtime reports the result for each rank as `ReplicaStarted`, `ReplicaExited` or `LaunchFailed`. Exactly one of
     `script`, `argv` and `function` is set.
 
-    `env` holds the user's variables and the expression bindings. The daemon adds FFD_ADDRESS and FFD_TOKEN. The runtime
-    adds the variables from `identity`, FFD_OUTPUT, FFD_CHECKPOINT_DIR, MASTER_ADDR, MASTER_PORT and the rank variables.
+    `env` holds the user's variables, plus variables that carry the values of the script's `${{ }}` expressions. The
+    daemon adds FFD_ADDRESS and FFD_TOKEN. The runtime adds the variables from `identity`, FFD_OUTPUT,
+    FFD_CHECKPOINT_DIR, MASTER_ADDR, MASTER_PORT and the rank variables.
     """
 
     attempt: AttemptId
@@ -110,7 +111,7 @@ class SetTimer(Effect, frozen=True, gc=False):
 class ClearTimers(Effect, frozen=True, gc=False):
     """A request to cancel an attempt's timers.
 
-    To cancel all timers of a workflow, pass an `AttemptId` with attempt number 0 and item index -1.
+    An `attempt` with item index -1 stands for its whole workflow, and cancels all of that workflow's timers.
     """
 
     attempt: AttemptId
@@ -126,7 +127,7 @@ class Again(Effect, frozen=True, gc=False):
     """A request to run the state machine again, because the last step left work unfinished.
 
     Each step does a limited amount of work so that the daemon stays responsive. The daemon triggers the next step by
-    queueing a `Poke` report behind the inputs that are already waiting.
+    queueing an empty input (`Poke`) behind the inputs that are already waiting.
     """
 
 

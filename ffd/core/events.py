@@ -1,8 +1,8 @@
 """Events: immutable records of the core's decisions, stored in the event log.
 
 Only the core's handlers create events, and the state changes only by applying them (`State.apply`). Replaying the event
-log reproduces the stored rows exactly (invariant S22). Events have no timestamp of their own, because all events of a
-step share the timestamp of their commit.
+log reproduces the stored rows exactly (invariant S22). Events have no timestamp of their own. The events from one step
+of the state machine are committed together and share the timestamp of that commit.
 
 An event is encoded as a msgpack array that starts with its class name. To keep old event logs readable, never rename a
 class, and add new fields only at the end.
@@ -30,7 +30,8 @@ class Event(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
 class SpecAdded(Event, frozen=True, gc=False):
     """A workflow definition was added to memory.
 
-    Workflows with the same digest share the definition. It is unloaded together with the last of these workflows.
+    Workflows with identical definitions (the same `digest`) share one copy. The copy is freed when the last of these
+    workflows leaves memory.
     """
 
     digest: str
@@ -115,8 +116,8 @@ class WorkflowEnded(Event, frozen=True, gc=False):
 class WorkflowReopened(Event, frozen=True, gc=False):
     """A user retried a finished workflow.
 
-    A task is either reset, which discards all its results, or partially retried, which reruns only its unsuccessful
-    instances (items). Tasks that this event does not list keep their results.
+    Tasks that this event does not list keep their results. Each listed task is handled in one of two ways. A reset
+    discards all the task's results. A partial retry reruns only its unsuccessful instances (items).
 
     Attributes:
         waiting: The tasks that are reset, including new tasks from an updated workflow file.
@@ -124,8 +125,10 @@ class WorkflowReopened(Event, frozen=True, gc=False):
         forgets: Whether the reset tasks get a new checkpoint directory.
         mended: An encoded Spec that replaces the workflow's definition. Empty if the definition is unchanged.
         params: The parameter values for the new definition.
-        later: Partially retried tasks that are too large to list in `items`. Each item to rerun gets an `ItemReady`.
-        notes_round: Whether reset tasks store the retry round number, which marks their older item rows as obsolete.
+        later: Partially retried tasks with too many items to list in `items`. An `ItemReady` event follows later for
+            each item to rerun.
+        notes_round: Whether each reset task records `round`, the number that increases with every manual retry. Stored
+            items from an earlier round are then ignored when the task is loaded.
         asks: Partially retried tasks that must be approved again. An `ApprovalAsked` event follows for each.
     """
 
@@ -282,8 +285,9 @@ class AttemptEnded(Event, frozen=True, gc=False):
     Attributes:
         outputs: The outputs that were read from $FFD_OUTPUT.
         warnings: All output warnings of a successful attempt, keyed by output name.
-        teaches: Whether the run time updates the duration estimate even if the task has a `timeout.run`. False for an
-            attempt that resumed from a checkpoint, because it did only part of the work.
+        teaches: Whether this successful attempt's run time should update the task's duration estimate. False if the
+            attempt may have resumed from a checkpoint and done only part of the work. The flag matters only for a task
+            with `timeout.run`. Other tasks update their estimate regardless of it.
         metrics: The last progress and metrics that the attempt reported, keyed by name.
     """
 
@@ -297,7 +301,7 @@ class AttemptEnded(Event, frozen=True, gc=False):
 
 
 class InputsRead(Event, frozen=True, gc=False):
-    """An attempt read all params and upstream outputs, so these values become part of its cache key."""
+    """An attempt read all params and upstream outputs through the SDK, so they become part of its cache key."""
 
     attempt: AttemptId
 
@@ -320,7 +324,8 @@ class ItemQueued(Event, frozen=True, gc=False):
     """`max_parallel` now allows a task instance (item) to run, but the item must still wait for resources.
 
     This event starts the item's `timeout.queue` and `gang.wait` timers. Without a `max_parallel` limit, the timers
-    start as soon as the item is ready, so the event is not needed. `attempt` is the ID of the item's latest attempt.
+    start as soon as the item is ready, so the event is not needed. `attempt` identifies the item. It has the number of
+    the item's previous attempt, or 0 if the item has never run.
     """
 
     attempt: AttemptId
@@ -454,7 +459,7 @@ class UsageNoted(Event, frozen=True, gc=False):
 
 
 class NumbersSkipped(Event, frozen=True, gc=False):
-    """A range of workflow IDs was skipped, because the store may have lost recent workflows.
+    """A range of workflow IDs was skipped after a possible data loss in the store.
 
     The logs and runtime records of a lost workflow still exist under its ID, so a new workflow must not reuse that ID.
     Run numbers, such as the 7 in `etl.7`, are skipped too: they continue at `first_number` or higher.

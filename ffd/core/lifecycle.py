@@ -1,8 +1,8 @@
 """State transition tables for workflows, tasks and items.
 
 Each table maps (state, trigger) to the next state, and a missing key is an illegal transition. A trigger is an event
-name, followed by `.outcome` if the event can lead to several states. Only a manual retry (`WorkflowReopened`) leaves a
-terminal state.
+name, with a suffix if the event can lead to several states, e.g. `WorkflowReopened.waiting`. Only a manual retry
+(`WorkflowReopened`) leaves a terminal state.
 
 Only `State.apply` calls `advance`. The diagrams in docs/reference/lifecycles.md are generated from these tables.
 """

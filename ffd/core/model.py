@@ -77,8 +77,9 @@ class AttemptId(msgspec.Struct, frozen=True, array_like=True, gc=False, order=Tr
     def replica_path(self, rank: int) -> str:
         """Return the path prefix of a replica's log, output and exit status files.
 
-        The runtime and the log store both use this prefix. The files of rank 0 are stored next to the attempt's
-        directory, so most attempts need no directory. Creating a directory can cost as much as starting a process.
+        The runtime and the log store both use this prefix. It is e.g. `42/train.3.2` for rank 0 and `42/train.3.2/1`
+        for rank 1. An attempt with one replica therefore usually needs no directory of its own. This matters because
+        creating a directory can cost as much as starting a process.
         """
         return f"{self.path()}/{rank}" if rank else self.path()
 
@@ -94,7 +95,8 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     Attributes:
         tail: The last lines of that replica's log, limited in size. Remove control characters before printing them.
-        task, item, attempt: The source of the failure, if the cause is attached to a workflow or to another task.
+        task, item, attempt: Where the failure happened. These fields identify its source when the cause is recorded on
+            the workflow or on another task.
     """
 
     kind: CauseKind
@@ -139,12 +141,13 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
         gpu_count: The number of whole GPUs. GPUs that are partitioned into MIG slices appear only in `mig`.
         slot_count: The maximum number of replicas (pods) on the node.
         numa: The NUMA node of each GPU, by GPU index. Empty if unknown.
-        taints: A task can run on the node only if it tolerates all of these taints.
+        taints: Markers that keep tasks off the node, as in Kubernetes. A task can run here only if it tolerates all of
+            them.
         others: The resources used by system daemons and other cluster users, which ffd cannot allocate.
         ends_at_ms: The time at which the node expires, e.g. when a batch allocation or spot instance ends. 0 if no
             expiry is known.
-        conditions: The taints that mark the node as currently unavailable.
-            Each maps to a description that starts with `cordoned` or `lost`.
+        conditions: The taints that mark the node as currently unavailable. Each maps to a description that starts with
+            `cordoned` or `lost`.
     """
 
     name: str
@@ -313,8 +316,9 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
 
     Attributes:
         number: The run number, counted per project and name. It is the 3 in the handle (display name) `etl.3`.
-        verdict: The state in which the workflow will end, once it can no longer succeed. A verdict stops the main tasks
-            from starting. A cancellation still overrides a "failed" verdict.
+        verdict: Empty until the workflow is aborted, and then the state in which it will end. After an abort, the main
+            (non-`finally`) tasks no longer start, except those that depend on the failure (see
+            `LiveWorkflow.failure_handlers`). A later cancellation changes "failed" to "cancelled".
         round: Starts at 1 and increases with each manual retry. Expressions read it as `run.attempt`.
         cause: The first failure of a task without `allow_failure`, or the reason why the workflow was aborted.
     """
@@ -394,7 +398,10 @@ class Rows(msgspec.Struct):
 
 
 class Listing(msgspec.Struct, frozen=True):
-    """The searchable columns of a workflow, which the store upserts together with the workflow's row."""
+    """The workflow fields that the store can search by, such as the project, name and state.
+
+    The store cannot read the workflow's encoded row, so these fields are written separately, together with that row.
+    """
 
     workflow: int
     project: str

@@ -62,7 +62,7 @@ class TaskPage(Page, frozen=True, kw_only=True):
     """The status of a task.
 
     Attributes:
-        state: The task's state. For a fan-out, this is the most significant state among its items.
+        state: The task's state. If its items differ, this is their state that comes first in `model.STATE_PRECEDENCE`.
         reason: A one-line explanation of why the task is not running.
         outputs: The outputs, if the task succeeded. For a fan-out, each value is a list.
         started_at_ms: When the latest attempt started or, for a fan-out, when its items were created.
@@ -223,7 +223,8 @@ class GpuPage(Page, frozen=True, kw_only=True):
         quarantined_count: Unused GPUs on quarantined nodes.
         gang_replicas: The size of the largest gang that fits now, with one whole node per replica.
         gang_gpus_count: The number of GPUs per replica in that gang.
-        domains: For each topology level, the size of the largest such gang that fits in one domain.
+        domains: Like `gang_replicas`, but for a gang that must stay within one rack, zone or similar domain. Keyed by
+            topology level.
     """
 
     model: str
@@ -311,8 +312,8 @@ class Check(Page, frozen=True, kw_only=True):
 
     Attributes:
         verdict: `pass`, `wait` (may pass later) or `fail` (will not pass without intervention).
-        facts: The numbers from the `detail` text, keyed by name. A suffix such as `_ms` gives the unit. Numbers without
-            a suffix are resource amounts in the units of `core.resources`.
+        facts: The numbers from the `detail` text, keyed by name. A suffix such as `_ms` gives the unit. Quota amounts
+            have no suffix and are in GPUs, CPUs, bytes or plain counts.
     """
 
     name: str
@@ -401,12 +402,15 @@ class Explain(Page, frozen=True, kw_only=True):
 
 
 class QueuePage(Page, frozen=True, kw_only=True):
-    """A group of pending gangs with the same project and resource request.
+    """A group of pending gangs with the same project, the same resource request and a similar expected duration.
 
     Groups are listed in the order in which their first gangs would be scheduled.
 
-    An entry with an empty `project` is a summary. If it has a `reason`, it counts the gangs that were cut off because
-    the list was too long. Otherwise, it counts the gangs that the caller has no permission to see.
+    Two special entries only count gangs that are not listed:
+
+    * The gangs that were cut off because the list was too long. This entry has a `reason`. Its `project` is empty
+      unless the list is filtered by project.
+    * The gangs that the caller has no permission to see. This entry has an empty `project` and no `reason`.
 
     Attributes:
         waiting_count: An upper bound on the number of gangs in the group.
@@ -461,8 +465,9 @@ class QuotaPage(Page, frozen=True, kw_only=True):
 class SharePage(Page, frozen=True, kw_only=True):
     """A tenant's share of the cluster, as used for fair-share scheduling.
 
-    The tenant's dominant resource is the resource of which it uses the largest fraction. Its share is that fraction
-    divided by its weight. Among sibling tenants, the tenant with the lowest share is scheduled first.
+    `dominant` is the cluster resource of which the tenant uses the largest fraction. `share` is that fraction divided
+    by the tenant's weight. For example, using half of the GPUs with weight 2 gives a share of 25%. Among sibling
+    tenants, the tenant with the lowest share is scheduled first.
     """
 
     tenant: str

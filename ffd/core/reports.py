@@ -88,7 +88,10 @@ class InventoryReported(Report, frozen=True, gc=False):
 
 
 class TimerFired(Report, frozen=True, gc=False):
-    """A timer has expired. For an `idle` timer, `active_at_ms` is the attempt's last activity known to the daemon."""
+    """A timer has expired.
+
+    For an idle timeout, `active_at_ms` is the last time that the daemon saw any activity from the attempt.
+    """
 
     timer: Timer
     active_at_ms: int = 0
@@ -128,8 +131,8 @@ class InputsRead(Report, frozen=True, gc=False):
 class Recovered(Report, frozen=True, gc=False):
     """The replicas that the runtime found during recovery.
 
-    A daemon sends this report first after becoming leader. The core responds by emitting the outstanding launches,
-    stops and timers again.
+    This is the first report that a daemon sends after it becomes the leader. The core responds by re-sending its
+    outstanding launch requests, stop requests and timers.
 
     Attributes:
         living: The sorted (attempt, rank) pairs that have a process or pod. Exits are reported as `ReplicaExited`.

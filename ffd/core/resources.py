@@ -42,7 +42,10 @@ def add_amounts(books: dict[str, int], amounts: Amounts, sign: int) -> None:
 
 
 def amounts(ask: Resources, replicas: int) -> dict[str, int]:
-    """Return the total resources of `replicas` replicas that each request `ask`, without totals per GPU model."""
+    """Return the total resources of a gang of `replicas` replicas, where `ask` is the request of one replica.
+
+    The result has no `gpus/<model>` totals for whole or shared GPUs. Use `amounts_on` to include them.
+    """
     totals = {"pods": replicas}
     if ask.gpu_count:
         totals["gpus"] = replicas * ask.gpu_count * ask.gpu_millis
@@ -61,8 +64,8 @@ def amounts(ask: Resources, replicas: int) -> dict[str, int]:
 def amounts_on(ask: Resources, replicas: int, models: tuple[str, ...]) -> dict[str, int]:
     """Return the total resources of a gang, including a `gpus/<model>` total for each GPU model that it uses.
 
-    `models` lists the GPU model of each replica. It has a single entry if all replicas use the same model, and it is
-    empty if the gang has no GPUs.
+    `ask` is the request of one replica. `models` lists the GPU model of each replica. It has a single entry if all
+    replicas use the same model, and it is empty if the gang has no GPUs.
     """
     totals = amounts(ask, replicas)
     millis_per_entry = ask.gpu_count * ask.gpu_millis * (replicas if len(models) == 1 else 1)

@@ -25,10 +25,13 @@ SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")  # distinguishes an ex
 
 
 class Template(msgspec.Struct, frozen=True, tag="template", gc=False):
-    """A string with embedded expressions.
+    """A string with embedded `${{ }}` expressions.
 
-    `parts` alternates between literals and expressions. It always starts and ends with a literal, which may be empty. A
-    template of the form ("", expr, "") keeps the expression's type. Any other template evaluates to a string.
+    `parts` alternates between literals and expressions, e.g. `("lr=", "params.lr", "")` for `lr=${{ params.lr }}`. It
+    always starts and ends with a literal, which may be empty.
+
+    A template that is exactly one expression evaluates to that expression's value, such as a number. Any other template
+    evaluates to a string.
     """
 
     parts: tuple[str, ...]
@@ -175,9 +178,9 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     `kind` determines which fields describe the program:
 
-    * `run`: `script` is a shell script in which each `${{ }}` expression was replaced by a variable reference such as
-      `"${FFD_EXPR_k}"`. `bindings` maps these variables to their CEL expressions, which are evaluated at launch and
-      passed in the environment.
+    * `run`: `script` is a shell script. Each `${{ }}` expression in it was replaced by a reference to an environment
+      variable, such as `"${FFD_EXPR_k}"`. `bindings` maps these variables to their expressions. At launch, each
+      variable is set to the value of its expression.
     * `command`: Each entry of `argv` becomes exactly one argument.
     * `call`: `function` has the form "module:function", and `with_` holds its arguments.
     """

@@ -4,8 +4,9 @@
 * `REACT` maps an event to the handler that emits its follow-up events.
 * `EFFECT` maps an event to the handler that emits its effects for the daemon.
 
-`step` handles the inputs in order and processes all follow-up events after each input. It then runs the scheduler.
-Large workflows are processed in batches across several steps. `step` performs no I/O (design rule 2).
+The inputs are commands (user requests) and reports (observations, such as a process exit). `step` handles them in
+order, and processes all follow-up events after each one. It then runs the scheduler. Large workflows are processed in
+batches across several steps. `step` performs no I/O (design rule 2).
 """
 
 from __future__ import annotations
@@ -130,7 +131,8 @@ def step(
 def _dispatch_events(work: StepContext) -> None:
     """Dispatch events to their handlers until no unprocessed events remain.
 
-    An event's effects are emitted before its follow-up events, so a `Launch` always precedes a resulting `Stop`.
+    Each event can produce effects (actions for the daemon) and further events. Its effects are emitted first, so an
+    attempt's `Launch` effect always comes before a `Stop` that a later event causes.
     """
     events, effect, react = work.events, EFFECT.get, REACT.get
     while work.done_count < len(events):

@@ -3,9 +3,10 @@
 Format versions:
 
 1. All nodes are stored in one row, `nodes`.
-2. Each node has a row, `inventory/NAME`, and the `nodes` row counts updates. The events `NodesUpdated` and
-   `ReplicaMoved` are added. A task that starts over records the round (`since_round`), which invalidates its older item
-   rows. A retry of many items does not list them in its event (`WorkflowReopened.later`).
+2. Each node has a row, `inventory/NAME`, and the `nodes` row counts the node changes since the last full list. The
+   events `NodesUpdated` and `ReplicaMoved` are added. When a manual retry resets a task, the task records the retry's
+   round number (`since_round`), and its item rows from earlier rounds are ignored. A retry of many items names only
+   their tasks in its event (`WorkflowReopened.later`).
 3. Cached results are stored as `result/KEY`, and items can succeed without an attempt (`ResultKept`, `InputsRead`).
    Tasks can wait for approval (`ApprovalAsked`, `TaskApproved`). Rows in format 2 need no migration.
 
@@ -13,11 +14,11 @@ A new field in a row or event does not need a new format, provided that it comes
 `FORMAT` only if an older release could not read the data or would misread it. If existing rows must be rewritten:
 
 1. Make `State.load` read both formats and record that it found old rows.
-2. Make `handlers.launch.recovered`, the first handler in a leader term, emit an event that rewrites the old rows.
+2. Make `handlers.launch.recovered`, the first handler that a new leader runs, emit an event that rewrites the rows.
 
-A migration is therefore an ordinary atomic commit, the first of a leader term. Only the leader can write it, and the
-previous leader is fenced off. If the daemon dies before the commit is durable, the next leader repeats the migration.
-The event log is never rewritten, so old events must stay readable.
+A migration is therefore an ordinary atomic commit, the first one that a new leader makes. Only the leader can write it,
+because the store rejects writes from the previous leader. If the daemon dies before the commit is durable, the next
+leader repeats the migration. The event log is never rewritten, so old events must stay readable.
 
 A store (`ports.Store`) saves `Batch.format` in the commit's transaction if it is higher than the stored version. It
 refuses to open a database whose version is higher than `FORMAT`, so an older release exits with a clear error instead

@@ -6,13 +6,14 @@ Items with the same cache key can share a result. The key is a hash of:
 * The task definition: `HASHED_FIELDS`, the gang settings, and the fields that `render_task` evaluates.
 * The item's index and fan-out values, unless the task's expressions already use `item` or `matrix`.
 * The digests of the files in `cache.files`.
-* The attempts that produced the upstream results, for the dependencies that `document.cache` selects.
+* The IDs of the attempts that produced the upstream results, so that rerunning a dependency changes the key.
+  `document.cache.requires_same_result` exempts some dependencies.
 * All params and upstream outputs, if the program read its inputs through the SDK.
 
-A custom `cache.key` replaces the directory, the definition, the upstream attempts and the inputs. Results are then
-shared between workflows with the same name.
+If the task sets its own `cache.key`, that value is hashed instead of the directory, the definition, the upstream
+attempts and the inputs read through the SDK. Results are then shared between workflows with the same name.
 
-Any change to the hashed values invalidates all existing cached results.
+Changing what this module hashes invalidates all existing cached results.
 """
 
 from __future__ import annotations
@@ -41,7 +42,8 @@ _encode = msgspec.msgpack.Encoder(order="deterministic").encode
 def render_task(live: LiveWorkflow, task: LiveTask, item: int, shared: dict[str, str]) -> RenderedTask:
     """Evaluate the expressions in the arguments, environment, files and paths of one task instance (item).
 
-    `shared` caches the file contents that are the same for all items. Raise `ExprError` if an expression fails.
+    `item` is the instance's index. Pass the same `shared` dict for all items of a task, so that a file that is the same
+    for every item is rendered only once. Raise `ExprError` if an expression fails.
     """
     if task.vertex.has_expressions:
         return _evaluate_fields(task.vertex.spec, ExprContext(live, task.vertex.spec, item), shared)
@@ -106,7 +108,9 @@ def item_cache_key(
 
     Args:
         fingerprint: The task's fingerprint, from `task_fingerprint`.
-        shared: A cache of the rendered file contents that are the same for all items.
+        name: The task's name.
+        item: The item's index.
+        shared: A cache of rendered file contents, as for `render_task`.
     """
     task = live.tasks[name]
     spec = task.vertex.spec
@@ -163,9 +167,10 @@ def _compute_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
 
 
 def _upstream_origins(live: LiveWorkflow, spec: Task) -> list[Any]:
-    """Identify the upstream results that are hashed into a task's cache key.
+    """Identify the upstream results that a task's cache key covers, so that rerunning a dependency changes the key.
 
-    Return one tuple per relevant upstream task: its name, its state, and the attempts that produced its outputs.
+    Return one tuple per dependency: its name, its state, and the attempts that produced its outputs. Omit the
+    dependencies that can rerun without invalidating the result (see `requires_same_result`).
     """
     workflow, dependencies = live.row.id, []
     for name in sorted(need.task for need in spec.needs if requires_same_result(need, spec, live.dag.tasks)):

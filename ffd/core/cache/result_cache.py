@@ -25,9 +25,10 @@ _decode_number = msgspec.msgpack.Decoder(tuple[int, msgspec.Raw]).decode
 
 
 def with_artifacts(rows: Iterable[bytes], tasks: Collection[str]) -> Iterator[tuple[Result, list[str]]]:
-    """Yield (result, artifact paths) for the cached results in `rows` that were produced by one of `tasks`.
+    """Find the cached results of the named `tasks` that may have file artifacts. Yield (result, artifact paths).
 
-    For speed, a row is skipped without decoding if it lacks the `size` key that every file artifact has.
+    `rows` holds the encoded results. Every file artifact has a `size` key, so a row that does not contain that word is
+    skipped without being decoded.
     """
     for row in rows:
         if b"size" in row and (result := _decode(row)[1]).origin.task in tasks:

@@ -74,10 +74,10 @@ def enabled(tenant: Tenant) -> Check:
 
 
 def quota(tenancy: TenantTree, it: PendingItem, size: int) -> tuple[Check, QuotaBlock | None]:
-    """Check whether the tenant's quotas allow a gang of `size` replicas.
+    """Check whether the tenant's quotas allow the pending task instance `it` to start with `size` replicas.
 
-    Return the check result and the quota that the gang is waiting for. The second value is None if there is nothing to
-    wait for, because the gang is either within quota now or too large ever to be within quota.
+    Return (check result, blocking quota). The blocking quota is None unless waiting can help. It is therefore None if
+    the gang is within quota now, and also if the gang is too large ever to be within quota.
     """
     tenant, ask = it.live.tenant, it.ask
     levels = list(_levels(tenant, it, size))
@@ -95,7 +95,11 @@ def quota(tenancy: TenantTree, it: PendingItem, size: int) -> tuple[Check, Quota
 
 
 def _levels(tenant: Tenant, subject: PendingItem, size: int) -> Iterator[dict[str, object]]:
-    """Yield the usage and limits of each requested resource for which the tenant or an ancestor has a quota."""
+    """Yield one dict for each quota that applies to the pending gang, with that quota's usage and limits.
+
+    A quota applies if it belongs to the tenant or an ancestor and limits a resource that the gang requests. `size` is
+    the number of replicas.
+    """
     requested = amounts(subject.ask, size)
     for model in subject.ask.gpu_types if subject.ask.gpu_count else ():
         requested[f"{MODEL_PREFIX}{model}"] = requested["gpus"]
@@ -131,7 +135,7 @@ def _borrow_limit_text(resource: str, amount: int | None) -> str:
 def _block_text(block: QuotaBlock, tenant: Tenant) -> str:
     """Describe the quota that blocks a gang, including any borrowed or lent amounts.
 
-    The text also says whether the tenant has reached its own limit or a shared pool is exhausted.
+    The text also says whether the limit is the tenant's own, or an ancestor's quota that several tenants share.
     """
     text = block.text()
     level = next(node for node in tenant.chain() if node.path == block.tenant)

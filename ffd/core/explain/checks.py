@@ -61,7 +61,7 @@ from ffd.core.scheduler.queue_position import QueuePosition, ahead_of, ahead_tex
 from ffd.core.state.apply import State
 from ffd.core.text import counted, duration_text, some
 
-MAX_LANES = 1_000  # maximum number of lanes searched for the next item of a shape
+MAX_LANES = 1_000  # maximum number of sub-queues (lanes) searched for the gang that will use a reservation
 MAX_ACTIVE_ATTEMPTS = 20_000  # with more active attempts than this, skip start estimates and victim searches
 
 
@@ -87,13 +87,16 @@ class CheckResults(NamedTuple):
 
 
 def examine(state: State, it: PendingItem, sight: Visibility, now_ms: int) -> CheckResults:
-    """Run all scheduling checks for a pending task instance, in the same order as the scheduler."""
+    """Run all scheduling checks for the pending task instance `it`, in the same order as the scheduler.
+
+    `sight` says which projects the user may see. The results hide the details of other projects.
+    """
     with exclude_expiring_nodes(state, it.live, it.task, now_ms):
         return _Examination(state, it, sight, now_ms).run()
 
 
 def brief_reason(state: State, it: PendingItem, now_ms: int) -> str:
-    """Return a short reason why the item is pending.
+    """Return a short reason why the pending task instance `it` has not started.
 
     The reason agrees with `examine` but is much cheaper to compute. It names no other workflows, so it is safe to show
     to any user.
@@ -264,7 +267,11 @@ class _Examination:
     # ----------------------------------------------------------------------------------------- reservation, preemption
 
     def _reservation(self) -> Check:
-        """Check whether the item has a reservation or is held back by another gang's reservation."""
+        """Check how reservations (nodes set aside for a waiting gang) affect the item.
+
+        If the item could start now, check whether it would delay another gang's reservation. Otherwise, describe the
+        item's own reservation or explain why it has none.
+        """
         if self.block is None and self.places is not None:
             return self._held_back()
         if self.is_brief:
@@ -294,9 +301,10 @@ class _Examination:
         return Check(name="reservation", verdict="pass", detail=detail, facts=facts)
 
     def _is_held(self) -> bool:
-        """Return whether the scheduler is holding this gang back to protect a reservation.
+        """Return whether the scheduler has found that starting this gang would delay another gang's reservation.
 
-        The scheduler caches that decision for all gangs of the same kind, until the capacity or the queue changes.
+        This only reads the scheduler's cached decision. Gangs with the same resource request and a similar duration
+        share that decision. It expires when the capacity or the queue changes.
         """
         return self.lane.kind.held_at == (self.state.capacity.version, self.state.ready_queue.stamp)
 
@@ -352,7 +360,11 @@ class _Examination:
         return f"expected to start {when}, when {ends}{basis}{late}"
 
     def _held_back(self) -> Check:
-        """Check whether starting the item on the free nodes would delay the reservation of a gang ahead of it."""
+        """Check whether the item, which fits now, must wait so that it does not delay a gang ahead of it.
+
+        The item must wait if it needs resources that are reserved for that gang and may still hold them when the gang
+        is due to start. It must also wait if the reservation no longer lets other gangs use those resources.
+        """
         state, subject = self.state, self.subject
         assert self.places is not None
         candidate = candidate_of(state, self.lane, self.entry)
@@ -388,7 +400,11 @@ class _Examination:
         return Check(name="reservation", verdict="wait", detail=detail, facts={"delayed_count": len(delayed)})
 
     def _is_before(self, reservation: Reservation, candidate: Candidate) -> bool:
-        """Return whether the reservation is enforced and its gang is currently ahead of `candidate` in the queue."""
+        """Return whether the pending gang `candidate` must avoid delaying this reservation.
+
+        It must if the gang with the reservation is ahead of it in the queue and the reservation is in force (see
+        `backfill.is_enforced`).
+        """
         state = self.state
         if not is_enforced(state, reservation):
             return False
@@ -462,12 +478,15 @@ def _pluralize(phrase: str) -> str:
 
 
 def candidate_of(state: State, lane: Lane, entry: Entry) -> Candidate:
-    """Wrap a queue entry in a `Candidate` for comparing queue order. Priority aging is ignored."""
+    """Wrap a queue entry in a `Candidate`, whose `urgency` can be compared to see which gang is scheduled first.
+
+    `lane` is the sub-queue that holds the entry. Any priority that the gang has gained by waiting is ignored.
+    """
     return Candidate(path_of(state, lane.branch), entry[ENTRY_RANK], entry, 0, lane)
 
 
 def reserved_for(state: State, found: Reservation, shape: Shape) -> Entry | None:
-    """Return the queue entry of the gang that will use a reservation, or None if no pending gang can use it.
+    """Return the queue entry of the gang that will use the reservation `found`, or None if no pending gang can.
 
     The reservation goes to the first gang in the queue with the matching resource request (`shape`). This is not always
     the gang for which it was made, because that gang may have started elsewhere or been overtaken.

@@ -1,7 +1,7 @@
 """Describe the resource shortfall of a gang that does not fit.
 
 The description says where the gang comes closest to fitting, which resources are missing there, and which attempts are
-using them. It is computed from the vectors in `scheduler.fit_index`, without looping over nodes.
+using them. It is computed from the per-node NumPy arrays in `scheduler.fit_index`, without looping over nodes.
 """
 
 from __future__ import annotations
@@ -46,9 +46,13 @@ class Nearest(NamedTuple):
 
 
 def nearest(state: State, it: PendingItem, domains: frozenset[str], models: Models) -> Nearest:
-    """Describe how close a pending gang comes to fitting.
+    """Describe how close the pending gang `it` comes to fitting, and which resources it lacks.
 
     If the gang accepts several GPU models, use the model on which the most replicas fit.
+
+    Args:
+        domains: The topology domains (e.g. racks) that the gang may use. Empty means any domain.
+        models: The GPU models that the gang's quotas allow. None means any model.
     """
     ask, gang, finder = it.ask, it.task.gang, fit_index_of(state.capacity)
     finder.arrays.sync()
@@ -90,7 +94,8 @@ def gang_text(it: PendingItem, size: int) -> str:
 def _best_domain(vectors: FitVectors, topology: str, domains: frozenset[str], hosts: Ints) -> tuple[str, Ints]:
     """Find the topology domain (e.g. the rack) that fits the most replicas. Return its description and node indices.
 
-    If the gang has no topology constraint, return an empty description and all of `hosts`.
+    `hosts` holds the indices of the nodes to consider. If `domains` is not empty, only those domains qualify. If the
+    gang has no topology constraint, return an empty description and all of `hosts`.
     """
     if topology in (ANY, COMPACT) or not hosts.size:
         return "", hosts
@@ -114,9 +119,10 @@ def _best_domain(vectors: FitVectors, topology: str, domains: frozenset[str], ho
 def _missing(
     state: State, vectors: FitVectors, size: int, replicas: int, nodes: Ints, facts: dict[str, object]
 ) -> Iterator[str]:
-    """Yield phrases for `ffd why` that say how many replicas do not fit and how many free GPUs are unusable.
+    """Yield phrases for `ffd why` that describe what a gang lacks, e.g. `short by 2 replicas (8 GPUs)`.
 
-    An example is `short by 2 replicas (8 GPUs)`. The same numbers are added to `facts` for machine-readable output.
+    The gang has `size` replicas, and `replicas` of them do not fit on `nodes`. A second phrase counts any free GPUs on
+    nodes that cannot fit a whole replica. The same numbers are added to `facts` for machine-readable output.
     """
     ask = vectors.ask
     facts["missing_replicas"] = replicas
@@ -148,7 +154,7 @@ def _closest(state: State, vectors: FitVectors, nodes: Ints) -> NodeCapacity | N
 
 
 def shortage_text(one: NodeCapacity, ask: Resources) -> str:
-    """Describe what a node lacks to fit one replica, e.g. `has 6 GPUs free, 8 needed`.
+    """Describe what the node `one` lacks for a replica that requests `ask`, e.g. `has 6 GPUs free, 8 needed`.
 
     The text also mentions resources used by workloads that ffd does not manage.
     """
@@ -190,7 +196,10 @@ def _shortages(node: NodeCapacity, ask: Resources) -> Iterator[tuple[float, floa
 
 
 def holders_on(state: State, nodes: Ints, sight: Visibility, now_ms: int) -> tuple[HolderPage, ...]:
-    """Describe the first few attempts that are expected to end on the nodes with the given indices."""
+    """Describe the attempts that hold resources on `nodes`, which is an array of node indices.
+
+    Only the few attempts that are expected to end first are listed (see `holder_pages`).
+    """
     wanted = {state.capacity.order[index].node.name for index in nodes.tolist()}  # membership tests only
     scanned = islice(state.active_attempts(), MAX_HOLDERS_SCANNED)
     attempts = [attempt for attempt, running, _ in scanned if any(place.node in wanted for place in running.places)]
@@ -200,8 +209,8 @@ def holders_on(state: State, nodes: Ints, sight: Visibility, now_ms: int) -> tup
 def is_reservation_intact(state: State, reservation: Reservation, now_ms: int) -> bool:
     """Return whether the reserved resources are still expected to be free at the reservation's start time.
 
-    Gangs that are ahead in the queue may take reserved resources. In that case, the outdated reservation remains
-    recorded until its start time has passed.
+    A gang further ahead in the queue may have taken the reserved resources. The scheduler keeps such a reservation
+    until its start time has passed, so the existence of a reservation does not prove that it can be met.
     """
     counts = Counter(place.node for place in reservation.places)
     with state.capacity.trial() as trial:
@@ -219,10 +228,11 @@ def holders_for(state: State, reservation: Reservation, sight: Visibility, now_m
 
 
 def holder_pages(state: State, attempts: list[AttemptId], sight: Visibility, now_ms: int) -> tuple[HolderPage, ...]:
-    """Describe up to `HOLDERS_SHOWN_COUNT` of the attempts, starting with the one that is expected to end first.
+    """Describe up to `HOLDERS_SHOWN_COUNT` of the attempts for an API response, earliest expected end first.
 
-    A final entry may give a count of omitted attempts. For a user with restricted access, it counts the attempts in
-    projects that the user may not see. For other users, it counts the attempts that did not fit in the list.
+    `sight` says which projects the user may see. A final entry may give a count of omitted attempts. For a user with
+    restricted access, it counts the attempts in hidden projects. For other users, it counts the attempts that did not
+    fit in the list.
     """
     ends = sorted((end_at_ms(state, attempt, now_ms), order, attempt) for order, attempt in enumerate(attempts))
     visible = [
@@ -262,6 +272,9 @@ def _nodes(running: Attempt) -> tuple[str, ...]:
 
 
 def basis_of(state: State, who: AttemptId) -> Literal["", "declared", "learnt"]:
-    """Return the source of the attempt's duration estimate: "declared", "learnt", or "" if there is no estimate."""
+    """Return the source of the duration estimate for the attempt `who`.
+
+    The source is "learnt" for earlier run times, "declared" for the task's timeout, or "" if there is no estimate.
+    """
     live = state.workflows[who.workflow]
     return state.duration_estimates.basis(live.series, live.dag.tasks[who.task])

@@ -13,7 +13,7 @@ undone. Each change is a string:
     nodes=+2x8:H100          add nodes (here, 2 nodes with 8 H100 GPUs each)
     uncordon=NODE            let a node accept work again
 
-A change to the task's definition also applies to the earlier pending items of that task.
+In a fan-out, a change such as `gpus=N` applies to the item in question and to the pending items with lower indices.
 """
 
 from __future__ import annotations
@@ -83,7 +83,10 @@ class _WorkLimitError(Exception):
 
 
 def try_changes(state: State, it: PendingItem, changes: Changes, sight: Visibility, now_ms: int) -> WhatIfPage:
-    """Report whether the scheduler would start the pending task instance if all of `changes` were applied."""
+    """Report whether the scheduler would start the pending task instance `it` if all of `changes` were applied.
+
+    `sight` says which projects the user may see. The result hides the details of other projects.
+    """
     with DryRun(state) as dry_run:
         try:
             changed = _apply(dry_run, it, changes)
@@ -105,7 +108,11 @@ def try_changes(state: State, it: PendingItem, changes: Changes, sight: Visibili
 
 
 def _start(dry_run: DryRun, subject: PendingItem, changes: Changes, now_ms: int) -> WhatIfPage | None:
-    """Return where the scheduler would start the item, or None if it would not start without preemption."""
+    """Simulate scheduling, and return an API response with the nodes on which the pending item `subject` would start.
+
+    Return None if it would not start, or would have to preempt other work first. The caller must already have applied
+    `changes` to the dry run.
+    """
     proposal = _simulate(dry_run, subject, now_ms)
     if proposal is None or proposal.victims:
         return None
@@ -151,9 +158,10 @@ def _raise_quotas(state: State, level: Tenant, increases: dict[str, int]) -> Non
 
 
 def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int) -> Proposal | None:
-    """Run scheduling cycles in a dry run until the scheduler proposes to start `subject` or to preempt for it.
+    """Run the scheduler in a dry run until it proposes to start the pending item `subject` or to preempt work for it.
 
-    Return that proposal, or None if the scheduler finishes without making one.
+    Return that proposal, or None if the scheduler finishes without making one. Gangs that the scheduler picks first get
+    their resources within the dry run.
     """
     state, admitted_count = dry_run.state, 0
     for _ in range(MAX_ADMISSIONS):
@@ -181,7 +189,7 @@ def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int) -> Proposal | 
 
 
 def parse_changes(state: State, it: PendingItem, texts: Sequence[str]) -> Changes:
-    """Parse what-if changes of the form `KEY=VALUE`.
+    """Parse what-if changes of the form `KEY=VALUE` for the pending task instance `it`.
 
     Raise a `Refusal` for the field `what_if` if a value is invalid or a key is unknown. For an unknown key, the hint
     suggests the closest valid key.
@@ -266,9 +274,10 @@ def _number(key: str, value: str, minimum: int, maximum: int) -> int:
 
 
 def _nodes(state: State, task: Task, value: str, number: int) -> tuple[Node, ...]:
-    """Create hypothetical nodes from a value such as `+2x8:H100`.
+    """Create hypothetical nodes from a value such as `+2x8:H100`, which means 2 nodes with 8 H100 GPUs each.
 
-    If the cluster has a node with the same GPU count and model, the new nodes are copies of that node.
+    If the cluster has a node with the same GPU count and model, the new nodes are copies of that node. The names of the
+    new nodes are numbered starting at `number`.
     """
     size, _, model = value.removeprefix("+").partition(":")
     count, _, gpus = size.partition("x")
@@ -304,9 +313,10 @@ def _invalid(message: str, hint: str) -> Refusal:
 
 
 def suggest_changes(state: State, it: PendingItem, found: CheckResults, now_ms: int) -> tuple[WhatIfPage, ...]:
-    """Suggest changes, such as more quota, that would let a pending task start in the next scheduling cycle.
+    """Suggest changes, such as more quota, that would let the pending task instance `it` start now.
 
-    Each suggestion is verified in a dry run.
+    `found` holds the results of the scheduling checks, which say why it is waiting. Each suggestion is verified in a
+    dry run.
     """
     if found.reason in ("workflow", "max_parallel", "tenant", "preemption", ""):
         return ()
@@ -375,7 +385,8 @@ def _candidates(state: State, subject: PendingItem, results: CheckResults) -> It
 def _min_quota_increase(state: State, subject: PendingItem) -> dict[str, tuple[int, int]]:
     """Find the smallest quota increase that lets the gang pass every quota check.
 
-    Return (increase, amount that one gang requests) by resource, both rounded up to whole units.
+    Map each resource that needs more quota to a pair: the increase, and the amount that the gang requests. Both are
+    rounded up to whole GPUs, CPUs or MiB.
     """
     increases: dict[str, tuple[int, int]] = {}
     with state.tenancy.trial():
@@ -399,7 +410,10 @@ def _amount(resource: str, amount: int) -> str:
 
 
 def _largest_size(state: State, subject: PendingItem) -> int:
-    """Return the largest number of replicas, below the gang's current minimum, that could start now, or 0."""
+    """Find how far the gang must shrink to start now. Return the largest size that works, or 0 if none does.
+
+    Only sizes below the smallest size that the gang currently accepts are tried.
+    """
     live, gang = subject.live, subject.task.gang
     domains = affinity_domains(state, live, subject.task)
 

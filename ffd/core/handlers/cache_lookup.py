@@ -27,9 +27,10 @@ BYTES_PER_WORK_UNIT: Final = 8 << 10  # copying this many output bytes costs one
 
 
 def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
-    """Look up a batch of ready task instances in the result cache.
+    """Look up the next batch of ready task instances in the result cache.
 
-    On a cache hit, the instance succeeds without running. On a miss, it is queued for scheduling.
+    The batch comes from `left`, the workflow's postponed work. On a cache hit, the instance succeeds without running.
+    On a miss, it is queued for scheduling.
     """
     name, numbers = left.cache_lookups.popleft()
     task = live.tasks[name]

@@ -57,7 +57,7 @@ def reopen_workflow(work: StepContext, event: ev.WorkflowReopened) -> None:
 
 
 def resume_deferred_work(work: StepContext) -> None:
-    """Continue the work that earlier steps postponed, until this step reaches its work limit.
+    """Continue the work that earlier steps of the state machine postponed, until this step reaches its work limit.
 
     Workflows are served in round-robin order, so that one large workflow cannot starve the others.
     """
@@ -135,7 +135,7 @@ def task_approved(work: StepContext, event: ev.TaskApproved) -> None:
 
 
 def _item_limits(work: StepContext) -> dict[str, int]:
-    """Return how many instances a new fan-out may have under each daemon limit, keyed by the limit's name."""
+    """Return the maximum number of instances that each daemon limit allows a new fan-out, keyed by limit name."""
     state, limits = work.state, work.state.limits
     return {
         "fanout_items_count": limits.fanout_items_count,
@@ -182,8 +182,9 @@ def _aborted_outcome(row: Workflow, cause: Cause) -> tuple[Outcome, Cause]:
 def _will_retry(retry: Retry, item: Item, cause: Cause, infra_bound: int) -> bool:
     """Return whether a failed attempt should be retried automatically.
 
-    Infrastructure failures and task failures have separate retry limits, and `retry.causes` restricts both. A preempted
-    attempt is always retried.
+    Infrastructure failures get up to `infra_bound` retries, and the task's own failures get up to `retry.max_count`. If
+    `retry.causes` is set, only the listed causes are retried, in both categories. A preempted attempt is always
+    retried. An attempt whose expressions failed to evaluate is never retried.
     """
     if cause.kind == "preempted":
         return True
@@ -287,9 +288,9 @@ def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
 
 
 def _evaluate_tasks(work: StepContext, live: LiveWorkflow, names: Sequence[str]) -> None:
-    """Start or skip each named task if its dependencies allow a decision.
+    """Start each named task whose dependencies are met, and skip each one whose dependencies can no longer be met.
 
-    Once this step reaches its work limit, the remaining tasks are postponed to a later step.
+    Other tasks keep waiting. Once this step reaches its work limit, the remaining tasks are postponed to a later step.
     """
     for position, name in enumerate(names):
         if work.budget <= 0:
@@ -301,9 +302,8 @@ def _evaluate_tasks(work: StepContext, live: LiveWorkflow, names: Sequence[str])
 def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs: Sequence[Need]) -> None:
     """Start a waiting task if all its dependencies are met, or skip it if one can no longer be met.
 
-    To decide on a skip, only the dependencies in `needs` are examined. The caller must therefore include every
-    dependency that may have ended since the last call. If this step has reached its work limit, the decision is
-    postponed to a later step.
+    Only the dependencies in `needs` can cause a skip, so the caller must pass every dependency that may have ended
+    since the last call. If this step has reached its work limit, the decision is postponed to a later step.
     """
     task = live.tasks[name]
     if task.row.state != "waiting" or live.is_aborted(name):
@@ -328,10 +328,11 @@ def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs: Sequ
 
 
 def _is_blocked(live: LiveWorkflow, name: str) -> bool:
-    """Return whether the task is being skipped because of a direct or indirect upstream failure.
+    """Return whether a task that is being skipped has a direct or indirect upstream failure.
 
-    Only a downstream `not-failed` dependency needs to know why a task was skipped. If there is no such dependency (see
-    `Vertex.awaits_all_needs`), the result is always False.
+    The answer matters only to downstream tasks with a `not-failed` dependency. Such a dependency accepts an ordinary
+    skip, but not a skip caused by a failure. If the task has no such downstream task (see `Vertex.awaits_all_needs`),
+    always return False.
     """
     vertex = live.tasks[name].vertex
     return vertex.awaits_all_needs and any(
@@ -388,7 +389,10 @@ def _abort_remaining(work: StepContext, live: LiveWorkflow, first: int, first_it
 
 
 def _abort_cause(cause: Cause) -> Cause:
-    """Return the cause to record on the tasks that an abort stops, given the reason why the workflow was aborted."""
+    """Convert the reason for a workflow's abort into the cause to record on each task that the abort stops.
+
+    For example, if the failure of `train` aborted the workflow, the message starts with `train failed: `.
+    """
     kind: CauseKind = cause.kind if cause.kind in CANCELLATION_CAUSES else "fail-fast"
     prefix = f"{cause.task} failed: " if cause.task else ""
     return Cause(kind, prefix + cause.message, task=cause.task)
@@ -416,8 +420,8 @@ def _end_if_complete(work: StepContext, live: LiveWorkflow) -> None:
 def forget(work: StepContext, event: ev.WorkflowEnded) -> None:
     """Remove a finished workflow from memory.
 
-    The removal is a separate event after `WorkflowEnded`, because the handlers of earlier events still need the
-    workflow.
+    `WorkflowEnded` cannot remove the workflow itself, because handlers that are still queued need it. This function
+    therefore emits a separate event.
     """
     work.emit(ev.WorkflowForgotten(event.workflow))
 

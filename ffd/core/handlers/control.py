@@ -36,8 +36,8 @@ from ffd.errors import Refusal, Unavailable
 def cancel(work: StepContext, command: Cancel) -> None:
     """Cancel a workflow. The cancellation cannot be undone (invariant S16).
 
-    Cancelling again with `now` also skips the remaining `finally` tasks. If the workflow was suspended after it was
-    cancelled, cancelling again lets its `finally` tasks continue.
+    Cancelling again with `ffd cancel --now` also skips the remaining `finally` tasks. If the workflow was suspended
+    after it was cancelled, cancelling again lets its `finally` tasks continue.
     """
     live = _target_workflow(work, command, command.workflow)
     if live is None:
@@ -161,10 +161,12 @@ def retry(work: StepContext, command: Retry) -> None:
 
 
 def _loaded(command: Retry, state: State) -> State | None:
-    """Return a temporary `State` with the finished workflow to retry, using the data in `command.rows`.
+    """Return a temporary `State` that holds the finished workflow to retry, taken from `command.rows`.
 
-    Return None if the command has no such data. Either the workflow was still running when the daemon prepared the
-    command, or an earlier, failed attempt to process the command has already consumed the data.
+    Return None if the command carries no workflow data. This happens in two cases:
+
+    * The workflow was still running when the daemon prepared the command.
+    * The core already tried to process this command, consumed the data and then failed.
     """
     rows = command.rows
     if isinstance(rows, State):
@@ -177,8 +179,9 @@ def _first_items(
 ) -> tuple[tuple[tuple[str, int], ...], tuple[str, ...]]:
     """Choose which unsuccessful task instances (items) a manual retry requeues immediately.
 
-    At most `budget` items are examined, to keep the step short. Return the (task, item) pairs to requeue now, and the
-    names of the tasks that are left for later steps.
+    `partly` lists the tasks that rerun only their unsuccessful items. At most `budget` items are examined, so that one
+    step of the state machine stays short. Return the (task, item) pairs to requeue now, and the names of the tasks that
+    are left for later steps.
     """
     items: list[tuple[str, int]] = []
     later: list[str] = []

@@ -39,7 +39,7 @@ def begin(work: StepContext, event: ev.ItemAdmitted) -> None:
 
 
 def start(work: StepContext, event: ev.AttemptLaunching) -> None:
-    """Send the attempt's launch request, clear its queue timers and set its start timeout."""
+    """Send the attempt's launch request, cancel the timers that limited its wait, and set its start timeout."""
     work.effect(work.orders.pop(event.attempt))
     task = _timed_task(work, event.attempt)
     if task is None:
@@ -91,7 +91,7 @@ def watch_workflow(work: StepContext, event: ev.WorkflowStarted) -> None:
 
 
 def watch_reopened(work: StepContext, event: ev.WorkflowReopened) -> None:
-    """Restart the workflow's timeout and its pending tasks' queue timers after a manual retry."""
+    """Restart the timeouts after a manual retry: the workflow's own, and those that limit its tasks' queue waits."""
     live = work.state.workflows[event.workflow]
     _workflow_timer(work, live)
     check_workflow_feasibility(work, live)
@@ -146,9 +146,10 @@ def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launc
 
 
 def _status_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
-    """Build a request that makes the runtime report the status of each replica without starting any.
+    """Build a request that asks the runtime for the status of an attempt's replicas after a daemon restart.
 
-    No expressions are evaluated, because the attempt has already been launched.
+    The request is a `Launch` with `report_only` set, so it starts nothing. No expressions are evaluated, because the
+    attempt has already been launched.
     """
     current = work.state.current(attempt)
     assert current is not None
@@ -273,8 +274,9 @@ def longest_backoff_ms(retry: Retry) -> int:
 
 
 def _queue_timer_id(attempt: AttemptId) -> AttemptId:
-    """Return the ID that was used for the queue timers while this attempt's task was pending.
+    """Return the ID under which the `timeout.queue` and `gang.wait` timers were set before this attempt started.
 
-    The attempt did not exist yet at that time, so the timers used the previous attempt number.
+    An attempt is created only when its item leaves the queue, so those timers use the previous attempt number. For
+    example, the timers before attempt 1 use number 0.
     """
     return AttemptId(attempt.workflow, attempt.task, attempt.item, attempt.attempt - 1)

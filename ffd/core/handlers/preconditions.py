@@ -13,12 +13,15 @@ from ffd.errors import Refusal
 
 
 def key_scope(command: Command) -> str:
-    """Return the command's idempotency key, scoped to its project and command type, or "" if it has no key."""
+    """Return the command's idempotency key as "project/CommandName/key", or "" if the command has no key."""
     return f"{command.project}/{type(command).__name__}/{command.key}" if command.key else ""
 
 
 def refuse_reuse(state: State, command: Command, scope: str) -> Refusal | None:
-    """Return a conflict error if the idempotency key was first used with a different payload."""
+    """Return a conflict error if the idempotency key was first used with a different payload.
+
+    `scope` is the result of `key_scope`, and it must already be recorded in `state`.
+    """
     if state.keys[scope][0] == command.payload_digest:
         return None
     return Refusal(
@@ -30,7 +33,10 @@ def refuse_reuse(state: State, command: Command, scope: str) -> Refusal | None:
 
 
 def no_task(handle: str, name: str, known: Sequence[str]) -> Refusal:
-    """Return the error for an unknown task, with a hint that suggests a similar name or lists the tasks."""
+    """Return the error for an unknown task `name` in the workflow `handle` (e.g. `etl.3`).
+
+    The hint suggests a similar name from `known`, the workflow's tasks, or else lists those tasks.
+    """
     listed = ", ".join(known[:10]) + (", ..." if len(known) > 10 else "")
     hint = did_you_mean(name, known[:1_000]) or f"available tasks: {listed}"
     return Refusal(f"{handle} has no task {name[:80]!r}", code="not_found", field="task", hint=hint)

@@ -33,7 +33,7 @@ def watch_ready(work: StepContext, event: ev.ItemReady | ev.ItemQueued) -> None:
 
 
 def watch_again(work: StepContext, event: ev.WorkflowResumed | ev.WorkflowDoomed) -> None:
-    """Restart the queue timers that were paused while the workflow was suspended."""
+    """Restart the `timeout.queue` and `gang.wait` timers, which do not run while the workflow is suspended."""
     watch_all(work, work.state.workflows[event.workflow])
 
 
@@ -47,8 +47,10 @@ def watch_all(work: StepContext, live: LiveWorkflow) -> None:
 def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[int]) -> None:
     """Set the `timeout.queue` and `gang.wait` timers of the task instances with the indices in `numbers`.
 
-    No timers are set while the workflow is suspended or `max_parallel` holds an instance back. They are set when that
-    condition ends. If the clock was set back and the wait appears to start in the future, it is measured from now.
+    Skip an instance if the workflow is suspended or `max_parallel` holds the instance back. Its timers are set when
+    that condition ends.
+
+    If the clock was set back, a wait can appear to start in the future. Such a wait is measured from now.
     """
     task, items = live.dag.tasks[name], live.tasks[name].items
     if not has_queue_timer(task):
@@ -66,10 +68,10 @@ def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[in
 
 
 def mark_queued_items(work: StepContext) -> None:
-    """Emit `ItemQueued` for task instances that `max_parallel` no longer holds back but that still need resources.
+    """Emit `ItemQueued` for each task instance that `max_parallel` just let into the queue and that is still waiting.
 
-    The event starts their queue timers. This function runs after the scheduler, so instances that started immediately
-    need no event.
+    The event starts the instance's `timeout.queue` and `gang.wait` timers. This function runs after the scheduler, so
+    instances that started immediately need no event.
     """
     state = work.state
     turns, state.slot_grants = state.slot_grants, []
@@ -94,7 +96,11 @@ def check_task_feasibility(work: StepContext, event: ev.TaskOpened) -> None:
 
 
 def recheck_feasibility(work: StepContext, cause: object) -> None:
-    """Recheck which tasks are impossible to schedule, after a change to the nodes, quotas or tenants."""
+    """Recheck which tasks can never be scheduled, after a change to the nodes, quotas or tenants.
+
+    Such tasks are exempt from `max_parallel`, so that they do not block other tasks. `cause`, the triggering event or
+    report, is not used.
+    """
     for live in work.state.workflows.values():
         check_workflow_feasibility(work, live)
 

@@ -1,7 +1,9 @@
 """Turn reports from runtimes, timers and tasks into events.
 
-This module is the only place that detects stale reports (invariant S11). A report about any attempt other than the
-item's current one is counted and discarded. `completion` handles the resulting events.
+A report is an observation, such as a process exit or an expired timer. `completion` handles the resulting events.
+
+A report is stale if it is about any attempt other than the item's current one. Stale reports are counted and discarded,
+and only this module detects them (invariant S11).
 """
 
 from __future__ import annotations
@@ -185,7 +187,10 @@ def _all_warnings(attempt: Attempt, task: Task, outputs: dict[str, Any], warning
 def _update_node_health(
     work: StepContext, attempt_id: AttemptId, attempt: Attempt, outcome: Outcome, cause: Cause | None
 ) -> None:
-    """Update the health of the attempt's nodes according to its outcome."""
+    """Record what an attempt's outcome says about the health of its nodes.
+
+    A success ends the probation of previously quarantined nodes. An infrastructure failure can count against a node.
+    """
     health = work.state.health
     if outcome == "succeeded" and health.marks:
         for node in proven_nodes(health, attempt):
@@ -433,8 +438,9 @@ TIMERS = {
 def inventory_reported(work: StepContext, report: reports.InventoryReported) -> None:
     """Record changes to the list of cluster nodes.
 
-    Usually, the event contains only the changed nodes. The full list is recorded periodically, so that readers do not
-    need older events and those events can be trimmed. For a small cluster, the full list is always recorded.
+    Usually, the emitted event contains only the changed nodes. From time to time it contains the full list instead, so
+    that the event log can be trimmed without losing track of any node. For a small cluster, the full list is always
+    recorded.
     """
     state, nodes = work.state, report.nodes
     if nodes == state.nodes:
@@ -448,10 +454,10 @@ def inventory_reported(work: StepContext, report: reports.InventoryReported) -> 
 
 
 def _difference(before: tuple[Node, ...], now: tuple[Node, ...]) -> tuple[tuple[Node, ...], tuple[str, ...]]:
-    """Return the added or changed nodes and the names of the removed nodes.
+    """Compare the old node list (`before`) with the new one (`now`). Return (new or changed nodes, removed names).
 
-    Both inventories are sorted and share most of their objects, so their common prefix and suffix are skipped with
-    cheap identity comparisons.
+    Both lists are sorted and share most of their `Node` objects. For speed, identical objects at the start and the end
+    of the lists are skipped.
     """
     shorter = min(len(before), len(now))
     first = next((index for index, (old, new) in enumerate(zip(before, now, strict=False)) if old is not new), shorter)
@@ -464,7 +470,7 @@ def _difference(before: tuple[Node, ...], now: tuple[Node, ...]) -> tuple[tuple[
 
 
 def poked(work: StepContext, report: reports.Poke) -> None:
-    """Do nothing. A `Poke` exists only to run the state machine, which then continues its postponed work."""
+    """Do nothing. A `Poke` is an empty input that only makes the state machine run and continue postponed work."""
 
 
 def _stale(work: StepContext, attempt: AttemptId) -> None:

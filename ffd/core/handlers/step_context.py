@@ -1,7 +1,7 @@
-"""The context in which handlers collect the events, effects and responses of one step.
+"""The context in which handlers collect the events, effects and responses of one step of the state machine.
 
-`emit` applies an event to the state immediately, and `core.step` runs the event's handlers later, in order. Using a
-queue avoids deep recursion when one skipped task causes a long chain of skips.
+`emit` applies an event to the state immediately, but only queues the event for its handlers. `core.step` runs those
+handlers later, in order. The queue avoids deep recursion when one skipped task causes a long chain of skips.
 """
 
 from __future__ import annotations

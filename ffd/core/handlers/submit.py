@@ -69,7 +69,8 @@ def submit(work: StepContext, command: Submit) -> None:
 def _warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
     """Return warnings about tasks that can never run with the current nodes and quotas.
 
-    Tasks with the same resource request share one warning. At most `WARNINGS_COUNT` requests are checked.
+    Tasks with the same resource request share one warning. At most `WARNINGS_COUNT` distinct resource requests are
+    checked.
     """
     tenant, warnings = state.tenancy.tenant(project), []
     for ask, gang, tasks in islice(dag.requests(), WARNINGS_COUNT) if state.nodes else ():

@@ -45,12 +45,13 @@ class EndTimeIndex:
 class Allocations:
     """The set of attempts that currently hold resources.
 
-    Attempts are numbered in the order in which they got resources. After a restart, they are renumbered by workflow.
+    Each allocation has a sequence number that records the order in which the attempts got their resources. That order
+    is not stored, so a restart renumbers the allocations in workflow order.
 
     Attributes:
         with_gpus: The attempts that hold GPUs or MIG slices.
         stopping: The attempts that have been asked to stop.
-        version: A counter that increases with every change.
+        version: A counter that increases with every change, so that the scheduler can detect outdated caches.
         gpu_version: A counter that increases with every change to an attempt with GPUs.
         ends: The estimated end times of all attempts.
         gpu_ends: The estimated end times of the attempts with GPUs.
@@ -97,9 +98,10 @@ class Allocations:
             self.gpu_version += 1
 
     def track_priority(self, live: LiveWorkflow) -> None:
-        """Lower the cached minimum priority of the tenant's running work if this workflow's priority is below it.
+        """Take the workflow's priority into account in later calls to `has_lower_priority`.
 
-        Call this when the workflow starts an attempt or changes priority, so that `has_lower_priority` stays correct.
+        That method relies on a cached lower bound on the priorities of each tenant's active attempts. This method
+        lowers the bound if necessary. Call it whenever the workflow starts an attempt or changes priority.
         """
         path, priority = live.tenant.path, live.row.priority
         if path in self._by_tenant:
@@ -145,9 +147,9 @@ class Allocations:
         self.gpu_version += 1
 
     def take_outdated(self, ends: EndTimeIndex) -> list[tuple[int, AttemptId]]:
-        """Return the attempts whose estimated end times must be recomputed, and reset `ends.outdated`.
+        """Return the attempts whose estimated end times must be recomputed, and clear that list in `ends`.
 
-        Each entry is a pair (allocation sequence number, attempt ID).
+        `ends` is `self.ends` or `self.gpu_ends`. Each returned pair is (allocation sequence number, attempt ID).
         """
         outdated, ends.outdated = ends.outdated, {}
         if outdated is None:
@@ -157,9 +159,9 @@ class Allocations:
 
     @contextmanager
     def trial(self) -> Iterator[None]:
-        """Return a context manager for dry runs that restores the allocation counter and estimated end times on exit.
+        """Return a context manager for dry runs. On exit, it restores the estimated end times and the sequence counter.
 
-        Allocations are not restored, so the caller must remove any attempts that it adds inside the context.
+        It does not restore the allocations themselves, so the caller must remove any attempts that it adds.
         """
         count, saved = self._count, [(ends, list(ends.entries), ends.outdated) for ends in (self.ends, self.gpu_ends)]
         for ends, _, outdated in saved:

@@ -176,8 +176,8 @@ class State(PersistentState):
     def _replace_spec(self, live: LiveWorkflow, encoded_spec: bytes, params: dict[str, Any], since_round: int) -> None:
         """Switch the workflow to an updated definition during a manual retry.
 
-        Tasks that exist in both definitions keep their state. For each removed task, the highest attempt number is
-        saved, so that attempt IDs stay unique if a later update adds the task again.
+        Tasks that exist in both definitions keep their state. The highest attempt number of each removed task is saved.
+        If a later update adds the task again, its attempt numbers continue from there, so attempt IDs stay unique.
         """
         row, dag, old = live.row, dag_of(encoded_spec), live.tasks
         removed = dict(row.gone)
@@ -205,7 +205,12 @@ class State(PersistentState):
         self._clear_lookup_cache()
 
     def _reset_task(self, live: LiveWorkflow, name: str, since_round: int, *, forgets: bool) -> None:
-        """Discard a task's results and reset it to `waiting`. Attempt numbers continue from where they were."""
+        """Discard a task's results and reset it to `waiting` for a manual retry. Attempt numbers do not restart.
+
+        Args:
+            since_round: Stored items from before this round (retry number) are ignored when the task is loaded.
+            forgets: Whether the task gets a new checkpoint directory.
+        """
         old = live.tasks[name]
         advance(TASK, old.row.state, "WorkflowReopened.waiting", f"{live.row.handle}/{name}")
         attempts = old.highest_attempt
@@ -497,7 +502,10 @@ class State(PersistentState):
         self._put_nodes(e.nodes, e.removed, self.updated_count + len(e.nodes) + len(e.removed))
 
     def _put_nodes(self, nodes: Sequence[Node], removed: Iterable[str], updated_count: int) -> None:
-        """Write one row per changed node, and delete the rows of removed nodes."""
+        """Mark the rows of the changed `nodes` to be written, and the rows of the `removed` nodes to be deleted.
+
+        `updated_count` is the number of node changes since the last event that listed all nodes.
+        """
         self.updated_count = updated_count
         self._dirty_meta["nodes"] = _encode(updated_count)
         self._dirty_meta.update((f"inventory/{node.name}", _encode(node)) for node in nodes)

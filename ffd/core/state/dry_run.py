@@ -5,8 +5,9 @@ Example:
         dry_run.add_nodes(nodes)          # the hypothetical change
         dry_run.admit(attempt, places)    # an admission that the scheduler proposed
 
-A dry run does not copy the cluster. It uses the rollback support of the allocation, capacity, tenant and queue indexes,
-and keeps an undo log for other changes. `explain.what_if` performs dry runs between steps.
+A dry run does not copy the cluster. The allocation, capacity, tenant and queue indexes each roll back their own
+changes, and `DryRun` keeps an undo log for the rest. `explain.what_if` performs dry runs between steps of the state
+machine.
 """
 
 from __future__ import annotations
@@ -89,7 +90,8 @@ class DryRun:
     def move(self, live: LiveWorkflow, task: Task, numbers: Sequence[int], is_small: bool) -> Lane:
         """Requeue pending task instances (items) with the hypothetical definition `task`, e.g. one with fewer GPUs.
 
-        `numbers` holds the item indices in ascending order. Return the sub-queue (lane) that now holds the items.
+        `numbers` holds the item indices in ascending order. `is_small` lets an elastic gang start with fewer replicas.
+        Return the sub-queue (lane) that now holds the items.
         """
         state, order = self.state, live.dag.vertices[task.name].order
         lane = state.lane_for(live, task, is_small)

@@ -189,7 +189,7 @@ class IndexedState(EligibilitySource):
 
     @property
     def max_reservations(self) -> int:
-        """The current limit on the number of backfill reservations."""
+        """The maximum number of pending gangs that may have nodes reserved for them right now."""
         project_limit = self.policy.project_reservations_count if len(self.ready_queue.projects) <= 1 else 0
         return max(self.policy.reservations_count, project_limit) if self.policy.reservations_count else 0
 
@@ -207,7 +207,10 @@ class IndexedState(EligibilitySource):
         )
 
     def active_attempts(self) -> Iterator[tuple[AttemptId, Attempt, LiveWorkflow]]:
-        """Yield all attempts that hold resources, oldest first. A restart reorders the existing ones by workflow."""
+        """Yield (ID, attempt, workflow) for each attempt that holds resources, oldest first.
+
+        Attempts that were loaded after a restart come in workflow order, because their original order is not stored.
+        """
         for attempt, live in self.allocations.items():
             running = live.tasks[attempt.task].items[attempt.item].live
             if running is not None:
@@ -233,7 +236,7 @@ class IndexedState(EligibilitySource):
         return live
 
     def _count_ended_task(self, live: LiveWorkflow, task: LiveTask) -> None:
-        """Update the workflow's task counters and the downstream dependency counters after a task has ended."""
+        """Count a task as ended, both in its workflow and in the tasks that depend on it."""
         vertex, end = task.vertex, task.outcome
         if vertex.is_final:
             live.finally_left -= 1
@@ -284,7 +287,7 @@ class IndexedState(EligibilitySource):
         self._reapply_allocations(changed)
 
     def _reapply_allocations(self, changed: frozenset[str]) -> None:
-        """Subtract existing allocations from the capacity of new or changed nodes."""
+        """Mark the resources of active attempts as in use on the `changed` nodes, whose capacity was just reset."""
         self.ready_queue.recheck_preemption()
         for attempt_id, attempt, live in self.active_attempts() if changed else ():
             places = tuple(place for place in attempt.places if place.node in changed)
@@ -306,7 +309,10 @@ class IndexedState(EligibilitySource):
             self.ready_queue.recheck_preemption()
 
     def models_of(self, places: tuple[Place, ...], ask: Resources) -> tuple[str, ...]:
-        """Return the GPU model of each replica, or a single entry if all replicas use the same model."""
+        """Return the GPU model of each replica in `places`, or a single entry if all replicas use the same model.
+
+        Return `()` if `ask`, the request of one replica, has no GPUs.
+        """
         if not ask.gpu_count:
             return ()
         models = tuple(self.capacity.nodes[place.node].node.gpu_type for place in places)
@@ -327,14 +333,15 @@ class IndexedState(EligibilitySource):
     # ------------------------------------------------------------------------------------- ready queue and max_parallel
 
     def lane_of(self, live: LiveWorkflow, name: str, is_small: bool = False) -> Lane:
-        """Return the sub-queue (lane) of the ready queue in which the named task waits."""
+        """Return the sub-queue (lane) of the ready queue in which the named task waits. See `lane_for`."""
         return self.lane_for(live, live.dag.tasks[name], is_small)
 
     def lane_for(self, live: LiveWorkflow, task: TaskSpec, is_small: bool) -> Lane:
         """Return the sub-queue (lane) of the ready queue in which a task with this definition waits.
 
-        A project's tasks with equal requests and similar durations share a lane. A task that must be placed
-        near another task shares a lane only with tasks of its own workflow.
+        Tasks share a lane if they have the same project, equal resource requests and similar durations. A task that
+        must be placed near another task shares a lane only within its own workflow. `is_small` selects the lane for
+        elastic gangs that already accept fewer replicas.
         """
         policy = self.policy
         duration_ms = 0
@@ -346,7 +353,10 @@ class IndexedState(EligibilitySource):
         return self.ready_queue.lane(task.resources, task.gang, follows, is_small, duration_ms, project)
 
     def rank(self, live: LiveWorkflow, name: str) -> int:
-        """Return the task's primary sort key in its project's queue. Lower values are scheduled first."""
+        """Return the task's primary sort key in its project's queue. Lower values are scheduled first.
+
+        The key is the negated workflow priority, or the estimated duration for shortest job first, or 0 for FIFO.
+        """
         if self.policy.order == "sjf":
             declared_ms = live.dag.tasks[name].timeouts.run_ms
             mean = self.duration_estimates.queue_means(live.series).get(estimate_key(name, declared_ms), 0)
@@ -354,7 +364,7 @@ class IndexedState(EligibilitySource):
         return -live.row.priority if self.is_fair else 0
 
     def critical_path_ms(self, live: LiveWorkflow, order: int) -> int:
-        """Return the estimated length of the critical path from the start of a task to the end of its workflow."""
+        """Return the estimated duration of the longest chain of dependent tasks that starts at task index `order`."""
         if not live.critical_paths:
             estimates = self.duration_estimates.queue_means(live.series)
             live.critical_paths = (
@@ -386,7 +396,10 @@ class IndexedState(EligibilitySource):
         return [number for number in ready if number not in awaiting_lookup] if awaiting_lookup else ready
 
     def _push_batch(self, live: LiveWorkflow, placed: SchedulableItems) -> None:
-        """Enqueue up to `limits.portion_count` instances of each task. Postpone the rest to keep this step short."""
+        """Enqueue the task instances in `placed`, which holds (task name, item indices) pairs.
+
+        At most `limits.portion_count` instances per task are enqueued now. `queue_more` adds the rest later.
+        """
         batch_size = self.limits.portion_count
         for name, numbers in placed:
             if len(numbers) > batch_size:
@@ -410,7 +423,12 @@ class IndexedState(EligibilitySource):
             self.deferred_work[workflow] = deferred
 
     def queue_more(self, live: LiveWorkflow) -> int:
-        """Enqueue the next batch of task instances that were too many to enqueue at once. Return the batch size."""
+        """Add the next batch of a large fan-out's instances (items) to the ready queue.
+
+        To keep each step of the state machine short, `_push_batch` enqueues only the first batch and postpones the
+        rest. Return the number of items in this batch, including any that were skipped because they are no longer
+        ready.
+        """
         name, numbers = self.deferred_work[live.row.id].queue.popleft()
         items, count = live.tasks[name].items, self.limits.portion_count
         self._push(live, [(name, [number for number in numbers[:count] if items[number].state == "ready"])])
@@ -424,10 +442,10 @@ class IndexedState(EligibilitySource):
             self._enqueue_granted(live, live.release_slot(name, number))
 
     def _enqueue_granted(self, live: LiveWorkflow, placed: SchedulableItems) -> None:
-        """Enqueue task instances that are now within the `max_parallel` limit.
+        """Enqueue the task instances in `placed`, which `max_parallel` now allows to be scheduled.
 
-        Instances that have a queue timer are also added to `slot_grants`, so that their timers start at the end of the
-        step.
+        Instances that need a `timeout.queue` or `gang.wait` timer are also recorded in `slot_grants`. Their timers
+        start at the end of the current step of the state machine.
         """
         for name, numbers in placed if live.dag.has_bounds else ():
             if live.is_bounded(name) and has_queue_timer(live.dag.tasks[name]):
@@ -521,7 +539,8 @@ class IndexedState(EligibilitySource):
     def _invalidate_end_times(self, source: LiveWorkflow, task: str, *, is_first: bool) -> None:
         """Invalidate the predicted end times and reservations that were based on a task's old duration estimate.
 
-        `is_first` means that the task had no estimate before.
+        The estimate belongs to the task named `task` in the workflow `source`. `is_first` means that the task had no
+        estimate from earlier runs before.
         """
         attempts = {
             attempt

@@ -48,7 +48,11 @@ class PersistentState(IndexedState):
     # ----------------------------------------------------------------------------------------------------------- saving
 
     def take_rows(self) -> tuple[Rows, list[Listing]]:
-        """Return the encoded rows that changed since the last call, and the changed workflows' searchable columns."""
+        """Return what must be written to the store since the last call, and reset the change tracking.
+
+        The result is (rows, listings). The rows are the encoded records that changed. There is one listing per changed
+        workflow, with the fields that the store can search by, such as the project, name and state.
+        """
         rows = Rows(
             workflows={key: _encode(live.row) for key, live in self._dirty_workflows.items()},
             tasks={key: _encode(row) for key, row in self._dirty_tasks.items()},
@@ -148,8 +152,7 @@ class PersistentState(IndexedState):
                 self._restore_deferred_work(live)
 
     def adopt_tasks(self, rows: Rows) -> None:
-        """Load workflow definitions, workflows and tasks from stored rows. `adopt_items` then loads each task's
-        items."""
+        """Load the workflow definitions, workflows and tasks in `rows`. Call `adopt_items` next to load the items."""
         for digest, blob in rows.specs.items():
             if digest not in self.dags:
                 self.dags[digest] = Dag(_decode_spec(blob))
@@ -211,7 +214,7 @@ class PersistentState(IndexedState):
             self.deferred_frees.add(tuple(dag.tasks.values()))
 
     def _recount(self, live: LiveWorkflow) -> None:
-        """Rebuild a workflow's counters and queue entries from its rows. The workflow must not be queued yet."""
+        """Rebuild a loaded workflow's counters and enqueue its ready items. None of them may be in the queue yet."""
         self._recount_dependencies(live)
         for name, task in live.tasks.items():
             self.count_items(live, name, task)
@@ -296,7 +299,7 @@ class PersistentState(IndexedState):
 
 
 def listing(live: LiveWorkflow) -> Listing:
-    """Return the searchable columns of a workflow."""
+    """Return the workflow fields that the store can search by, such as the project, name and state."""
     row, spec = live.row, live.dag.spec
     ended = row.state in TERMINAL
     keep_ms = spec.ttl_success_ms if row.state == "succeeded" else spec.ttl_failure_ms

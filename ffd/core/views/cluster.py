@@ -178,7 +178,7 @@ def _gpu_page(state: State, model: str, node_capacities: list[NodeCapacity]) -> 
 
 
 def _largest_domains(state: State, nodes: list[Node]) -> dict[str, int]:
-    """Return, for each topology level, the largest number of `nodes` that are in the same domain, e.g. the same rack.
+    """Count how many of `nodes` are in the fullest domain of each topology level, e.g. `{"rack": 4, "zone": 12}`.
 
     Levels that do not divide the cluster into groups are omitted.
     """
@@ -292,10 +292,10 @@ def drain_page(
 
 
 def _new_placements(state: State, trial: Trial, evicted: list[Victim]) -> list[tuple[str, ...]]:
-    """Predict the nodes on which each attempt evicted by a drain could restart, using `()` if it would not fit.
+    """Predict the nodes on which each attempt that a drain stops could restart. Use `()` for one that would not fit.
 
-    The attempts are placed in order. Free capacity only shrinks along the way, so a resource request that failed to fit
-    is not tried again.
+    The attempts are placed in order, and their resources are allocated temporarily in `trial`. Free capacity only
+    shrinks along the way, so a resource request that failed to fit is not tried again.
     """
     nodes: list[tuple[str, ...]] = []
     unplaceable: set[tuple[Resources, Gang]] = set()  # membership tests only

@@ -46,8 +46,8 @@ def public_event(
 ) -> PublicEvent | None:
     """Convert an internal event to its public form, or return None if its type is not published.
 
-    The event is at position `index` in commit `number`. `project` and `handle` (a name such as `llm.4`) identify its
-    workflow.
+    `number` identifies the commit that stored the event, and `index` is the event's position in that commit. `project`
+    and `handle` (a name such as `llm.4`) identify its workflow.
     """
     form = FORMS[type(event)]
     if form is None:

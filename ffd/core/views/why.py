@@ -177,9 +177,10 @@ def _groups(
 def _ready_groups(
     state: State, live: LiveWorkflow, name: str, ready_count: int, visibility: Visibility, now_ms: int
 ) -> Iterator[WaitPage]:
-    """Yield one summary of the task's queued instances, and one of the instances that `max_parallel` holds back.
+    """Summarize why a task's ready instances (items) have not started.
 
-    Only the first instance in each group is examined, and its reason for waiting is reported for the whole group.
+    Yield up to two summaries: one for the queued items, and one for the items that `max_parallel` holds back. Only the
+    first item in each group is examined, and its reason for waiting is reported for the whole group.
     """
     items = live.tasks[name].items
     for has_slot in (True, False):
@@ -317,7 +318,11 @@ def _waiting_page(
 def _hints(
     what_ifs: tuple[WhatIfPage, ...], holders: tuple[HolderPage, ...], visibility: Visibility, now_ms: int
 ) -> Iterator[str]:
-    """Yield the hints for `ffd why`: first the effect of each hypothetical change, then the attempts in the way."""
+    """Yield the hint lines for `ffd why`.
+
+    The first lines say what each hypothetical change in `what_ifs` would do. The others describe the `holders`, which
+    are the attempts that use the resources that the pending task needs.
+    """
     for page in what_ifs:
         if page.outcome == "starts":
             yield f"would start now with {' and '.join(page.changes)}{_where(page)}"

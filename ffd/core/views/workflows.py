@@ -147,7 +147,10 @@ def _approval_page(task: LiveTask) -> ApprovalPage:
 
 
 def _first_warning(task: LiveTask) -> str:
-    """Return the first warning among a successful task's instances, with a count of the others that have warnings."""
+    """Return the output warnings of a successful task, or "" if it has none.
+
+    For a fan-out, return the warnings of the first item that has any, followed by e.g. `(and 2 more items)`.
+    """
     if task.row.state != "succeeded":
         return ""
     warned = [item for item in task.items if item.warnings]
@@ -307,7 +310,11 @@ def _fields(event: ev.AnyEvent) -> dict[str, Any]:
 
 
 def has_cache(state: State, attempt: AttemptId) -> bool:
-    """Return whether the attempt is active, has caching enabled, and has not yet read its inputs through the SDK."""
+    """Return whether the daemon must send an `InputsRead` report before it gives the attempt its inputs.
+
+    Inputs that are read through the SDK become part of the cache key. The report is therefore needed if the attempt is
+    active, its task enables `cache`, and no such read has been recorded for the item yet.
+    """
     current = state.current(attempt)
     if current is None:
         return False
@@ -338,7 +345,10 @@ def _uses_workflow(live: LiveWorkflow, name: str) -> bool:
 
 
 def _is_subworkflow_param(live: LiveWorkflow, start: str, param: str) -> bool:
-    """Return whether a parameter such as `train__lr` belongs to a sub-workflow nested under the prefix `start`."""
+    """Return whether `param` belongs to a nested sub-workflow, as `train__lr` belongs to the sub-workflow `train`.
+
+    `param` is relative to the enclosing sub-workflow, whose name prefix is `start`. The top level has an empty prefix.
+    """
     parts = param.split(SUBWORKFLOW_SEPARATOR)
     return any(
         _uses_workflow(live, start + SUBWORKFLOW_SEPARATOR.join(parts[:count])) for count in range(1, len(parts))

@@ -29,8 +29,9 @@ class Vertex:
         is_final: Whether this is a `finally` task.
         is_timed: Whether the task can have a timer while it is queued or running.
         has_expressions: Whether launching the task requires evaluating expressions.
-        awaits_all_needs: Whether the task can be skipped only after all its dependencies have ended. A downstream
-            `not-failed` dependency requires this, because it must know whether a failure caused the skip.
+        awaits_all_needs: Whether the task can be skipped only after all its dependencies have ended. This is set if a
+            downstream task has a `not-failed` dependency. That dependency rejects a skip caused by a failure, and any
+            unfinished dependency could still fail.
     """
 
     __slots__ = (
@@ -167,7 +168,10 @@ class Dag:
         return vertices
 
     def critical_paths(self) -> list[int]:
-        """Return the critical path length from each task in milliseconds, using run timeouts as task durations."""
+        """Return the critical path length from each task in milliseconds, using run timeouts as task durations.
+
+        A task's critical path is the longest chain of dependent tasks that starts with it.
+        """
         if self._critical_paths is None:
             self._critical_paths = self.estimated_critical_paths({})
         return self._critical_paths
@@ -252,7 +256,7 @@ def dag_of(spec: bytes) -> Dag:
 
 
 def is_timed(task: Task) -> bool:
-    """Return whether the task needs timers, because it has a timeout or is an elastic gang with a `gang.wait`."""
+    """Return whether the task needs timers, because it has a timeout or is an elastic gang (see `gang.wait`)."""
     timeouts = task.timeouts
     return bool(timeouts.run_ms or timeouts.queue_ms or timeouts.start_ms or timeouts.idle_ms or task.gang.min_replicas)
 

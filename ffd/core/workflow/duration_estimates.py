@@ -39,9 +39,10 @@ def estimate_key(task: str, declared_ms: int) -> str:
 
 
 def estimate_ms(declared_ms: int, mean: int) -> int:
-    """Estimate a task's duration from its timeout and its recorded average. Return 0 if both are 0 (unknown).
+    """Estimate a task's duration from its run timeout (`declared_ms`) and its recorded average (`mean`).
 
-    If the task has a timeout (`declared_ms`), `mean` is a fraction of that timeout. Otherwise it is in milliseconds.
+    With a timeout, `mean` is the fraction of the timeout that earlier attempts used, where `FULL_TIMEOUT` is 100%.
+    Without a timeout, `mean` is in milliseconds. If `mean` is 0 (unknown), return the timeout, or 0 if there is none.
     """
     return max(1, declared_ms * mean // FULL_TIMEOUT) if declared_ms and mean else declared_ms or mean
 
@@ -100,7 +101,7 @@ class DurationEstimates:
         return sequence % self._max_entries, estimate
 
     def load(self, learnt: DurationEstimate) -> None:
-        """Load a stored estimate into the fixed-size table, evicting any estimate at the same position."""
+        """Put the stored estimate `learnt` back in its numbered table slot, evicting any estimate in that slot."""
         _sequence, name, _count, _mean = learnt
         series, _, task = name.rpartition("/")
         self._insert(series, task, learnt)
@@ -120,8 +121,8 @@ class DurationEstimates:
     def _evict(self, series: str, task: str, slot: int) -> None:
         """Remove a task's estimate if it is still at position `slot` in the table.
 
-        After the table size is reduced, loading stored rows can put a newer estimate for the task at another position.
-        That estimate must be kept.
+        The task may have a newer estimate at another position, which must be kept. This can happen when stored
+        estimates are loaded after the table size was reduced.
         """
         existing = self.get(series, task)
         if existing is not None and existing[0] % self._max_entries == slot:
@@ -132,7 +133,10 @@ class DurationEstimates:
                     index.pop(series, None)
 
     def of(self, series: str) -> dict[str, DurationEstimate]:
-        """Return the task duration estimates for the workflow `project/name` in `series`. Do not modify the result."""
+        """Return the duration estimates of a workflow's tasks, keyed by `estimate_key`. Do not modify the result.
+
+        `series` identifies the workflow as `project/name`.
+        """
         return self._estimates.get(series, UNKNOWN)
 
     def get(self, series: str, task: str) -> DurationEstimate | None:
@@ -160,7 +164,10 @@ class DurationEstimates:
     # ------------------------------------------------------------------------------------------------------ queue order
 
     def queue_means(self, series: str) -> dict[str, int]:
-        """Return the average durations used to sort the queue, keyed by `estimate_key`. Do not modify the result."""
+        """Return the ready queue's copy of the task averages for `series` (`project/name`). Do not modify the result.
+
+        The copy is keyed by `estimate_key`. It lags behind the real averages, so that the queue is rarely reordered.
+        """
         return self._queue_means.get(series, NO_QUEUE_MEANS)
 
     def refresh_queue_mean(self, series: str, name: str) -> bool:

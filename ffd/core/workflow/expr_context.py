@@ -104,8 +104,8 @@ class ExprContext(Mapping[str, Any]):
     def files(self, shared: dict[str, str]) -> dict[str, str]:
         """Evaluate the expressions in the task's `files`, and return the file contents keyed by path.
 
-        Files can be large, so the instances of a fan-out share one copy of any content that is the same for all of
-        them. The dict `shared` holds these copies, keyed by the path as written in the workflow file.
+        Files can be large, so content that is the same for all instances of a fan-out is rendered only once. `shared`
+        caches that content, keyed by the path as written in the workflow file.
         """
         contents: dict[str, str] = {}
         remaining_bytes = LIMITS.files_bytes
@@ -278,8 +278,11 @@ def evaluate_when(live: LiveWorkflow, task: Task, meter: Meter) -> bool:
 def fan_out(live: LiveWorkflow, task: Task, room: Mapping[str, int], meter: Meter) -> tuple[list[Any] | None, int]:
     """Evaluate a task's fan-out, and return (`foreach` values, number of task instances).
 
-    The values are None unless `foreach` is an expression. `room` maps the name of each daemon limit to the number of
-    instances that it still allows. Raise `ExprError` if the task has more instances than that.
+    The values are None unless `foreach` is an expression. Raise `ExprError` if the task has too many instances.
+
+    Args:
+        room: The number of instances that each daemon limit still allows, keyed by limit name.
+        meter: The counter that tracks the cost of evaluating expressions.
     """
     foreach: list[Any] | None = None
     if isinstance(task.foreach, Template):

@@ -35,7 +35,7 @@ class LiveTask:
         left: The number of items that have not ended.
         active: The number of items that hold a `max_parallel` slot. Used only if such a limit applies.
         backlog: The ready items that are waiting for a `max_parallel` slot.
-        shared: A placeholder that represents all unmodified items of a fan-out in `items`.
+        shared: The one object that all unmodified entries of `items` point to, which saves memory in a fan-out.
     """
 
     __slots__ = (
@@ -74,7 +74,7 @@ class LiveTask:
     def lacks_approval(self) -> bool:
         """Whether the task has asked for approval and has not received it. The task may have ended since.
 
-        An unapproved task cannot start, so any instances (items) that it has are left over from before a manual retry.
+        A task in this condition cannot have started. If it has instances (items), they date from before a manual retry.
         """
         return self.row.asked_at_ms >= 0 and self.row.approval is None
 
@@ -147,15 +147,16 @@ def new_tasks(dag: Dag) -> dict[str, LiveTask]:
 class LiveWorkflow:
     """A workflow in memory: its stored state, its tasks and their instances (items), and its `max_parallel` usage.
 
-    `max_parallel: N` works like a semaphore with N slots. An item holds one slot from the time it is queued
-    until its attempt ends, so it holds none during retry backoff. Slots are not stored, so after a restart they may go
-    to other items with the same precedence.
+    `max_parallel: N` works like a semaphore with N slots. An item holds one slot from the time it is queued until its
+    attempt ends, so it holds none during retry backoff. The slot assignments are not stored, so a restart may give the
+    slots to other, equally eligible items.
 
     Attributes:
         main_left: The number of unfinished main tasks.
         finally_left: The number of unfinished `finally` tasks.
         slot_holders: The items that hold a slot, as (task index, item index).
-        backlogged: A heap of the indices of tasks that have items waiting for a slot and are below their own limit.
+        backlogged: The tasks that can take the next free slot, as a heap of task indices. Each has items waiting and is
+            below its own `max_parallel` limit.
         tenant: The tenant of the workflow's project, which is charged for its usage.
         series: `project/name`. Workflows in the same series share run numbers and duration estimates.
     """
@@ -249,9 +250,10 @@ class LiveWorkflow:
         return any(item.state == "ready" for task in opened for item in task.items)
 
     def count_estimate_change(self) -> bool:
-        """Count a change to a duration estimate, and return whether the critical paths should be recomputed.
+        """Note that a task's duration estimate changed, and return whether to recompute the critical paths now.
 
-        Recomputing visits every task, so doing it after every change would take quadratic time. The more tasks a
+        The critical paths (longest chains of dependent tasks) determine the queue order within the workflow.
+        Recomputing them visits every task, so doing it after every change would take quadratic time. The more tasks a
         workflow has, the more changes are collected before each recomputation.
         """
         self.estimate_changes += 1
@@ -328,10 +330,12 @@ class LiveWorkflow:
         return self._grant_slots()
 
     def mark_infeasible(self, name: str) -> SchedulableItems:
-        """Mark a task as unable to run on this cluster, and stop counting its pending instances in `max_parallel`.
+        """Exempt a task that can never run on this cluster from `max_parallel`, so that it does not block other tasks.
 
-        Return the task instances to enqueue. These include instances of other tasks that now fit within the limit. They
-        also include this task's waiting instances, so that the queue can show users why they do not start.
+        Return the task instances to enqueue:
+
+        * This task's instances that `max_parallel` held back, so that the queue can show users why they do not start.
+        * Instances of other tasks that now fit within the limit.
         """
         task, order = self.tasks[name], self.dag.vertices[name].order
         held = {(order, number) for number, item in enumerate(task.items) if item.state == "ready"} & self.slot_holders
@@ -343,7 +347,10 @@ class LiveWorkflow:
         return [(name, waiting), *self._grant_slots()]
 
     def mark_feasible(self, name: str, ready: Sequence[int]) -> SchedulableItems:
-        """Undo `mark_infeasible`. Return the task instances that `max_parallel` now allows to be scheduled."""
+        """Apply `max_parallel` again to a task that has become able to run, undoing `mark_infeasible`.
+
+        `ready` holds the indices of the task's ready instances. Return the instances that can be scheduled now.
+        """
         self.infeasible.remove(self.dag.vertices[name].order)
         return self.request_slots(name, ready)
 
@@ -358,7 +365,7 @@ class LiveWorkflow:
             task.active, task.backlog = 0, None
 
     def _grant_slots(self) -> SchedulableItems:
-        """Take waiting task instances from the backlogs until `max_parallel` is reached, and return them.
+        """Give the free `max_parallel` slots to task instances that are waiting for one, and return those instances.
 
         Tasks are served in workflow file order. The instances of one task are served first in, first out.
         """

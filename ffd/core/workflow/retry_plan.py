@@ -4,7 +4,7 @@ The first matching case applies:
 
 1. If main tasks failed or were cancelled, rerun them, their downstream tasks and all `finally` tasks.
 2. If `finally` tasks failed or were cancelled, rerun them and their downstream `finally` tasks.
-3. If the only failed tasks have `allow_failure`, which cases 1 and 2 ignore, rerun them by the same rules.
+3. Cases 1 and 2 ignore failed tasks with `allow_failure`. If only such tasks failed, rerun them by the same rules.
 4. If the workflow was cancelled just as it ended, rerun all `finally` tasks.
 
 A task therefore never keeps a result if an upstream task runs again. A partly failed fan-out reruns only its

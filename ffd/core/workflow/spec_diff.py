@@ -1,7 +1,8 @@
 """Compare an updated workflow file with a finished workflow, to find the changed tasks and params for a retry.
 
-A task keeps its results if its definition and the params that it uses are unchanged. Changes to `EXECUTION_FIELDS` are
-ignored. `retry_plan` uses the comparison to decide which tasks run again.
+A task keeps its results if its definition and the params that it uses are unchanged. Changes to settings such as
+resources and timeouts (`EXECUTION_FIELDS`) are ignored. `retry_plan` uses the comparison to decide which tasks run
+again.
 """
 
 from __future__ import annotations
@@ -69,10 +70,13 @@ _DEFAULT_TASK = Task("plain", "run")
 
 
 def _merge_params(old: Spec, previous: Mapping[str, Any], new: Spec, overrides: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the parameter values for a manual retry with an updated workflow file.
+    """Return the parameter values for a manual retry in which the definition `new` replaces `old`.
 
-    A value in `overrides` takes precedence. Otherwise, the previous run's value is kept, unless it was the old file's
-    default. All remaining parameters get the new file's defaults.
+    Each parameter gets the first of these values that applies:
+
+    1. Its value in `overrides`.
+    2. Its value in the `previous` run, unless that was the default in `old`.
+    3. Its default in `new`.
     """
     declared: dict[str, Param] = {param.name: param for param in old.params}
     kept = {
