@@ -12,12 +12,13 @@ import re
 import sys
 import zlib
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from ffd.core.document import DocumentLimits, Fault, render
 from ffd.core.document.decoding import read_as
-from ffd.core.document.diagnostics import Diagnostics
+from ffd.core.document.diagnostics import Diagnostics, TooManyErrors
 from ffd.core.document.raw import Raw
 from ffd.errors import Refusal
 from ffd.simulate.diagnostics import FaultList, InvalidInput
@@ -101,9 +102,10 @@ def read_mapping(path: str, kind: type[T], finish: Callable[[T, Diagnostics, Par
     result = None
     if parsed.is_readable:
         faults = Diagnostics(parsed.locate, DocumentLimits().faults_count)
-        raw = read_as(kind, parsed.mapping, (), faults)
-        if raw is not None:
-            result = finish(raw, faults, parsed)
+        with suppress(TooManyErrors):  # the errors found so far are reported below
+            raw = read_as(kind, parsed.mapping, (), faults)
+            if raw is not None:
+                result = finish(raw, faults, parsed)
         errors = sorted((*parsed.faults, *faults.sorted()), key=lambda error: (error.line, error.column))
     if errors:
         lines = source_lines(data)

@@ -534,3 +534,20 @@ def test_validation_stops_after_too_many_errors() -> None:
     actual = compile_document({"tasks": tasks}, limits=DocumentLimits(faults_count=10)).faults
     assert len(actual) == 11
     assert actual[-1].message == "and at least 101 more errors"
+
+
+@pytest.mark.parametrize("count", [1, 11, 120, 250])
+def test_a_warning_that_many_tasks_inherit_does_not_stop_compilation(count: int) -> None:
+    document = {"defaults": {"env": {"A": "“x”"}}, "tasks": {f"t{i}": {"run": "echo"} for i in range(count)}}
+    result = compile_document(document, limits=DocumentLimits(faults_count=10))
+    assert result.spec is not None and len(result.spec.tasks) == count
+    assert len(result.warnings) == 1
+
+
+@pytest.mark.parametrize("count", [1, 11, 120, 250])
+def test_any_number_of_invalid_parameters_is_reported(count: int) -> None:
+    """The expression makes the compiler read the parameters early, before the pass that reports their errors."""
+    params = {f"p{i}": {"type": "int", "min": "a"} for i in range(count)}
+    document = {"params": params, "tasks": {"a": {"run": "echo", "gang": "${{ params.p0 }}"}}}
+    errors = messages(document, limits=DocumentLimits(faults_count=10))
+    assert any(error.startswith("params.p0.min") for error in errors)

@@ -335,3 +335,9 @@ def test_unrecognized_input_format_is_rejected(tmp_path: Path) -> None:
         read(tmp_path, "trace.txt", "Dear reader,\n")
     with pytest.raises(Refusal, match="must be NODESxGPUS:MODEL or an existing file"):
         read_nodes("80*8")
+
+
+def test_an_inventory_with_thousands_of_errors_reports_the_first_ones(tmp_path: Path) -> None:
+    (tmp_path / "nodes.yaml").write_text("nodes:\n" + "  - {name: a, count: x}\n" * 1_200)
+    with pytest.raises(InvalidInput, match="101 errors; nothing was simulated"):
+        read_nodes(str(tmp_path / "nodes.yaml"))

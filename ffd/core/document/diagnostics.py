@@ -165,7 +165,7 @@ class Diagnostics:
         if identity not in recorded:
             hint_text = hint if isinstance(hint, str) else hint()
             recorded[identity] = Fault(message, path_text, line, column, hint_text, code)
-        else:
+        elif not warning:
             self._repeated_count += 1
             self._stop_if_too_many()
 

@@ -18,7 +18,7 @@ from typing import Any
 
 from msgspec import UNSET
 
-from ffd.core.document.diagnostics import Diagnostics, Nowhere, Path
+from ffd.core.document.diagnostics import Diagnostics, Nowhere, Path, TooManyErrors
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.params import Given, compile_params, known_values
 from ffd.core.document.raw import RawDocument
@@ -152,7 +152,10 @@ class SubmitTimeEvaluator:
     def _declared(self) -> tuple[Param, ...]:
         declarations = self.mapping.get("params")
         silent = Diagnostics(Nowhere(), self.limits.faults_count)  # A later pass reports invalid declarations.
-        return compile_params(declarations, silent, self.limits) if isinstance(declarations, dict) else ()
+        try:
+            return compile_params(declarations, silent, self.limits) if isinstance(declarations, dict) else ()
+        except TooManyErrors:
+            return ()
 
     @cached_property
     def _values(self) -> dict[str, Any]:
