@@ -9,6 +9,7 @@ An embedded daemon is never used if the user has configured a daemon address.
 
 from __future__ import annotations
 
+import shlex
 import socket
 import tempfile
 from collections.abc import AsyncIterator
@@ -107,4 +108,4 @@ def daemon_start_command(config: Config) -> str:
 
     The command omits --state for the default directory, because that flag would also change the socket path.
     """
-    return "ffd daemon run" + ("" if config.state.origin == BUILT_IN else f" --state {config.state.text}")
+    return "ffd daemon run" + ("" if config.state.origin == BUILT_IN else f" --state {shlex.quote(config.state.text)}")

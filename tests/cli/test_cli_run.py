@@ -298,7 +298,7 @@ def test_interrupting_an_embedded_daemon_prints_how_to_continue(
 ) -> None:
     """The hint omits the default `--state`, because that flag moves the socket away from its default path."""
     event_log.network.on["hold"] = event_log.network.on["cancel"] = interrupt
-    for options, command in (((), "ffd daemon run"), (("--state", "s"), "ffd daemon run --state s")):
+    for options, command in (((), "ffd daemon run"), (("--state", "a b"), "ffd daemon run --state 'a b'")):
         event_log.network.hold = anyio.Event()
         result = ffd("run", str(workflow_file), *options)
         assert result.exit_code == 130
