@@ -91,9 +91,9 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ev.WorkflowSuspended: lambda e: f"suspended{_by(e.by)}",
     ev.WorkflowResumed: lambda e: f"resumed{_by(e.by)}",
     ev.WorkflowDoomed: lambda e: _with_cause(
-        f"will end as {e.verdict}{', skipping its finally tasks' if e.skip_finally else ''}", e.cause
+        f"will end as {e.verdict}{', skipping its `finally` tasks' if e.skip_finally else ''}", e.cause
     ),
-    ev.WorkflowFinalizing: lambda e: f"main tasks {e.state}, starting any finally tasks",
+    ev.WorkflowFinalizing: lambda e: f"main tasks {e.state}, starting any `finally` tasks",
     ev.WorkflowEnded: lambda e: _with_cause(e.state, e.cause),
     ev.WorkflowReopened: lambda e: (
         f"retried{_by(e.by)}{' with an updated workflow file' if e.mended else ''}, round {e.round}"

@@ -413,7 +413,7 @@ class TaskReader:
                 message = f"remove `{parent}` from `needs`: tasks under `finally` already run after all main tasks"
                 self.faults.add(need_path, message, key=is_key)
             else:
-                message = f"cannot depend on `{parent}`, because tasks under `finally` run after all main tasks"
+                message = f"cannot depend on `{parent}`, because it is a `finally` task and starts after this task ends"
                 self.faults.add(need_path, message, key=is_key)
 
     def _infer_dependency(self, name: str, parent: str, site: Site, outcomes: dict[str, NeedOutcome]) -> None:
@@ -423,7 +423,7 @@ class TaskReader:
             message = "an expression cannot refer to its own task"
             self.faults.add(site.path, message, text=site.source, template=site.template, code="cycle")
         elif final_parent and not is_final:
-            message = f"cannot refer to `{parent}`, because tasks under `finally` run after all main tasks"
+            message = f"cannot refer to `{parent}`, because it is a `finally` task and starts after this task ends"
             self.faults.add(site.path, message, text=site.source, template=site.template, code="expression")
         elif final_parent is is_final:
             outcomes.setdefault(parent, "success")

@@ -23,7 +23,7 @@ expected:
       1.100  will end as failed: a[0]#1 error: exit code 1
       1.100  a failed: error: exit code 1
       1.100  b cancelled: fail-fast: a failed: exit code 1
-      1.100  main tasks failed, starting any finally tasks
+      1.100  main tasks failed, starting any `finally` tasks
       1.100  notify is ready with 1 item
       1.100  notify[0]#1 admitted to n1
       1.100  notify[0]#1 launching with STATE=failed

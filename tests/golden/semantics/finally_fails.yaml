@@ -22,7 +22,7 @@ expected:
       1.100  a[0]#1 ended as succeeded
       1.100  a[0]#1 succeeded
       1.100  a succeeded
-      1.100  main tasks succeeded, starting any finally tasks
+      1.100  main tasks succeeded, starting any `finally` tasks
       1.100  first is ready with 1 item
       1.100  second is ready with 1 item
       1.100  first[0]#1 admitted to n1

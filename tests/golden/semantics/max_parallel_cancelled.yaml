@@ -26,7 +26,7 @@ expected:
       2.000  b[0] cancelled: cancelled by ann
       2.000  a cancelled: cancelled by ann
       2.000  b cancelled: cancelled by ann
-      2.000  main tasks cancelled, starting any finally tasks
+      2.000  main tasks cancelled, starting any `finally` tasks
       2.000  notify is ready with 1 item
       2.000  notify[0]#1 admitted to n1
       2.000  notify[0]#1 launching

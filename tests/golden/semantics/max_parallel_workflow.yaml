@@ -49,7 +49,7 @@ expected:
       7.200  a[0]#2 ended as succeeded
       7.200  a[0]#2 succeeded
       7.200  a succeeded
-      7.200  main tasks succeeded, starting any finally tasks
+      7.200  main tasks succeeded, starting any `finally` tasks
       7.200  notify is ready with 1 item
       7.200  notify[0]#1 admitted to n1
       7.200  notify[0]#1 launching

@@ -51,7 +51,7 @@ expected:
       8.400  1 plot[0]#1 ended as succeeded
       8.400  1 plot[0]#1 succeeded
       8.400  1 plot succeeded
-      8.400  1 main tasks succeeded, starting any finally tasks
+      8.400  1 main tasks succeeded, starting any `finally` tasks
       8.400  1 notify is ready with 1 item
       8.400  1 notify[0]#1 admitted to n1
       8.400  1 notify[0]#1 launching
@@ -77,7 +77,7 @@ expected:
      21.100  2 plot[0]#1 ended as succeeded
      21.100  2 plot[0]#1 succeeded
      21.100  2 plot succeeded
-     21.100  2 main tasks succeeded, starting any finally tasks
+     21.100  2 main tasks succeeded, starting any `finally` tasks
      21.100  2 notify is ready with 1 item
      21.100  2 notify[0]#1 admitted to n1
      21.100  2 notify[0]#1 launching
@@ -107,7 +107,7 @@ expected:
      36.200  3 plot[0]#1 ended as succeeded
      36.200  3 plot[0]#1 succeeded
      36.200  3 plot succeeded
-     36.200  3 main tasks succeeded, starting any finally tasks
+     36.200  3 main tasks succeeded, starting any `finally` tasks
      36.200  3 notify is ready with 1 item
      36.200  3 notify[0]#1 admitted to n1
      36.200  3 notify[0]#1 launching
@@ -142,7 +142,7 @@ expected:
      47.300  4 plot[0]#1 ended as succeeded
      47.300  4 plot[0]#1 succeeded
      47.300  4 plot succeeded
-     47.300  4 main tasks succeeded, starting any finally tasks
+     47.300  4 main tasks succeeded, starting any `finally` tasks
      47.300  4 notify is ready with 1 item
      47.300  4 notify[0]#1 admitted to n1
      47.300  4 notify[0]#1 launching
@@ -180,7 +180,7 @@ expected:
      68.400  5 plot[0]#1 ended as succeeded
      68.400  5 plot[0]#1 succeeded
      68.400  5 plot succeeded
-     68.400  5 main tasks succeeded, starting any finally tasks
+     68.400  5 main tasks succeeded, starting any `finally` tasks
      68.400  5 notify is ready with 1 item
      68.400  5 notify[0]#1 admitted to n1
      68.400  5 notify[0]#1 launching
@@ -206,7 +206,7 @@ expected:
      81.100  6 plot[0]#1 ended as succeeded
      81.100  6 plot[0]#1 succeeded
      81.100  6 plot succeeded
-     81.100  6 main tasks succeeded, starting any finally tasks
+     81.100  6 main tasks succeeded, starting any `finally` tasks
      81.100  6 notify is ready with 1 item
      81.100  6 notify[0]#1 admitted to n1
      81.100  6 notify[0]#1 launching

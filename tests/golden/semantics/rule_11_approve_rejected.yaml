@@ -41,7 +41,7 @@ expected:
       7.100  undo[0]#1 ended as succeeded
       7.100  undo[0]#1 succeeded
       7.100  undo succeeded
-      7.100  main tasks failed, starting any finally tasks
+      7.100  main tasks failed, starting any `finally` tasks
       7.100  notify is ready with 1 item
       7.100  notify[0]#1 admitted to n1
       7.100  notify[0]#1 launching
@@ -59,7 +59,7 @@ expected:
      21.000  publish cancelled: cancelled by ann
      21.000  other cancelled: cancelled by ann
      21.000  undo cancelled: cancelled by ann
-     21.000  main tasks cancelled, starting any finally tasks
+     21.000  main tasks cancelled, starting any `finally` tasks
      21.000  notify is ready with 1 item
      21.000  notify[0]#2 admitted to n1
      21.000  notify[0]#2 launching

@@ -62,7 +62,7 @@ expected:
       4.400  merge[0]#1 ended as succeeded
       4.400  merge[0]#1 succeeded
       4.400  merge succeeded
-      4.400  main tasks succeeded, starting any finally tasks
+      4.400  main tasks succeeded, starting any `finally` tasks
       4.400  tell is ready with 1 item
       4.400  tell[0]#1 admitted to n1
       4.400  tell[0]#1 launching with STATE=succeeded

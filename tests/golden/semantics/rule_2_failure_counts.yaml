@@ -56,7 +56,7 @@ expected:
       3.300  next[0]#1 ended as succeeded
       3.300  next[0]#1 succeeded
       3.300  next succeeded
-      3.300  main tasks failed, starting any finally tasks
+      3.300  main tasks failed, starting any `finally` tasks
       3.300  tell is ready with 1 item
       3.300  tell[0]#1 admitted to n1
       3.300  tell[0]#1 launching with STATE=failed

@@ -22,7 +22,7 @@ expected:
       1.100  will end as failed: work[0]#1 error: exit code 7
       1.100  work failed: error: exit code 7
       1.100  repair skipped: expression: the `when` condition is false: params.auto_repair
-      1.100  main tasks failed, starting any finally tasks
+      1.100  main tasks failed, starting any `finally` tasks
       1.100  tell is ready with 1 item
       1.100  tell[0]#1 admitted to n1
       1.100  tell[0]#1 launching with STATE=failed

@@ -37,7 +37,7 @@ expected:
       2.200  runs[0]#1 ended as cancelled: cancelled by ann
       2.200  runs[0]#1 cancelled: cancelled by ann
       2.200  runs cancelled: cancelled by ann
-      2.200  main tasks cancelled, starting any finally tasks
+      2.200  main tasks cancelled, starting any `finally` tasks
       2.200  notify is ready with 1 item
       2.200  notify[0]#1 admitted to n1
       2.200  notify[0]#1 launching with S=cancelled, FFD_EXPR_0=cancelled

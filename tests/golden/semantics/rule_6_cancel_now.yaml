@@ -27,13 +27,13 @@ expected:
       2.200  runs[0]#1 ended as cancelled: cancelled by ann
       2.200  runs[0]#1 cancelled: cancelled by ann
       2.200  runs cancelled: cancelled by ann
-      2.200  main tasks cancelled, starting any finally tasks
+      2.200  main tasks cancelled, starting any `finally` tasks
       2.200  notify is ready with 1 item
       2.200  notify[0]#1 admitted to n1
       2.200  notify[0]#1 launching
       2.300  notify[0]#1 running
       4.000  > cancel --now
-      4.000  will end as cancelled, skipping its finally tasks: cancelled by ann
+      4.000  will end as cancelled, skipping its `finally` tasks: cancelled by ann
       4.000  notify[0]#1 stopping: cancelled by ann
       4.000  last cancelled: cancelled by ann
       4.200  notify[0]#1 ended as cancelled: cancelled by ann

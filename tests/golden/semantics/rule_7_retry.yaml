@@ -45,7 +45,7 @@ expected:
       3.200  will end as failed: shard[1]#1 error: exit code 1
       3.200  shard failed: error: exit code 1
       3.200  behind cancelled: fail-fast: shard failed: exit code 1
-      3.200  main tasks failed, starting any finally tasks
+      3.200  main tasks failed, starting any `finally` tasks
       3.200  notify is ready with 1 item
       3.200  notify[0]#1 admitted to n1
       3.200  notify[0]#1 launching with STATE=failed, ROUND=1
@@ -69,7 +69,7 @@ expected:
      12.200  behind[0]#1 ended as succeeded
      12.200  behind[0]#1 succeeded
      12.200  behind succeeded
-     12.200  main tasks succeeded, starting any finally tasks
+     12.200  main tasks succeeded, starting any `finally` tasks
      12.200  notify is ready with 1 item
      12.200  notify[0]#2 admitted to n1
      12.200  notify[0]#2 launching with STATE=succeeded, ROUND=2

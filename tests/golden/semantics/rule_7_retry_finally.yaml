@@ -23,7 +23,7 @@ expected:
       1.100  a[0]#1 ended as succeeded
       1.100  a[0]#1 succeeded
       1.100  a succeeded
-      1.100  main tasks succeeded, starting any finally tasks
+      1.100  main tasks succeeded, starting any `finally` tasks
       1.100  first is ready with 1 item
       1.100  second is ready with 1 item
       1.100  second[0]#1 admitted to n1
@@ -48,7 +48,7 @@ expected:
       3.300  failed: second[0]#1 error: exit code 1
      10.000  > retry
      10.000  retried by ann, round 2
-     10.000  main tasks succeeded, starting any finally tasks
+     10.000  main tasks succeeded, starting any `finally` tasks
      10.000  second[0]#2 admitted to n1
      10.000  second[0]#2 launching
      10.100  second[0]#2 running

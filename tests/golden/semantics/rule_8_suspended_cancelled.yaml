@@ -27,7 +27,7 @@ expected:
       5.000  will end as cancelled: cancelled by ann
       5.000  b[0] cancelled: cancelled by ann
       5.000  b cancelled: cancelled by ann
-      5.000  main tasks cancelled, starting any finally tasks
+      5.000  main tasks cancelled, starting any `finally` tasks
       5.000  notify is ready with 1 item
       5.000  notify[0]#1 admitted to n1
       5.000  notify[0]#1 launching

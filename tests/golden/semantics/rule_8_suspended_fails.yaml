@@ -35,7 +35,7 @@ expected:
       2.300  b[0]#1 ended as cancelled: fail-fast: a failed: exit code 1
       2.300  b[0]#1 cancelled: fail-fast: a failed: exit code 1
       2.300  b cancelled: fail-fast: a failed: exit code 1
-      2.300  main tasks failed, starting any finally tasks
+      2.300  main tasks failed, starting any `finally` tasks
       2.300  notify is ready with 1 item
      10.000  > resume
      10.000  resumed by ann

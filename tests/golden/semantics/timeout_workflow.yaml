@@ -24,7 +24,7 @@ expected:
       3.200  a[0]#1 ended as cancelled: workflow-timeout: the workflow ran longer than 3s
       3.200  a[0]#1 cancelled: workflow-timeout: the workflow ran longer than 3s
       3.200  a cancelled: workflow-timeout: the workflow ran longer than 3s
-      3.200  main tasks failed, starting any finally tasks
+      3.200  main tasks failed, starting any `finally` tasks
       3.200  notify is ready with 1 item
       3.200  notify[0]#1 admitted to n1
       3.200  notify[0]#1 launching with STATE=failed

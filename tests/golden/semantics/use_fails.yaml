@@ -38,7 +38,7 @@ expected:
       2.200  repair[0]#1 ended as succeeded
       2.200  repair[0]#1 succeeded
       2.200  repair succeeded
-      2.200  main tasks failed, starting any finally tasks
+      2.200  main tasks failed, starting any `finally` tasks
       2.200  train__notify is ready with 1 item
       2.200  tell is ready with 1 item
       2.200  train__notify[0]#1 admitted to n1

@@ -36,7 +36,7 @@ expected:
       2.200  also[0]#1 ended as succeeded
       2.200  also[0]#1 succeeded
       2.200  also succeeded
-      2.200  main tasks succeeded, starting any finally tasks
+      2.200  main tasks succeeded, starting any `finally` tasks
       2.200  train__notify skipped: expression: the `when` condition is false: tasks.train__fit.state != "skipped"
       2.200  succeeded
 
