@@ -362,7 +362,7 @@ class Access(msgspec.Struct, frozen=True):
         _check_version(version)
         size = page_size(limit, self.limits)
         if not ref and not self.sees_all:
-            hint = "specify a workflow, or stream your projects' events and pass `0.0` as `token` to include past ones"
+            hint = "specify a workflow; to read the past events of all your projects, stream them from position 0.0"
             raise Refusal(
                 "reading the full event log requires access to all projects", code="forbidden", field="ref", hint=hint
             )

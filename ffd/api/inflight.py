@@ -97,7 +97,7 @@ class RequestTracker:
                 "watchers_count", "the number of open streams has reached", limit, "close unused streams"
             )
         victim = next(stream for stream in reversed(self._streams) if stream.team == top_team)
-        hint = "your team has the most open streams; close the unused ones"
+        hint = "your team has more open streams than any other; close the unused ones"
         victim.refusal = limit_exceeded(
             "watchers_count",
             "this stream was closed so that another team could open one, because the daemon reached",

@@ -78,7 +78,7 @@ def _check_node_health(state: State) -> Iterator[str]:
     """Check that the scheduler excludes exactly the cordoned and quarantined nodes, and that quarantines expire."""
     closed = {name: closed_text(mark) for name, mark in state.health.marks.items() if mark.is_closed}
     if closed != state.capacity.closed:
-        yield f"S7 the unschedulable nodes are {state.capacity.closed}, but node health records give {closed}"
+        yield f"S7 the unschedulable nodes are {state.capacity.closed}, expected {closed}"
     for name, mark in state.health.marks.items():
         if (mark.quarantine == "closed") != bool(mark.until_at_ms):
             yield f"L6 {name} has quarantine state {mark.quarantine or 'none'} but end time {mark.until_at_ms}"

@@ -40,7 +40,7 @@ class Outside:
         except StopIteration as done:
             result: T = done.value
             return result
-        raise AssertionError("a coroutine of the local session suspended unexpectedly")
+        raise AssertionError("bug in the SDK: a call made outside a task tried to wait for an event loop")
 
     async def join(self, work: Coroutine[Any, Any, T]) -> T:
         self._warn_once()

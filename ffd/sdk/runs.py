@@ -60,7 +60,7 @@ def run(ref: str | int) -> Run:
     """Look up an existing workflow.
 
     Args:
-        ref: A handle such as `"llm.42"`, a prefix of a handle, or a numeric ID. A name such as `"llm"` selects the
+        ref: A handle such as `"llm.42"`, a prefix of a name, or a numeric ID. A name such as `"llm"` selects the
             newest run with that name, and `"@latest"` selects the newest run with any name.
 
     Raises:

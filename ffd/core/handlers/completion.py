@@ -328,11 +328,12 @@ def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs: Sequ
 
 
 def _is_blocked(live: LiveWorkflow, name: str) -> bool:
-    """Return whether a task that is being skipped has a direct or indirect upstream failure.
+    """Return whether a task that is being skipped must pass an upstream failure on to its downstream tasks.
 
-    The answer matters only to downstream tasks with a `not-failed` dependency. Such a dependency accepts an ordinary
-    skip, but not a skip caused by a failure. If the task has no such downstream task (see `Vertex.awaits_all_needs`),
-    always return False.
+    For example, in `a -> b -> c`, suppose that `c` has a `not-failed` dependency on `b`. If `b` is skipped because of
+    its `when` condition, `c` runs. If `b` is skipped because `a` failed, `c` must not run, and the result is True.
+
+    The result is False if no downstream task has such a dependency (see `Vertex.awaits_all_needs`).
     """
     vertex = live.tasks[name].vertex
     return vertex.awaits_all_needs and any(

@@ -228,12 +228,13 @@ class Shape:
 
 
 class Lane:
-    """A priority queue of one project's pending task instances (items) with the same request and a similar duration.
+    """A priority queue of one project's pending task instances (items) with equal resources and similar durations.
 
     Attributes:
         levels: A heap of entries for each priority level.
-        blocked_at: The `ClusterCapacity.version` (a change counter) at which the items did not fit on the nodes that
-            this lane may use. GPU model quotas and node expiry can restrict those nodes.
+        blocked_at: The value of `ClusterCapacity.version` when the items last failed to fit on the nodes that this lane
+            may use. A node is ruled out if the project lacks quota for its GPU model, or if it leaves the cluster too
+            soon.
         blocked_in_cycle: The number of the scheduling cycle that last set `blocked_at`.
         emptied: The ready queue's cleanup list, to which the lane adds itself when it becomes empty.
     """

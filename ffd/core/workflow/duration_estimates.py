@@ -50,11 +50,11 @@ def estimate_ms(declared_ms: int, mean: int) -> int:
 class DurationEstimates:
     """A fixed-size table of task duration estimates.
 
-    All runs of a workflow share their estimates. These runs form a series, which is identified by `project/name`. Each
-    estimate is named `project/name/task` and is stored in a numbered row, called its slot.
+    A *series* is all runs of one workflow, identified by `project/name`. A series has one estimate per task, named
+    `project/name/task`. A *slot* is the number of the row that stores an estimate.
 
-    Reordering the ready queue is expensive. The queue therefore uses a separate copy of the estimates, which is updated
-    only after significant changes.
+    The ready queue depends on the estimates, and reordering it is expensive. The queue therefore uses its own copy of
+    each estimate, which is updated only when the estimate changes significantly.
     """
 
     __slots__ = ("_estimates", "_max_entries", "_queue_means", "_slots", "next_sequence")

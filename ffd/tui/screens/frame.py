@@ -75,7 +75,7 @@ class Frame(Screen[None], inherit_bindings=False):
         raise AssertionError("subclasses of Frame must implement body()")
 
     def target(self) -> Target | None:
-        """Return a reference to the selected workflow or task, which the why, logs and describe shortcuts will open."""
+        """Return the selected workflow or task. The keys for `why`, `logs` and `describe` act on it."""
         return None
 
     def target_label(self) -> str:

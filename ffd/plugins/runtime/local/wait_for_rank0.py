@@ -1,6 +1,7 @@
-"""A placeholder program for all replicas of an MPI gang except rank 0, where mpirun starts the real processes.
+"""A placeholder program for the replicas of an MPI gang other than rank 0.
 
-The program waits until the lock on rank 0's record file is released and then exits with 0. It does not need the daemon.
+Rank 0 runs mpirun, which starts all of the real processes. The other replicas only wait until rank 0 ends, and then
+exit with 0. They detect the end without the daemon, by waiting for the lock on rank 0's status (record) file.
 """
 
 from __future__ import annotations
