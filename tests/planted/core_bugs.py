@@ -286,8 +286,8 @@ BUGS = [
         "a cordoned node accepts tasks",
         "S7",
         "core/cluster/capacity.py",
-        "                space.is_closed = name in self.closed\n",
-        "                space.is_closed = False\n",
+        "                node_capacity.is_closed = name in self.closed\n",
+        "                node_capacity.is_closed = False\n",
         golden("node_cordon"),
     ),
     Bug(
