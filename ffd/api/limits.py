@@ -47,17 +47,20 @@ def check_non_negative(number: int, field: str) -> int:
     return number
 
 
+NON_FINITE = ("nan", "inf", "-inf")
+
+
 def check_metrics(values: dict[str, Any], limits: ApiLimits) -> dict[str, Any]:
     """Validate the metrics that a task reported, and return them unchanged.
 
     Raises `Refusal` if there are too many metrics or a name is too long (`limit`), or if a value is not a number
-    (`invalid`).
+    (`invalid`). JSON has no NaN or infinity, so these are accepted as the strings in `NON_FINITE`.
     """
     if len(values) > limits.metrics_count:
         raise limit_exceeded("metrics_count", "the number of metrics exceeds", limits.metrics_count)
     for name, value in values.items():
         check_name(name, "metrics", limits)
-        if not isinstance(value, int | float):
+        if not isinstance(value, int | float) and value not in NON_FINITE:
             raise Refusal(f"the metric {name!r} is not a number", field="metrics")
     return values
 

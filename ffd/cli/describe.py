@@ -47,8 +47,7 @@ def describe(session: Session, target: refs.Target, is_document: bool, form: str
         return
 
     async def work(client: Client) -> dict[str, Any]:
-        if target.item >= 0:
-            item = await refs.find_item(client, target)
+        if item := await refs.find_selected_item(client, target):
             return {"item": item, "attempts": [attempt.attempt for attempt in item.attempts]}
         if target.task:
             task = await refs.find_task(client, target)
@@ -60,7 +59,12 @@ def describe(session: Session, target: refs.Target, is_document: bool, form: str
     parts = session.read(work)
     subject = parts.get("workflow") or parts.get("task") or parts["item"]
     handle = getattr(subject, "handle", "") or subject.workflow
-    output.emit_object(parts, form, lambda: _text(parts), refs.format_ref(handle, target.task, target.item))
+    output.emit_object(
+        parts,
+        form,
+        lambda: _text(parts),
+        refs.format_ref(handle, target.task, parts["item"].item if "item" in parts else -1),
+    )
 
 
 async def _last_events(client: Client, workflow: str) -> list[EventPage]:

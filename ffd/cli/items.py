@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 # For tasks with up to this many items, read the event log to find the nodes that finished items ran on.
 MAX_ITEMS_WITH_HISTORY = 10_000
+NON_FINITE = ("nan", "inf", "-inf")  # how the SDK sends the numbers that JSON cannot represent
 SORTED_BY: dict[str, Callable[[ItemPage], Any]] = {
     "state": lambda page: page.state,
     "took": lambda page: page.ran_ms,
@@ -37,8 +39,11 @@ def outputs_and_metrics(page: ItemPage) -> dict[str, Any]:
     return {**page.progress, **page.outputs}
 
 
-def columns(pages: Sequence[ItemPage]) -> list[Column]:
-    """Return the columns of the `ffd items` table, including one for each fan-out variable and each output."""
+def columns(pages: Sequence[ItemPage], is_wide: bool = False) -> list[Column]:
+    """Return the columns of the `ffd items` table, including one for each fan-out variable and each output.
+
+    Unless `is_wide` is true, outputs are abbreviated: numbers to six significant digits, artifacts to their file names.
+    """
     values = list(dict.fromkeys(name for page in pages for name in formatting.values_of(page)))
     outputs = list(dict.fromkeys(name for page in pages for name in formatting.outputs(page)))
     progress = [Column("PROGRESS", lambda page: formatting.progress(page.progress))]
@@ -48,7 +53,7 @@ def columns(pages: Sequence[ItemPage]) -> list[Column]:
         Column("#", lambda page: str(page.item), right=True),
         *(_value_column(name, formatting.values_of) for name in values),
         Column("STATE", lambda page: formatting.state_label(page.state), state=True),
-        *(_value_column(name, lambda page: page.outputs) for name in outputs),
+        *(_value_column(name, lambda page: page.outputs, is_exact=is_wide) for name in outputs),
         *(_checksum_column(name) for name in outputs if any(_sha256(page, name) for page in pages)),
         Column("TOOK", lambda page: formatting.ran(page, terminal.now_ms()), right=True),
         Column("TRIES", lambda page: str(page.attempt) if page.attempt else "", right=True),
@@ -75,10 +80,13 @@ def attempt_columns() -> list[Column]:
     ]
 
 
-def _value_column(name: str, get_values: Callable[[ItemPage], dict[str, Any]]) -> Column:
+def _value_column(name: str, get_values: Callable[[ItemPage], dict[str, Any]], is_exact: bool = True) -> Column:
     def text(page: ItemPage) -> str:
-        values = get_values(page)
-        value = values.get(name, "")
+        value = get_values(page).get(name, "")
+        if not is_exact and isinstance(value, float) and abs(value) < 1e6:
+            value = float(f"{value:.6g}")
+        elif not is_exact and formatting.artifact(value):
+            value = {**value, "uri": posixpath.basename(str(value["uri"]).rstrip("/"))}
         return value if isinstance(value, str) else formatting.artifact(value) or output.encode(value)
 
     return Column(name, text, right=True)
@@ -95,15 +103,23 @@ def _sha256(page: ItemPage, name: str) -> str:
 
 
 def sort_items(pages: list[ItemPage], by: str, descending: bool) -> list[ItemPage]:
-    """Sort task instances (items) by the field `by`. Items without that field come last.
+    """Sort task instances (items) by the field `by`. Items without a value come last in both orders.
 
     The field can be a fan-out variable, an output or a progress metric. It can also be `state`, `took` (run time) or
     `item` (index). Raise `Refusal` if no item has the field.
+
+    NaN does not count as a value. Neither does the last progress report of an item that ended without the output of
+    the same name: a diverged trial would otherwise be ranked by its loss before it diverged.
     """
+    is_output = any(by in page.outputs for page in pages)
 
     def key(page: ItemPage) -> Any:
-        fields = {**formatting.values_of(page), **outputs_and_metrics(page)}
-        return fields[by] if by in fields else SORTED_BY[by](page) if by in SORTED_BY else None
+        has_ended = page.state in ("succeeded", "failed", "cancelled")
+        results = page.outputs if is_output and has_ended else outputs_and_metrics(page)
+        if by in results:
+            return None if results[by] in NON_FINITE else results[by]
+        values = formatting.values_of(page)
+        return values[by] if by in values else SORTED_BY[by](page) if by in SORTED_BY else None
 
     field_names = {name for page in pages for name in (*formatting.values_of(page), *outputs_and_metrics(page))}
     if pages and by not in field_names and by not in SORTED_BY:
@@ -155,8 +171,8 @@ def items(session: Session, target: refs.Target, by: str, descending: bool, form
 
     async def work(client: Client) -> tuple[list[ItemPage], str]:
         """Fetch the task's instances, and return them with the message to print if the list is empty."""
-        if target.item >= 0:
-            return [await refs.find_item(client, target)], ""
+        if item := await refs.find_selected_item(client, target):
+            return [item], ""
         task_target = target if target.task else target._replace(task=await _only_fanout_task(client, target.workflow))
         task = await refs.find_task(client, task_target)
         history = task.item_count <= MAX_ITEMS_WITH_HISTORY
@@ -167,5 +183,9 @@ def items(session: Session, target: refs.Target, by: str, descending: bool, form
     pages, empty = session.read(work)
     pages = sort_items(pages, by, descending) if by else pages
     output.emit_list(
-        pages, columns(pages), form, lambda page: refs.format_ref(page.workflow, page.task, page.item), empty
+        pages,
+        columns(pages, form == "wide"),
+        form,
+        lambda page: refs.format_ref(page.workflow, page.task, page.item),
+        empty,
     )

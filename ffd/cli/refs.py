@@ -65,3 +65,13 @@ async def find_item(client: Client, target: Target) -> ItemPage:
     if not pages or pages[0].item != target.item:
         raise Refusal(f"{target.workflow}/{target.task} has no item {target.item}", code="not_found")
     return pages[0]
+
+
+async def find_selected_item(client: Client, target: Target) -> ItemPage | None:
+    """Fetch the item that `target` selects, or return None if it selects a whole task or workflow.
+
+    This is for commands that do not show single replicas. For them, `train.1` means `train[1]` if `train` is a fan-out.
+    """
+    if target.item < 0 <= target.rank and (await find_task(client, target)).fanout:
+        target = target._replace(item=target.rank)
+    return await find_item(client, target) if target.item >= 0 else None

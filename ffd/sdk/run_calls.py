@@ -14,6 +14,7 @@ from urllib.parse import quote
 
 from ffd.errors import FfdError, Refusal
 from ffd.sdk.calls import Calls
+from ffd.sdk.lines import clean
 from ffd.sdk.retry import within
 from ffd.sdk.values import to_json
 from ffd.subworkflow_files import used_files
@@ -22,6 +23,7 @@ WORKFLOWS = "/api/v1/workflows"
 ENDED = ("succeeded", "failed", "cancelled")
 PAGE_COUNT = 1_000
 LOG_BYTES = 1 << 20
+OPTION_DEFAULTS: dict[str, Any] = {"project": "", "priority": None, "labels": {}}  # options that could be params
 Page = dict[str, Any]
 Source = Union[str, bytes, "os.PathLike[str]", Mapping[str, Any]]
 
@@ -77,8 +79,25 @@ async def submit(
     subworkflows = used_files(text.encode(), filename if source_format == "auto" else "")
     if subworkflows:
         request["documents"] = {path: data.decode(errors="replace") for path, data in subworkflows.items()}
+    for option, default in OPTION_DEFAULTS.items():
+        if request[option] != default and option not in params and option in text:
+            await _refuse_if_param(calls, request, option)
     accepted = await calls.ask("POST", WORKFLOWS, request)
     return RunCalls(calls, accepted["workflow"], accepted["handle"])
+
+
+async def _refuse_if_param(calls: Calls, request: Mapping[str, Any], option: str) -> None:
+    """Raise `Refusal` if an option of `submit`, such as `project=`, would also be valid as a workflow parameter."""
+    as_param = {"params": {**request["params"], option: request[option]}, option: OPTION_DEFAULTS[option]}
+    try:
+        await calls.ask("POST", WORKFLOWS, {**request, **as_param, "dry_run": True})
+    except Refusal:
+        return
+    raise Refusal(
+        f"`{option}=` is ambiguous: it is an option of submit(), and the workflow also has a parameter of that name",
+        field=option,
+        hint=f'set the parameter with params={{"{option}": ...}}; `{option}=` then sets only the option',
+    )
 
 
 def read_source(source: Source) -> tuple[str, str, str]:
@@ -170,7 +189,7 @@ class RunCalls:
         lines += [f"  {group['task']} ({group['reason']}): {group['detail']}" for group in page.get("groups", ())]
         lines += [f"  | {line}" for line in (page.get("cause") or {}).get("tail", "").splitlines()]
         lines += [f"  hint: {hint}" for hint in page.get("hints", ())]
-        return "\n".join(lines)
+        return "\n".join(clean(part.expandtabs()) for line in lines for part in line.split("\n"))
 
     async def cancel(self, now: bool) -> None:
         await self._calls.ask("POST", f"{self._path}:cancel", {"now": now})

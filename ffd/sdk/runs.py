@@ -48,7 +48,8 @@ def submit(
         The new run. Call `Run.wait` to wait for it to end.
 
     Raises:
-        Refusal: If the daemon rejects the workflow. The message lists all validation errors.
+        Refusal: If the daemon rejects the workflow. The message lists all validation errors. Also raised if
+            `project`, `priority` or `labels` could mean a workflow parameter of that name that `params` does not set.
         Unavailable: If the daemon cannot be reached.
     """
     return connect().submit(

@@ -6,6 +6,8 @@ import html
 from collections.abc import Mapping
 from typing import Any
 
+from ffd.sdk.lines import clean
+
 SHOWN_COUNT = 100  # maximum number of rows displayed; the list itself is not truncated
 
 
@@ -21,7 +23,9 @@ class Table(list[dict[str, Any]]):
         return list(dict.fromkeys(name for row in self for name in row))
 
     def __str__(self) -> str:
-        cells = [self.columns, *([_format_cell(row.get(name)) for name in self.columns] for row in self[:SHOWN_COUNT])]
+        columns = self.columns
+        rows: list[list[Any]] = [columns, *([row.get(name) for name in columns] for row in self[:SHOWN_COUNT])]
+        cells = [[_format_cell(value) for value in row] for row in rows]
         widths = [max(map(len, column)) for column in zip(*cells)]
         lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths)).rstrip() for row in cells]
         return "\n".join([*lines, *self._footer()])
@@ -44,16 +48,23 @@ class Table(list[dict[str, Any]]):
 def item_row(page: Mapping[str, Any]) -> dict[str, Any]:
     """Build the table row for one task instance (item).
 
-    The columns are the index, the `matrix` and `foreach` variables, the state and the outputs. If two columns have the
-    same name, only the earlier column is kept.
+    The columns are the index, the `matrix` and `foreach` variables, the state and the outputs. A name that is taken
+    gets a prefix: with a matrix key and an output that are both called `lr`, the output's column is `outputs.lr`.
+    `index` and `state` always describe the item itself.
     """
-    row: dict[str, Any] = {"index": page["item"]}
     values = page.get("values", {})
     element = values.get("item")
     foreach_values = element if isinstance(element, dict) else {"item": element} if "item" in values else {}
-    for part in (values.get("matrix", {}), foreach_values, {"state": page["state"]}, page.get("outputs", {})):
+    row: dict[str, Any] = {"index": page["item"]}
+
+    def add(prefix: str, part: Mapping[str, Any]) -> None:
         for name, value in part.items():
-            row.setdefault(name, value)
+            row[f"{prefix}.{name}" if name in row or name == "state" else name] = value
+
+    add("matrix", values.get("matrix", {}))
+    add("item", foreach_values)
+    row["state"] = page["state"]
+    add("outputs", page.get("outputs", {}))
     return row
 
 
@@ -70,4 +81,4 @@ def task_row(page: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _format_cell(value: Any) -> str:
-    return "" if value is None else " ".join(str(value).split())
+    return "" if value is None else clean(" ".join(str(value).split()))

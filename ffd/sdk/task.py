@@ -138,7 +138,7 @@ def progress(step: int, total: int | None = None, **metrics: float) -> None:
     Args:
         step: The number of completed steps.
         total: The total number of steps, or None if it is unknown.
-        **metrics: Up to 64 numbers, e.g. `loss=0.3`. NaN and infinite values are skipped with a warning.
+        **metrics: Up to 64 numbers, e.g. `loss=0.3`. NaN and infinite values are shown as `nan`, `inf` and `-inf`.
 
     Raises:
         Refusal: If an argument is not a number, a step count is negative, or there are too many metrics.

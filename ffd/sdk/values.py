@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import json
 import math
 from typing import Any, NamedTuple
@@ -21,12 +20,12 @@ class Progress(NamedTuple):
     Attributes:
         step: The number of completed steps.
         total: The total number of steps, or None if it is unknown.
-        metrics: Metric values by name. All values are finite.
+        metrics: Metric values by name. NaN and infinite values are the strings `nan`, `inf` and `-inf`.
     """
 
     step: int
     total: int | None
-    metrics: dict[str, float]
+    metrics: dict[str, float | str]
 
 
 def encode(value: object, what: str) -> str:
@@ -102,7 +101,7 @@ def check_progress(step: object, total: object, metrics: dict[str, object]) -> P
     """Validate the arguments of `ffd.progress` and return them as a report.
 
     Any value that converts to an int or float is accepted, including NumPy and PyTorch scalars. JSON cannot represent
-    NaN or infinity, so a metric with such a value is skipped, with a one-time warning.
+    NaN or infinity, so such a value is sent as a string. Omitting it would leave the previous value on display.
     """
     if len(metrics) > MAX_METRICS_COUNT:
         raise Refusal(
@@ -111,15 +110,8 @@ def check_progress(step: object, total: object, metrics: dict[str, object]) -> P
             field="MAX_METRICS_COUNT",
         )
     numbers = {name: _to_float(value, f"metric {name}") for name, value in metrics.items()}
-    finite = {name: number for name, number in numbers.items() if math.isfinite(number)}
-    if len(finite) < len(numbers):
-        _warn_not_finite(", ".join(name for name in numbers if name not in finite))
-    return Progress(_to_count(step, "step"), None if total is None else _to_count(total, "total"), finite)
-
-
-@functools.lru_cache(maxsize=64)
-def _warn_not_finite(names: str) -> None:
-    notice(f"skipping metrics that are NaN or infinite: {names}")
+    values = {name: number if math.isfinite(number) else str(number) for name, number in numbers.items()}
+    return Progress(_to_count(step, "step"), None if total is None else _to_count(total, "total"), values)
 
 
 def _check_serializable(value: object, path: str) -> None:

@@ -328,7 +328,7 @@ def test_missing_daemon_error_explains_how_to_start_one(tmp_path: Path, monkeypa
     monkeypatch.setenv("FFD_ADDRESS", f"unix:{tmp_path}/none.sock")
     with pytest.raises(Unavailable, match="the socket does not exist") as raised:
         ffd.submit({"tasks": {"a": {"run": "true"}}})
-    assert raised.value.hint == "start a daemon with `ffd daemon run`"
+    assert raised.value.hint.startswith("start a daemon with `ffd daemon run`")
     with socket.socket(socket.AF_UNIX) as stale:  # leaves a stale socket, as `kill -9` would
         stale.bind(f"{tmp_path}/none.sock")
     with pytest.raises(Unavailable, match="connection refused"):
@@ -369,3 +369,36 @@ def test_timeout_does_not_swallow_cancellation() -> None:
             await within(0.001, asyncio.Event().wait())
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(("name", "value"), [("project", "imagenet"), ("priority", 7), ("labels", {"a": "b"})])
+def test_an_option_that_is_also_a_param_is_ambiguous(workdir: Path, name: str, value: object) -> None:
+    document = {"params": {name: {"default": type(value)()}}, "tasks": {"a": {"run": "true"}}}
+    with pytest.raises(Refusal, match="ambiguous"):
+        ffd.submit(document, **{name: value})
+    assert ffd.submit(document, params={name: value}, **{name: value}).params == {name: value}
+    assert ffd.submit({"tasks": {"a": {"run": f"true {name}"}}}, **{name: value}).params == {}
+
+
+def test_columns_with_the_same_name_are_all_kept(workdir: Path) -> None:
+    task = {
+        "matrix": {"index": [5], "state": ["CA"], "lr": [1]},
+        "run": 'echo lr=2 >"$FFD_OUTPUT"',
+        "outputs": {"lr": "int"},
+    }
+    assert ffd.submit({"tasks": {"t": task}}).wait()["t"].items() == [
+        {"index": 0, "matrix.index": 5, "matrix.state": "CA", "lr": 1, "state": "succeeded", "outputs.lr": 2}
+    ]
+
+
+def test_printed_results_contain_no_escape_sequences(workdir: Path) -> None:
+    task = {"foreach": [{"\x1b[2J": "\x1b[31m"}], "run": r"printf 'bad \033]0;title\007'; exit 1"}
+    run = ffd.submit({"tasks": {"t": task}}).wait()
+    text = f"{run['t'].items()}\n{run.why()}"
+    assert "bad" in text and r"\x1b[31m" in text and "\x1b" not in text
+
+
+def test_a_diverged_metric_replaces_the_last_finite_value(workdir: Path) -> None:
+    program = "import ffd, time; ffd.progress(1, 2, loss=0.05); time.sleep(0.5); ffd.progress(2, 2, loss=float('nan'))"
+    run = ffd.submit({"tasks": {"t": {"command": [sys.executable, "-c", program]}}}).wait(check=True)
+    assert run["t"].progress == {"step": 2, "total": 2, "loss": "nan"}

@@ -75,9 +75,12 @@ def test_progress_converts_numeric_objects_and_skips_non_finite_metrics(capsys: 
             return 3
 
     assert check_progress(Scalar(), None, {"loss": Scalar()}) == (3, None, {"loss": 0.5})
-    assert check_progress(1, Scalar(), {"a": math.nan, "b": math.inf, "c": 1}) == (1, 3, {"c": 1.0})
-    assert check_progress(1, 2, {"a": math.nan, "b": math.inf}) == (1, 2, {})
-    assert capsys.readouterr().err == "ffd: skipping metrics that are NaN or infinite: a, b\n"
+    assert check_progress(1, Scalar(), {"a": math.nan, "b": math.inf, "c": 1}) == (
+        1,
+        3,
+        {"a": "nan", "b": "inf", "c": 1.0},
+    )
+    assert check_progress(1, 2, {"a": -math.inf}) == (1, 2, {"a": "-inf"})
 
 
 @pytest.mark.parametrize(

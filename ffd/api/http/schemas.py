@@ -6,7 +6,7 @@ matches any project.
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta
@@ -257,7 +257,7 @@ class MetricsBody(Body):
     step: Int | None = None
     total: Int | None = None
     status: str = ""
-    metrics: dict[str, float] = {}
+    metrics: dict[str, float | Literal["nan", "inf", "-inf"]] = {}
 
 
 class OutputsBody(Body):

@@ -153,7 +153,8 @@ def requires_same_result(need: Need, task: Task, tasks: Mapping[str, Task]) -> b
     if parent.cache is not None:
         return True
     foreach_sources = task.foreach.expressions if isinstance(task.foreach, Template) else ()
-    used = {name for source in (*sources(task), *foreach_sources) for name in references(source)}
+    names = (name for source in (*sources(task), *foreach_sources) for name in references(source))
+    used = {name.replace(f"tasks.{need.task}.succeeded.", f"tasks.{need.task}.", 1) for name in names}
     kinds = [kind for output, kind in parent.outputs.items() if f"tasks.{need.task}.outputs.{output}" in used]
     return not kinds or "uri" in kinds or any(name.startswith(f"tasks.{need.task}.artifacts.") for name in used)
 

@@ -99,10 +99,13 @@ def _check_outputs(site: Site, program: Program, task: Task, tasks: Mapping[str,
         if any(state in text or "run.state" in text for text in guards):
             continue
         status = {"failed": "has failed", "not-failed": "may have been skipped"}.get(outcome, "may have failed")
+        hint = "" if outcome == "failed" else f'read the output only on success: {state} == "succeeded" ? ... : ...'
+        if tasks[parent].is_fanout:
+            hint = f"read only the items that succeeded: tasks.{parent}.succeeded.{rest}"
         faults.add(
             site.path,
             f"`{parent}` {status} by this point, so `{task.name}` would fail when reading its missing outputs",
-            hint="" if outcome == "failed" else f'read the output only on success: {state} == "succeeded" ? ... : ...',
+            hint=hint,
             text=name,
             warning=True,
         )

@@ -173,7 +173,9 @@ class SubworkflowReader:
             children.append(Child(prefix, spec, self._validate_params(spec, known, deferred, path), deferred))
             if len(self.faults) > errors_before:
                 return None
-        return Subworkflow(tuple(children) if bindings else (), _output_producers(children[0].spec), task.is_fanout)
+        return Subworkflow(
+            tuple(children) if bindings else (), _output_producers(children[0].spec), task.is_fanout, bindings
+        )
 
     def read_all(
         self, tasks: tuple[Task, ...], raws: Mapping[str, RawTask], sites: Iterable[Site]
@@ -195,6 +197,9 @@ class SubworkflowReader:
         for site in sites:
             for name in references(site.source):
                 parent, _, attribute = name.removeprefix("tasks.").partition(".")
+                attribute = attribute.removeprefix("succeeded.")
+                if attribute.partition(".")[0] in ("index", "item", "matrix"):
+                    continue
                 reads_subworkflow = name.startswith("tasks.") and parent in subworkflows
                 if reads_subworkflow and self._report_invalid_reference(site, parent, attribute, subworkflows[parent]):
                     outputs[parent].setdefault(attribute.partition(".")[2], "json")  # Avoid a duplicate error.
@@ -550,6 +555,6 @@ def _is_set(spec: Spec, field: str) -> bool:
 def _output_producers(spec: Spec) -> dict[str, list[Task]]:
     producers: dict[str, list[Task]] = {}
     for task in spec.tasks:
-        for output in task.outputs:
+        for output in () if task.is_workflow else task.outputs:
             producers.setdefault(output, []).append(task)
     return producers

@@ -57,11 +57,13 @@ class Subworkflow(NamedTuple):
         children: The copies of the sub-workflow. There is one for each combination of the task's `foreach` and `matrix`
             values, or a single one if the task has neither.
         outputs: Maps each output name to the sub-workflow tasks that declare it.
+        bindings: The values of `item` and `matrix.<key>` for each copy.
     """
 
     children: tuple[Child, ...]
     outputs: Mapping[str, list[Task]]
     is_fanout: bool
+    bindings: Sequence[Mapping[str, Any]] = ()
 
 
 def inline_subworkflows(
@@ -148,6 +150,13 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
             ends += [Need(child.prefix + name, "not-failed") for name in _exit_tasks(child.spec.tasks)]
         tasks.append(Task(task.name, "run", (*outer.needs, *ends), outer.when, foreach=(), line=task.line))
     finals += [_renamed(task, names.of) for task in spec.finally_tasks]
+    # A copy counts for `tasks.T.succeeded` only if it has all the outputs that are read this way.
+    required = {
+        task.name: {name: kind for name, kind in task.outputs.items() if name.partition(".")[0] in outputs}
+        for task in spec.tasks
+        if (outputs := names.succeeded_outputs.get(task.name))
+    }
+    tasks = [replace(task, outputs=required[task.name]) if task.name in required else task for task in tasks]
     return replace(spec, tasks=tuple(tasks), finally_tasks=tuple(finals), params=tuple(params))
 
 
@@ -160,6 +169,7 @@ class _Rewriter:
     def __init__(self, used: Mapping[str, Subworkflow], needs_count: int) -> None:
         self._used = used
         self._limit = self._remaining = needs_count
+        self.succeeded_outputs: dict[str, set[str]] = {}  # by task, the outputs read through `tasks.T.succeeded`
 
     def take(self, needs_count: int) -> None:
         """Count dependencies added by inlining, and raise `ExprError` if the total exceeds the allowed number."""
@@ -180,6 +190,14 @@ class _Rewriter:
         used = self._used[task]
         if attribute == "state":
             return _state_expression(task, used.children)
+        if attribute.startswith("succeeded."):
+            variable = attribute.removeprefix("succeeded.")
+            if variable.startswith(("item", "matrix.")):
+                values = ", ".join(_literal(binding[variable]) for binding in used.bindings)
+                return f"tasks.{task}.succeeded.index.map(i, [{values}][i])"
+            if variable != "index":
+                self.succeeded_outputs.setdefault(task, set()).add(variable.split(".")[1])
+            return name
         output = attribute.split(".")[1]
         variables = [f"tasks.{child.prefix}{used.outputs[output][0].name}.{attribute}" for child in used.children]
         return f"[{', '.join(variables)}]" if used.is_fanout else variables[0]
@@ -202,7 +220,8 @@ class _Rewriter:
             if need.outcome != "done":
                 prefixes = (f"tasks.{need.task}.outputs.", f"tasks.{need.task}.artifacts.")
                 read = {name.split(".")[3] for name in names_used(task) if name.startswith(prefixes)}
-                names = sorted({used.outputs[output][0].name for output in read}) or names
+                if read and not any(name.startswith(f"tasks.{need.task}.succeeded.") for name in names_used(task)):
+                    names = sorted({used.outputs[output][0].name for output in read})
             self.take(len(used.children) * len(names))
             outcome: NeedOutcome = "done" if need.outcome == "done" else "not-failed"
             dependencies += [Need(child.prefix + name, outcome) for child in used.children for name in names]

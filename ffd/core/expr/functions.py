@@ -1,4 +1,4 @@
-"""Python implementations of the expression functions `sum`, `min`, `max`, `avg`, `range` and `size`.
+"""Python implementations of the expression functions `sum`, `min`, `max`, `argmin`, `argmax`, `avg`, `range`, `size`.
 
 `size` is handled here only if its argument is a plain variable. Each function has a bounded cost and raises `ExprError`
 for invalid input.
@@ -24,7 +24,8 @@ def describe(value: Any) -> str:
 def apply(call: Computed, value: Any, limits: ExprLimits) -> Any:
     """Call one of ffd's expression functions, such as `sum` or `range`, with the argument `value`.
 
-    `sum([])` is 0, while `min`, `max` and `avg` reject an empty list. `avg` always returns a float.
+    `sum([])` is 0, while the other aggregates reject an empty list. `avg` always returns a float. `argmin` and `argmax`
+    return the index of the first best element.
     """
     function = call.function
     if function == "size":
@@ -42,7 +43,8 @@ def apply(call: Computed, value: Any, limits: ExprLimits) -> Any:
     if function == "avg":
         return finite(float(_sum(value, 0.0)) / len(value), "the result of `avg`")
     _check_element_types(value, function, allow_strings=True)
-    return min(value) if function == "min" else max(value)
+    best = min(value) if function in ("min", "argmin") else max(value)
+    return value.index(best) if function in ("argmin", "argmax") else best
 
 
 def _range(value: Any, limits: ExprLimits) -> list[int]:

@@ -14,12 +14,14 @@ import msgspec
 
 from ffd.core.expr.limits import Problem
 
-FUNCTIONS = ("sum", "min", "max", "avg", "range")  # Implemented by ffd. Each takes one argument.
+FUNCTIONS = ("sum", "min", "max", "argmin", "argmax", "avg", "range")  # Implemented by ffd. Each takes one argument.
 LOOPS = ("all", "exists", "exists_one", "map", "filter")  # CEL's built-in macros.
 BUILDING_LOOPS = ("map", "filter")
 ROOTS = ("params", "tasks", "item", "matrix", "run")
 # The task attributes that expressions can read, each with the number of path segments that follow `tasks`.
 TASK_ATTRIBUTES = {"outputs": 3, "artifacts": 4, "state": 2, "attempts": 2}
+# The same for the lists under `tasks.<task>.succeeded`.
+SUCCEEDED_ATTRIBUTES = {"outputs": 4, "artifacts": 5, "matrix": 4, "item": 3, "index": 3}
 
 _CLOSER = {"(": ")", "[": "]", "{": "}"}
 
@@ -126,7 +128,7 @@ def references(source: str) -> tuple[str, ...]:
     """Return the distinct workflow variables that an expression uses, in source order.
 
     The possible forms are `params.x`, `tasks.t.outputs.o`, `tasks.t.artifacts.a.uri`, `tasks.t.state`,
-    `tasks.t.attempts`, `item`, `matrix.k` and `run.f`.
+    `tasks.t.attempts`, `tasks.t.succeeded.outputs.o` and its siblings, `item`, `matrix.k` and `run.f`.
     """
     return read(source).names
 
@@ -195,8 +197,19 @@ class _Reader:
         root = token.text
         if root == "item":
             return Reference(root, token.start, token.end)
-        segments = [self._name(index + 2 * k) for k in (1, 2, 3, 4) if self._text(index + 2 * k - 1) == "."]
-        if root == "tasks":
+        segments: list[str] = []
+        while len(segments) < 5 and self._text(index + 2 * len(segments) + 1) == ".":
+            segments.append(self._name(index + 2 * len(segments) + 2))
+        if root == "tasks" and segments[1:2] == ["succeeded"]:
+            segment_count = SUCCEEDED_ATTRIBUTES.get(segments[2], 0) if len(segments) > 2 else 0
+            if not segment_count or len(segments) < segment_count or not all(segments[:segment_count]):
+                hint = (
+                    "write succeeded.outputs.<output>, succeeded.artifacts.<artifact>.uri, succeeded.matrix.<key>, "
+                    'succeeded.item or succeeded.index; to test for success, write tasks.<task>.state == "succeeded"'
+                )
+                self.problems.append(Problem("`succeeded` must be followed by the list to read", token.start, hint))
+                return None
+        elif root == "tasks":
             segment_count = TASK_ATTRIBUTES.get(segments[1], 0) if len(segments) > 1 else 0
             if not segment_count or len(segments) < segment_count or not all(segments[:segment_count]):
                 self.problems.append(
@@ -204,7 +217,7 @@ class _Reader:
                         "`tasks` must be followed by a task name and one of its attributes",
                         token.start,
                         "write tasks.<task>.outputs.<output>, tasks.<task>.artifacts.<artifact>.uri, "
-                        "tasks.<task>.state or tasks.<task>.attempts",
+                        "tasks.<task>.succeeded.outputs.<output>, tasks.<task>.state or tasks.<task>.attempts",
                     )
                 )
                 return None

@@ -299,10 +299,10 @@ def _result_type(function: str, argument: str) -> str:
     element = element_type(argument)
     if not element:
         raise ExprError(f"`{function}` takes a list, not {argument}", hint=f"write {function}([a, b])")
-    allowed = (*_NUMERIC, "string") if function in ("min", "max") else _NUMERIC
+    allowed = (*_NUMERIC, "string") if function in ("min", "max", "argmin", "argmax") else _NUMERIC
     if element not in allowed:
         raise ExprError(f"`{function}` cannot be applied to a list of {element}")
-    return "float" if function == "avg" else element
+    return {"avg": "float", "argmin": "int", "argmax": "int"}.get(function, element)
 
 
 @cache

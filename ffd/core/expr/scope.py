@@ -72,6 +72,7 @@ class Scope(msgspec.Struct, frozen=True):
         is_once: Whether the expression is evaluated once for the whole task, before it fans out.
         is_final: Whether the expression belongs to a `finally` task, which may read `run.state`.
         is_submitted: False if the expression is evaluated at submit time, when only `params` is available.
+        fanouts: The tasks that have `foreach` or `matrix`, by name.
     """
 
     params: Mapping[str, str] = {}
@@ -81,6 +82,7 @@ class Scope(msgspec.Struct, frozen=True):
     is_once: bool = False
     is_final: bool = False
     is_submitted: bool = True
+    fanouts: Mapping[str, Task] = {}
 
     @classmethod
     def of_spec(cls, spec: Spec) -> Scope:
@@ -88,6 +90,7 @@ class Scope(msgspec.Struct, frozen=True):
         return cls(
             params={param.name: declared_type(param.type) for param in spec.params},
             tasks={task.name: output_types(task) for task in (*spec.tasks, *spec.finally_tasks)},
+            fanouts={task.name: task for task in (*spec.tasks, *spec.finally_tasks) if task.is_fanout},
         )
 
     def for_task(self, task: Task, *, is_final: bool = False) -> Scope:
@@ -138,6 +141,8 @@ class Scope(msgspec.Struct, frozen=True):
         if attribute == "attempts":
             return "int"
         kind, _, output = attribute.partition(".")
+        if kind == "succeeded":
+            return self._succeeded_type(task, output)
         if output in outputs:
             return outputs[output]
         if kind == "artifacts":
@@ -145,6 +150,22 @@ class Scope(msgspec.Struct, frozen=True):
         problem = _unknown("output", output, [name for name in outputs if "." not in name])
         hint = problem.hint or f"add `outputs: {{{output}: string}}` to task `{task}`"
         return Problem(f"task `{task}` declares no output `{output}`", hint=hint)
+
+    def _succeeded_type(self, name: str, attribute: str) -> str | Problem:
+        """Return the type of `tasks.<name>.succeeded.<attribute>`, a list with one value per successful item."""
+        task = self.fanouts.get(name)
+        if task is None:
+            message = f"`succeeded` selects the items of a fan-out, but task `{name}` has no `foreach` or `matrix`"
+            return Problem(message, hint=f'to test for success, write tasks.{name}.state == "succeeded"')
+        kind, _, key = attribute.partition(".")
+        variables = self.for_task(task)
+        if kind == "index":
+            return "list<int>"
+        if kind == "item":
+            return f"list<{variables.item}>" if variables.item else Problem(f"task `{name}` has no `foreach`")
+        if kind == "matrix":
+            return f"list<{variables.matrix[key]}>" if key in task.matrix else _unknown("matrix key", key, task.matrix)
+        return self._task_type(f"{name}.{attribute}")
 
 
 def output_types(task: Task) -> dict[str, str]:

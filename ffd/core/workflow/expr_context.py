@@ -26,6 +26,7 @@ from ffd.core.expr import (
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Task, Template, Text
 from ffd.core.workflow.fanout import binding, item_count
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.core.workflow.succeeded_items import succeeded_items
 
 
 def _too_long_error(sources: tuple[str, ...]) -> ExprError:
@@ -59,6 +60,7 @@ class ExprContext(Mapping[str, Any]):
         self._task = task
         self._index = index
         self._meter = meter
+        self._succeeded_items: dict[str, dict[int, dict[str, Any]]] = {}
 
     def __getitem__(self, name: str) -> Any:
         root, _, rest = name.partition(".")
@@ -148,12 +150,33 @@ class ExprContext(Mapping[str, Any]):
             return task.row.state
         if attribute == "attempts":
             return max((item.number for item in task.items), default=0)
+        if attribute.startswith("succeeded."):
+            return self._succeeded(name, attribute.removeprefix("succeeded."))
         output, _, field = attribute.partition(".")[2].partition(".")
         try:
             value = output_value(self._live, name, output)
         except KeyError:
-            raise NoValue(_why_unset(task, name, output)) from None
+            reason = _why_unset(task, name, output)
+            if len(task.items) > 1:
+                reason += f"; to read only the items that have their outputs, use tasks.{name}.succeeded.{attribute}"
+            raise NoValue(reason) from None
         return _artifact_field(value, field) if field else value
+
+    def _succeeded(self, name: str, attribute: str) -> Any:
+        """Return the list `tasks.<name>.succeeded.<attribute>`, which has one value per successful item."""
+        if name not in self._succeeded_items:
+            self._succeeded_items[name] = succeeded_items(self._live, name)
+        items = self._succeeded_items[name]
+        kind, _, key = attribute.partition(".")
+        if kind == "index":
+            return list(items)
+        if kind in ("item", "matrix"):
+            task = self._live.dag.tasks[name]
+            values = (binding(task, foreach_values(self._live, task), index)[kind] for index in items)
+            return [value[key] if key else value for value in values]
+        output, _, field = key.partition(".")
+        results = [outputs[output] for outputs in items.values()]
+        return [_artifact_field(result, field) for result in results] if field else results
 
     def _item(self, rest: str) -> Any:
         value: Any = self.binding()["item"]

@@ -36,6 +36,7 @@ class Column(NamedTuple):
         is_right: Whether the text is right-aligned.
         is_state: Whether the text is a state name, which is shown with a symbol and color.
         by: Returns the sort key, for columns that cannot be sorted by their text.
+        is_last: Returns whether a row lacks a proper value in this column. Such rows come last in both sort orders.
     """
 
     title: str
@@ -46,6 +47,7 @@ class Column(NamedTuple):
     is_right: bool = False
     is_state: bool = False
     by: Callable[[Any, int], Any] | None = None
+    is_last: Callable[[Any], bool] | None = None
 
 
 def arrange(
@@ -177,7 +179,8 @@ class Table(Lines):
             return rows
         now_ms, by = self._now_ms(), column.by
         key = (lambda row: by(row, now_ms)) if by else (lambda row: _natural_key(column.text(row, now_ms)))
-        return sorted(rows, key=key, reverse=self._is_descending)
+        ordered = sorted(rows, key=key, reverse=self._is_descending)
+        return sorted(ordered, key=column.is_last) if column.is_last else ordered
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
         if action == "turn_round":

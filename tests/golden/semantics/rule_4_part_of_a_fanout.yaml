@@ -32,9 +32,9 @@ expected:
       1.100  shard failed: error: exit code 1
       1.100  merge is ready with 1 item
       1.100  merge[0]#1 admitted to n1
-      1.100  merge[0]#1 ended as failed: input: `tasks.shard.outputs.n` has no value: shard failed (2 of its 3 items succeeded), and only successful tasks have outputs
-      1.100  merge[0]#1 failed: input: `tasks.shard.outputs.n` has no value: shard failed (2 of its 3 items succeeded), and only successful tasks have outputs
-      1.100  merge failed: input: `tasks.shard.outputs.n` has no value: shard failed (2 of its 3 items succeeded), and only successful tasks have outputs
+      1.100  merge[0]#1 ended as failed: input: `tasks.shard.outputs.n` has no value: shard failed (2 of its 3 items succeeded), and only successful tasks have outputs; to read only the items that have their outputs, use tasks.shard.succeeded.outputs.n
+      1.100  merge[0]#1 failed: input: `tasks.shard.outputs.n` has no value: shard failed (2 of its 3 items succeeded), and only successful tasks have outputs; to read only the items that have their outputs, use tasks.shard.succeeded.outputs.n
+      1.100  merge failed: input: `tasks.shard.outputs.n` has no value: shard failed (2 of its 3 items succeeded), and only successful tasks have outputs; to read only the items that have their outputs, use tasks.shard.succeeded.outputs.n
       1.100  failed: shard[1]#1 error: exit code 1
 
   workflow 1 failed, shard[1]#1 error: exit code 1
