@@ -57,6 +57,7 @@ class Launch(Effect, frozen=True, gc=False):
     template: str = ""
     secrets: dict[str, str] = {}  # environment variable -> NAME/KEY of the secret
     grace_ms: int = 0  # grace period for stopping, which also applies to stops that ffd did not request
+    run_subdir: str = ""  # if set, FFD_RUN_DIR is this subdirectory of the workflow's run directory
 
     def identity(self) -> dict[str, str]:
         """Return the environment variables that identify the workflow, task, item and attempt."""

@@ -245,6 +245,16 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         return self.kind == "run" and not self.script
 
 
+class SubworkflowCopy(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """One copy of a sub-workflow, whose tasks were inlined into the workflow. A fan-out makes one copy per item."""
+
+    prefix: str  # the start of its task and parameter names, e.g. `trial_0__`
+    task: str  # the placeholder for the task with `use`, e.g. `trial`
+    tasks: tuple[str, ...]  # its main and `finally` tasks, including those of nested sub-workflows
+    has_run_dir: bool = False  # whether it has its own $FFD_RUN_DIR instead of sharing its parent's
+    late_params: dict[str, str] = {}  # unprefixed name -> expression, for values that are only known at run time
+
+
 class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """A validated workflow definition. `tasks` is in file order, and `finally_tasks` run after all of them."""
 
@@ -262,6 +272,7 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     ttl_success_ms: int = 0  # 0 = the store's retention policy
     ttl_failure_ms: int = 0
     rules: int = 1  # version of the failure semantics (see `Dag.is_failure_allowed`); new specs use the latest
+    subworkflows: tuple[SubworkflowCopy, ...] = ()  # a copy precedes the copies that are nested in it
 
 
 SEMANTICS_VERSION: Final = 2

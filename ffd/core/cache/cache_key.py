@@ -26,7 +26,7 @@ import msgspec
 from ffd.core.document.cache import ITEM, RUN_DIR, mentions, names_used, requires_same_result
 from ffd.core.expr import ExprError
 from ffd.core.spec import Task
-from ffd.core.workflow.expr_context import ExprContext, output_values
+from ffd.core.workflow.expr_context import ExprContext, late_params, output_values
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
 # (argv, function arguments, environment, files, working directory, checkpoint path)
@@ -139,7 +139,7 @@ def with_inputs(live: LiveWorkflow, fingerprint: TaskFingerprint, name: str, ite
         return key
     if not fingerprint.inputs:
         needs = sorted(need.task for need in spec.needs if live.tasks[need.task].row.state == "succeeded")
-        inputs = (live.row.params, [(need, output_values(live, need)) for need in needs])
+        inputs = (live.row.params | late_params(live, name), [(need, output_values(live, need)) for need in needs])
         fingerprint.inputs = blake2b(_encode(inputs), digest_size=KEY_BYTES).digest()
     item_values = _encode(ExprContext(live, spec, item).binding())
     return blake2b(key.encode() + fingerprint.inputs + item_values, digest_size=KEY_BYTES).hexdigest()

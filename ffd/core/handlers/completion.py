@@ -33,6 +33,7 @@ from ffd.core.workflow.dag import is_met
 from ffd.core.workflow.expr_context import evaluate_when, fan_out
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.outcomes import BLOCKING_OUTCOMES
+from ffd.core.workflow.subworkflows import unstarted_subworkflow
 
 ABORTABLE_STATES = frozenset(
     {"ready", "backoff", "launching", "running"}
@@ -104,6 +105,11 @@ def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
     """
     workflow, spec = live.row.id, live.dag.tasks[name]
     is_approved = live.tasks[name].row.approval is not None
+    if live.is_finally(name) and (unstarted := unstarted_subworkflow(live, name)):
+        work.emit(
+            ev.TaskEnded(workflow, name, "skipped", Cause("expression", f"the sub-workflow {unstarted} did not start"))
+        )
+        return
     try:
         if spec.when and not is_approved and not evaluate_when(live, spec, work.meter):
             cause = Cause("expression", f"the `when` condition is false: {spec.when}")

@@ -155,7 +155,7 @@ def retry(work: StepContext, command: Retry) -> None:
         asks=need_approval,
     )
     if diff is not None:
-        event = replace(event, mended=msgspec.msgpack.encode(command.mended), params=diff.params)
+        event = replace(event, mended=msgspec.msgpack.encode(diff.dag.spec), params=diff.params)
     work.emit(event)
     _done(work, command, live)
 

@@ -18,6 +18,7 @@ from ffd.core.reports import Recovered
 from ffd.core.spec import Retry, Task
 from ffd.core.workflow.dag import has_queue_timer
 from ffd.core.workflow.live import LiveWorkflow
+from ffd.core.workflow.subworkflows import run_subdir
 
 SKIPPED_IDS_COUNT = 1_000_000_000  # workflow IDs to skip after data loss; more than the lost commits can have used
 SKIPPED_HANDLES_COUNT = 1_000  # after data loss, run numbers continue after the next multiple of this value
@@ -142,6 +143,7 @@ def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launc
         template=task.template,
         secrets=task.secrets,
         grace_ms=work.stop_grace_ms(task),
+        run_subdir=run_subdir(live.dag, attempt.task),
     )
 
 

@@ -12,7 +12,7 @@ import msgspec
 
 from ffd.core.expr import Expect, Program, Scope, compile_expr
 from ffd.core.resources import Amounts, amounts_on
-from ffd.core.spec import INTERN_CACHE_SIZE, Gang, Need, Resources, Spec, Task, Template, share_parts
+from ffd.core.spec import INTERN_CACHE_SIZE, Gang, Need, Resources, Spec, SubworkflowCopy, Task, Template, share_parts
 from ffd.core.workflow.duration_estimates import estimate_key, estimate_ms
 from ffd.core.workflow.outcomes import SATISFYING_OUTCOMES
 
@@ -83,6 +83,7 @@ class Dag:
     Attributes:
         tasks: The definitions of all main and `finally` tasks, keyed by name.
         vertices: The graph vertex of each task, keyed by name.
+        enclosing: For each task of a sub-workflow, the sub-workflow copies that contain it, outermost first.
         followers: For each task, the tasks that must be placed in the same topology domain (`with`).
         has_bounds: Whether the workflow or any of its tasks sets `max_parallel`.
     """
@@ -95,6 +96,7 @@ class Dag:
         "_requests",
         "_reverse_order",
         "_scope",
+        "enclosing",
         "finally_names",
         "followers",
         "has_bounds",
@@ -113,6 +115,10 @@ class Dag:
         self.main_names: tuple[str, ...] = self.names[: len(spec.tasks)]
         self.finally_names: tuple[str, ...] = self.names[len(spec.tasks) :]
         self.vertices: dict[str, Vertex] = self._vertices()
+        self.enclosing: dict[str, list[SubworkflowCopy]] = {}
+        for copy in spec.subworkflows:
+            for name in copy.tasks:
+                self.enclosing.setdefault(name, []).append(copy)
         self.followers: dict[str, list[Task]] = {}
         for task in self.tasks.values():
             for name in task.gang.topology_with:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 from ffd.core.document.scalars import is_file_path
@@ -26,6 +27,7 @@ from ffd.core.expr import (
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Task, Template, Text
 from ffd.core.workflow.fanout import binding, item_count
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.core.workflow.subworkflows import run_state
 from ffd.core.workflow.succeeded_items import succeeded_items
 
 
@@ -188,6 +190,8 @@ class ExprContext(Mapping[str, Any]):
         return self.binding()["matrix"][key]
 
     def _run(self, field: str) -> Any:
+        if field == "state":
+            return run_state(self._live, self._task.name)
         row = self._live.row
         return {
             "id": str(row.id),
@@ -195,7 +199,6 @@ class ExprContext(Mapping[str, Any]):
             "name": row.name,
             "project": row.project,
             "attempt": row.round,
-            "state": row.verdict or "succeeded",
         }[field]
 
 
@@ -211,6 +214,19 @@ _ROOTS = {
 def foreach_values(live: LiveWorkflow, task: Task) -> list[Any] | tuple[Any, ...] | None:
     """Return the task's `foreach` list: either the literal list or the stored result of its expression."""
     return task.foreach if isinstance(task.foreach, tuple) else live.tasks[task.name].row.foreach
+
+
+def late_params(live: LiveWorkflow, name: str) -> dict[str, Any]:
+    """Evaluate the params that a task's sub-workflow receives at run time, such as an output passed in `with`.
+
+    These params are not stored with the workflow's other params. Omit a param whose expression has no value.
+    """
+    copies = live.dag.enclosing.get(name)
+    context, values = ExprContext(live, live.dag.tasks[name]), {}
+    for param, source in copies[-1].late_params.items() if copies else ():
+        with suppress(ExprError):
+            values[param] = context.evaluate_source(source)
+    return values
 
 
 def output_value(live: LiveWorkflow, name: str, output: str) -> Any:

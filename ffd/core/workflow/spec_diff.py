@@ -17,6 +17,7 @@ from ffd.core.document import resolve_params
 from ffd.core.spec import Param, Spec, Task
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.live import LiveWorkflow
+from ffd.core.workflow.subworkflows import with_previous_run_dirs
 
 # These fields affect only how a task is run, so changing them does not discard its results.
 EXECUTION_FIELDS: Final = (
@@ -40,7 +41,7 @@ def diff_spec(live: LiveWorkflow, spec: Spec, given: Mapping[str, Any]) -> SpecD
 
     Raise `Refusal` if a param is missing or invalid.
     """
-    old, new = live.dag, Dag(spec)
+    old, new = live.dag, Dag(with_previous_run_dirs(spec, live.dag))
     params = _merge_params(old.spec, live.row.params, spec, given)
     changed_params = {name.encode() for name, value in params.items() if live.row.params.get(name, _MISSING) != value}
     changed = [

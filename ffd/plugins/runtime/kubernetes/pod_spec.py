@@ -349,7 +349,7 @@ def _env(settings: KubernetesSettings, launch: Launch, rank: int, credentials: d
         env["FFD_OUTPUT_NAMES"] = ",".join(launch.outputs)
     env["FFD_CHECKPOINT_DIR"] = launch.checkpoint_path or CHECKPOINTS
     if settings.run_claim:
-        env["FFD_RUN_DIR"] = RUN_DIR
+        env["FFD_RUN_DIR"] = f"{RUN_DIR}/{launch.run_subdir}".rstrip("/")
     if len(launch.places) > 1 or launch.launcher != "none":
         env |= _rendezvous(settings, launch, rank)
     for name, value in env.items():
@@ -428,6 +428,8 @@ def _mounts(settings: KubernetesSettings, launch: Launch) -> list[tuple[str, str
         mounts.append(("checkpoints", CHECKPOINTS, {"subPath": directory} if settings.checkpoint_claim else {}))
     if settings.run_claim:
         mounts.append(("run", RUN_DIR, {"subPath": f"{attempt.workflow}/run"}))
+        if subdir := launch.run_subdir:  # The kubelet creates a missing `subPath`, so the image needs no shell.
+            mounts.append(("run", f"{RUN_DIR}/{subdir}", {"subPath": f"{attempt.workflow}/run/{subdir}"}))
     if launch.resources.shm_bytes:
         mounts.append(("shm", "/dev/shm", {}))
     claims = _claims(launch)

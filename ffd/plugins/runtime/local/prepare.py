@@ -317,7 +317,7 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
     env["FFD_RANK"] = str(rank)
     env["FFD_OUTPUT"] = f"{prefix}.output"
     env["FFD_CHECKPOINT_DIR"] = launch.checkpoint_path or _checkpoint_dir(pool, launch)
-    env["FFD_RUN_DIR"] = f"{pool.root}/{launch.attempt.workflow}/{RUN}"
+    env["FFD_RUN_DIR"] = f"{pool.root}/{launch.attempt.workflow}/{RUN}/{launch.run_subdir}".rstrip("/")
     pool.make(env["FFD_RUN_DIR"])
     env["FFD_SPOOL_DIR"] = directory
     env[MARK] = f"{prefix}{STOP}"
