@@ -173,9 +173,9 @@ class SubworkflowReader:
             children.append(Child(prefix, spec, self._validate_params(spec, known, deferred, path), deferred))
             if len(self.faults) > errors_before:
                 return None
-        return Subworkflow(
-            tuple(children) if bindings else (), _output_producers(children[0].spec), task.is_fanout, bindings
-        )
+        source = repr(raw.use) if document.within else document.place.file
+        outputs = _output_producers(children[0].spec)
+        return Subworkflow(tuple(children) if bindings else (), outputs, task.is_fanout, bindings, source)
 
     def read_all(
         self, tasks: tuple[Task, ...], raws: Mapping[str, RawTask], sites: Iterable[Site]

@@ -18,6 +18,7 @@ Here `report` must run even if the sub-workflow fails. It gets a direct `done` d
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -29,7 +30,7 @@ from ffd.core.document.diagnostics import Diagnostics, quote
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.scalars import NAME
 from ffd.core.expr import LIMITS, ExprError, references, renamed
-from ffd.core.spec import Need, NeedOutcome, Param, Spec, Task, Template, Text
+from ffd.core.spec import Need, NeedOutcome, Param, Spec, SubworkflowCopy, Task, Template, Text
 
 Rename = Callable[[str], str]
 _NAME = re.compile(r"[\w.]+")
@@ -58,12 +59,14 @@ class Subworkflow(NamedTuple):
             values, or a single one if the task has neither.
         outputs: Maps each output name to the sub-workflow tasks that declare it.
         bindings: The values of `item` and `matrix.<key>` for each copy.
+        source: Identifies the sub-workflow's definition. It is equal for tasks that use the same file.
     """
 
     children: tuple[Child, ...]
     outputs: Mapping[str, list[Task]]
     is_fanout: bool
     bindings: Sequence[Mapping[str, Any]] = ()
+    source: str = ""
 
 
 def inline_subworkflows(
@@ -136,14 +139,20 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
     tasks: list[Task] = []
     finals: list[Task] = []
     params = list(spec.params)
+    copies: list[SubworkflowCopy] = []
+    uses = Counter(subworkflow.source for subworkflow in used.values())
     for task in spec.tasks:
         outer = replace(_renamed(task, names.of), needs=names.needs(task))
         if task.name not in used:
             tasks.append(outer)
             continue
         ends: list[Need] = []
-        for child in used[task.name].children:
-            child_tasks, child_finals = _inline_child(child, outer, names)
+        subworkflow = used[task.name]
+        # Copies of one workflow write the same file names. A single copy shares files with its parent instead.
+        has_run_dir = subworkflow.is_fanout or uses[subworkflow.source] > 1
+        for child in subworkflow.children:
+            child_tasks, child_finals, child_copies = _inline_child(child, outer, names, has_run_dir)
+            copies += child_copies
             tasks += child_tasks
             finals += child_finals
             params += [_prefixed_param(param, child) for param in child.spec.params if param.name not in child.later]
@@ -157,7 +166,9 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
         if (outputs := names.succeeded_outputs.get(task.name))
     }
     tasks = [replace(task, outputs=required[task.name]) if task.name in required else task for task in tasks]
-    return replace(spec, tasks=tuple(tasks), finally_tasks=tuple(finals), params=tuple(params))
+    return replace(
+        spec, tasks=tuple(tasks), finally_tasks=tuple(finals), params=tuple(params), subworkflows=tuple(copies)
+    )
 
 
 class _Rewriter:
@@ -244,12 +255,13 @@ def _state_expression(task: str, children: Iterable[Child]) -> str:
     return f'("failed" in [{", ".join(states)}] ? "failed" : tasks.{task}.state)' if states else f"tasks.{task}.state"
 
 
-def _inline_child(child: Child, outer: Task, names: _Rewriter) -> tuple[list[Task], list[Task]]:
-    """Return a sub-workflow's main tasks and `finally` tasks, rewritten for the parent's graph.
+def _inline_child(
+    child: Child, outer: Task, names: _Rewriter, has_run_dir: bool
+) -> tuple[list[Task], list[Task], list[SubworkflowCopy]]:
+    """Rewrite a sub-workflow for the parent's graph. Return its main tasks, `finally` tasks and `Spec.subworkflows`.
 
     `outer` is the task that includes the sub-workflow. Its `needs` and `when` are copied to the sub-workflow's entry
-    tasks, which are those that do not wait for another task to succeed. If all entry tasks are skipped, the
-    sub-workflow never started, so its `finally` tasks are skipped too.
+    tasks, which are those that do not wait for another task to succeed.
     """
     deferred = {name: _parenthesized(renamed(source, names.of)) for name, source in child.later.items()}
     reads_outer = False
@@ -263,25 +275,29 @@ def _inline_child(child: Child, outer: Task, names: _Rewriter) -> tuple[list[Tas
         return f"{root}.{child.prefix}{rest}" if root in ("params", "tasks") else name
 
     tasks = []
-    entry_names = []
     for task in child.spec.tasks:
         reads_outer = False
         prefixed = _prefixed_task(task, child.prefix, rename)
         is_entry = all(need.outcome != "success" for need in task.needs)
         if is_entry:
-            entry_names.append(prefixed.name)
             prefixed = replace(prefixed, when=_conjunction(outer.when, prefixed.when))
         if is_entry or reads_outer:
             names.take(len(outer.needs))
             prefixed = replace(prefixed, needs=(*prefixed.needs, *outer.needs))
         tasks.append(prefixed)
-    unconditional = [child.prefix + task.name for task in child.spec.tasks if not (task.needs or task.when)][:1]
-    always_runs = not (outer.needs or outer.when)
-    has_started = (
-        "" if always_runs else " || ".join(f'tasks.{name}.state != "skipped"' for name in unconditional or entry_names)
-    )
     finals = [_prefixed_task(task, child.prefix, rename) for task in child.spec.finally_tasks]
-    return tasks, [replace(task, when=_conjunction(has_started, task.when)) for task in finals]
+    own = SubworkflowCopy(child.prefix, outer.name, tuple(t.name for t in (*tasks, *finals)), has_run_dir, deferred)
+    return tasks, finals, [own, *(_prefixed_copy(copy, child.prefix, rename) for copy in child.spec.subworkflows)]
+
+
+def _prefixed_copy(copy: SubworkflowCopy, prefix: str, rename: Rename) -> SubworkflowCopy:
+    return replace(
+        copy,
+        prefix=prefix + copy.prefix,
+        task=prefix + copy.task,
+        tasks=tuple(prefix + name for name in copy.tasks),
+        late_params={name: _rewrite_expression(source, rename) for name, source in copy.late_params.items()},
+    )
 
 
 def _prefixed_task(task: Task, prefix: str, rename: Rename) -> Task:

@@ -15,7 +15,7 @@ import msgspec
 from ffd.core import events as ev
 from ffd.core.event_text import any_of, event_text, warning_text
 from ffd.core.handlers.preconditions import no_task as no_task  # re-exported
-from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Approval, AttemptId, Item, Summary, Workflow
+from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Approval, AttemptId, Cause, Item, Summary, Workflow
 from ffd.core.pages import (
     MAX_RETRY_PREVIEW_TASKS,
     ApprovalPage,
@@ -29,11 +29,12 @@ from ffd.core.pages import (
 from ffd.core.scheduler.pending_item import gang_text
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Spec
 from ffd.core.state.apply import State
-from ffd.core.workflow.expr_context import ExprContext, foreach_values, output_values
+from ffd.core.workflow.expr_context import ExprContext, foreach_values, late_params, output_values
 from ffd.core.workflow.fanout import binding
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.retry_plan import not_finished_error, plan_retry
 from ffd.core.workflow.spec_diff import diff_spec
+from ffd.core.workflow.subworkflows import failed_inner_task
 
 
 def workflow_page(state: State, workflow: int, number: int = 0) -> WorkflowPage:
@@ -108,6 +109,9 @@ def _task_page(state: State, live: LiveWorkflow, name: str) -> TaskPage:
     counts = task.counts()
     task_state = task_display_state(task, counts)
     only_item = task.items[0] if len(task.items) == 1 else None
+    cause = task.row.cause or (only_item.cause if only_item else None)
+    if failed := failed_inner_task(live, name):
+        task_state, counts, cause = "failed", {"failed": 1}, Cause("need", f"{failed} failed", task=failed)
     origins = [] if spec.cache is None else [item.origin for item in task.items if item.origin is not None]
     return TaskPage(
         workflow=live.row.handle,
@@ -126,7 +130,7 @@ def _task_page(state: State, live: LiveWorkflow, name: str) -> TaskPage:
         opened_at_ms=task.row.opened_at_ms,
         started_at_ms=_started_at_ms(task),
         ended_at_ms=task.row.ended_at_ms,
-        cause=task.row.cause or (only_item.cause if only_item else None),
+        cause=cause,
         warning=_first_warning(task),
         reused_from=origins[0].ref if origins else "",
         reused_count=len(origins),
@@ -380,7 +384,7 @@ def task_inputs(state: State, attempt: AttemptId) -> dict[str, Any]:
         "workflow": live.row.id,
         "handle": live.row.handle,
         "project": live.row.project,
-        "params": params,
+        "params": params | late_params(live, attempt.task),
         "outputs": outputs,
         "binding": ExprContext(live, spec, attempt.item).binding(),
         "checkpoint": running.restored,

@@ -37,7 +37,7 @@ expected:
       2.200  also[0]#1 succeeded
       2.200  also succeeded
       2.200  main tasks succeeded, starting any `finally` tasks
-      2.200  train__notify skipped: expression: the `when` condition is false: tasks.train__fit.state != "skipped"
+      2.200  train__notify skipped: expression: the sub-workflow train did not start
       2.200  succeeded
 
   workflow 1 succeeded

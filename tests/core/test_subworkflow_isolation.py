@@ -1,0 +1,189 @@
+"""Test that each copy of a sub-workflow has its own run directory, `finally` tasks, state and params."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from ffd.core.commands import Cancel, Retry
+from ffd.core.spec import Spec
+from ffd.core.state.apply import State
+from ffd.core.views import workflows
+from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.source import compile_source
+from ffd.testing.builders import attempt, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+
+FAILS = Behaviour(exit_code=1)
+DOCUMENTS = {
+    "fit.yaml": b"tasks: {fit: {run: fit}}",
+    "load.yaml": b"tasks: {load: {run: load}}",
+    "folds.yaml": b"tasks: {load: {use: load.yaml}, fold: {use: fit.yaml, foreach: [1]}}\nfinally: {tidy: {run: x}}",
+    "deploy.yaml": b"""
+params: {gpus: 0, wanted: true}
+tasks:
+  switch: {run: switch, when: params.wanted, resources: {gpus: "${{ params.gpus }}"}}
+finally:
+  report: {command: ["${{ run.state }}"]}
+""",
+}
+
+
+def spec_of(text: str) -> Spec:
+    compiled = compile_source(text.encode(), "main.yaml", documents=DOCUMENTS)
+    assert compiled.spec is not None, compiled.faults
+    return compiled.spec
+
+
+def run(spec: Spec, script: dict[str, Behaviour] | None = None) -> Cluster:
+    cluster = Cluster(nodes(), script)
+    cluster.send(submit(spec))
+    cluster.run()
+    return cluster
+
+
+def run_dirs(cluster: Cluster) -> dict[str, str]:
+    return {attempt.task: launch.run_subdir for attempt, launch in cluster.launch_requests.items()}
+
+
+def reports(cluster: Cluster) -> dict[str, str]:
+    """Return the `run.state` that each `report` task saw."""
+    launches = cluster.launch_requests.items()
+    return {attempt.task: launch.argv[0] for attempt, launch in launches if attempt.task.endswith("report")}
+
+
+@pytest.mark.parametrize(
+    ("tasks", "expected"),
+    [
+        ("a: {use: fit.yaml}, b: {use: load.yaml}, c: {run: c}", {"a__fit": "", "b__load": "", "c": ""}),
+        ("a: {use: fit.yaml, foreach: [1, 2]}", {"a_0__fit": "a_0", "a_1__fit": "a_1"}),
+        ("a: {use: fit.yaml, matrix: {x: [1]}}", {"a_0__fit": "a_0"}),
+        ("a: {use: fit.yaml}, b: {use: ./fit.yaml}", {"a__fit": "a", "b__fit": "b"}),
+        ("a: {use: &same {tasks: {t: {run: t}}}}, b: {use: *same}", {"a__t": "a", "b__t": "b"}),
+        ("a: {use: {tasks: {t: {run: t}}}}, b: {use: {tasks: {t: {run: u}}}}", {"a__t": "", "b__t": ""}),
+        ("a: {use: folds.yaml}", {"a__load__load": "", "a__fold_0__fit": "a__fold_0", "a__tidy": ""}),
+        (
+            "a: {use: folds.yaml, foreach: [1]}",
+            {"a_0__load__load": "a_0", "a_0__fold_0__fit": "a_0/fold_0", "a_0__tidy": "a_0"},
+        ),
+    ],
+)
+def test_copies_get_own_run_directories_and_a_single_use_shares_its_parents(tasks: str, expected: Any) -> None:
+    assert run_dirs(run(spec_of(f"tasks: {{{tasks}}}"))) == expected
+
+
+def test_pod_of_a_copy_mounts_its_subdirectory_inside_the_run_directory() -> None:
+    launch = run(spec_of("tasks: {a: {use: fit.yaml, foreach: [1]}}")).launch_requests[attempt("a_0__fit")]
+    (container,) = pod_of(KubernetesSettings(image="x", run_claim="runs"), launch, 0, {})["spec"]["containers"]
+    assert {"name": "FFD_RUN_DIR", "value": "/ffd/run/a_0"} in container["env"]
+    assert [mount for mount in container["volumeMounts"] if mount["name"] == "run"] == [
+        {"name": "run", "mountPath": "/ffd/run", "subPath": "1/run"},
+        {"name": "run", "mountPath": "/ffd/run/a_0", "subPath": "1/run/a_0"},
+    ]
+
+
+def test_workflow_stored_by_an_older_release_keeps_its_run_directory() -> None:
+    """This also holds after a retry with the workflow file, which must not discard any result."""
+    spec = spec_of("tasks: {a: {use: folds.yaml, foreach: [1]}}")
+    cluster = run(replace(spec, subworkflows=()), {"a_0__fold_0__fit#1": FAILS})
+    cluster.send(Retry(workflow=1, mended=spec))
+    cluster.restart()
+    cluster.run()
+    assert cluster.final_states[1][""] == "succeeded"
+    assert {launch.run_subdir for launch in cluster.launch_requests.values()} == {""}
+    assert attempt("a_0__load__load", 2) not in cluster.launch_requests
+
+
+def test_retry_that_adds_a_second_use_keeps_the_directory_of_the_first() -> None:
+    cluster = run(spec_of("tasks: {a: {use: fit.yaml}}"), {"a__fit#1": FAILS})
+    cluster.send(Retry(workflow=1, mended=spec_of("tasks: {a: {use: fit.yaml}, b: {use: fit.yaml}}")))
+    cluster.run()
+    assert run_dirs(cluster) == {"a__fit": "", "b__fit": "b"}
+
+
+@pytest.mark.parametrize("fail_fast", ["true", "false"])
+@pytest.mark.parametrize(
+    ("deploy", "expected"),
+    [
+        ("needs: [test]", {}),
+        ("with: {gpus: 1}, when: 'false'", {}),
+        ("needs: {test: done}, when: '1 / (tasks.test.attempts - 1) == 1'", {}),
+        ("needs: {test: done}", {"deploy__report": "succeeded"}),
+        ("with: {wanted: false}", {"deploy__report": "succeeded"}),
+    ],
+)
+def test_finally_runs_only_if_the_subworkflow_started(fail_fast: str, deploy: str, expected: Any) -> None:
+    spec = spec_of(f"fail_fast: {fail_fast}\ntasks: {{test: {{run: t}}, deploy: {{use: deploy.yaml, {deploy}}}}}")
+    assert reports(run(spec, {"test": FAILS})) == expected
+
+
+def test_finally_does_not_run_if_the_subworkflow_was_cancelled_in_the_queue() -> None:
+    spec = spec_of("tasks: {queued: {use: deploy.yaml, with: {gpus: 1}}, running: {use: deploy.yaml}}")
+    cluster = Cluster(nodes())
+    cluster.send(submit(spec))
+    cluster.run(500)
+    cluster.send(Cancel(workflow=1))
+    cluster.run()
+    assert reports(cluster) == {"running__report": "cancelled"}
+
+
+def test_run_state_is_that_of_the_tasks_in_the_same_file() -> None:
+    spec = spec_of("""
+tasks:
+  outer:
+    use:
+      tasks: {d: {use: deploy.yaml, foreach: [1, 2, 3]}}
+      finally: {report: {command: ["${{ run.state }}"]}}
+  other: {use: deploy.yaml}
+finally: {report: {command: ["${{ run.state }}"]}}
+""")
+    script = {"outer__d_1__switch": Behaviour(exit_code=1, run_ms=2_000), "outer__d_2__switch": Behaviour(run_ms=9_000)}
+    assert reports(run(spec, script)) == {
+        "outer__d_0__report": "succeeded",
+        "outer__d_1__report": "failed",
+        "outer__d_2__report": "cancelled",
+        "outer__report": "failed",
+        "other__report": "succeeded",
+        "report": "failed",
+    }
+
+
+@pytest.mark.parametrize("fail_fast", ["true", "false"])
+def test_a_failed_subworkflow_is_shown_as_failed(fail_fast: str) -> None:
+    spec = spec_of(f"""
+fail_fast: {fail_fast}
+tasks:
+  m_x: {{use: load.yaml}}
+  m: {{use: folds.yaml, needs: [m_x]}}
+  later: {{use: fit.yaml, needs: [m]}}
+""")
+    cluster = run(spec, {"m__fold_0__fit": FAILS})
+    state = State.load(cluster.ledger.rows_of(1), cluster.limits, cluster.policy)
+    pages = {page.name: page for page in workflows.task_pages(state, 1)}
+    assert [name for name, page in pages.items() if page.state == "failed"] == ["m__fold_0__fit", "m__fold", "m"]
+    assert pages["m"].cause is not None
+    assert pages["m"].cause.message == "m__fold_0__fit failed"
+
+
+def test_params_include_values_that_come_from_task_outputs() -> None:
+    spec = spec_of("""
+tasks:
+  first: {run: first, outputs: {n: int}}
+  a:
+    with: {rate: "${{ tasks.first.outputs.n }}"}
+    use:
+      params: {rate: 0.5}
+      tasks:
+        t: {run: t}
+        b:
+          with: {twice: "${{ params.rate * 2.0 }}"}
+          use: {params: {twice: 0.0, plain: x}, tasks: {t: {run: t}}}
+""")
+    cluster = Cluster(nodes(), {"first": Behaviour(outputs={"n": "7"})})
+    cluster.send(submit(spec))
+    cluster.run(1_500)
+    params = {name: workflows.task_inputs(cluster.state, attempt(name))["params"] for name in ("a__t", "a__b__t")}
+    assert params == {"a__t": {"rate": 7.0}, "a__b__t": {"twice": 14.0, "plain": "x"}}
