@@ -1302,6 +1302,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "Replica.is_let_go": "is_ungated",
         "Replica.is_start_told": "is_start_reported",
         "Replica.told": "final_report",
+        "TOO_LARGE": "ffd.plugins.runtime.kubernetes.pod_status:TOO_LARGE",
     },
     "ffd.plugins.runtime.kubernetes.settings": {
         "LINUX_RIGHT": "LINUX_CAPABILITY",

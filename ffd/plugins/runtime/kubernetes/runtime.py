@@ -29,7 +29,7 @@ from ffd.core.model import AttemptId, Node, Place
 from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins.ports import Capabilities, Credentials, Finding, Found, Reports
-from ffd.plugins.runtime.exit_report import Outputs, parse_outputs, tail_of
+from ffd.plugins.runtime.exit_report import tail_of
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.api_errors import NoQuota
 from ffd.plugins.runtime.kubernetes.doctor import check_cluster
@@ -40,8 +40,14 @@ from ffd.plugins.runtime.kubernetes.logs import LogCollector, Logs
 from ffd.plugins.runtime.kubernetes.nodes import Nodes
 from ffd.plugins.runtime.kubernetes.objects import Pod
 from ffd.plugins.runtime.kubernetes.pod_client import NO_FINALIZERS, Pods, path_of
-from ffd.plugins.runtime.kubernetes.pod_spec import FINALIZER, OUTPUT_BYTES, OWNER, Key, key_of, pod_of, tombstone_pod
-from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, classify_pod, classify_removed_pod
+from ffd.plugins.runtime.kubernetes.pod_spec import FINALIZER, OWNER, Key, key_of, pod_of, tombstone_pod
+from ffd.plugins.runtime.kubernetes.pod_status import (
+    PodOutcome,
+    classify_pod,
+    classify_removed_pod,
+    cleanup_grace_s,
+    outputs_of,
+)
 from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens, invalid_token_error
 from ffd.plugins.runtime.kubernetes.previous_namespaces import earlier_pods
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
@@ -52,7 +58,6 @@ SYNC_TIMEOUT_S = 20.0
 # The first inventory waits this long for the list of other workloads' pods, whose GPUs would otherwise appear free.
 FOREIGN_PODS_TIMEOUT_S = 5.0
 RETRY_S = 1.0
-TOO_LARGE = "$FFD_OUTPUT must be smaller than 4 KiB on Kubernetes; set large outputs with the SDK"
 WAITING = PodOutcome("waiting")
 
 _log = logging.getLogger(__name__)
@@ -358,7 +363,7 @@ class KubernetesRuntime:
         elif outcome.has_failed:
             replica.final_report = LaunchFailed(*key, cast(Any, outcome.kind), outcome.message, at_ms)
         else:
-            outputs = _outputs_of(outcome)
+            outputs = outputs_of(outcome)
             kind, message = ("error", outputs.lacks) if outputs.lacks else (outcome.kind, outcome.message)
             replica.final_report = ReplicaExited(
                 *key,
@@ -423,7 +428,7 @@ class KubernetesRuntime:
     async def _launch(self, launch: Launch, rank: int, credentials: dict[str, str]) -> None:
         key = (launch.attempt, rank)
         try:
-            pod = pod_of(self._settings, launch, rank, credentials)
+            pod = pod_of(self._settings, launch, rank, credentials, self._nodes.labels_of(launch.places[rank].node))
             self._gangs.prepare(pod, launch, rank)
             await self._create_pod(key, pod, launch.project)
         except Unstartable as invalid:
@@ -587,7 +592,7 @@ class KubernetesRuntime:
             return
         for replica in ranks:
             replica.is_forgotten = True
-        await _gather([self._delete(replica, 0) for replica in ranks])
+        await _gather([self._delete(replica, cleanup_grace_s(replica.pod)) for replica in ranks])
         if len(ranks) == len(self._attempts[attempt]):
             await self._call_backend(self._gangs.dissolve(attempt, ranks[0].pod))
         await _gather([self._pods.patch(replica.pod, NO_FINALIZERS) for replica in ranks])
@@ -609,18 +614,6 @@ class KubernetesRuntime:
 def _is_forgotten(pod: Pod) -> bool:
     """Return whether a pod is being deleted and ffd has already removed its finalizer."""
     return bool(pod.metadata.deletion_timestamp) and FINALIZER not in pod.metadata.finalizers
-
-
-def _outputs_of(outcome: PodOutcome) -> Outputs:
-    data = outcome.output.encode()
-    if len(data) >= OUTPUT_BYTES:
-        return parse_outputs(data, TOO_LARGE)
-    outputs = parse_outputs(data)
-    if (
-        outputs.fault and outcome.exit_code != 0
-    ):  # The termination message may hold the last log lines instead of outputs.
-        return Outputs(lacks=outputs.lacks)
-    return outputs
 
 
 async def _gather(calls: Sequence[Coroutine[Any, Any, None]]) -> None:
