@@ -59,6 +59,8 @@ class Pod(msgspec.Struct, eq=False):
     has_log: bool = True
     task: asyncio.Task[None] | None = None
     kill_timer: asyncio.TimerHandle | None = None
+    sidecars: asyncio.Task[None] | None = None
+    is_deleted: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
 
 
 def now() -> str:
@@ -96,7 +98,7 @@ class FakeNodes:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        tasks = [self._watching, *[pod.task for pod in self._pods.values() if pod.task is not None]]
+        tasks = [self._watching, *[task for pod in self._pods.values() for task in (pod.task, pod.sidecars) if task]]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -201,12 +203,16 @@ class FakeNodes:
         if kind == "DELETED":
             if pod is not None and not pod.end.done():
                 pod.end.set_result(KILL)
+            if pod is not None and pod.sidecars is not None:
+                pod.sidecars.cancel()
             self._pods.pop(path, None)
             return
         if pod is None:
             pod = Pod(path, metadata["uid"], self.behave(manifest), asyncio.get_running_loop().create_future())
             self._pods[path] = pod
             pod.task = asyncio.create_task(self._run_pod(pod, manifest))
+        if metadata.get("deletionTimestamp"):
+            pod.is_deleted.set()
         if metadata.get("deletionTimestamp") and not pod.end.done():
             self._terminate(pod, metadata["deletionGracePeriodSeconds"])
 
@@ -260,16 +266,29 @@ class FakeNodes:
             "startedAt": started_at,
             "finishedAt": now_in_seconds(),
         }
-        await self._report_status(pod, manifest, "Failed" if code else "Succeeded", {"terminated": terminated})
+        phase, state = "Failed" if code else "Succeeded", {"terminated": terminated}
+        if len(manifest["spec"]["containers"]) == 1:
+            await self._report_status(pod, manifest, phase, state)
+            return
+        await self._report_status(pod, manifest, "Running", state)
+        pod.sidecars = asyncio.create_task(self._run_sidecars(pod, manifest, phase, state))
+
+    async def _run_sidecars(self, pod: Pod, manifest: Json, final_phase: str, state: Json) -> None:
+        """Keep the pod's other containers running until the pod is deleted."""
+        await pod.is_deleted.wait()
+        await self._report_status(pod, manifest, final_phase, state)
 
     async def _report_status(self, pod: Pod, manifest: Json, phase: str, state: Json) -> None:
         """Report a pod's status. The patch includes the UID so that it cannot affect a later pod with the same name."""
-        container = manifest["spec"]["containers"][0]
-        container_status = {
-            "name": container["name"], "image": container["image"], "imageID": "", "ready": phase == "Running",
-            "restartCount": 0, "state": state,
-        }  # fmt: skip
-        status = {"phase": phase, "containerStatuses": [container_status]}
+        sidecar_state = {"terminated": {"exitCode": 0}} if phase in ("Succeeded", "Failed") else {"running": {}}
+        statuses = [
+            {
+                "name": container["name"], "image": container["image"], "imageID": "", "ready": phase == "Running",
+                "restartCount": 0, "state": sidecar_state if index else state,
+            }
+            for index, container in enumerate(manifest["spec"]["containers"])
+        ]  # fmt: skip
+        status = {"phase": phase, "containerStatuses": statuses}
         await self.call("PATCH", f"{pod.path}/status", {"metadata": {"uid": pod.uid}, "status": status}, STRATEGIC)
         if phase in ("Succeeded", "Failed"):
             found = await self.call("GET", pod.path)

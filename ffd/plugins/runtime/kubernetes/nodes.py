@@ -2,7 +2,7 @@
 
 Node labels are interpreted as follows:
 
-* `nvidia.com/gpu.product` and `nvidia.com/gpu.memory`, set by GPU Feature Discovery, give the GPU model and memory.
+* `gpu_labels` reads the GPU model and memory, and detects GPUs that are divided into slices.
 * `LEVELS` lists the labels for the topology levels `nvlink`, `rack`, `block` and `zone`. The first label found is used.
 * All labels are also passed on unchanged, so that tasks can select them with `resources.labels`.
 """
@@ -15,9 +15,11 @@ from collections.abc import Callable, Iterable
 from decimal import Decimal
 from functools import lru_cache
 
+from msgspec.structs import replace
+
 from ffd.core.model import Node, Use
 from ffd.errors import PluginError
-from ffd.plugins.runtime.gpu_models import short_model
+from ffd.plugins.runtime.kubernetes import gpu_labels
 from ffd.plugins.runtime.kubernetes.api import Api
 from ffd.plugins.runtime.kubernetes.objects import ForeignPod, ForeignSpec, KubeNode
 from ffd.plugins.runtime.kubernetes.pod_spec import MIG, OWNER
@@ -37,7 +39,7 @@ CONDITIONS = {
     "node.kubernetes.io/pid-pressure": "cordoned by Kubernetes: too many processes",
     "node.kubernetes.io/network-unavailable": "cordoned by Kubernetes: network unavailable",
 }
-MODEL, MEMORY_MIB = "nvidia.com/gpu.product", "nvidia.com/gpu.memory"
+MODEL, MEMORY_MIB = gpu_labels.MODEL, gpu_labels.MEMORY_MIB
 LEVELS = {
     "nvlink": ("nvidia.com/gpu.clique", "network.topology.nvidia.com/accelerator"),
     "rack": (
@@ -140,19 +142,23 @@ def node_of(node: KubeNode, others: Use, settings: KubernetesSettings) -> Node:
     taints = {taint.key for taint in node.spec.taints if taint.effect != "PreferNoSchedule"} - set(settings.tolerate)
     if not is_ready(node) and not taints & {NOT_READY, UNREACHABLE}:
         taints.add(NOT_READY)
-    model, memory_mib = labels.get(MODEL, ""), labels.get(MEMORY_MIB, "")
+    gpu_count, slices = int(allocatable.get(settings.gpu_resource, 0)), _slices(allocatable)
+    profile = gpu_labels.slice_profile(labels, settings.gpu_resource)
+    if profile and gpu_count:
+        gpu_count, slices = 0, {**slices, profile: gpu_count}
+        others = replace(others, gpu_count=0, mig={**others.mig, profile: others.gpu_count})
     return Node(
         node.metadata.name,
-        gpu_type=short_model(model.replace("-", " ")) if model else "",
-        gpu_count=int(allocatable.get(settings.gpu_resource, 0)),
-        gpu_memory_bytes=int(memory_mib) << 20 if memory_mib.isdecimal() else 0,
+        gpu_type=gpu_labels.gpu_model(labels),
+        gpu_count=gpu_count,
+        gpu_memory_bytes=gpu_labels.gpu_memory_bytes(labels),
         cpu_millis=int(allocatable.get("cpu", 0) * 1000),
         memory_bytes=int(allocatable.get("memory", 0)),
         disk_bytes=int(allocatable.get("ephemeral-storage", 0)),
         slot_count=int(allocatable.get("pods", 0)),
         rdma=allocatable.get(settings.rdma_resource, 0) > 0,
         labels={**{level: name for level, name in levels.items() if name}, **labels},
-        mig=_slices(allocatable),
+        mig=slices,
         taints=tuple(sorted(taints)),
         others=others,
         conditions={taint: description for taint, description in CONDITIONS.items() if taint in taints},

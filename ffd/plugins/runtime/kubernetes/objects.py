@@ -68,6 +68,7 @@ class PodStatus(KubeStruct, frozen=True, gc=False):
     message: str = ""
     conditions: tuple[Condition, ...] = ()
     container_statuses: tuple[ContainerStatus, ...] = ()
+    init_container_statuses: tuple[ContainerStatus, ...] = ()
 
 
 class Gate(KubeStruct, frozen=True, gc=False):
@@ -78,11 +79,18 @@ class SchedulingGroup(KubeStruct, frozen=True, gc=False):
     pod_group_name: str = ""
 
 
+class ContainerName(KubeStruct, frozen=True, gc=False):
+    name: str = ""
+
+
 class PodSpec(KubeStruct, frozen=True, gc=False):
     node_name: str = ""
     node_selector: dict[str, str] = {}
     scheduling_gates: tuple[Gate, ...] = ()
     scheduling_group: SchedulingGroup | None = None
+    containers: tuple[ContainerName, ...] = ()
+    init_containers: tuple[ContainerName, ...] = ()
+    ephemeral_containers: tuple[ContainerName, ...] = ()
 
 
 class Pod(KubeStruct, frozen=True, gc=False):

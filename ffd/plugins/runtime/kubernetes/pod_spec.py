@@ -23,18 +23,20 @@ import hashlib
 import math
 import re
 import shlex
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgspec
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
-from ffd.core.spec import WHOLE_MILLIS
+from ffd.core.spec import WHOLE_MILLIS, Resources
 from ffd.errors import Refusal
 from ffd.plugins import tenant_policy
 from ffd.plugins.ports import TASK_AUDIENCE
 from ffd.plugins.runtime.artifacts import wrap_with_artifacts
-from ffd.plugins.runtime.kubernetes.pod_status import CONTAINER, TOMBSTONE
+from ffd.plugins.runtime.kubernetes.gpu_labels import slice_profile
+from ffd.plugins.runtime.kubernetes.pod_status import CONTAINER, OUTPUT_BYTES, TOMBSTONE
 from ffd.plugins.runtime.kubernetes.sdk_volume import SDK_DIR, sdk_map
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PodTemplate
 from ffd.plugins.runtime.launch import SHELL_WAITS, Unstartable, grace_env
@@ -47,9 +49,8 @@ NODE_PORTS = range(15_000, 29_000)  # With host networking, each attempt hashes 
 GRACE_S = 30  # Kubernetes' default
 NO_TEMPLATE = PodTemplate()
 HOME, OUTPUT, CHECKPOINTS = "/ffd/home", "/ffd/output", "/ffd/checkpoint"
-RUN_DIR, IDENTITY = "/ffd/run", "/ffd/identity"
+RUN_DIR, IDENTITY, SHM = "/ffd/run", "/ffd/identity", "/dev/shm"
 TOKEN, TOKEN_S = "token", 3_600  # The token's file name and lifetime. The kubelet renews the token before it expires.
-OUTPUT_BYTES = 4096  # The kubelet's size limit for a termination message.
 ARTIFACT_BYTES = 100  # Bytes of $FFD_OUTPUT reserved for each artifact's size, checksum and delimiters.
 MAX_ARG_BYTES = 128 << 10  # Linux's size limit for one environment variable or argument.
 MIG = "nvidia.com/mig-"
@@ -62,6 +63,18 @@ SDK_BY_PYTHON = (
     f"os.environ['PYTHONPATH'] = ':'.join(filter(None, [os.getenv('PYTHONPATH'), '{SDK_DIR}'])); "
     "os.execvp(sys.argv[1], sys.argv[1:])"
 )
+# The preStop hook. A shell does not forward SIGTERM, so the hook signals the task's process groups directly. It also
+# sees the processes of sidecars, and tells them apart by their cgroup. It needs no program besides the shell.
+SIGNAL_TASK = """trap '' TERM
+cgroup() { found=; while read -r line; do found=$found$line; done <"$1/cgroup"; }
+cgroup /proc/self; own=$found; groups=' '
+for process in /proc/[0-9]*; do
+  cgroup "$process" && [ "$found" = "$own" ] && read -r stat <"$process/stat" || continue
+  set -- ${stat##*) }
+  case $groups in *" -$3 "*) ;; *) groups="$groups-$3 " ;; esac
+done 2>/dev/null
+for group in $groups; do kill -TERM "$group"; done 2>/dev/null
+exit 0"""
 SHELLS = ("sh", "bash", "/bin/sh", "/bin/bash")
 PYTHON = re.compile(r"(.*/)?python[\d.]*")
 BASE_ENV = {"PYTHONUNBUFFERED": "1", "HOME": HOME, "LOGNAME": "ffd"}
@@ -110,8 +123,16 @@ def tombstone_pod(settings: KubernetesSettings, key: Key, why: str) -> dict[str,
     return pod
 
 
-def pod_of(settings: KubernetesSettings, order: Launch, rank: int, credentials: dict[str, str]) -> dict[str, Any]:
+def pod_of(
+    settings: KubernetesSettings,
+    order: Launch,
+    rank: int,
+    credentials: dict[str, str],
+    node_labels: Mapping[str, str] | None = None,
+) -> dict[str, Any]:
     """Build a replica's pod manifest. The gang backend adds node affinity and scheduling gates afterwards.
+
+    `node_labels` are the labels of the replica's node, which determine the resource name of a GPU slice.
 
     Raises Unstartable if the task cannot run on Kubernetes as defined in its workflow file.
     """
@@ -123,23 +144,22 @@ def pod_of(settings: KubernetesSettings, order: Launch, rank: int, credentials: 
     pod = _base_manifest(settings, (order.attempt, rank))
     for kind, extra in (("labels", template.labels), ("annotations", {**template.annotations, RUN: order.handle})):
         pod["metadata"][kind] = {**extra, **pod["metadata"][kind]}
+    volumes, mounts = _volumes(settings, order)
     container = {
         "name": CONTAINER,
         "image": image,
         "command": _command(settings, order),
         "env": _env(settings, order, rank, credentials),
-        "resources": _resources(settings, order),
+        "resources": container_resources(settings, order.resources, node_labels or {}),
         "terminationMessagePath": OUTPUT,
         "terminationMessagePolicy": "FallbackToLogsOnError",
-        "volumeMounts": [
-            {"name": name, "mountPath": path, **options} for name, path, options in _mounts(settings, order)
-        ],
+        "volumeMounts": mounts,
         "securityContext": _container_security_context(user_id, template.capabilities),
     }
     if order.workdir:
         container["workingDir"] = f"/{order.workdir.lstrip('/')}"
-    if order.script or order.artifacts():  # The shell does not forward SIGTERM, so signal its children directly.
-        container["lifecycle"] = {"preStop": {"exec": {"command": ["/bin/sh", "-c", "kill -TERM -1"]}}}
+    if order.script or order.artifacts():
+        container["lifecycle"] = {"preStop": {"exec": {"command": ["/bin/sh", "-c", SIGNAL_TASK]}}}
     pod["spec"] = {
         "restartPolicy": "Never",
         "enableServiceLinks": False,
@@ -148,7 +168,7 @@ def pod_of(settings: KubernetesSettings, order: Launch, rank: int, credentials: 
         "terminationGracePeriodSeconds": max(GRACE_S, math.ceil(order.grace_ms / 1000)),
         "shareProcessNamespace": True,  # Otherwise the program would be PID 1, which ignores unhandled signals.
         "containers": [container],
-        "volumes": _volumes(settings, order),
+        "volumes": volumes,
         "securityContext": _pod_security_context(user_id),
         "tolerations": [{"key": key, "operator": "Exists"} for key in (*settings.tolerate, *order.resources.tolerate)],
         "imagePullSecrets": [{"name": name} for name in settings.pull_secrets],
@@ -331,6 +351,8 @@ def _escape(text: str) -> str:
 def _env(settings: KubernetesSettings, launch: Launch, rank: int, credentials: dict[str, str]) -> list[dict[str, Any]]:
     """Build the container's environment. ffd's own variables override those in the launch request."""
     env = BASE_ENV | grace_env(launch)
+    if not launch.resources.has_gpus:  # CUDA images set this to `all`, which exposes the GPUs of other tasks.
+        env["NVIDIA_VISIBLE_DEVICES"] = "void"
     env |= {name: value for name, value in launch.env.items() if not _references_itself(name, value)}
     env |= {f"FFD_FILE_{number}": content for number, content in enumerate(launch.files.values())}
     env |= {**launch.identity(), **credentials}
@@ -400,70 +422,73 @@ def _rendezvous(settings: KubernetesSettings, launch: Launch, rank: int) -> dict
 # --------------------------------------------------------------------------------------------------------- resources
 
 
-def _resources(settings: KubernetesSettings, launch: Launch) -> dict[str, Any]:
+def container_resources(
+    settings: KubernetesSettings, resources: Resources, node_labels: Mapping[str, str]
+) -> dict[str, dict[str, str]]:
     """Build the container's resource requests and limits. CPU has no limit, so that tasks can use idle CPUs."""
-    resources = launch.resources
     if resources.gpu_count and resources.gpu_millis < WHOLE_MILLIS:
         raise Unstartable("fractional GPUs are not supported on Kubernetes; request whole GPUs or a MIG profile")
     memory = {"memory": str(resources.held_memory_bytes)} if resources.held_memory_bytes else {}
-    limits = {**memory, **({"ephemeral-storage": str(resources.disk_bytes)} if resources.disk_bytes else {})}
+    limits = dict(memory) if resources.memory_bytes else {}  # `shm` alone must not limit the program's own memory.
+    if resources.disk_bytes:
+        limits["ephemeral-storage"] = str(resources.disk_bytes)
     if resources.gpu_count:
         limits[settings.gpu_resource] = str(resources.gpu_count)
     if resources.mig_count:
-        limits[f"{MIG}{resources.mig_profile}"] = str(resources.mig_count)
+        is_gpu_resource = slice_profile(node_labels, settings.gpu_resource) == resources.mig_profile
+        limits[settings.gpu_resource if is_gpu_resource else f"{MIG}{resources.mig_profile}"] = str(resources.mig_count)
     if resources.rdma:
         limits[settings.rdma_resource] = "1"
     cpu = {"cpu": f"{resources.cpu_millis}m"} if resources.cpu_millis else {}
-    return {"requests": {**cpu, **limits}, "limits": limits}
+    return {"requests": {**cpu, **memory, **limits}, "limits": limits}
 
 
-def _mounts(settings: KubernetesSettings, launch: Launch) -> list[tuple[str, str, dict[str, Any]]]:
-    mounts: list[tuple[str, str, dict[str, Any]]] = [("home", HOME, {}), ("sdk", SDK_DIR, {"readOnly": True})]
+# ----------------------------------------------------------------------------------------------------------- volumes
+
+
+def _volumes(settings: KubernetesSettings, launch: Launch) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
+    """Build the pod's volumes and the container's mounts.
+
+    Each claim gets one volume, however often it is mounted. The kubelet never starts a pod that lists a claim twice.
+    """
+    volumes: dict[str, dict[str, Any]] = {}
+    claim_volumes: dict[str, str] = {}
+    mounts = []
+    for preferred_name, path, source, options in _mounts(settings, launch):
+        claim = source.get("persistentVolumeClaim", {}).get("claimName")
+        name = claim_volumes.setdefault(claim, preferred_name) if claim else preferred_name
+        volumes[name] = {"name": name, **source}
+        mounts.append({"name": name, "mountPath": path, **options})
+    return list(volumes.values()), mounts
+
+
+def _mounts(settings: KubernetesSettings, launch: Launch) -> Iterator[tuple[str, str, dict[str, Any], dict[str, Any]]]:
+    """Yield the volume name, path, volume source and mount options of each directory that the container mounts."""
+    attempt, shm_bytes = launch.attempt, launch.resources.shm_bytes
+    yield "home", HOME, {"emptyDir": {}}, {}
+    # The SDK volume is optional because most tasks can run without it.
+    yield "sdk", SDK_DIR, {"configMap": {"name": sdk_map()["metadata"]["name"], "optional": True}}, {"readOnly": True}
+    if all(volume.mount.rstrip("/") != SHM for volume in launch.volumes):  # The default /dev/shm has only 64 MB.
+        yield "shm", SHM, {"emptyDir": {"medium": "Memory", **({"sizeLimit": str(shm_bytes)} if shm_bytes else {})}}, {}
     if settings.pod_tokens:
-        mounts.append(("identity", IDENTITY, {"readOnly": True}))
-    attempt = launch.attempt
+        token = {"serviceAccountToken": {"audience": TASK_AUDIENCE, "expirationSeconds": TOKEN_S, "path": TOKEN}}
+        yield "identity", IDENTITY, {"projected": {"sources": [token]}}, {"readOnly": True}
     if launch.keeps_checkpoint and not launch.checkpoint_path:
         suffix = f".{launch.forgotten_count}" if launch.forgotten_count else ""
         directory = f"{attempt.workflow}/{attempt.task}.{attempt.item}.checkpoint{suffix}"
-        mounts.append(("checkpoints", CHECKPOINTS, {"subPath": directory} if settings.checkpoint_claim else {}))
+        if settings.checkpoint_claim:
+            yield "checkpoints", CHECKPOINTS, _claim(settings.checkpoint_claim), {"subPath": directory}
+        else:
+            yield "checkpoints", CHECKPOINTS, {"emptyDir": {}}, {}
     if settings.run_claim:
-        mounts.append(("run", RUN_DIR, {"subPath": f"{attempt.workflow}/run"}))
+        yield "run", RUN_DIR, _claim(settings.run_claim), {"subPath": f"{attempt.workflow}/run"}
         if subdir := launch.run_subdir:  # The kubelet creates a missing `subPath`, so the image needs no shell.
-            mounts.append(("run", f"{RUN_DIR}/{subdir}", {"subPath": f"{attempt.workflow}/run/{subdir}"}))
-    if launch.resources.shm_bytes:
-        mounts.append(("shm", "/dev/shm", {}))
-    claims = _claims(launch)
-    for volume in launch.volumes:
+            sub_path = f"{attempt.workflow}/run/{subdir}"
+            yield "run", f"{RUN_DIR}/{subdir}", _claim(settings.run_claim), {"subPath": sub_path}
+    for number, volume in enumerate(launch.volumes):  # A claim's own name may be too long for a volume name.
         options = {"readOnly": volume.read_only, **({"subPath": volume.sub_path} if volume.sub_path else {})}
-        mounts.append((claims[volume.claim], volume.mount, options))
-    return mounts
+        yield f"claim-{number}", volume.mount, _claim(volume.claim), options
 
 
-def _claims(launch: Launch) -> dict[str, str]:
-    """Assign a short volume name to each PersistentVolumeClaim that the task mounts.
-
-    A claim's own name may exceed the Kubernetes length limit for volume names.
-    """
-    return {claim: f"claim-{number}" for number, claim in enumerate({volume.claim: 0 for volume in launch.volumes})}
-
-
-def _volumes(settings: KubernetesSettings, launch: Launch) -> list[dict[str, Any]]:
-    sources: dict[str, dict[str, Any]] = {
-        "home": {"emptyDir": {}},
-        # The SDK volume is optional because most tasks can run without it.
-        "sdk": {"configMap": {"name": sdk_map()["metadata"]["name"], "optional": True}},
-        "shm": {"emptyDir": {"medium": "Memory", "sizeLimit": str(launch.resources.shm_bytes)}},
-        "checkpoints": {"emptyDir": {}},
-        "identity": {
-            "projected": {
-                "sources": [
-                    {"serviceAccountToken": {"audience": TASK_AUDIENCE, "expirationSeconds": TOKEN_S, "path": TOKEN}}
-                ]
-            }
-        },
-        "run": {"persistentVolumeClaim": {"claimName": settings.run_claim}},
-    }
-    if settings.checkpoint_claim:
-        sources["checkpoints"] = {"persistentVolumeClaim": {"claimName": settings.checkpoint_claim}}
-    sources |= {name: {"persistentVolumeClaim": {"claimName": claim}} for claim, name in _claims(launch).items()}
-    return [{"name": name, **sources[name]} for name in dict.fromkeys(name for name, _, _ in _mounts(settings, launch))]
+def _claim(name: str) -> dict[str, Any]:
+    return {"persistentVolumeClaim": {"claimName": name}}

@@ -2,6 +2,11 @@
 
 The tables map Kubernetes reasons to ffd's failure categories (the values of `retry.causes`) and to human-readable
 messages. This module performs no I/O. Timeouts and error handling are in `runtime`.
+
+Admission webhooks may add containers to a pod. The replica's result always comes from the container named `task`.
+
+The category decides what happens next. `error` and `oom` are failures of the task and use up its retries. `launch` and
+`node-lost` count against the node, so they must not be used for a problem that the pod would have on every node.
 """
 
 from __future__ import annotations
@@ -11,7 +16,8 @@ from typing import Literal
 
 import msgspec
 
-from ffd.plugins.runtime.kubernetes.objects import ContainerState, Pod, Terminated, timestamp_ms
+from ffd.plugins.runtime.exit_report import Outputs, parse_outputs
+from ffd.plugins.runtime.kubernetes.objects import ContainerState, Pod, Terminated, Waiting, timestamp_ms
 
 CONTAINER = "task"
 # The annotation of a tombstone pod, which prevents a replica from starting. Its value is a key of TOMBSTONE_REASONS.
@@ -19,6 +25,10 @@ TOMBSTONE = "ffd/barred"
 KILLED = 128  # The exit code 128 + N means that signal N killed the process.
 SIGNALS_COUNT = 64
 CLEANUP_MS = 30_000  # Time that a slow kubelet needs to finish deleting a pod after its program exits.
+# The kubelet's size limits for the termination message of one container, and for those of all containers in a pod.
+OUTPUT_BYTES, POD_OUTPUT_BYTES = 4096, 12_288
+TOO_LARGE = "$FFD_OUTPUT must be smaller than 4 KiB on Kubernetes; set large outputs with the SDK"
+SIDECAR_GRACE_S = 30  # Time between SIGTERM and SIGKILL for the sidecars of a finished task.
 
 Stage = Literal["waiting", "running", "ended"]
 FailureReason = tuple[str, str]  # A failure category and a message.
@@ -34,6 +44,7 @@ class PodOutcome(msgspec.Struct, frozen=True):
         message: The reason why the pod ended or is still waiting.
         is_final: Whether the error that keeps the pod waiting is permanent.
         output: The contents of $FFD_OUTPUT, or the last log lines if the program failed without writing that file.
+        output_limit_bytes: The size at which the kubelet truncates `output`.
     """
 
     stage: Stage
@@ -47,6 +58,7 @@ class PodOutcome(msgspec.Struct, frozen=True):
     output: str = ""
     started_at_ms: int = 0
     ended_at_ms: int = 0
+    output_limit_bytes: int = OUTPUT_BYTES
 
 
 TOMBSTONE_REASONS: dict[str, FailureReason] = {
@@ -79,6 +91,12 @@ POD_REASONS: dict[str, FailureReason] = {
 }
 NEVER_STARTED = frozenset({"StartError", "ContainerCannotRun"})
 UNKNOWN, WAS_RUNNING = "ContainerStatusUnknown", "used to be Running"
+NODE_RESTARTED = "Unknown"  # The container runtime's reason for a container that was running when the node went down.
+LOST_CONTAINER = "the node lost track of the container, possibly after a restart"
+# The kubelet also evicts a pod for exceeding its own storage limits. That would happen again on any node.
+OWN_LIMIT = re.compile(
+    r"exceeds the total limit of containers|exceeded its local ephemeral storage limit|EmptyDir volume"
+)
 # Container waiting reasons that indicate an error. Each value is (failure category, message, is permanent).
 WAITING_REASONS: dict[str, tuple[str, str, bool]] = {
     "ErrImagePull": ("image-pull", "the image cannot be pulled", False),
@@ -90,10 +108,14 @@ WAITING_REASONS: dict[str, tuple[str, str, bool]] = {
     "CreateContainerConfigError": ("error", "the container cannot be created", False),
     "CreateContainerError": ("launch", "the container cannot be created", False),
     "RunContainerError": ("launch", "the container cannot be started", False),
+    "CrashLoopBackOff": ("error", "the container keeps failing", False),
 }
 # These errors mean that the workflow file names a missing image or claim, so a retry or another node would not help.
 NO_IMAGE = re.compile(r": not found\b|manifest unknown|does not exist")
-NO_CLAIM = re.compile(r"persistentvolumeclaim .* not found")
+NO_ACCESS = re.compile(
+    r"\b40[13] (Unauthorized|Forbidden)|pull access denied|unauthorized:|authorization failed|no basic auth credentials"
+)
+NO_CLAIM = re.compile(r"persistentvolumeclaim .* (not found|is being deleted)")
 
 # Patterns in the Kubernetes scheduler's message, each with the text that ffd shows instead. The message also covers the
 # nodes that the pod's affinity excludes. OTHER_NODES matches those parts, which are omitted.
@@ -103,13 +125,18 @@ SCHEDULER_MESSAGES = (
     (re.compile(r"node\(s\) had untolerated taint.*"), "the node has a taint that the task does not tolerate"),
     (re.compile(r"Too many pods"), "the node has reached its pod limit"),
     (re.compile(r"(persistentvolumeclaim .*) not found.*"), r"\1 does not exist"),
+    (
+        re.compile(r"node\(s\) (had volume node affinity conflict|didn't match PersistentVolume's node affinity)"),
+        "one of the task's volumes is not accessible from the node",
+    ),
+    (re.compile(r"pod has unbound immediate PersistentVolumeClaims.*"), "one of the task's claims has no volume yet"),
 )
 # Boilerplate that containerd, runc and Kueue add around the actual error message.
 WRAPPERS = re.compile(
     r"(rpc error: code = \w+ desc = |failed to create containerd task: .*(?=exec: )"
     r"|Preempted to accommodate a workload .* due to |; preemptor path: .*)"
 )
-OTHER_NODES = re.compile(r"NodeAffinity|node affinity", re.IGNORECASE)
+OTHER_NODES = re.compile(r"NodeAffinity|Pod's node affinity", re.IGNORECASE)
 
 
 def classify_pod(pod: Pod, is_asked: bool) -> PodOutcome:
@@ -119,14 +146,14 @@ def classify_pod(pod: Pod, is_asked: bool) -> PodOutcome:
         return PodOutcome("ended", kind=kind, message=summary)
     state = _state(pod)
     terminated, phase = state.terminated, pod.status.phase
-    if terminated is not None and (phase in ("Succeeded", "Failed") or pod.metadata.deletion_timestamp):
-        return _classify_terminated(pod, terminated, is_asked)
+    if terminated is not None:
+        # Wait for the final phase, which may come with an eviction reason, unless a sidecar would delay it forever.
+        if phase in ("Succeeded", "Failed") or pod.metadata.deletion_timestamp or _has_live_sidecar(pod):
+            return _classify_terminated(pod, terminated, is_asked)
+        if terminated.reason not in (*NEVER_STARTED, UNKNOWN):
+            return PodOutcome("running", has_run=True, started_at_ms=timestamp_ms(terminated.started_at))
     if phase == "Failed":
-        kind, summary = (
-            _disruption(pod) or POD_REASONS.get(pod.status.reason) or ("launch", "the node rejected the pod")
-        )
-        message = _join_message(summary, pod.status.reason, pod.status.message)
-        return PodOutcome("ended", has_failed=kind == "launch", kind=kind, message=message)
+        return _classify_failed(pod, is_asked)
     if phase == "Succeeded":
         return PodOutcome("ended", has_run=True, exit_code=0)
     if state.running is not None:
@@ -150,6 +177,63 @@ def classify_removed_pod(last: PodOutcome, is_asked: bool) -> PodOutcome:
     return PodOutcome("ended", has_run=True, kind="evicted", message=summary)
 
 
+def outputs_of(outcome: PodOutcome) -> Outputs:
+    """Parse $FFD_OUTPUT from an ended replica. A file that may have been truncated gives a fault instead of values.
+
+    The kubelet first keeps the last 4 KiB of the file. In a pod with more than three containers, it then keeps only the
+    start of that text, so the last line may be incomplete.
+    """
+    data, limit_bytes = outcome.output.encode(), outcome.output_limit_bytes
+    if len(data) >= limit_bytes == OUTPUT_BYTES:
+        return parse_outputs(data, TOO_LARGE)
+    if len(data) >= limit_bytes:
+        fault = (
+            f"$FFD_OUTPUT must be smaller than {limit_bytes} bytes, because the cluster added containers to the pod; "
+            "set large outputs with the SDK"
+        )
+        return parse_outputs(data[: data.rfind(b"\n") + 1], fault)
+    outputs = parse_outputs(data)
+    if outputs.fault and outcome.exit_code != 0:  # The termination message may hold log lines instead of outputs.
+        return Outputs(lacks=outputs.lacks)
+    return outputs
+
+
+def cleanup_grace_s(pod: Pod) -> int:
+    """Return the grace period for deleting the pod of a finished replica, so that its sidecars can flush their data."""
+    return SIDECAR_GRACE_S if _state(pod).terminated is not None and _has_live_sidecar(pod) else 0
+
+
+def _has_live_sidecar(pod: Pod) -> bool:
+    """Return whether the pod has another container that has not exited.
+
+    Native sidecars do not count: they are init containers, and the kubelet stops them when the task exits.
+    """
+    return any(status.name != CONTAINER and status.state.terminated is None for status in pod.status.container_statuses)
+
+
+def _classify_failed(pod: Pod, deleted_by_ffd: bool) -> PodOutcome:
+    """Determine the outcome of a failed pod that has no exit status for the task's container."""
+    interruption = _interruption(pod)
+    if interruption is not None:
+        return PodOutcome("ended", kind=interruption[0], message=interruption[1])
+    for status in pod.status.init_container_statuses:
+        terminated = status.state.terminated
+        if terminated is not None and terminated.exit_code:
+            if pod.metadata.deletion_timestamp:
+                return _unstarted(deleted_by_ffd)
+            if terminated.reason in (NODE_RESTARTED, UNKNOWN):
+                return PodOutcome("ended", kind="node-lost", message=LOST_CONTAINER)
+            summary = f"{_init_container(status.name)} exited with code {terminated.exit_code}"
+            message = _join_message(summary, "", terminated.message)
+            return PodOutcome("ended", has_failed=True, kind="error", message=message)
+    message = _join_message("the node rejected the pod", pod.status.reason, pod.status.message)
+    return PodOutcome("ended", has_failed=True, kind="launch", message=message)
+
+
+def _init_container(name: str) -> str:
+    return f"the init container {name}, which the cluster added to the pod,"
+
+
 def _unstarted(deleted_by_ffd: bool, disruption: FailureReason | None = None) -> PodOutcome:
     if deleted_by_ffd:
         return PodOutcome("ended", message=TOMBSTONE_REASONS["stopped"][1])
@@ -171,11 +255,15 @@ def _classify_terminated(pod: Pod, terminated: Terminated, deleted_by_ffd: bool)
         return PodOutcome("ended", has_failed=True, kind="error", message=message, ended_at_ms=at_ms)
     if terminated.reason == UNKNOWN and not terminated.started_at:
         return _classify_unknown(pod, terminated, deleted_by_ffd)
+    if terminated.reason == NODE_RESTARTED:  # The exit code is only a placeholder.
+        return PodOutcome("ended", has_run=True, kind="node-lost", message=LOST_CONTAINER, ended_at_ms=at_ms)
     code, signal = terminated.exit_code, terminated.signal
     if KILLED < code <= KILLED + SIGNALS_COUNT:
         code, signal = -1, code - KILLED
     has_succeeded = code == 0 and (deleted_by_ffd or not _was_interrupted(pod, at_ms))
     kind, message = ("", "") if has_succeeded else _cause(pod, terminated, deleted_by_ffd)
+    spec = pod.spec
+    containers_count = len(spec.containers) + len(spec.init_containers) + len(spec.ephemeral_containers)
     return PodOutcome(
         "ended",
         has_run=True,
@@ -186,6 +274,7 @@ def _classify_terminated(pod: Pod, terminated: Terminated, deleted_by_ffd: bool)
         output=terminated.message,
         started_at_ms=timestamp_ms(terminated.started_at),
         ended_at_ms=at_ms,
+        output_limit_bytes=min(OUTPUT_BYTES, POD_OUTPUT_BYTES // max(1, containers_count)),
     )
 
 
@@ -199,7 +288,7 @@ def _was_interrupted(pod: Pod, ended_at_ms: int) -> bool:
     To be safe, any deletion up to `CLEANUP_MS` after the exit also counts as an interruption, and the task is retried.
     """
     metadata = pod.metadata
-    if pod.status.phase == "Failed" and (_disruption(pod) or pod.status.reason in POD_REASONS):
+    if pod.status.phase != "Succeeded" and _interruption(pod):
         return True
     deleted_at_ms = timestamp_ms(metadata.deletion_timestamp)
     return metadata.deletion_grace_period_seconds > 0 or 0 < deleted_at_ms <= ended_at_ms + CLEANUP_MS
@@ -211,12 +300,8 @@ def _classify_unknown(pod: Pod, terminated: Terminated, deleted_by_ffd: bool) ->
     The exit code in `terminated` is only a placeholder in this case, so it is ignored.
     """
     if WAS_RUNNING in terminated.message:
-        return PodOutcome(
-            "ended",
-            has_run=True,
-            kind="node-lost",
-            message="the node lost track of the container, possibly after a restart",
-        )
+        kind, message = _interruption(pod) or ("node-lost", LOST_CONTAINER)
+        return PodOutcome("ended", has_run=True, kind=kind, message=message)
     return _unstarted(deleted_by_ffd, _disruption(pod))
 
 
@@ -224,12 +309,23 @@ def _cause(pod: Pod, terminated: Terminated, deleted_by_ffd: bool) -> FailureRea
     """Return the failure category and message for a terminated container, or empty strings for an ordinary exit."""
     if terminated.reason == "OOMKilled":
         return "oom", "the container used more memory than the task requested"
-    disruption = _disruption(pod) or POD_REASONS.get(pod.status.reason)
-    if disruption is not None:
-        return disruption[0], _join_message(disruption[1], "", pod.status.message)
+    interruption = _interruption(pod)
+    if interruption is not None:
+        return interruption
     if pod.metadata.deletion_timestamp and not deleted_by_ffd:
         return "evicted", "the pod was deleted outside of ffd"
     return "", ""
+
+
+def _interruption(pod: Pod) -> FailureReason | None:
+    """Return the reason why Kubernetes stopped a pod, or None if it did not."""
+    status = pod.status
+    if status.reason == "Evicted" and OWN_LIMIT.search(status.message):
+        return "error", _join_message("the task used more storage than it requested", "", status.message)
+    reason = _disruption(pod) or POD_REASONS.get(status.reason)
+    if reason is None or status.message.strip() in reason[1]:
+        return reason
+    return reason[0], _join_message(reason[1], "", status.message)
 
 
 def _disruption(pod: Pod) -> FailureReason | None:
@@ -243,10 +339,16 @@ def _disruption(pod: Pod) -> FailureReason | None:
 def _classify_waiting(pod: Pod, state: ContainerState) -> PodOutcome:
     reason = state.waiting.reason if state.waiting else ""
     if state.waiting is not None and reason in WAITING_REASONS:
-        kind, summary, is_final = WAITING_REASONS[reason]
-        kind = "error" if kind == "image-pull" and NO_IMAGE.search(state.waiting.message) else kind
-        message = _join_message(summary, reason, state.waiting.message)
-        return PodOutcome("waiting", kind=kind, message=message, is_final=is_final)
+        return _classify_start_error(state.waiting)
+    for status in pod.status.init_container_statuses:
+        waiting = status.state.waiting
+        if waiting is not None and waiting.reason in WAITING_REASONS:
+            outcome = _classify_start_error(waiting)
+            message = f"{_init_container(status.name)} cannot start: {outcome.message}"
+            return msgspec.structs.replace(outcome, message=message)
+    running = [status.name for status in pod.status.init_container_statuses if status.state.running is not None]
+    if running:
+        return PodOutcome("waiting", message=f"{_init_container(running[-1])} is still running")
     for condition in pod.status.conditions:
         if condition.type == "PodScheduled" and condition.reason == "Unschedulable":
             kind = "error" if NO_CLAIM.search(condition.message) else "launch"
@@ -257,12 +359,23 @@ def _classify_waiting(pod: Pod, state: ContainerState) -> PodOutcome:
                     "the pod cannot be scheduled on its assigned node", "", _unschedulable_reason(condition.message)
                 ),
             )
-    if reason == "ContainerCreating":
+    if reason in ("ContainerCreating", "PodInitializing"):
         command = f"kubectl -n {pod.metadata.namespace} describe pod {pod.metadata.name}"
         return PodOutcome(
             "waiting", message=f"the node is preparing the pod's image, volumes or network (see `{command}`)"
         )
     return PodOutcome("waiting")
+
+
+def _classify_start_error(waiting: Waiting) -> PodOutcome:
+    kind, summary, is_final = WAITING_REASONS[waiting.reason]
+    if kind == "image-pull" and NO_ACCESS.search(waiting.message):
+        kind = "error"
+        summary = "the registry denied access to the image (check the image's name and kubernetes.pull_secrets)"
+    elif kind == "image-pull" and NO_IMAGE.search(waiting.message):
+        kind = "error"
+    message = _join_message(summary, waiting.reason, waiting.message)
+    return PodOutcome("waiting", kind=kind, message=message, is_final=is_final)
 
 
 def _unschedulable_reason(message: str) -> str:
